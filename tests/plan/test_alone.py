@@ -15,6 +15,7 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.grid.scenario import Scenario
 from veilgrid.plan.alone import alone_in_network
+from veilgrid.plan.day import plan_day
 from veilgrid.plan.settlement import settle
 
 
@@ -37,13 +38,26 @@ def test_limits_make_alone_dearer_and_neighbours_make_it_cheaper(scenario: Scena
     assert day.cost(best.setpoints) <= within + slack
 
 
-def test_where_limits_cost_more_than_neighbours_save_everybody_still_gains() -> None:
+def narrow_day() -> Day:
     """Narrow branches and prices: dearer together than in a network that carries everything."""
     scenario = open_scenario("six-bus")
     branches = tuple(replace(b, rating_mva=0.35 * b.rating_mva) for b in scenario.network.branches)
     network = replace(scenario.network, branches=branches)
-    day = replace(scenario, network=network, sell=scenario.buy - 2.0).day()
-    limits = Limits.of(network)
+    return replace(scenario, network=network, sell=scenario.buy - 2.0).day()
+
+
+def test_sealed_payments_go_by_what_the_network_carries_where_that_is_asked_for() -> None:
+    """Measured against the tariff, some would be paid what leaves others below this baseline."""
+    plan = plan_day(narrow_day(), "sealed", is_alone_in_network=True)
+    assert plan.is_alone_in_network
+    assert plan.outcome.opened["excluded"] == {}
+    assert plan.outcome.opened["worse_off"] == 0
+    assert plan.settlement.is_rational
+
+
+def test_where_limits_cost_more_than_neighbours_save_everybody_still_gains() -> None:
+    day = narrow_day()
+    limits = Limits.of(day.network)
     best, others = central(day, limits), alone_in_network(day, limits)
     assert day.cost(best.setpoints) > apart(day, alone(day).setpoints)
     found = settle(day, best.setpoints, others.setpoints, best.price_p, best.price_q, 0.0)

@@ -24,6 +24,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from veilgrid.coordination.public_day import costs_alone
 from veilgrid.coordination.reference import central
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits, flows
@@ -334,10 +335,27 @@ class Storm(World):
             best = optimum(day, self.limits)
             if abs(cost - best) > 1e-4 * abs(best):
                 out.append(f"cost {cost}, optimum {best}")
-        paid = sum(outcome.payments.values())
-        owed = certificate["exchange_cost"] + certificate["rent"]
-        if abs(paid - owed) > 2.0 * abs(certificate["gap"]) + 1e-6 * max(abs(owed), 1.0):
-            out.append(f"sites pay {paid}, the exchange and rows take {owed}")
+        return out + self._unfair(outcome, plan)
+
+    def _unfair(self, outcome: SiteOutcome, plan: list[Any]) -> list[str]:
+        """Check payments: exchange and rent, less what it takes to make losers whole.
+
+        Who is left out has no claim to that.
+        """
+        out, day, certificate = [], self.day, outcome.public["certificate"]
+        paid, exchange = sum(outcome.payments.values()), certificate["exchange_cost"]
+        owed = exchange + certificate["rent"]
+        slack = 2.0 * abs(certificate["gap"]) + 1e-6 * max(abs(owed), 1.0)
+        gains = [
+            alone - day.sites[bus].cost(plan[bus]) - outcome.payments[bus]
+            for bus, alone in costs_alone(day).items()
+            if abs(alone) > slack and str(bus) not in outcome.public["excluded"]
+        ]
+        least = exchange if min(gains) <= slack else max(owed, exchange)
+        if not least - slack <= paid <= max(owed, exchange) + slack:
+            out.append(f"sites pay {paid}, the exchange takes {exchange}, with rows {owed}")
+        if min(gains) < -slack and (max(gains) > slack or paid > exchange + slack):
+            out.append(f"a site loses {-min(gains)} though that could be covered")
         return out
 
 

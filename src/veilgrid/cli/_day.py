@@ -214,8 +214,11 @@ def _planned(order: _Order, warm: object, *, as_json: bool) -> tuple[DayPlan, Ru
         is_sealed = order.scheme == "sealed"
         for line in shortcomings(scenario.day()) if is_sealed else ():
             _tell(line)
+        if is_sealed and order.is_alone_in_network:
+            _tell("what the network carries of sites alone is worked out here, from all data")
         if is_sealed and target is not None:
             flags = {"is_resumed": order.is_resumed, "is_by_processes": order.seed is None}
+            flags["is_alone_in_network"] = order.is_alone_in_network
             unfinished = stack.enter_context(kept(target, scenario, draw, _tell, **flags))
             if unfinished.is_by_processes:
                 more["drive"] = unfinished.drive()

@@ -121,7 +121,7 @@ class Register:
         bounds = np.where(inverse_penalty > 0.0, np.clip(own, STATE_SPAN, STATE_MAX), STATE_MAX)
         return np.asarray(bounds, dtype=np.int64)
 
-    @property
+    @cached_property
     def softness(self) -> Floats:
         """By which inverse penalties are multiplied, (interval,)."""
         return np.ones(self.interval_count) if self.stiffness is None else 1.0 / self.stiffness
@@ -152,17 +152,13 @@ class Register:
 
     def grained(self, grain: int) -> "Register":
         """Let prices open in coarser or finer steps, which no matrix depends on."""
-        if grain == self.grain:
-            return self
-        other = self._but(grain=grain)
-        other.__dict__["prepared"] = self.prepared
-        return other
+        return self if grain == self.grain else self._but(grain=grain)
 
     def _but(self, **changes: Any) -> "Register":
         """Return this register with other rules; what follows from network and tariff is kept."""
         other = replace(self, **changes)
         kept = {name: own for name, own in self.__dict__.items() if name in _OF_NETWORK}
-        other.__dict__.update(kept)
+        other.__dict__.update(kept, prepared=self.prepared)
         return other
 
     @cached_property
@@ -276,7 +272,7 @@ class Register:
 
     @cached_property
     def prepared(self) -> dict[object, Any]:
-        """What was computed from this register alone and may be asked for again."""
+        """What may be asked for again; keys name the stiffness and distance that it is for."""
         return {}
 
 

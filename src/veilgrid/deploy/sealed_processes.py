@@ -25,6 +25,7 @@ from veilgrid.deploy.sealed_watched import Gathered, Iterated, Stood, Told
 from veilgrid.errors import RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Floats
 from veilgrid.machine import NodeId
 from veilgrid.runtime.local import Deployment, ProcessResult, ProcessSpec
 from veilgrid.runtime.wiring import Wiring
@@ -102,12 +103,14 @@ def sealed_specs(
     crew: Crew,
     start: SplittingStates | None = None,
     journals: Journals | None = None,
+    alone: Mapping[int, Floats] | None = None,
 ) -> list[ProcessSpec]:
     """Return the processes of a day: one a party, some with the sites, and the settlement agent."""
     keys, groups = crew.keys, crew.groups(day)
     homes = {bus: group for group, buses in groups.items() for bus in buses}
     agreement = replace(keys.agreement(crew.name, crew.degree), groups=homes)
-    agreed, packed, alone = PackedAgreement.of(agreement), pack_public(public), plans_alone(day)
+    agreed, packed = PackedAgreement.of(agreement), pack_public(public)
+    alone = alone or plans_alone(day)
 
     def spec(node: NodeId, role: str, factory: str, records: str, arguments: Any) -> ProcessSpec:
         journal, key = journals(node) if journals else (None, None)
@@ -312,9 +315,10 @@ def deployed(
     journals: Journals | None = None,
     wiring: Wiring | None = None,
     tell: Callable[[str], None] | None = None,
+    alone: Mapping[int, Floats] | None = None,
 ) -> Iterator[SealedDay]:
     """Start a day by processes; leaving ends each that was started, by its pid."""
-    specs = sealed_specs(day, public, crew, start, journals)
+    specs = sealed_specs(day, public, crew, start, journals, alone)
     compile_kernels(tell)
     with Deployment(specs, wiring=wiring) as deployment:
         deployment.start(START_TIMEOUT_S)
@@ -369,6 +373,7 @@ class ByProcesses:
         start: object,
         progress: ProgressSink | None,
         randomness: Randomness | None = None,
+        alone: Mapping[int, Floats] | None = None,
     ) -> Coordination:
         """Plan a day as :func:`veilgrid.sealed.day.plan_sealed` does, and record it."""
         draw, public = randomness or SystemRandomness(), PublicDay.of(day, limits, SETTINGS)
@@ -379,7 +384,9 @@ class ByProcesses:
         self._planned.append(day.name)
         watch = _Watch(public.register.unit, progress, kept, len(crew.keys.boxes))
         fitted = Start.fitted(start, day)
-        with deployed(day, public, crew, start=fitted, journals=journals, tell=self.tell) as sealed:
+        with deployed(
+            day, public, crew, start=fitted, journals=journals, tell=self.tell, alone=alone
+        ) as sealed:
             self.tell(f"{day.name}: {_names(sealed.processes)}")
             try:
                 while not sealed.wait(60.0, watch, self._restarted):

@@ -140,6 +140,7 @@ def kept(
     *,
     is_resumed: bool,
     is_by_processes: bool,
+    is_alone_in_network: bool = False,
 ) -> Iterator[Unfinished]:
     """Open what a sealed day needs to go on after it was cut short; tell what that is.
 
@@ -156,6 +157,7 @@ def kept(
         drop(target)
         tell("what an unfinished run left was dropped; --resume goes on from it")
     digest, key = _digest(scenario), _key(folder)
+    digest += b"network" if is_alone_in_network else b""
     journal = Journal.open(folder / _JOURNAL, Codec(Kept), key)
     try:
         opened = _read(journal, digest, folder, key)
@@ -166,6 +168,7 @@ def kept(
                 reason = "no committed bids to go on with"
                 if journal.records and opened is None:
                     reason = "its bids were committed by another version of veilgrid"
+                    reason += ", or with another --alone"
                 tell(f"{scenario.name} begins anew: {reason}")
             for path in folder.glob(f"*{_SUFFIX}"):
                 path.unlink()

@@ -9,9 +9,11 @@ Bit planes have shape (plane, word, 3): 64 numbers a word, three bits of GF(8) a
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import Final
 
 import numpy as np
+import numpy.typing as npt
 
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc import _binary
@@ -167,26 +169,39 @@ def top_carry(engine: Arithmetic, generate: Words, propagate: Words) -> Steps[Wo
     return carry
 
 
-def _add_all(engine: Arithmetic, terms: list[Words]) -> Steps[Words]:
-    """Return all bits of the sum modulo two to the number of planes."""
+def _add_all(engine: Arithmetic, terms: list[Words], wanted: Sequence[int]) -> Steps[Words]:
+    """Return some bits of the sum, by their places."""
     u, v = yield from save_carry(engine, terms)
-    half = u ^ v
-    carry = yield from engine.both(u[:-1], v[:-1])
-    propagate = half[:-1].copy()
-    distance = 1
-    while distance < carry.shape[0]:
-        low_g, low_p = carry[:-distance], propagate[:-distance]
-        high = propagate[distance:]
-        joined = yield from engine.both(
-            np.concatenate([high, high]), np.concatenate([low_g, low_p])
-        )
-        size = high.shape[0]
-        carry = np.concatenate([carry[:distance], carry[distance:] ^ joined[:size]])
-        propagate = np.concatenate([propagate[:distance], joined[size:]])
-        distance *= 2
-    total = half.copy()
-    total[1:] ^= carry
-    return total
+    total = u ^ v
+    generate = yield from engine.both(u[:-1], v[:-1])
+    # What each place generates, then what it propagates.
+    wires, count = np.concatenate([generate, total[:-1]]), len(generate)
+    for left, right, into in _prefix_levels(count, tuple(wanted)):
+        joined = yield from engine.both(wires[left], wires[right])
+        wires[into[into >= count]] = 0
+        wires[into] ^= joined
+    total[1:] ^= wires[:count]
+    return total[list(wanted)]
+
+
+@cache
+def _prefix_levels(count: int, wanted: tuple[int, ...]) -> list[npt.NDArray[np.int64]]:
+    """Return the gates of Sklansky's adder that the carries into some places depend on.
+
+    A level is (3, gate): two wires that are multiplied, and the one that the product is for.
+    """
+    needed, levels = {place - 1 for place in wanted if place}, []
+    for level in reversed(range((count - 1).bit_length())):
+        span = 1 << level
+        gates = [
+            (count + wire % count, wire - wire % count % span - 1, wire)
+            for wire in sorted(needed)
+            if wire % count & span
+        ]
+        needed |= {wire for gate in gates for wire in gate}
+        if gates:
+            levels.append(np.array(gates, np.int64).T)
+    return levels[::-1]
 
 
 def _ones(engine: Arithmetic, like: Words) -> Words:
@@ -244,8 +259,9 @@ def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     size = max(magnitude_bits(x), shift)
     split = yield from _split_short(engine, x, 2**size, 0)
     sets = len(_all_sets(engine))
-    total = [number >> shift for number in PRIME_FIELD.numbers(split.opened)]
-    quotient = (engine.constant(total) - (2 ** (size - shift) + sets // 2)).data
+    opened = PRIME_FIELD.from_words(split.opened)
+    total = engine.source.constant(_shifted(opened[:, 0], opened[:, 1], shift))
+    quotient = (engine.wrap(total, 0) - (2 ** (size - shift) + sets // 2)).data
     for members, mask in split.masks.items():
         low, high = mask[:, 0], mask[:, 1]
         kept = _shifted(low, high, shift)
@@ -452,8 +468,8 @@ def decompose_planes(engine: Arithmetic, x: Shares, bits: int) -> Steps[Words]:
     """Return the low ``bits`` bits of non-negative elements, bit-sliced (plane, word, 3)."""
     size, spare = max(magnitude_bits(x), bits), spare_bits(engine)
     split = yield from _split(engine, x, 2**size)
-    total = yield from _add_all(engine, _planes(engine, split, spare + bits))
-    return total[spare:]
+    terms = _planes(engine, split, spare + bits)
+    return (yield from _add_all(engine, terms, range(spare, spare + bits)))
 
 
 def decompose(engine: Arithmetic, x: Shares, bits: int) -> Steps[list[Shares]]:
@@ -476,17 +492,17 @@ def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     split = yield from _split(engine, x, 2**size)
     everyone, places = _all_sets(engine), shift + spare
     extra = (len(everyone) - 1).bit_length()
-    total, twins = yield from together(
-        _add_all(engine, _planes(engine, split, places, extra)),
+    wanted = [*range(spare), *range(places, places + extra)]
+    chosen, twins = yield from together(
+        _add_all(engine, _planes(engine, split, places, extra), wanted),
         twin_bits(engine, spare + extra, len(x)),
     )
-    chosen = np.concatenate([total[:spare], total[places:]])
     numbers = yield from numbers_of(engine, chosen, len(x), twins)
     low = PRIME_FIELD.zeros(len(x))
     keep = np.array([(2**places - 1) & (2**64 - 1), (2**places - 1) >> 64], np.uint64)
     for members, summand in split.summands.items():
         low = PRIME_FIELD.add(low, engine.source.known(PRIME_FIELD, members, summand & keep))
-    for k, place in enumerate([*range(spare), *range(places, places + extra)]):
+    for k, place in enumerate(wanted):
         part = numbers[k * len(x) : (k + 1) * len(x)]
         low = PRIME_FIELD.subtract(low, (part * 2**place).data)
     shifted = PRIME_FIELD.subtract(((x + 2**size) * 2**spare).data, low)

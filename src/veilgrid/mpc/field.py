@@ -174,6 +174,8 @@ def encode(values: Iterable[int]) -> Words:
         A number is too large; none is ever wrapped.
     """
     numbers = list(values)
+    if len(numbers) == 1:  # Most are factors; arrays would take ten times as long.
+        return _encode_wide([int(numbers[0])])
     try:
         small = np.array(numbers, np.int64)
     except OverflowError:

@@ -102,9 +102,10 @@ def _chosen(
 ) -> dict[str, bytes]:
     """Return the digest of each submission that enough parties hold."""
     chosen: dict[str, bytes] = {}
+    tables = _table(entries)
     for row, name in enumerate(names):
         counts: dict[bytes, int] = {}
-        for table in _table(entries):
+        for table in tables:
             digest = table[row, :4].tobytes()
             if any(digest):
                 counts[digest] = counts.get(digest, 0) + 1

@@ -107,8 +107,7 @@ def coordinated(
     if choosing is Choosing.ALONE:
         outcome = run(day, start)
     elif choosing is Choosing.BIDDING:
-        sites = tuple(with_own_choices(day, site) for site in day.sites)
-        outcome = run(replace(day, sites=sites), start)
+        outcome = run(as_bid(day), start)
     elif choosing is Choosing.BEFORE:
         outcome = run(_decided(day, limits, alone), start)
     else:
@@ -117,6 +116,11 @@ def coordinated(
         outcome = _no_dearer(day, limits, found, alone)
     pairs = zip(day.sites, outcome.setpoints, strict=False)
     return replace(outcome, setpoints=[tidied(site, x) for site, x in pairs])
+
+
+def as_bid(day: Day) -> Day:
+    """Return the day after each site has made its choices by itself."""
+    return replace(day, sites=tuple(with_own_choices(day, site) for site in day.sites))
 
 
 def _decided(day: Day, limits: Limits, alone: Sequence[Floats]) -> Day:

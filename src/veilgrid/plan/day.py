@@ -20,7 +20,7 @@ from veilgrid.grid.network import Network
 from veilgrid.grid.scenario import Scenario
 from veilgrid.ledger.in_memory import InMemoryLedger
 from veilgrid.plan.alone import alone_in_network
-from veilgrid.plan.choosing import Choosing, coordinated
+from veilgrid.plan.choosing import Choosing, as_bid, coordinated
 from veilgrid.plan.day_plan import DayPlan, Replan
 from veilgrid.plan.schemes import COORDINATIONS, DRAWING, SCHEMES, Scheme
 from veilgrid.plan.settlement import Rule, settle, settle_alone, settle_told
@@ -82,7 +82,8 @@ def plan_day(
         :data:`SCHEMES`; for sealed days :class:`veilgrid.deploy.sealed_processes.ByProcesses`.
     is_alone_in_network
         Whether "alone", which plans are compared with, means only what the network carries, where
-        it carries anything. Sites of a sealed day show what they do at the tariff, each by itself.
+        it carries anything. That is worked out here, from all data; each site of a sealed day is
+        given its own part and commits to it.
 
     Raises
     ------
@@ -101,9 +102,6 @@ def plan_day(
     _check_scheme(scheme, coordination)
     if scheme == "sealed":
         check_size(day)
-    if is_alone_in_network and scheme == "sealed":
-        problem = "is what the network carries, which no site of a sealed day knows"
-        raise InputError([Finding("alone", problem, "compare with what each does at the tariff")])
     solve = drive or (COORDINATIONS[scheme, coordination] if coordination else SCHEMES[scheme])
     limits = Limits.of(day.network)
     if scheme not in REPLANNED:
@@ -113,11 +111,13 @@ def plan_day(
         raise InputError(site_findings(list(day.sites), day.network.base_mva))
     uncoordinated = others.setpoints
     if is_alone_in_network and scheme != "alone":
-        within = alone_in_network(day, limits)
+        within = alone_in_network(as_bid(day) if scheme == "sealed" else day, limits)
         is_alone_in_network = within.status is RunStatus.CONVERGED
         others = within if is_alone_in_network else others
     replans: list[Replan] = []
     drawn: dict[str, Any] = {"randomness": randomness} if scheme in DRAWING else {}
+    if is_alone_in_network and scheme == "sealed":
+        drawn["alone"] = dict(enumerate(others.setpoints))
     if life is not None:
         invariant(scheme == "sealed", "only a sealed day is kept and gone on with")
         drawn["incarnation"] = life

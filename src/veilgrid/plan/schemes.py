@@ -1,6 +1,6 @@
 """The table of schemes: how each coordinates a day, and who sees what."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from veilgrid.coordination.loop import plan_exchange
@@ -13,6 +13,7 @@ from veilgrid.coordination.outcome import (
 from veilgrid.coordination.reference import alone, central
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Floats
 from veilgrid.masked.day import MaskedSettings, plan_masked
 from veilgrid.masked.open_ledger import LedgerRun, plan_neighbour_ledger
 from veilgrid.masked.published import PUBLISHED, plan_masked_published
@@ -158,6 +159,7 @@ def _sealed(
     progress: ProgressSink | None,
     randomness: Randomness | None = None,
     incarnation: Incarnation | None = None,
+    alone: Mapping[int, Floats] | None = None,
 ) -> Coordination:
     draw = randomness or SystemRandomness()
     return plan_sealed(
@@ -168,6 +170,7 @@ def _sealed(
         is_recorded=True,
         start=start,
         incarnation=incarnation,
+        alone=alone,
     )
 
 

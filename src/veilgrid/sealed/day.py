@@ -176,6 +176,7 @@ def plan_sealed(
     is_recorded: bool = False,
     start: object = None,
     incarnation: Incarnation | None = None,
+    alone: Mapping[int, Floats] | None = None,
 ) -> Coordination:
     """Plan a day under `sealed`, all parties and sites as machines in this process.
 
@@ -199,6 +200,8 @@ def plan_sealed(
         fit (:meth:`.start.Start.misfit`), or anything else, is left aside.
     incarnation
         What an earlier run left of the same day, and where this one keeps what machines persist.
+    alone
+        By bus, the plan that gains are measured against; ``None`` = the cheapest at the tariff.
 
     Raises
     ------
@@ -209,7 +212,7 @@ def plan_sealed(
     cast = cast_of(
         public,
         dict(enumerate(day.sites)),
-        plans_alone(day),
+        alone or plans_alone(day),
         randomness,
         party_count=party_count,
         degree=degree,

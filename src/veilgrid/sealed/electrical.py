@@ -20,7 +20,7 @@ from veilgrid.mpc.order import maxima, tournament
 from veilgrid.mpc.prepared import Masks
 from veilgrid.sealed.narrowing import SHOWN_BITS, has_places
 from veilgrid.sealed.step import below_zero
-from veilgrid.sealed.step_dual import COMPARED_BOUND, rounded_steps
+from veilgrid.sealed.step_dual import COMPARED_BOUND, NEAR_PARTIES_MAX, rounded_steps
 
 SWEEPS: Final = 4
 """Repetitions after the lossless flow; what the last one moved is checked."""
@@ -68,6 +68,7 @@ class _Feeder:
         self.first_p = self.first_q = self.first_voltage = self.current
         self.wide_voltage = self.voltage
         self.off = self.bent = self.power = self.current
+        self.is_in_range = False
 
     def _public(self, values: "np.typing.NDArray[np.float64]") -> Words:
         steps = np.rint(values * 2.0**POWER_BITS).astype(np.int64).ravel()
@@ -76,13 +77,19 @@ class _Feeder:
     def _times(self, values: "np.typing.NDArray[np.float64]", rows: Words) -> Words:
         """Multiply each bus's row with a public factor; 32 places become 62."""
         words = encode_words(factors(values))
-        return np.array([_scale(words[[bus]], rows[bus]) for bus in range(len(rows))])
+        return _each(PRIME_FIELD.multiply, rows, np.repeat(words, rows.shape[1], axis=0))
 
-    def cut(self, parts: list[Words], bits: int) -> Steps[list[Words]]:
-        """Round shared numbers down to fewer places."""
+    def cut(self, parts: list[Words], bits: int, *, is_exact: bool = False) -> Steps[list[Words]]:
+        """Round shared numbers to fewer places.
+
+        Once they are known to be in range a short mask hides them, and two steps of ``2**-32`` more
+        or less save all gates.
+        """
         flat = np.concatenate([part.reshape(-1, 2) for part in parts])
         wide = self.mpc.wrap(flat, COMPARED_BOUND // 2) + 2 ** (bits - 1)
-        fine = yield from self.mpc.truncate(wide.claim(COMPARED_BOUND), bits)
+        is_near = self.is_in_range and not is_exact and self.mpc.n <= NEAR_PARTIES_MAX
+        truncate = self.mpc.truncate_nearly if is_near else self.mpc.truncate
+        fine = yield from truncate(wide.claim(COMPARED_BOUND), bits)
         sizes = np.cumsum([part.size // 2 for part in parts])[:-1]
         found = np.split(fine.data, sizes)
         return [one.reshape(part.shape) for one, part in zip(found, parts, strict=True)]
@@ -281,12 +288,11 @@ def _solved(feeder: _Feeder) -> Steps[tuple[Words, list[list[int]]]]:
     for sweep in range(SWEEPS):
         former = feeder.voltage
         if sweep == 1:
-            asked = feeder.squares(), feeder.collapsed(lossless)
-            _, places = yield from together(*asked)
+            places = yield from feeder.collapsed(lossless)
             if places:
                 return former, places
-        else:
-            yield from feeder.squares()
+            feeder.is_in_range = True
+        yield from feeder.squares()
         yield from feeder.currents()
         yield from feeder.flows()
         yield from feeder.voltages()
@@ -396,7 +402,7 @@ def _coarse(mpc: Mpc, feeder: _Feeder, numbers: Words, bits: int) -> Steps[list[
     """Open numbers of so many binary places, rounded to :data:`SHOWN_BITS`."""
     if not len(numbers):
         return []
-    (cut,) = yield from feeder.cut([numbers], bits - SHOWN_BITS)
+    (cut,) = yield from feeder.cut([numbers], bits - SHOWN_BITS, is_exact=True)
     opened = yield from mpc.open(mpc.wrap(np.ascontiguousarray(cut), 2**40))
     return [value / 2.0**SHOWN_BITS for value in opened]
 

@@ -325,11 +325,15 @@ def answer_program(
     }
     allowed = limits.allowed(cost)
     if gap <= allowed:
-        demand_p, demand_q = _network(mpc, register, everyone)
+        plan = (mpc, register, *_network(mpc, register, everyone), limits.excess_max)
+        # Ratings take two thirds of all comparisons: while none binds, they are looked at last.
+        is_rated = any(row >= 2 * register.bus_count for _, row, _ in priced.binding.rows)
         missed, exceeded = yield from together(
             _missed(mpc, register, total, exchange),
-            limit_checks(mpc, register, demand_p, demand_q, limits.excess_max),
+            limit_checks(*plan, Looks(ratings=is_rated)),
         )
+        if not is_rated and not exceeded and gap + missed <= allowed:
+            exceeded = yield from limit_checks(*plan, Looks(voltages=False))
         result |= {"cost": cost + missed, "gap": gap + missed}
         result["fits"] = not exceeded and result["gap"] <= allowed
         result["exceeded"] = [list(one) for one in exceeded]

@@ -276,7 +276,7 @@ class SiteGroup:
             submission, seeds = submit_with_seeds(
                 session,
                 client_of(bus, name),
-                [int(value) for value in vector],
+                vector,
                 degree=agreement.degree,
                 box_keys=self._day_keys.keys,
                 signer=self._keys[bus].signer,

@@ -212,7 +212,12 @@ def below_zero(mpc: Mpc, values: list[Words], dropped: int = 0) -> Steps[list[in
 
 
 def limit_checks(
-    mpc: Mpc, register: Register, demand_p: Shares, demand_q: Shares, tolerance: float
+    mpc: Mpc,
+    register: Register,
+    demand_p: Shares,
+    demand_q: Shares,
+    tolerance: float,
+    looks: Looks = EVERYTHING,
 ) -> Steps[list[tuple[int, int]]]:
     """Open which network rows (row, interval) net demands exceed by more than ``tolerance``."""
     if register.limits.are_absent:
@@ -221,7 +226,7 @@ def limit_checks(
     nothing = ActiveSet([AT_HIGH] * register.interval_count, [{} for _ in register.buy])
     work = Duals(mpc, plain, demand_p, demand_q)
     slacks, result = Slacks(work), work.still(nothing)
-    checks = slacks.checks(result, list(range(register.interval_count)), EVERYTHING)
+    checks = slacks.checks(result, list(range(register.interval_count)), looks)
     wrong = checks.chosen((yield from below_zero(mpc, checks.values, DROPPED_BITS)))
     flagged = yield from _looked_into(mpc, slacks, result, wrong)
     return [(number, interval) for _, interval, number, _ in flagged]

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.alike import inverse, matmul, power_of_two_above
+from veilgrid.coordination.alike import added, inverse, matmul, power_of_two_above
 from veilgrid.coordination.register import FACTOR_BITS, POWER_BITS, Integers, Register, factors
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats
@@ -62,6 +62,8 @@ class EncodedDual(NamedTuple):
     fixed : (entry, word), scale 2**32 price units
     low : (free entry, word), scale 2**32 price units
         The free entries' lower bounds.
+    response : (entry, word), scale 2**30
+        By how much each entry lowers the exchange at the substation.
     """
 
     dual: Dual
@@ -69,6 +71,7 @@ class EncodedDual(NamedTuple):
     offset: Words
     fixed: Words
     low: Words
+    response: Words
 
 
 @dataclass(frozen=True)
@@ -101,8 +104,8 @@ def flow(register: Register, demand_p: Words, demand_q: Words) -> Flow:
     drop = np.zeros_like(active)
     for bus in tree.order[1:].tolist():
         own = PRIME_FIELD.add(
-            PRIME_FIELD.scale(resistance[[bus]], active[bus]),
-            PRIME_FIELD.scale(reactance[[bus]], reactive[bus]),
+            PRIME_FIELD.scale(resistance[bus : bus + 1], active[bus]),
+            PRIME_FIELD.scale(reactance[bus : bus + 1], reactive[bus]),
         )
         drop[bus] = PRIME_FIELD.add(drop[int(tree.parent[bus])], own)
     return Flow(active, reactive, drop)
@@ -275,7 +278,7 @@ class Duals:
 
     def _result(self, active: ActiveSet, count: int, found: Words) -> StepResult:
         duals, at = [], 0
-        for dual, _, _, fixed, _ in self.ready:
+        for dual, _, _, fixed, *_ in self.ready:
             whole = fixed.copy()
             whole[list(dual.free)] = found[at : at + len(dual.free)]
             at += len(dual.free)
@@ -311,7 +314,10 @@ def public_words(values: Floats, bits: int) -> Words:
     A public number is its own share.
     """
     steps = np.rint(np.ravel(np.asarray(values, dtype=np.float64)) * 2.0**bits)
-    invariant(bool(np.all(np.abs(steps) < 2.0**94)), "public numbers are in range")
+    largest = float(np.abs(steps).max(initial=0.0))
+    if largest < 2.0**63:
+        return encode_words(steps.astype(np.int64))
+    invariant(largest < 2.0**94, "public numbers are in range")
     high = np.floor(steps / 2.0**32)
     low = (steps - high * 2.0**32).astype(np.int64)
     words = PRIME_FIELD.scale(encode([2**32]), encode_words(high.astype(np.int64)))
@@ -331,7 +337,7 @@ def public_of(register: Register, active: ActiveSet) -> bytes:
 def _ready_of(register: Register, active: ActiveSet, interval: int) -> EncodedDual:
     """Return one interval's dual on a fixed active set, prepared once for a register."""
     rows = tuple(sorted(active.rows[interval].items()))
-    key = (interval, active.price[interval], rows)
+    key = (interval, active.price[interval], rows, register.softness[interval], register.inner)
     if key not in register.prepared:
         register.prepared[key] = _ready(register, active, interval)
     found: EncodedDual = register.prepared[key]
@@ -353,7 +359,9 @@ def _ready(register: Register, active: ActiveSet, interval: int) -> EncodedDual:
     half = 2.0 ** -(POWER_BITS + 1)
     constant = public_words(offset + half, POWER_BITS + FACTOR_BITS)
     low = public_words(dual.low[list(dual.free)] / unit, POWER_BITS)
-    return EncodedDual(dual, words, constant, public_words(dual.fixed / unit, POWER_BITS), low)
+    fixed = public_words(dual.fixed / unit, POWER_BITS)
+    response = added(dual.active * register.inverse_penalty_p) * register.softness[interval]
+    return EncodedDual(dual, words, constant, fixed, low, encode_words(factors(response * unit)))
 
 
 def _dual_of(register: Register, active: ActiveSet, interval: int) -> Dual:

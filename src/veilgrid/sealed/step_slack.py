@@ -84,7 +84,7 @@ class Slacks:
         drop = self._corrected_drop(result)
         starts = np.cumsum([0] + [len(dual.free) for dual in self._duals]).tolist()
         for interval in todo if rough is not None else ():
-            dual = self._duals[interval]
+            dual = self._from.ready[interval].dual
             free = {
                 place: rough[[starts[interval] + k]]  # type: ignore[index]
                 for k, place in enumerate(dual.free)
@@ -118,11 +118,8 @@ class Slacks:
             checks.add("high", interval, 0, PRIME_FIELD.subtract(self._wide(high), free[0]))
             checks.add("low", interval, 0, PRIME_FIELD.subtract(free[0], self._wide(low)))
         elif high > low:
-            dual, entries = self._duals[interval], result.duals[interval]
             push = self._scaled(self.total[[interval]])
-            gram = added(dual.active * register.inverse_penalty_p * dual.active[0])
-            gram = gram * register.softness[interval]
-            pull = PRIME_FIELD.inner(entries, encode_words(factors(gram * register.unit)))
+            pull = PRIME_FIELD.inner(result.duals[interval], self._from.ready[interval].response)
             slope = PRIME_FIELD.subtract(push, pull)
             if status == AT_LOW:
                 slope = PRIME_FIELD.subtract(PRIME_FIELD.zeros(1), slope)
@@ -147,12 +144,10 @@ class Slacks:
     ) -> Words:
         """Subtract what prices move: ``base - response (rows' dual)``, each (bus, interval)."""
         units = self.register.unit * self.register.softness
-        out = base.copy()
         to_price = factors(np.outer(added(response_p), units))
         price = np.concatenate([dual[:1] for dual in result.duals])
-        for bus, own in enumerate(to_price):
-            moved = PRIME_FIELD.multiply(encode_words(own), price)
-            out[bus] = PRIME_FIELD.subtract(out[bus], moved)
+        moved = PRIME_FIELD.multiply(encode_words(to_price), np.tile(price, (len(base), 1)))
+        out = PRIME_FIELD.subtract(base.reshape(-1, 2), moved).reshape(base.shape)
         for interval, dual in enumerate(self._duals):
             if not dual.numbers:
                 continue
@@ -281,7 +276,7 @@ class Slacks:
             PRIME_FIELD.scale(encode([cosine]), self.flow.active[[bus], interval]),
             PRIME_FIELD.scale(encode([sine]), self.flow.reactive[[bus], interval]),
         )
-        dual, (row_p, row_q, _, scale) = self._duals[interval], register.row(number)
+        dual, (row_p, row_q, _, scale) = self._from.ready[interval].dual, register.row(number)
         moved = added(dual.active * (row_p * scale * register.inverse_penalty_p))
         moved = moved + added(dual.reactive * (row_q * scale * register.inverse_penalty_q))
         weights = encode_words(factors(moved * register.unit * register.softness[interval]))
