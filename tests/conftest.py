@@ -6,6 +6,12 @@ import os
 import pytest
 from hypothesis import HealthCheck, settings
 
+from veilgrid.runtime.tuning import tune
+
+tune()
+# Several files are tested at a time: threads that wait by spinning would starve the others.
+os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+
 # A failing example prints how to replay it; time is never asserted, so no deadline.
 settings.register_profile(
     "default", deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]

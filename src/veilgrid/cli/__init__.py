@@ -10,6 +10,7 @@ import click
 
 from veilgrid.cli._interrupt import blocked
 from veilgrid.errors import InvariantError, SetupError, VeilgridError
+from veilgrid.runtime.tuning import tune
 
 _VERBS = {
     "run": "veilgrid.cli._day:run",
@@ -100,6 +101,7 @@ def cli() -> None:
 
 def main(arguments: list[str] | None = None) -> None:
     """Run the command; every error of ours becomes one message and its exit code."""
+    tune()
     try:
         result: Any = cli.main(args=arguments, standalone_mode=False)
     except click.exceptions.Abort:

@@ -4,6 +4,7 @@ from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
 
+import msgspec
 import numpy as np
 
 from veilgrid.errors import invariant
@@ -69,8 +70,7 @@ def misshapen(spoken: Round | None, said: Mapping[int, Spoken], me: int) -> tupl
     return tuple(wrong)
 
 
-@dataclass(frozen=True, slots=True)
-class Incoming:
+class Incoming(msgspec.Struct, frozen=True):
     """What one party said in a round."""
 
     shared: Words
@@ -102,6 +102,10 @@ def together(*steps: Steps[Any]) -> Steps[tuple[Any, ...]]:
         _advance(steps, index, None, waiting, results)
         invariant(step is steps[index], "each computation is stepped in order")
     while waiting:
+        if len(waiting) == 1:
+            index, spoken = waiting.popitem()
+            _advance(steps, index, (yield spoken), waiting, results)
+            continue
         order = sorted(waiting)
         rounds = [waiting[index] for index in order]
         heard = yield _merged(rounds)
@@ -125,8 +129,6 @@ def _advance(
 
 
 def _merged(rounds: list[Round]) -> Round:
-    if len(rounds) == 1:
-        return rounds[0]
     n = next((len(one.lengths) for one in rounds if one.lengths is not None), 0)
     sections = tuple(part for one in rounds for part in one.parts(n or 7))
     lengths = tuple(sum(sizes[i] for _, sizes in sections) for i in range(n)) if n else None
@@ -148,8 +150,6 @@ def _merged(rounds: list[Round]) -> Round:
 
 
 def _split(rounds: list[Round], heard: list[Incoming]) -> list[list[Incoming]]:
-    if len(rounds) == 1:
-        return [heard]
     parts: list[list[Incoming]] = [[] for _ in rounds]
     for party, one in enumerate(heard):
         at, private_at = 0, 0

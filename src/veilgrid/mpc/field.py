@@ -22,6 +22,7 @@ PRIME: Final = 2**127 - 1
 BOUND_MAX: Final = (PRIME - 1) // 2
 """Largest magnitude that a signed number in the prime field may have."""
 
+_LITTLE: Final = np.dtype("<u8")
 _LOW: Final = 2**64 - 1
 
 _SMALL: Final = 2**62
@@ -214,8 +215,8 @@ def decode(vector: Words) -> list[int]:
 
 def words_of(octets: bytes | bytearray | memoryview) -> Words:
     """Return octets as little-endian words; a rest that fills no word is dropped."""
-    whole = len(octets) // 8 * 8
-    return np.frombuffer(octets, "<u8", whole // 8).astype(np.uint64, copy=False)
+    words = np.frombuffer(octets, _LITTLE, len(octets) // 8)
+    return words if _LITTLE.isnative else words.astype(np.uint64)
 
 
 def octets_of(words: Words) -> Any:

@@ -218,7 +218,8 @@ class Party:
         # All rounds are kept until it is over, so own words are kept once.
         state.current = replace(spoken, shared=words_of(shared))
         state.heads.append(state.head)
-        state.spoken.append(replace(state.current, private=None))
+        is_public = spoken.private is None
+        state.spoken.append(state.current if is_public else replace(state.current, private=None))
         heading = state.early.pop(state.round, Heading())
         state.rounds.append(heading)
         digest = hashlib.sha256(shared).digest()
@@ -330,7 +331,7 @@ class Party:
     def _words(self, heading: Heading, number: int) -> Incoming:
         said, spoken = heading.said[number], self.state.current
         # Keys in odd pieces are none: their receiver complains of them in the next round.
-        private = words_of(said.private) if len(said.private) % 8 == 0 else EMPTY
+        private = words_of(said.private) if said.private and len(said.private) % 8 == 0 else EMPTY
         if number == self.number and spoken is not None and spoken.private is not None:
             private = np.ascontiguousarray(spoken.private[number - 1])
         return Incoming(words_of(said.shared), private)

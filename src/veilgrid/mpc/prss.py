@@ -19,6 +19,7 @@ from veilgrid.mpc.field import Field, Words
 
 Members = tuple[int, ...]
 
+_FROM_ZERO: Final = modes.CTR(bytes(16))
 _BLOCK: Final = 1 << 16
 _ZEROS: Final = bytes(_BLOCK)
 
@@ -36,7 +37,7 @@ class Stream:
 
     def __init__(self, key: bytes, label: bytes) -> None:
         seed = hashlib.sha256(b"veilgrid mpc stream 1" + label + b"|" + key).digest()[:16]
-        self._encryptor = Cipher(algorithms.AES(seed), modes.CTR(bytes(16))).encryptor()
+        self._encryptor = Cipher(algorithms.AES(seed), _FROM_ZERO).encryptor()
         self._ahead = np.empty(0, np.uint64)
 
     def words(self, count: int) -> Words:
@@ -71,7 +72,7 @@ def client_words(seed: bytes, members: Members, count: int, purpose: bytes = b""
     """
     label = b"client" + bytes(members) + purpose
     key = hashlib.sha256(b"veilgrid mpc stream 1" + label + b"|" + seed).digest()[:16]
-    encryptor = Cipher(algorithms.AES(key), modes.CTR(bytes(16))).encryptor()
+    encryptor = Cipher(algorithms.AES(key), _FROM_ZERO).encryptor()
     return np.frombuffer(encryptor.update(bytes(8 * count)), "<u8").astype(np.uint64, copy=False)
 
 

@@ -19,6 +19,8 @@ from typing import IO, Final, NoReturn
 
 import msgspec
 
+from veilgrid.runtime.tuning import tune
+
 _SET_PARENT_DEATH_SIGNAL: Final = 1
 _SET_CHILD_SUBREAPER: Final = 36
 """Of prctl(2): a process whose parent ended becomes a child of the caller, if it descends from
@@ -128,6 +130,7 @@ def _adopts(is_wanted: bool) -> bool:
 def serve() -> None:
     """Make copies until who asks for them is gone."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the supervisor.
+    tune()
     from veilgrid.runtime import process
     from veilgrid.runtime._control import load_name
 

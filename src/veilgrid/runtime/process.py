@@ -47,6 +47,7 @@ from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.member import NodeProcess, alarm, spare_collections, until_fatal
 from veilgrid.runtime.signing import AuditLog, load_signer
 from veilgrid.runtime.transport import Peer
+from veilgrid.runtime.tuning import tune
 from veilgrid.runtime.wire import Codec
 from veilgrid.secret import Secret, SystemRandomness
 
@@ -62,6 +63,7 @@ def serve(control: socket.socket) -> int:
     """Run until the supervisor says stop; the exit code says how it went."""
     logging.basicConfig(level=logging.WARNING, format="%(name)s: %(message)s")
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the supervisor, who ends us.
+    tune()
     return run_guarded(_serve(control))
 
 
