@@ -150,6 +150,7 @@ class EdgeDevices:
                 self._seeds[name] = randomness.octets(32)
                 self._fresh.append(Persist(MaskSeed(name, self._seeds[name])))
         self._bid: set[str] = set()
+        self._served: set[tuple[NodeId, bytes]] = set()
         self._told_costs = False
         self._is_closed = False
 
@@ -164,14 +165,14 @@ class EdgeDevices:
             case TimerFired(name) if name == START:
                 return self._start()
             case TimerFired(name) if name == AGAIN:
+                self._served.clear()
                 return [*self.ledger.again(), *self._fetch()]
             case Computed(("edge", name), (edge, linear)):
                 self._declare(str(name), edge, linear)
             case Received(sender, Offered() as offered) if sender == operator:
                 return self._on_offer(offered)
             case Received(sender, FetchProblem(name, digest)):
-                data = self._problem(name, digest)
-                return [Send(sender, data)] if data else []
+                return self._serve(sender, name, digest)
             case Received(_, Solved() as solved):
                 self._on_solved(solved)
             case Received(sender, FetchBook(name)):
@@ -226,6 +227,14 @@ class EdgeDevices:
             octets_of(edge.near.linear),
             octets_of(linear),
         )
+
+    def _serve(self, asker: NodeId, name: str, digest: bytes) -> list[Effect]:
+        """Send a problem once, however often it was asked for while this process was busy."""
+        data = None if (asker, digest) in self._served else self._problem(name, digest)
+        if data is None:
+            return []
+        self._served.add((asker, digest))
+        return [Send(asker, data)]
 
     def _problem(self, name: str, digest: bytes) -> ProblemData | None:
         device = self.devices.get(name)

@@ -187,7 +187,7 @@ class Validator(DayReplica):
         """Ask for what is missing to judge the present step."""
         view, effects = self.view, list[Effect]()
         step = view.iteration
-        for digest, site in self.cache.missing.items():
+        for digest, site in self.cache.overdue().items():
             if self._home(site) != site:
                 effects.append(Send(self.agreement.home(site), FetchProblem(site, digest)))
         for site, task in view.tasks.items():

@@ -65,6 +65,7 @@ class ProblemCache:
 
     problems: dict[bytes, MaskedProblem] = field(default_factory=dict)
     tasks: dict[tuple[int, str], Tasked] = field(default_factory=dict)
+    _count: int = 0
 
     def put(self, tasked: Tasked) -> bool:
         """Keep a task's c'; the first one of a step and site stands. Return whether it is new."""
@@ -88,6 +89,14 @@ class ProblemCache:
         """Digests of problems that tasks name and that are not here, with their sites."""
         named = {tasked.base: tasked.site for tasked in self.tasks.values()}
         return {digest: site for digest, site in named.items() if digest not in self.problems}
+
+    def overdue(self) -> dict[bytes, str]:
+        """Return the missing problems, unless some have come since the last call.
+
+        They have megabytes each: asking again for those under way would queue copies before them.
+        """
+        is_coming, self._count = len(self.problems) > self._count, len(self.problems)
+        return {} if is_coming else self.missing
 
     def data_digest(self, step: int, site: str) -> bytes | None:
         """Return the digest that the site must have announced, None if c' is not here."""
@@ -189,10 +198,10 @@ class Worker:
         ]
 
     def _fetch_problems(self, only: str = "") -> list[Effect]:
-        """Ask for the problems that are missing, or for those of one site."""
+        """Ask for the problems that are overdue, or for those of one site."""
         return [
             Send(self.agreement.home(site), FetchProblem(site, digest))
-            for digest, site in self.cache.missing.items()
+            for digest, site in (self.cache.missing if only else self.cache.overdue()).items()
             if site in self.ledger.view.sites and only in ("", site)
         ]
 

@@ -1,0 +1,34 @@
+"""Masked problems have megabytes each: who is busy must not be buried under copies of them."""
+
+import msgspec
+
+from veilgrid.grid.folders import open_scenario
+from veilgrid.ledger.day_client import AGAIN
+from veilgrid.machine import START, Compute, Computed, Received, Send, TimerFired
+from veilgrid.masked.deployment import agreement_of
+from veilgrid.masked.message import FetchProblem, ProblemData
+from veilgrid.masked.site import EdgeDevices
+from veilgrid.runtime.signing import fresh_signer
+from veilgrid.secret import SeededRandomness
+
+
+def test_requests_that_have_piled_up_get_one_copy_and_a_later_one_another() -> None:
+    day, signer = open_scenario("six-bus").day(), fresh_signer()
+    agreed = agreement_of(day, validator_count=4, worker_count=2, group_count=1)
+    me = agreed.groups["mill"]
+    names = (me, agreed.operator, *agreed.validators, *agreed.workers)
+    agreed = msgspec.structs.replace(agreed, keys={one: fresh_signer().verify_key for one in names})
+    own = {"mill": day.sites[1]}, {"mill": 0.0}, {"mill": (1.0, 1.0)}
+    sites = EdgeDevices(me, agreed, signer, *own, SeededRandomness(1))
+    (job,) = [one for one in sites.handle(TimerFired(START)) if isinstance(one, Compute)]
+    masked = job.kernel(*job.arguments)
+    sites.handle(Computed(job.job, masked))
+    asked = Received(agreed.workers[0], FetchProblem("site:mill", masked[0].near.digest))
+
+    def copies() -> int:
+        sent = [one for _ in range(15) for one in sites.handle(asked) if isinstance(one, Send)]
+        return sum(isinstance(one.message, ProblemData) for one in sent)
+
+    assert copies() == 1
+    sites.handle(TimerFired(AGAIN))
+    assert copies() == 1
