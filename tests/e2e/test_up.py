@@ -3,21 +3,26 @@
 `make outage` does the same to a day of the source paper; it takes about a minute.
 """
 
+import json
 import os
+import subprocess
 import sys
 import time
 from pathlib import Path
 
+import httpx
 import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "simulation"))
 
 from small_day import small_day
 
+from sealed.sealed_days import small
+from veilgrid.cli._up_shown import dashboard
 from veilgrid.coordination.reference import central
 from veilgrid.deploy.masked_processes import Size, deployed
 from veilgrid.grid.day import Day
-from veilgrid.grid.folders import open_scenario
+from veilgrid.grid.folders import open_scenario, save_scenario
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day_client import Patience
 from veilgrid.machine import NodeId
@@ -56,6 +61,25 @@ def check(day: Day, result: DayResult) -> None:
 def test_a_day_by_processes_ends_the_same_after_kill_9() -> None:
     """A power cut at one validator and one worker must not change what anybody pays."""
     check(small_day(), killed(small_day(), QUICK, 1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scheme", ["masked", "sealed"])
+def test_up_writes_plain_json_and_its_dashboard_shows_its_day(scheme: str, tmp_path: Path) -> None:
+    """The first residual is infinite, which JSON has no word for."""
+    day, out = save_scenario(small(1), tmp_path / "day"), tmp_path / "out"
+    words = ["up", day, "--scheme", scheme, "--sites", "1", "--out", out, "--once"]
+    done = subprocess.run(
+        [sys.executable, "-m", "veilgrid", *words], capture_output=True, text=True
+    )
+    assert done.returncode == 0, done.stderr
+    lines = (out / "events.jsonl").read_text().splitlines()
+    assert "iteration" in {json.loads(one, parse_constant=pytest.fail)["kind"] for one in lines}
+    cost = json.loads((out / "result.json").read_text(), parse_constant=pytest.fail)["cost"]
+    with dashboard(out) as url:
+        page = httpx.get(url, trust_env=False).text
+    assert "A day by processes" in page
+    assert f"{abs(cost):.2f} and passes" in page
 
 
 @pytest.mark.skipif(not DAY, reason="VEILGRID_DAY names no scenario; `make outage` names one")

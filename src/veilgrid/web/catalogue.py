@@ -31,6 +31,7 @@ from veilgrid.web.model import (
     Card,
     Chart,
     Comparison,
+    DayByProcesses,
     Listing,
     Overview,
     RoundEntry,
@@ -103,7 +104,16 @@ class Catalogue:
             rounds=sorted(rounds, key=lambda one: one.written, reverse=True),
             comparisons=[name for name, path in folders.items() if _is_file(path / COMPARE_PAGE)],
             is_cut=is_cut,
+            by_processes=self._by_processes(),
         )
+
+    def _by_processes(self) -> DayByProcesses | None:
+        """Return the day of ``veilgrid up``; a result of another shape is that of a round."""
+        path = self.folder / "result.json"
+        try:
+            return msgspec.convert(_json(path), DayByProcesses) if _is_file(path) else None
+        except (InputError, msgspec.ValidationError):
+            return None
 
     def _problem(self, path: Path) -> str:
         """Say what is damaged of a run; files are read again only when one was written since."""

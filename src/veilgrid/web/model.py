@@ -126,6 +126,15 @@ class ScenarioEntry(msgspec.Struct, frozen=True):
     origin: str
 
 
+class DayByProcesses(msgspec.Struct, frozen=True):
+    """What ``veilgrid up`` knows of its day: schedules stay in the processes of their sites."""
+
+    status: str
+    cost: float | None
+    ac_check: dict[str, Any]
+    payments: dict[str, float] = {}
+
+
 class Overview(msgspec.Struct, frozen=True):
     """Everything in the served folder."""
 
@@ -134,6 +143,7 @@ class Overview(msgspec.Struct, frozen=True):
     rounds: list[RoundEntry]
     comparisons: list[str]
     is_cut: bool
+    by_processes: DayByProcesses | None = None
 
 
 class Scenarios(msgspec.Struct, frozen=True):
