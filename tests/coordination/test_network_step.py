@@ -13,11 +13,13 @@ from veilgrid.coordination.certify import bound_from_prices, certify, cheapest_a
 from veilgrid.coordination.network_step import NetworkStep, box_dual
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.coordination.reference import central
+from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import POLYGON_SIDES, Correction, Flows, Limits, flows
 from veilgrid.grid.network import Network
 from veilgrid.grid.scenario import Scenario
 from veilgrid.qp.problem import QuadraticProgram, SolveStatus
 from veilgrid.qp.solve import SolveSettings, solve
+from veilgrid.study.bench_dispatch import copies
 
 seeds = st.integers(0, 2**32 - 1)
 
@@ -230,3 +232,14 @@ def test_the_prices_of_the_optimum_prove_it(scenario: Scenario) -> None:
     assume(best.status is RunStatus.CONVERGED)
     found = certify(day, limits, best.setpoints, best.price_p, best.price_q).certificate
     assert found.is_accepted, found
+
+
+def test_sparse_rows_of_many_feeders_give_the_same_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    day = copies(open_scenario("six-bus"), 3).day()
+    limits, soft = Limits.of(day.network), np.full(len(day.sites), 0.01)
+    states = np.random.default_rng(1).normal(1.0, 2.0, (2, len(soft), day.interval_count))
+    dense = NetworkStep(limits, day.buy, day.sell, soft, soft, 1e6).project(*states)
+    monkeypatch.setattr("veilgrid.coordination.network_step.SPARSE_FROM", 1)
+    found = NetworkStep(limits, day.buy, day.sell, soft, soft, 1e6).project(*states)
+    assert dense.rent.any()
+    np.testing.assert_allclose(found[:2], dense[:2], atol=1e-8)

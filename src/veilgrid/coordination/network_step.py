@@ -6,17 +6,23 @@ the selling and the buying tariff, the shadow price of each row between zero and
 join only when they are exceeded, and on a fixed active set the step is linear [model 4].
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 import numpy as np
 from numba import njit
 from numpy.typing import NDArray
+from scipy import sparse
 
 from veilgrid.grid.lindistflow import Flows, Limits, flows
 from veilgrid.grid.network import Floats
 
 Mask = NDArray[np.bool_]
+Matrix: TypeAlias = Floats | sparse.csr_array
+
+SPARSE_FROM = 300
+"""Buses from which rows are kept sparse: each is about one feeder of many."""
 
 BUSES_PER_ROW = 100
 """A pass adds one exceeded row to an interval for so many buses, one at least."""
@@ -59,9 +65,10 @@ class _Rows:
     """
 
     numbers: list[int] = field(default_factory=list)
-    active: Floats = field(default_factory=lambda: np.zeros((0, 0)))
-    reactive: Floats = field(default_factory=lambda: np.zeros((0, 0)))
+    active: Matrix = field(default_factory=lambda: np.zeros((0, 0)))
+    reactive: Matrix = field(default_factory=lambda: np.zeros((0, 0)))
     gram: Floats = field(default_factory=lambda: np.zeros((0, 0)))
+    scales: Floats = field(default_factory=lambda: np.zeros(0))
     bounds: Floats = field(default_factory=lambda: np.zeros(0))
     shadow_prices: Floats = field(default_factory=lambda: np.zeros(0))
 
@@ -106,7 +113,6 @@ class NetworkStep:
         self.stiffness = np.ones(len(buy))
         self.announced: list[list[int]] = []
         self._rows = [_Rows() for _ in buy]
-        self._row_cache: dict[int, tuple[Floats, Floats, float, float]] = {}
 
     def stiffen(self, stiffness: Floats) -> None:
         """Multiply all penalties of an interval by its number, (interval,), > 0.
@@ -206,12 +212,12 @@ class NetworkStep:
         active, reactive, bounds, scales = zip(*map(self.scaled_row, numbers), strict=True)
         narrowings = [self.limits.narrowing(number, interval) for number in numbers]
         rows.numbers += numbers
-        rows.active = np.vstack([rows.active, *active])
-        rows.reactive = np.vstack([rows.reactive, *reactive])
+        rows.active, rows.reactive = _below(rows.active, active), _below(rows.reactive, reactive)
+        rows.scales = np.append(rows.scales, scales)
         rows.bounds = np.append(rows.bounds, bounds - np.divide(narrowings, scales))
         rows.shadow_prices = np.append(rows.shadow_prices, np.zeros(len(numbers)))
-        rows.gram = (rows.active * self.inverse_penalty_p) @ rows.active.T
-        rows.gram += (rows.reactive * self.inverse_penalty_q) @ rows.reactive.T
+        rows.gram = _gram(rows.active, self.inverse_penalty_p)
+        rows.gram += _gram(rows.reactive, self.inverse_penalty_q)
         return True
 
     def scaled_row(self, number: int) -> tuple[Floats, Floats, float, float]:
@@ -219,11 +225,9 @@ class NetworkStep:
 
         Its bound is that of an interval without correction.
         """
-        if number not in self._row_cache:
-            active, reactive, bound = self.limits.row(number)
-            scale = float(max(np.abs(active).max(), np.abs(reactive).max(), 1e-12))
-            self._row_cache[number] = (active / scale, reactive / scale, bound / scale, scale)
-        return self._row_cache[number]
+        active, reactive, bound = self.limits.row(number)
+        scale = float(max(np.abs(active).max(), np.abs(reactive).max(), 1e-12))
+        return active / scale, reactive / scale, bound / scale, scale
 
     def _resolve(
         self,
@@ -240,8 +244,7 @@ class NetworkStep:
         count = len(rows.numbers)
         active, reactive, gram = rows.active, rows.reactive, rows.gram / self.stiffness[interval]
         push = active @ state_p[:, interval] + reactive @ state_q[:, interval]
-        scales = np.array([self.scaled_row(number)[3] for number in rows.numbers])
-        push[1:] -= rows.bounds - self.inner / scales
+        push[1:] -= rows.bounds - self.inner / rows.scales
         low = np.concatenate([[self.sell[interval]], np.zeros(count)])
         high = np.concatenate([[self.buy[interval]], np.full(count, self.shadow_price_max)])
         start = np.clip(np.concatenate([[price[interval]], rows.shadow_prices]), low, high)
@@ -254,9 +257,11 @@ class NetworkStep:
     def shadow_prices(self) -> list[tuple[int, int, float]]:
         """Return (row, interval, shadow price) of each row in force, in the row's own unit."""
         return [
-            (number, interval, float(shadow_price / self.scaled_row(number)[3]))
+            (number, interval, float(shadow_price / scale))
             for interval, rows in enumerate(self._rows)
-            for number, shadow_price in zip(rows.numbers, rows.shadow_prices, strict=True)
+            for number, shadow_price, scale in zip(
+                rows.numbers, rows.shadow_prices, rows.scales, strict=True
+            )
             if shadow_price > 0.0
         ]
 
@@ -268,6 +273,17 @@ class NetworkStep:
             for number, shadow_price in zip(rows.numbers, rows.shadow_prices, strict=True)
             if shadow_price >= self.shadow_price_max * (1.0 - 1e-9)
         ]
+
+
+def _below(matrix: Matrix, rows: Sequence[Floats]) -> Matrix:
+    if matrix.shape[1] < SPARSE_FROM:
+        return np.vstack([matrix, *rows])
+    return sparse.vstack([sparse.csr_array(matrix), sparse.csr_array(np.array(rows))], "csr")
+
+
+def _gram(matrix: Matrix, weights: Floats) -> Floats:
+    product = (matrix * weights) @ matrix.T
+    return np.asarray(product if isinstance(product, np.ndarray) else product.toarray())
 
 
 @njit(cache=True)  # type: ignore[untyped-decorator]

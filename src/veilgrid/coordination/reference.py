@@ -253,10 +253,11 @@ class Central:
             active, reactive, limit = self.limits.row(number)
             limit -= self.limits.narrowing(number, interval)
             bound[position] = limit - active @ load_p[:, interval] - reactive @ load_q[:, interval]
-            picks_p.append(-active[buses])
-            picks_q.append(-reactive[buses])
-            places.append(offsets + interval)
-            owners.append(np.full(len(sites), position))
+            moved = np.flatnonzero((active[buses] != 0.0) | (reactive[buses] != 0.0))
+            picks_p.append(-active[buses[moved]])
+            picks_q.append(-reactive[buses[moved]])
+            places.append(offsets[moved] + interval)
+            owners.append(np.full(len(moved), position))
         shape = (len(self.rows), len(sites) * count)
         where = (np.concatenate(owners), np.concatenate(places))
         matrix = sparse.csr_matrix((np.concatenate(picks_p), where), shape=shape) @ inject_p

@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
+from scipy import sparse
 
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats, Integers, Network, Tree
@@ -150,19 +151,17 @@ class Limits:
         """Directions of the polygon's sides, (side,), radians."""
         return np.asarray(np.arange(POLYGON_SIDES) * (2.0 * np.pi / POLYGON_SIDES))
 
-    @cached_property
-    def shared_resistance(self) -> Floats:
-        """(bus, bus), per-unit: twice the resistance that two buses' paths share."""
-        return self._shared(self.tree.resistance_pu)
+    def shared_impedance(self, bus: int) -> tuple[Floats, Floats]:
+        """Return twice the resistance and reactance that each bus's path shares with this one's."""
+        return _row_of(self._shared[0], bus), _row_of(self._shared[1], bus)
 
     @cached_property
-    def shared_reactance(self) -> Floats:
-        """(bus, bus), per-unit: twice the reactance that two buses' paths share."""
-        return self._shared(self.tree.reactance_pu)
-
-    def _shared(self, impedance: Floats) -> Floats:
-        weighted = self.tree.path.multiply(2.0 * impedance[np.newaxis, :]).tocsr()
-        return np.asarray((weighted @ self.tree.subtree).toarray())
+    def _shared(self) -> list[sparse.csr_matrix]:
+        tree = self.tree
+        return [
+            tree.path.multiply(2.0 * impedance[np.newaxis, :]).tocsr() @ tree.subtree
+            for impedance in (tree.resistance_pu, tree.reactance_pu)
+        ]
 
     def excess(self, state: Flows, held: Integers | None = None) -> Floats:
         """Compute by how much each row is exceeded, (row, interval); <= 0 where it is kept.
@@ -240,10 +239,10 @@ class Limits:
             limit = self.squared_min if kind == 0 else self.squared_max
             invariant(limit is not None, "a row exists only where its limit does")
             sign = 1.0 if kind == 0 else -1.0
-            active, reactive = sign * self.shared_resistance[bus], sign * self.shared_reactance[bus]
+            active, reactive = (sign * one for one in self.shared_impedance(bus))
             bound = sign * (self.tree.slack_voltage_pu**2 - float(limit or 0.0))
         else:
-            member = np.asarray(self.tree.subtree[[bus]].toarray())[0]
+            member = _row_of(self.tree.subtree, bus)
             angle = self.angles[kind - 2]
             active, reactive = np.cos(angle) * member, np.sin(angle) * member
             bound = float(self.tree.rating_pu[bus] * INNER_RADIUS)
@@ -253,3 +252,9 @@ class Limits:
         """Return what a row limits (``voltage_min``, ``voltage_max``, ``rating``) and its bus."""
         kind, bus = divmod(number, len(self.tree))
         return ("voltage_min", "voltage_max", "rating")[min(kind, 2)], bus
+
+
+def _row_of(matrix: sparse.csr_matrix, index: int) -> Floats:
+    row, entries = np.zeros(matrix.shape[1]), slice(*matrix.indptr[index : index + 2])
+    row[matrix.indices[entries]] = matrix.data[entries]
+    return row
