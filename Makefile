@@ -12,7 +12,7 @@ DAYS ?= 300
 JOBS ?= 3
 COMETBFT ?= v0.38.27
 
-.PHONY: client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
+.PHONY: every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
 
 help:  ## list these targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -59,6 +59,9 @@ SEALED_DAYS ?= 200
 FIRST ?= 0
 fuzz-sealed: $(READY)  ## SEALED_DAYS=200 sealed days from seed FIRST=0 on: any weather, losses, a corrupt party, a lying site
 	$(BIN)/python -m tests.sealed.sealed_fuzz --seeds $(SEALED_DAYS) --first $(FIRST) $(if $(MODE),--mode $(MODE))
+
+every-day: $(READY)  ## all bundled days, or FOLDERS, sealed on different processors, also with tight limits
+	$(BIN)/python tests/e2e/sealed_every_day.py $(FOLDERS)
 
 TIGHT ?= ../shared/scenarios/yingkou-2023-11-09
 misreport: $(READY)  ## what a site gains by its best bid: six-bus, the bundled day, TIGHT with impedances times 3
