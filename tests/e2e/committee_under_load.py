@@ -26,6 +26,7 @@ from statistics import median
 from typing import Any
 
 from veilgrid.runtime.namespaces import Namespaces
+from veilgrid.runtime.tuning import tune
 from veilgrid.source.sender import Order, Sender, read_invitation
 
 COMMAND = (sys.executable, "-m", "veilgrid")
@@ -66,8 +67,9 @@ def follow(sender: Sender, number: int) -> None:
             line = [sender.question, result.round, number, said, result.award]
             os.write(1, json.dumps(line).encode() + b"\n")
         if sender.is_held:
-            changes = time.monotonic() + draw.expovariate(0.01) * offer.every_s
-            sender.rest(offer, lambda changes=changes: time.monotonic() > changes)
+            lasts_s = draw.expovariate(0.01) * offer.every_s
+            changes = time.monotonic() + lasts_s
+            sender.rest(offer, lambda changes=changes: time.monotonic() >= changes, lasts_s)
 
 
 def play_sources(folder: Path, questions: list[str]) -> None:
@@ -251,6 +253,7 @@ def main(words: list[str] | None = None) -> None:
     parser.add_argument("--kill", action="store_true", help="a party is away for a while")
     parser.add_argument("--play", type=Path, help=argparse.SUPPRESS)
     asked = parser.parse_args(words)
+    tune()
     if asked.play:
         play_sources(asked.play, asked.questions)
         return

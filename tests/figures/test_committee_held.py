@@ -1,5 +1,6 @@
 """Readings that count on, and a coordinator that hands parties something else than it got."""
 
+import struct
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -11,10 +12,12 @@ from test_standing_committee import run
 
 from veilgrid.figures.committee_message import Joined, Lapsed, RoundTime
 from veilgrid.machine import Decide, Effect, Event, Persist, Received, Send
+from veilgrid.mpc import Engine, bulk
 from veilgrid.mpc.message import Submission
 from veilgrid.mpc.rounds import Sent
 from veilgrid.source import message as wire
 from veilgrid.source.own_keys import OwnKeys
+from veilgrid.source.sharing import elements_of
 
 FIRST = {"meter-0": 1.0, "meter-1": 2.0, "meter-2": 4.0, "meter-3": 8.0}
 OPENING = wire.Opening(1, b"", (1, 2, 3), 1, 60)
@@ -140,3 +143,63 @@ def test_a_source_that_is_made_to_register_again_has_the_same_keys(tmp_path: Pat
         keys.close()
     assert drawn[0] == drawn[1]
     assert len({*drawn[0], *drawn[2]}) == 4
+
+
+def test_a_held_reading_is_checked_once_and_its_successor_anew(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A source that was valid must not get an invalid reading through on that verdict."""
+    checked, check = [], bulk._valid
+
+    def counting(mpc: Any, layout: Any, data: Any, *more: Any) -> Any:
+        checked.extend([len(data)] * (mpc.me == 1))
+        return check(mpc, layout, data, *more)
+
+    monkeypatch.setattr(bulk, "_valid", counting)
+    played = Meddling(agreed_on("sum", 4, 3, hold_s=240), [FIRST, {}, {"meter-1": 99.0}, {}])
+    assert [one["value"] for one in run(played)] == [15, 15, 13, 13]
+    assert checked == [4, 1]
+
+
+def test_a_party_that_lies_in_the_check_of_new_readings_alone_is_named(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The dispute computes the round again, and has to check the same readings then."""
+    gather, check, lying = Engine._gather, bulk._valid, []
+
+    def noting(mpc: Any, layout: Any, data: Any, *more: Any) -> Any:
+        lying.extend([mpc] * (type(mpc) is Engine and mpc.me == 4 and len(data) == 1))
+        return check(mpc, layout, data, *more)
+
+    def bent(mpc: Engine, field: Any, said: Any) -> Any:
+        return gather(mpc, field, said ^ 1 if mpc in lying else said)
+
+    monkeypatch.setattr(bulk, "_valid", noting)
+    monkeypatch.setattr(Engine, "_gather", bent)
+    played = Meddling(agreed_on("sum", 4, 4, hold_s=240), [FIRST, {"meter-1": 3.0}, FIRST])
+    last = run(played)[-1]
+    assert (last["value"], last["parties"]) == (15, ["p1", "p2", "p3"])
+
+
+def test_no_message_holds_a_reading_as_a_number_or_as_its_elements() -> None:
+    agreed, marked, sent = agreed_on("median", 4, 3, hold_s=240), 9.876543, []
+
+    class Tapped:
+        def __init__(self, machine: Any) -> None:
+            self.machine = machine
+
+        def handle(self, event: Event) -> list[Effect]:
+            if isinstance(event, Received):
+                sent.append(msgspec.msgpack.encode(event.message))
+            return self.machine.handle(event)
+
+    played = Played(agreed, [FIRST | {"meter-3": marked}, {}])
+    played.machine = Tapped(played.machine)
+    run(played, {name: Tapped(make(())) for name, make in parties_of(agreed).items()})
+    form, everything = agreed.form("meter-3"), b"".join(sent)
+    steps = round(marked * form.scale)
+    elements = b"".join(one.to_bytes(16, "little") for one in elements_of(form, marked))
+    numbers = [one.to_bytes(8, "little") for one in (steps, steps - form.lower)]
+    floats = [struct.pack(order, marked) for order in ("<d", ">d")]
+    assert b"meter-3" in everything
+    assert not [one for one in (elements, *numbers, *floats, b"9.876543") if one in everything]

@@ -1,13 +1,16 @@
 """A source believes the parties' signatures, and nothing that the coordinator says alone."""
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from veilgrid.errors import Unreachable
 from veilgrid.runtime.signing import fresh_signer
+from veilgrid.source import excerpt
 from veilgrid.source import message as wire
 from veilgrid.source import sender as module
 
@@ -66,3 +69,47 @@ def test_nothing_is_sent_before_every_party_has_the_keys(both: tuple[Any, Coordi
     coordinator.signers = [*PARTIES[:2], PARTIES[0]]
     assert sender.send(sender.offer(30), 2.0) is None
     assert coordinator.readings == []
+
+
+@pytest.mark.parametrize("lie", ["", "another page", "a changed page", "one signer", "nothing"])
+def test_of_a_long_figure_a_source_believes_its_own_signed_pages(
+    both: tuple[Any, Coordinator], lie: str
+) -> None:
+    """A coordinator that left it out would like to show it a page that does not name it."""
+    sender, coordinator = both
+    rejected = [{"source": name, "reason": "left out"} for name in ("s", *map(str, range(5000)))]
+    whole = json.dumps({"committee": "c", "round": 1, "value": 2, "rejected": rejected}).encode()
+    summary, pages = excerpt.paged(whole)
+    signers = PARTIES[: 1 if lie == "one signer" else 2]
+    signed = {f"p{k}": one.sign(excerpt.SUMMARY, summary).hex() for k, one in enumerate(signers)}
+    line = msgspec.json.encode(wire.SignedFigure(msgspec.Raw(summary), signed)).decode()
+    ask = coordinator.ask
+
+    def answered(method: str, path: str, message: Any, *more: Any) -> Any:
+        if not isinstance(message, wire.Reading):
+            return ask(method, path, message, *more)
+        own, other = excerpt.pages_for(pages, "s", wire.mark_of(message.submission.correction))
+        bent = {
+            "another page": pages[pages.index(own) - 1],
+            "a changed page": own.replace('"s"', '"t"'),
+        }
+        assert len(line + own + other) < len(whole) / 20
+        return wire.Answer(
+            "figure", summary="" if lie == "nothing" else line, pages=(bent.get(lie, own), other)
+        )
+
+    coordinator.ask = answered
+    result = sender.send(sender.offer(30), 2.0)
+    assert not result.is_counted
+    assert ("not signed" if lie else "left out") in result.reason
+    assert result.figure.get("rejected") == (None if lie else rejected[:1])
+
+
+def test_a_source_rests_until_the_parties_have_lost_its_reading(
+    both: tuple[Any, Coordinator],
+) -> None:
+    sender, coordinator = both
+    answers = [None, wire.Answer("again"), None]
+    coordinator.ask = lambda *_: answers.pop(0)
+    sender.rest(msgspec.structs.replace(OFFER, hold_s=3600, ask_s=1), lambda: False)
+    assert answers == [None]

@@ -8,6 +8,7 @@ import math
 import resource
 import ssl
 import time
+from asyncio import sslproto
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -39,6 +40,7 @@ from veilgrid.machine import NodeId, Received
 from veilgrid.runtime.member import NodeProcess
 from veilgrid.signature import verify
 from veilgrid.source import message as wire
+from veilgrid.source.excerpt import pages_for
 from veilgrid.source.message import Answer, Asking, Joining, Opening, OrderForm, Reading, RoundOffer
 
 POLL_S: Final = 25.0
@@ -46,6 +48,10 @@ POLL_S: Final = 25.0
 _BODY_MAX: Final = 1 << 20
 _HELD_OFFER_S: Final = 5.0
 """A round is offered so long at least where a late reading counts in the next one."""
+_ASKED_A_SECOND: Final = 50
+"""About so many resting sources ask each second whether their readings are still held."""
+_BUFFER: Final = 1 << 14
+"""Octets that asyncio sets aside for each connection; at its own 256 KiB they are gigabytes."""
 _OWN_FILES: Final = 64
 _LOOK_S: Final = 5.0
 _ASKING_S: Final = 60
@@ -96,6 +102,8 @@ class Intake:
     ) -> None:
         self._me, self._questions, self._credentials = me, questions, credentials
         self._host, self._port, self._answer_s = host, port, answer_s
+        self._count = sum(len(one.rows) for one in questions.values())
+        self._ask_s = math.ceil(self._count / _ASKED_A_SECOND)
         self._tickets = itertools.count(1)
         self._waiting: dict[int, asyncio.Future[Answer]] = {}
         self._lapses: dict[tuple[str, str], asyncio.Event] = {}
@@ -112,9 +120,9 @@ class Intake:
         """Serve sources and say when intervals end, until cancelled."""
         self._member, self._changed = member, asyncio.Event()
         self._context = self._credentials.open_context()
-        _allow_connections(
-            sum(len(one.rows) * (2 if one.file.hold_s else 1) for one in self._questions.values())
-        )
+        self._context.num_tickets = 0  # No source resumes a session.
+        sslproto.SSLProtocol.max_size = _BUFFER
+        _allow_connections(self._count)
         config = uvicorn.Config(
             Starlette(
                 routes=[
@@ -135,9 +143,9 @@ class Intake:
             proxy_headers=False,
             lifespan="off",
             ws="none",
-            timeout_keep_alive=math.ceil(2 * POLL_S),
+            timeout_keep_alive=math.ceil(2 * POLL_S) + self._ask_s,
             timeout_graceful_shutdown=1,
-            limit_concurrency=4 * sum(len(one.rows) for one in self._questions.values()) + 64,
+            limit_concurrency=4 * self._count + 64,
         )
         logging.getLogger("uvicorn.error").addFilter(_is_fault)
         config.load()
@@ -237,9 +245,9 @@ class Intake:
                 left = closes - time.monotonic()
                 if opening.number > last and left > 0:
                     form = agreed.form(source)
-                    offer = RoundOffer(
-                        opening, round(left, 3), agreed.file.every_s, hold_s=agreed.file.hold_s or 0
-                    )
+                    every_s, hold_s = agreed.file.every_s, agreed.file.hold_s or 0
+                    ask_s = max(self._ask_s, min(every_s, int(POLL_S))) if hold_s else 0
+                    offer = RoundOffer(opening, round(left, 3), every_s, hold_s=hold_s, ask_s=ask_s)
                     key = "order" if isinstance(form, OrderForm) else "form"
                     return _json(msgspec.structs.replace(offer, **{key: form}), 200)
             try:
@@ -252,6 +260,8 @@ class Intake:
         """Answer as soon as a source's reading is held no more; 204 while it still is."""
         asked = request.query_params
         lapse = self._lapses.get((asked.get("question", ""), asked.get("source", "")))
+        if lapse is not None and asked.get("wait") == "0":
+            return Response(status_code=204)
         try:
             if lapse is not None:
                 await asyncio.wait_for(lapse.wait(), POLL_S)
@@ -263,31 +273,35 @@ class Intake:
         joining = await _body(request, Joining)
         if isinstance(joining, Answer):
             return _answered(joining)
-        return await self._handed(request, joining)
+        return _answered(await self._handed(request, joining))
 
     async def _reading(self, request: Request) -> Response:
         """Answer when the round is over, with its figure; or at once, why a reading is too late."""
         reading = await _body(request, Reading)
         if isinstance(reading, Answer):
             return _answered(reading)
-        return await self._handed(request, reading)
+        answer, said = await self._handed(request, reading), reading.submission
+        if not answer.pages or "excerpt" not in request.query_params:
+            return _answered(answer)
+        own = pages_for(answer.pages, said.client, wire.mark_of(said.correction))
+        return _json(Answer("figure", summary=answer.summary, pages=own), 200)
 
-    async def _handed(self, request: Request, message: Joining | Reading) -> Response:
+    async def _handed(self, request: Request, message: Joining | Reading) -> Answer:
         question = request.query_params.get("question", "")
         if question not in self._questions:
-            return _answered(Answer("unknown", f"{question[:80]!r} is no question here"))
+            return Answer("unknown", f"{question[:80]!r} is no question here")
         ticket, file = next(self._tickets), self._questions[question].file
         wait_s = self._answer_s + (file.every_s if file.hold_s else 0)
         return await self._awaited(ticket, QuestionEvent(question, Handed(ticket, message)), wait_s)
 
-    async def _awaited(self, ticket: int, event: QuestionEvent, wait_s: float) -> Response:
+    async def _awaited(self, ticket: int, event: QuestionEvent, wait_s: float) -> Answer:
         """Hand an event to the machine, and answer what it says of the ticket."""
         waiting = self._waiting[ticket] = asyncio.get_running_loop().create_future()
         try:
             self._post(event)
-            return _answered(await asyncio.wait_for(waiting, wait_s))
+            return await asyncio.wait_for(waiting, wait_s)
         except TimeoutError:
-            return _answered(Answer("busy", "the parties have not answered in time; ask again"))
+            return Answer("busy", "the parties have not answered in time; ask again")
         finally:
             del self._waiting[ticket]
 
@@ -308,7 +322,7 @@ class Intake:
         try:
             event = QuestionEvent(question, Requested(int(time.time())))
             wait_s = self._answer_s + ROUND_WINDOWS * file.window_s
-            return await self._awaited(ticket, event, wait_s)
+            return _answered(await self._awaited(ticket, event, wait_s))
         finally:
             self._asking[question].discard(ticket)
 
@@ -382,7 +396,8 @@ def _stranger(source: str) -> Answer:
 
 
 def _answered(answer: Answer) -> Response:
-    return _json(answer, _CODES.get(answer.reason, 200))
+    whole = msgspec.structs.replace(answer, summary="", pages=())
+    return _json(whole, _CODES.get(answer.reason, 200))
 
 
 def _json(message: Any, code: int) -> Response:

@@ -10,7 +10,6 @@ from typing import Final
 
 import numpy as np
 from scipy.interpolate import PchipInterpolator
-from scipy.optimize import brentq
 from scipy.special import ndtr, ndtri
 from scipy.stats import binom
 
@@ -29,6 +28,8 @@ BOUND_FACTORS: Final = np.array([0.25, 0.5, 0.7, 0.85, 1.0, 1.25, 1.7, 4.0])
 POINT_MAX: Final = 200.0
 _SPREAD_MIN: Final = 1e-4
 _STEPS: Final = 4000
+_HALVINGS: Final = 34
+"""Quantiles are found to 6e-11 of what is installed."""
 ATOMS_MAX: Final = 100_000
 
 _Below = Callable[[Floats], Floats]
@@ -195,36 +196,27 @@ def tail_of(
         scores = np.stack([part.score(x) for part in parts])
         return np.asarray(weights @ ndtr(scores))
 
-    def quantile(level: float) -> float:
-        return _quantile(below, level, installed, step)
-
-    found = max(quantile(miss), floor)
+    quantiles = _quantiles(below, np.array([miss, *levels]), installed, step)
+    found = max(float(quantiles[0]), floor)
     return Tail(
         quantile=found,
         certified=floor,
         shortfall_mean=min(max(_mean_below(below, found, miss, step), floor), found),
         levels=np.asarray(levels, dtype=np.float64),
-        quantiles=np.array([quantile(level) for level in levels], dtype=np.float64),
+        quantiles=quantiles[1:],
     )
 
 
-def _quantile(below: _Below, level: float, installed: float, step: float) -> float:
-    """Return the largest power that the sum falls below with at most that probability."""
-
-    def gap(x: float) -> float:
-        return float(below(np.array([x]))[0]) - level
-
-    low, high = 0.0, installed + (step or 1e-9 * max(installed, 1.0))
-    if gap(low) >= 0.0:
-        crossing = low
-    elif gap(high) <= 0.0:
-        crossing = high
-    else:
-        crossing = float(brentq(gap, low, high, xtol=1e-10 * max(installed, 1.0)))
+def _quantiles(below: _Below, levels: Floats, installed: float, step: float) -> Floats:
+    """Return the largest powers that the sum falls below with at most these probabilities."""
+    low, width = np.zeros(len(levels)), installed + (step or 1e-9 * max(installed, 1.0))
+    for _ in range(_HALVINGS):
+        width /= 2
+        low = np.where(below(low + width) <= levels, low + width, low)
     if step:
         # Half a step above a multiple stands the probability to exceed it.
-        return float(min(np.floor(crossing / step + 0.5) * step, installed))
-    return min(crossing, installed)
+        low = np.floor(low / step + 0.5) * step
+    return np.minimum(low, installed)
 
 
 def _mean_below(below: _Below, quantile: float, miss: float, step: float) -> float:

@@ -56,6 +56,7 @@ from veilgrid.mpc.coordinator import (
 from veilgrid.mpc.message import Submission
 from veilgrid.mpc.rounds import Call, Close, Present, RoundVerdict, Sent, faults
 from veilgrid.signature import Signs, verify
+from veilgrid.source import excerpt
 from veilgrid.source import message as wire
 
 _WINDOW: Final = "window"
@@ -471,8 +472,21 @@ class CommitteeCoordinator:
             *kept,
             *(Send(name, published) for name in self._agreed.terms.seats),
             Decide(published),
-            self._answer(round_, wire.Answer("figure", figure=line.decode())),
+            self._answer(round_, self._with_summary(line, found.figure, alike)),
         ]
+
+    def _with_summary(
+        self, line: bytes, figure: bytes, alike: Mapping[str, PartyFigure]
+    ) -> wire.Answer:
+        """Return the answer to sources: the figure, and its summary if all have signed that."""
+        summary, pages = excerpt.paged(figure)
+        signatures = {name: one.summary_signature.hex() for name, one in alike.items()}
+        signed = wire.SignedFigure(msgspec.Raw(summary), signatures)
+        keys = {name: self._keys[NodeId(name)] for name in alike}
+        if not pages or len(wire.signers_of(signed, keys, excerpt.SUMMARY)) < len(alike):
+            return wire.Answer("figure", figure=line.decode())
+        short = msgspec.json.encode(signed).decode()
+        return wire.Answer("figure", figure=line.decode(), summary=short, pages=pages)
 
 
 def needed(records: Sequence[CoordinatorRecord]) -> list[CoordinatorRecord]:

@@ -1,11 +1,12 @@
 """Readings that count until their source replaces them, so that only who has changed sends again.
 
-A party takes its shares of a message from one round into the next, and checks them there like new
-ones. It knows the time of each session, so nobody can make a reading count for longer than agreed.
+A party takes its shares of a message from one round into the next, with what their check found.
+It knows the time of each session, so nobody can make a reading count for longer than agreed.
 """
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from itertools import compress
 from typing import Any
 
 from veilgrid.mpc import Engine, Steps
@@ -60,7 +61,7 @@ class HeldMailbox(KeyedMailbox):
             is_wanted = [name not in silent for name in self.clients]
             rows.take_over(former, former.is_present & ~rows.is_present & is_recent & is_wanted)
         self._former, self._is_closed = None, True
-        return [name for name in self.clients if name not in rows]
+        return list(compress(self.clients, (~rows.is_present).tolist()))
 
     def taken(self, mpc: Engine, flags: dict[str, str]) -> Steps[tuple[Mask, Words, Words]]:
         """Return whose inputs all parties have; nothing arrives from now on."""

@@ -72,6 +72,7 @@ class PartyFigure(msgspec.Struct, frozen=True, tag="Found"):
     number: int
     figure: bytes
     signature: bytes
+    summary_signature: bytes = b""
 
 
 class Published(msgspec.Struct, frozen=True, tag=True):

@@ -38,6 +38,7 @@ from veilgrid.mpc.message import Submission
 from veilgrid.mpc.rounds import Call, Ended, Entered, Outcome, Present, Sent
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signs, verify
+from veilgrid.source import excerpt
 from veilgrid.source import message as wire
 
 _LAG_S: Final = 30
@@ -278,7 +279,9 @@ class CommitteeParty:
         time_s = self._time_s(outcome.number)
         figure = figure_of(self._agreed, outcome, time_s, self._standings, marks)
         signature = self._signer.sign(wire.FIGURE, figure)
-        return [Send(self._coordinator, PartyFigure(outcome.number, figure, signature))]
+        summary, _ = excerpt.paged(figure)
+        second = self._signer.sign(excerpt.SUMMARY, summary) if summary else b""
+        return [Send(self._coordinator, PartyFigure(outcome.number, figure, signature, second))]
 
     def _on_published(self, published: Published) -> list[Effect]:
         if not self._is_signed(published.line):

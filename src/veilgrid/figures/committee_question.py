@@ -6,7 +6,7 @@ from functools import cached_property
 from typing import Any, Final, Protocol
 
 from veilgrid.figures import privacy_bulk
-from veilgrid.figures.aggregate import AggregateAnswer, Question, Source, answer_of
+from veilgrid.figures.aggregate import AggregateAnswer, Question, RoundPlan, Source, answer_of
 from veilgrid.figures.committee_memory import Standings, written
 from veilgrid.figures.history import conduct_of, reliabilities_of, standings_after
 from veilgrid.figures.privacy_round import PrivateRound
@@ -17,7 +17,7 @@ from veilgrid.figures.private_figure import (
     private_answer,
     private_question,
 )
-from veilgrid.figures.rounds import AggregateRound, program_of
+from veilgrid.figures.rounds import AggregateRound, planned_program
 from veilgrid.figures.trust import TrustSettings
 from veilgrid.mpc import Mailbox, Program
 from veilgrid.mpc.layout import Layout
@@ -82,23 +82,23 @@ class Exact:
         """Return what a source divides its reading by; 1 without baselines."""
         return 1.0 if self._plan.usual is None else float(self._plan.usual[row])
 
-    def _weighed(self, standings: Standings) -> AggregateRound:
-        """Return the round with the weights that follow from the past."""
+    def _weighed(self, standings: Standings) -> RoundPlan:
+        """Return the plan with the weights that follow from the past."""
         if not self._round.question.is_watched:
-            return self._round
+            return self._plan
         given = [one.reliability for one in self._round.sources]
         known = reliabilities_of(self._names, standings, self._round.settings, given)
-        return replace(self._round, reliabilities=tuple(known))
+        return replace(self._round, reliabilities=tuple(known)).plan()
 
     def program(self, mailbox: Mailbox, standings: Standings) -> Program:
         """Return the computation of one party, given what is remembered of sources."""
-        return program_of(self._weighed(standings), mailbox)
+        return planned_program(self._weighed(standings), mailbox)
 
     def answer(
         self, result: Mapping[str, Any], standings: Standings
     ) -> tuple[AggregateAnswer, dict[str, Any]]:
         """Return the figure, and what is told of it and, if watched, of its sources."""
-        found = answer_of(self._weighed(standings).plan(), result)
+        found = answer_of(self._weighed(standings), result)
         learnt = {}
         if self._round.question.is_watched:
             conducts = conduct_of(self._names, result)

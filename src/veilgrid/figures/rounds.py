@@ -65,8 +65,12 @@ def mailbox_of(round_: AggregateRound) -> Callable[..., Mailbox]:
 
 
 def program_of(round_: AggregateRound, mailbox: Mailbox) -> Program:
+    """Return the computation of one party for a round."""
+    return planned_program(round_.plan(), mailbox)
+
+
+def planned_program(plan: RoundPlan, mailbox: Mailbox) -> Program:
     """Return the computation of one party: take inputs, check them, answer."""
-    plan = round_.plan()
 
     def program(mpc: Engine) -> Steps[dict[str, Any]]:
         is_bulk = isinstance(mailbox, BulkMailbox | GatewayMailbox)

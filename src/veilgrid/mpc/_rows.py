@@ -2,6 +2,7 @@
 
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import compress
 from typing import Final
 
 import numpy as np
@@ -12,6 +13,10 @@ from veilgrid.mpc.client import CheckedSubmission, Mailbox
 from veilgrid.mpc.field import PRIME_FIELD, Words, words_of
 from veilgrid.mpc.message import Submission
 from veilgrid.mpc.prss import Members, client_words
+
+UNCHECKED: Final = 0
+VALID: Final = 1
+INVALID: Final = 2
 
 _SEED: Final = 16
 _DIGEST: Final = 32
@@ -29,6 +34,9 @@ class Rows:
         self._sets = key_sets(mailbox.n, mailbox.degree)
         self._own = [members for members in self._sets if mailbox.party in members]
         self.is_present = np.zeros(count, bool)
+        # What checks found of each message: before this computation, and by its end.
+        self.known = np.full(count, UNCHECKED, np.int8)
+        self.found = self.known.copy()
         self.sessions = np.empty(count, object)
         self.sessions.fill(mailbox.session)
         self.corrections = np.zeros((count, size, 2), np.uint64)
@@ -47,7 +55,7 @@ class Rows:
         return int(np.count_nonzero(self.is_present))
 
     def __iter__(self) -> Iterator[str]:
-        return (name for name, row in self.place.items() if self.is_present[row])
+        return compress(self.place, self.is_present.tolist())
 
     def __contains__(self, name: str) -> bool:
         row = self.place.get(name)
@@ -56,6 +64,7 @@ class Rows:
     def __setitem__(self, name: str, received: CheckedSubmission) -> None:
         row, said = self.place[name], received.submission
         self.sessions[row] = said.session
+        self.known[row] = self.found[row] = UNCHECKED
         self.corrections[row] = words_of(said.correction).reshape(-1, 2)
         self._digests[row] = np.frombuffer(received.digest, np.uint8)
         self._commitments[row] = np.frombuffer(b"".join(said.commitments), np.uint8).reshape(
@@ -81,8 +90,7 @@ class Rows:
         total = PRIME_FIELD.from_words(with_pad(self.corrections[row]))
         for place, members in enumerate(self._own):
             words = client_words(self._seeds[row, place].tobytes(), members, total.size)
-            part = PRIME_FIELD.scale(self._factors[place], PRIME_FIELD.from_words(words))
-            total = PRIME_FIELD.add(total, part)
+            PRIME_FIELD.accumulate(total, self._factors[place], PRIME_FIELD.from_words(words))
         return total
 
     def __getitem__(self, name: str) -> CheckedSubmission:
@@ -121,7 +129,10 @@ class Rows:
         """Copy some rows of another mailbox of the same party, clients and layout."""
         for name, own in vars(self).items():
             if isinstance(own, np.ndarray):
-                own[chosen] = getattr(other, name)[chosen]
+                kept = own[~chosen]  # Few, where most readings stay.
+                own[:] = getattr(other, name)
+                own[~chosen] = kept
+        self.known[chosen] = other.found[chosen]
 
     def mark(self) -> None:
         """Note that every client sent something that can be read."""

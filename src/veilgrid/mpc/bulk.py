@@ -29,11 +29,11 @@ from veilgrid.errors import RunAborted, invariant
 from veilgrid.mpc._bulk import column_sums, project
 from veilgrid.mpc._points import key_sets
 from veilgrid.mpc._round import Round, Steps
-from veilgrid.mpc._rows import Rows, RowSeeds, with_pad
+from veilgrid.mpc._rows import INVALID, UNCHECKED, VALID, Rows, RowSeeds, with_pad
 from veilgrid.mpc._shares import Shares
 from veilgrid.mpc.client import Enrolled, Mailbox
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field import PRIME, PRIME_FIELD, Words, encode_words, octets_of, words_of
+from veilgrid.mpc.field import PRIME, PRIME_FIELD, Words, encode_words, words_of
 from veilgrid.mpc.intake import agree_on_submissions
 from veilgrid.mpc.layout import Equal, Integers, Layout, Number, OneHot, Scaled, Spike
 from veilgrid.mpc.plain import Plain
@@ -345,7 +345,10 @@ def bulk_intake(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> Steps[BulkB
     """
     names, flags = mailbox.names, dict[str, str]()
     chosen, data, pads = yield from mailbox.taken(mpc, flags)
-    valid = yield from _valid(mpc, mailbox.layout, data, chosen, mailbox.told)
+    if isinstance(mailbox, BulkMailbox) and isinstance(data, np.ndarray):
+        valid = yield from _valid_once(mpc, mailbox, data, chosen)
+    else:
+        valid = yield from _valid(mpc, mailbox.layout, data, chosen, mailbox.told)
     mailbox.told("computing")
     for row in np.flatnonzero(chosen & ~valid):
         flags[names[row]] = "invalid"
@@ -373,7 +376,7 @@ def _agreed(
 ) -> Steps[Mask]:
     """Return whose submissions all parties hold: usually after comparing one digest."""
     table = mailbox.received.roster()
-    digest = hashlib.sha256(octets_of(table)).digest()
+    digest = hashlib.sha256(table.tobytes() + mailbox.received.known.tobytes()).digest()
     heard = yield Round(words_of(digest), label="roster digest")
     entries = table.reshape(-1, 5)
     # A seed that cannot be read shows in its readers' tables, and in those of who says it likewise.
@@ -382,6 +385,7 @@ def _agreed(
         is_there: Mask = (entries[:, :4] != 0).any(axis=1)
         flags.update({names[row]: "missing" for row in np.flatnonzero(~is_there)})
         return is_there
+    mailbox.received.known[:] = UNCHECKED  # Parties may differ in that, too.
     chosen = yield from agree_on_submissions(mpc, mailbox, names, flags)
     return np.array([name in chosen for name in names], bool)
 
@@ -409,6 +413,20 @@ def _shares(
             part = mpc.source.known(PRIME_FIELD, members, PRIME_FIELD.from_words(drawn))
             total[row] = PRIME_FIELD.add(total[row], part)
     return np.ascontiguousarray(total[:, :-1]), np.ascontiguousarray(total[:, -1])
+
+
+def _valid_once(mpc: Engine, mailbox: BulkMailbox, data: Words, chosen: Mask) -> Steps[Mask]:
+    """Return which inputs are valid; messages that all parties checked before are not again."""
+    rows = mailbox.received
+    if rows.known.any():
+        new = np.flatnonzero(chosen & (rows.known == UNCHECKED))
+        valid: Mask = chosen & (rows.known == VALID)
+        if len(new):
+            valid[new] = yield from _valid(mpc, mailbox.layout.of_rows(new), data[new], chosen[new])
+    else:
+        valid = yield from _valid(mpc, mailbox.layout, data, chosen, mailbox.told)
+    rows.found[chosen] = np.where(valid[chosen], VALID, INVALID)
+    return valid
 
 
 def _valid(

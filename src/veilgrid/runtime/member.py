@@ -14,7 +14,9 @@ import asyncio
 import contextlib
 import gc
 import logging
+import math
 import signal
+import time
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, Final
 
@@ -30,6 +32,9 @@ from veilgrid.runtime.wire import Codec
 
 _EARLY_MAX: Final = 10_000
 _DRAIN_S: Final = 2.0
+
+_DECIDED_S: Final = 0.25
+"""Outcomes that follow a line of the audit log so closely share it."""
 
 _log = logging.getLogger("veilgrid.node.audit")
 
@@ -83,6 +88,7 @@ class NodeProcess:
         self._journal = journal
         self._record_count = len(journal.records) if journal is not None else 0
         self._audit = audit
+        self._audited_s = -math.inf
         self._credentials = credentials
         self._compute_threads = compute_threads
         self._driver: Driver | None = None
@@ -234,7 +240,10 @@ class NodeProcess:
             self._endpoint.pause()
 
     def _decided(self, outcome: Any) -> None:
-        self._write_audit("decided")
+        # A line is synced, and a committee decides something for each of thousands of sources.
+        if time.monotonic() - self._audited_s >= _DECIDED_S:
+            self._write_audit("decided")
+            self._audited_s = time.monotonic()
         self._on_decide(outcome)
 
     def _write_audit(self, kind: str, /, **fields: str | int | float | bool) -> None:

@@ -1,6 +1,8 @@
 """The line to a committee's coordinator: JSON over HTTPS, kept open from question to question."""
 
 import http.client
+import selectors
+from functools import cache
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -11,6 +13,8 @@ from veilgrid.source.message import Answer
 
 REQUEST_S: Final = 60.0
 T = TypeVar("T")
+
+_context_for = cache(trusting)  # One for all sources of a gateway.
 
 
 class Line:
@@ -26,7 +30,7 @@ class Line:
 
     def __init__(self, host: str, port: int, coordinator: str, authority: str) -> None:
         self._host, self._port, self._coordinator = host, port, coordinator
-        self._context = trusting(authority)
+        self._context = _context_for(authority)
         self._connection: http.client.HTTPSConnection | None = None
 
     def ask(
@@ -45,7 +49,8 @@ class Line:
         body = None if message is None else msgspec.json.encode(message)
         try:
             connection = self._connection
-            if connection is None or connection.sock is None:  # Never dialled, or closed there.
+            if connection is None or _is_closed(connection):
+                self.close()
                 connection = self._dialled()
             connection.sock.settimeout(wait_s)
             connection.request(method, path, body, {"Content-Type": "application/json"})
@@ -81,3 +86,12 @@ class Line:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+
+
+def _is_closed(connection: http.client.HTTPSConnection) -> bool:
+    """Return whether the other end has hung up: between two requests it says nothing else."""
+    if connection.sock is None:
+        return True
+    with selectors.DefaultSelector() as selector:
+        selector.register(connection.sock, selectors.EVENT_READ)
+        return bool(selector.select(0))

@@ -107,6 +107,8 @@ class RoundOffer(msgspec.Struct, frozen=True, omit_defaults=True):
         One of the two: of a reading, or of an order in a market.
     hold_s
         So long a reading counts unless it is replaced; 0: in one round.
+    ask_s
+        So often a source may ask whether its reading is still held.
     """
 
     opening: Opening
@@ -115,6 +117,7 @@ class RoundOffer(msgspec.Struct, frozen=True, omit_defaults=True):
     form: ReadingForm | None = None
     order: OrderForm | None = None
     hold_s: int = 0
+    ask_s: int = 0
 
 
 class Enrolment(msgspec.Struct, frozen=True):
@@ -188,12 +191,16 @@ class Answer(msgspec.Struct, frozen=True):
         The same for people.
     receipts
         With ``registered``: of each member in order, its signature that it has the keys.
+    summary, pages
+        In place of a long ``figure``: see :mod:`veilgrid.source.excerpt`.
     """
 
     reason: str
     detail: str = ""
     figure: str = ""
     receipts: tuple[bytes, ...] = ()
+    summary: str = ""
+    pages: tuple[str, ...] = ()
 
 
 class SignedFigure(msgspec.Struct, frozen=True):
@@ -287,7 +294,7 @@ def signed(committee: str, domain: str, signer: Signs, *about: Any) -> bytes:
     return signer.sign(domain, statement(committee, *about))
 
 
-def signers_of(line: SignedFigure, keys: Mapping[str, bytes]) -> list[str]:
+def signers_of(line: SignedFigure, keys: Mapping[str, bytes], domain: str = FIGURE) -> list[str]:
     """Return which of these parties have signed a figure."""
     octets = bytes(line.figure)
     found = []
@@ -296,7 +303,7 @@ def signers_of(line: SignedFigure, keys: Mapping[str, bytes]) -> list[str]:
             signature = bytes.fromhex(text)
         except ValueError:
             continue
-        if party in keys and verify(keys[party], FIGURE, octets, signature):
+        if party in keys and verify(keys[party], domain, octets, signature):
             found.append(party)
     return sorted(found)
 

@@ -18,6 +18,7 @@ from veilgrid.errors import ConfigError, Finding, HandshakeFailed, SetupError, U
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
 from veilgrid.source import message as wire
+from veilgrid.source.excerpt import SUMMARY, excerpt_of
 from veilgrid.source.line import REQUEST_S, Line
 from veilgrid.source.own_keys import OwnKeys, RegisteredKeys
 from veilgrid.source.sharing import (
@@ -45,9 +46,10 @@ class Result:
     reason
         Why not, or empty.
     figure
-        What the parties signed; empty if the round has none.
+        What the parties signed; empty if the round has none. Of long lists it has the source's own
+        entries alone, and says ``excerpt`` then.
     line
-        The same with their signatures, as in a file of figures.
+        The same with their signatures, as in a file of figures; empty of an excerpt.
     question
         Empty where the committee has only one.
     award
@@ -142,16 +144,14 @@ class Sender:
         self._parties = tuple(bytes.fromhex(one.verify_key) for one in invitation.parties)
         who = invitation.host, invitation.port, invitation.coordinator
         self._line = Line(*who, invitation.authority)
-        self._second_line = Line(*who, invitation.authority)
-        self._watch: threading.Thread | None = None
-        self._is_closed = False
+        self._closed = threading.Event()
         self.is_held = False
 
     def __enter__(self) -> "Sender":
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._is_closed = True
+        self._closed.set()
         self._line.close()
         if self._closes:
             self._own.close()
@@ -251,12 +251,13 @@ class Sender:
         signature = wire.signed(self._committee, wire.READING, self._own.signer, *about)
         wait_s = offer.closes_in_s + REQUEST_S + (offer.every_s if offer.hold_s else 0)
         try:
-            answer = self._insisted("/reading", wire.Reading(said, signature), wait_s)
+            where = self._path("/reading", excerpt=1)
+            answer = self._insisted(where, wire.Reading(said, signature), wait_s)
         except Unreachable as error:
             return Result(number, False, f"{error}; the reading may have counted all the same")
         match answer.reason:
             case "figure":
-                result = self._read(number, answer.figure, wire.mark_of(said.correction))
+                result = self._read(number, answer, wire.mark_of(said.correction))
                 padded = result.figure.get("awards", {}).get(source)
                 if offer.order is None or padded is None:
                     return result
@@ -272,43 +273,60 @@ class Sender:
             case _:
                 return Result(number, False, f"{answer.reason}: {answer.detail}")
 
-    def rest(self, offer: wire.RoundOffer, has_changed: Callable[[], bool]) -> None:
-        """Wait for as long as the parties hold the last reading and it is still right."""
-        if self._watch is None or not self._watch.is_alive():
-            self._watch = threading.Thread(target=self._until_lapsed, daemon=True)
-            self._watch.start()
-        # Sources that began together do not all send anew in the same round.
-        part = secrets.SystemRandom().uniform(0.5, 0.9)
-        deadline = time.monotonic() + part * (offer.hold_s - 2 * offer.every_s)
-        while self._watch.is_alive() and time.monotonic() < deadline and not has_changed():
-            self._watch.join(min(offer.every_s / 2, _LOOK_S))
+    def rest(
+        self, offer: wire.RoundOffer, has_changed: Callable[[], bool], look_s: float | None = None
+    ) -> None:
+        """Wait for as long as the parties hold the last reading and it is still right.
 
-    def _until_lapsed(self) -> None:
-        line, where = self._second_line, self._path("/held")
+        ``has_changed`` is called every ``look_s``, or else twice an interval.
+        """
+        # Sources that began together neither ask nor send anew all at once.
+        part, now = secrets.SystemRandom().uniform(0.5, 0.9), time.monotonic()
+        deadline = now + part * (offer.hold_s - 2 * offer.every_s)
+        look_s = look_s or min(offer.every_s / 2, _LOOK_S)
+        ask_s = part * (offer.ask_s or offer.every_s)
+        look_at, ask_at = now + look_s, now + ask_s
+        while (due := min(look_at, ask_at)) < deadline:
+            if self._closed.wait(due - time.monotonic()):
+                return
+            if due == look_at:
+                if has_changed():
+                    return
+                look_at = time.monotonic() + look_s
+            elif self._has_lapsed():
+                return
+            else:
+                ask_at = time.monotonic() + ask_s
+
+    def _has_lapsed(self) -> bool:
         try:
-            while not self._is_closed and line.ask("GET", where, None, wire.Answer) is None:
-                continue
+            return self._line.ask("GET", self._path("/held", wait=0), None, wire.Answer) is not None
         except (Unreachable, HandshakeFailed) as error:
             self._tell(f"{error}; the reading is sent anew")
-        finally:
-            line.close()
+            return True
 
-    def _read(self, number: int, line: str, mark: str) -> Result:
+    def _read(self, number: int, answer: wire.Answer, mark: str) -> Result:
         """Return what the parties have signed of this source; nobody else is believed."""
         invitation = self.invitation
-        figure, reasons, signers = _opened(line, invitation.parties)
+        line, domain = answer.figure, wire.FIGURE if answer.figure else SUMMARY
+        figure, signers = _opened(line or answer.summary, domain, invitation.parties)
+        unsigned = f"the answer is not signed by more than {invitation.degree} parties"
+        if len(signers) <= invitation.degree:
+            return Result(number, False, unsigned)
+        figure = figure if line else excerpt_of(figure, answer.pages, invitation.source, mark) or {}
+        if not figure:
+            return Result(number, False, unsigned)
         if "renewed" in figure:  # What is held counts from the next round on if it came late.
             number = max(number, figure["round"])
         about = figure["committee"], figure.get("question", ""), figure["round"]
-        is_this = about == (invitation.committee, self.question, number)
-        if len(signers) <= invitation.degree or not is_this:
-            reason = f"the answer is not signed by more than {invitation.degree} parties"
-            return Result(number, False, reason)
+        if about != (invitation.committee, self.question, number):
+            return Result(number, False, unsigned)
         self.is_held = mark in figure.get("renewed", ())
         if "withheld" in figure:
             return Result(number, False, figure["withheld"], figure, line)
         if mark not in figure.get("renewed", [mark]):
             return Result(number, False, "the figure does not have this message", figure, line)
+        reasons = {one["source"]: one["reason"] for one in figure.get("rejected", [])}
         reason = reasons.get(invitation.source, "")
         return Result(number, not reason, reason, figure, line)
 
@@ -334,7 +352,7 @@ class Sender:
         signature = wire.signed(self._committee, wire.ENROLMENT, inviter, *about)
         enrolment = wire.Enrolment(source, signer.verify_key, signature)
         joining = wire.Joining(members, degree, enrolment, said)
-        answer = self._insisted("/join", joining)
+        answer = self._insisted(self._path("/join"), joining)
         if answer.reason == "busy":
             raise Unreachable(answer.detail)
         if answer.reason != "registered":
@@ -359,7 +377,7 @@ class Sender:
         reason = Unreachable(f"{self.invitation.coordinator} gives no answer")
         for _ in range(_ATTEMPTS):
             try:
-                found = self._line.ask("POST", self._path(path), message, wire.Answer, wait_s)
+                found = self._line.ask("POST", path, message, wire.Answer, wait_s)
             except Unreachable as error:
                 reason = error
                 self._tell(f"{error}; sending it again")
@@ -372,14 +390,15 @@ class Sender:
 
 @lru_cache(maxsize=8)
 def _opened(
-    line: str, parties: tuple[wire.PartyKey, ...]
-) -> tuple[Mapping[str, Any], Mapping[str, str], list[str]]:
-    """Return a figure, why sources did not count, and its signers; once for a gateway's sources."""
-    found = msgspec.json.decode(line, type=wire.SignedFigure)
-    figure = json.loads(bytes(found.figure))
-    reasons = {one["source"]: one["reason"] for one in figure.get("rejected", [])}
+    line: str, domain: str, parties: tuple[wire.PartyKey, ...]
+) -> tuple[Mapping[str, Any], list[str]]:
+    """Return a figure or its summary, and the signers; once for a gateway's sources."""
+    try:
+        found = msgspec.json.decode(line, type=wire.SignedFigure)
+    except msgspec.DecodeError:
+        return {}, []
     keys = {one.node: bytes.fromhex(one.verify_key) for one in parties}
-    return figure, reasons, wire.signers_of(found, keys)
+    return json.loads(bytes(found.figure)), wire.signers_of(found, keys, domain)
 
 
 def _elements(offer: wire.RoundOffer, said: float | Order) -> list[int]:
