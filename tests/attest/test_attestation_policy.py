@@ -32,6 +32,12 @@ def test_a_sound_file_is_read() -> None:
     assert policy.revoked.advisories == ("INTEL-SA-00615",)
 
 
+@pytest.mark.parametrize("status", ["TDRelaunchAdvised", "TDRelaunchAdvisedConfigurationNeeded"])
+def test_statuses_of_a_relaunched_domain_can_be_named(status: str) -> None:
+    policy = parse_policy(GOOD.replace("SWHardeningNeeded", status), "policy")
+    assert status in policy.program[0].statuses
+
+
 def test_what_a_file_does_not_say_is_strict() -> None:
     """A forgotten key must not open a door."""
     policy = parse_policy("format = 1", "policy")
