@@ -1,5 +1,6 @@
 """How many rows one round takes, found out before a large file is read."""
 
+import os
 from pathlib import Path
 from typing import Final
 
@@ -8,8 +9,13 @@ from veilgrid.errors import Finding, InputError
 INPUTS_MAX: Final = 1_000_000
 """Sources or devices of a round, whose parties run in this process."""
 
-ORDERS_MAX: Final = 500_000
-"""Orders of a round of the market: each is looked at again and again, so all shares are kept."""
+_ORDER_OCTETS: Final = 16_000
+"""Memory for an order of a market: each is looked at again and again, so all shares are kept."""
+
+_MEMORY: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+ORDERS_MAX: Final = min(INPUTS_MAX, max(_MEMORY // _ORDER_OCTETS, INPUTS_MAX // 2))
+"""Orders of a round: half a million, and up to a million where the machine has memory for them."""
 
 _CHUNK: Final = 1 << 22
 

@@ -33,7 +33,11 @@ def added(values: Floats) -> Floats:
 
 def matmul(left: Floats, right: Floats) -> Floats:
     """Multiply a matrix (row, inner) with another one (inner, column)."""
-    return added(left[:, np.newaxis, :] * right.T[np.newaxis, :, :])
+    out = np.zeros((len(left), right.shape[1]))
+    for own, row in zip(out, left, strict=True):
+        used = np.flatnonzero(row)  # A row of a network is about one feeder of many.
+        own[:] = added(row[used] * right[used].T)
+    return out
 
 
 def inverse(matrix: Floats) -> Floats:

@@ -47,12 +47,13 @@ def _played(
     flags = [(one["participant"], one["kind"]) for one in report["flags"]]
     # What a committee refuses was not made by honest software; a broken row of a file may be.
     flags += [(one["participant"], "rejected") for one in report["rejected"] if "row" not in one]
+    kinds: dict[str, set[str]] = {}
+    for who, kind in flags:
+        kinds.setdefault(who, set()).add(kind)
     after = {
-        one: next_weight(
-            weights.get(one, 1.0), frozenset(kind for who, kind in flags if who == one)
-        )
+        one: next_weight(weights.get(one, 1.0), frozenset(kinds.get(one, ())))
         for one in sorted(members)
-        if one in weights or any(who == one for who, _ in flags)
+        if one in weights or one in kinds
     }
     told = {
         "number": number,

@@ -32,6 +32,9 @@ FRESH_GRAIN: Final = POWER_BITS - 12
 """Places that stay shut of prices where other limits bind than lately: who forces one to bind by a
 lie learns what others draw no finer than that."""
 
+_DUALS_KEPT: Final = 6
+"""Of an interval, those used last; in a large network each has megabytes."""
+
 ENTRY_MAX: Final = 2.0**30
 """Largest public number of a dual, price units; far above any price."""
 
@@ -335,12 +338,13 @@ def public_of(register: Register, active: ActiveSet) -> bytes:
 
 
 def _ready_of(register: Register, active: ActiveSet, interval: int) -> EncodedDual:
-    """Return one interval's dual on a fixed active set, prepared once for a register."""
+    """Return one interval's dual on a fixed active set."""
     rows = tuple(sorted(active.rows[interval].items()))
-    key = (interval, active.price[interval], rows, register.softness[interval], register.inner)
-    if key not in register.prepared:
-        register.prepared[key] = _ready(register, active, interval)
-    found: EncodedDual = register.prepared[key]
+    key = (active.price[interval], rows, register.softness[interval], register.inner)
+    recent: dict[object, EncodedDual] = register.prepared.setdefault(interval, {})
+    found = recent[key] = recent.pop(key, None) or _ready(register, active, interval)
+    if len(recent) > _DUALS_KEPT:
+        del recent[next(iter(recent))]
     return found
 
 

@@ -7,11 +7,11 @@ exchange, and no network row is exceeded. Everything is linear in shares: no mes
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import compress
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.alike import SIDES, added, matmul
+from veilgrid.coordination.alike import SIDES, added
 from veilgrid.coordination.register import EXCESS_TOLERANCE, FACTOR_BITS, POWER_BITS, factors
 from veilgrid.grid.lindistflow import POLYGON_SIDES
 from veilgrid.grid.network import Floats
@@ -32,6 +32,8 @@ class Looks(NamedTuple):
 
 
 EVERYTHING: Final = Looks()
+
+Moved = Literal["drop", "active", "reactive"]
 
 Flagged = tuple[str, int, int, Words]
 """What is wrong, in which interval, with which row or branch, and by how much (shared)."""
@@ -132,27 +134,40 @@ class Slacks:
 
     def _corrected_drop(self, result: StepResult) -> Words:
         """Return the drops (bus, interval) that the targets cause, scale 2**62."""
-        limits, register = self.register.limits, self.register
-        if limits.are_absent:
+        if self.register.limits.are_absent:
             return self.flow.drop
-        response_p = register.impedances[0] * register.inverse_penalty_p
-        response_q = register.impedances[1] * register.inverse_penalty_q
-        return self._corrected(result, self.flow.drop, response_p, response_q)
+        return self._corrected(result, self.flow.drop, "drop")
 
-    def _corrected(
-        self, result: StepResult, base: Words, response_p: Floats, response_q: Floats
-    ) -> Words:
+    def _response(self, moved: Moved, number: int | None) -> Floats:
+        """Return how drops, or flows of rated branches, follow a row's shadow price or the price.
+
+        It takes the square of the buses, so it is worked out once for all intervals and steps.
+        """
+        register = self.register
+        if (moved, number) not in register.prepared:
+            price = np.ones(register.bus_count), np.zeros(register.bus_count)
+            row = price if number is None else register.row(number)[:2]
+            if moved == "drop":
+                matrices = dict(enumerate(register.impedances))
+            else:
+                matrices = {int(moved == "reactive"): register.members[register.limits.rated]}
+            inverse = register.inverse_penalty_p, register.inverse_penalty_q
+            parts = [added(matrix * inverse[k] * row[k]) for k, matrix in matrices.items()]
+            register.prepared[moved, number] = sum(parts)
+        found: Floats = register.prepared[moved, number]
+        return found
+
+    def _corrected(self, result: StepResult, base: Words, what: Moved) -> Words:
         """Subtract what prices move: ``base - response (rows' dual)``, each (bus, interval)."""
         units = self.register.unit * self.register.softness
-        to_price = factors(np.outer(added(response_p), units))
+        to_price = factors(np.outer(self._response(what, None), units))
         price = np.concatenate([dual[:1] for dual in result.duals])
         moved = PRIME_FIELD.multiply(encode_words(to_price), np.tile(price, (len(base), 1)))
         out = PRIME_FIELD.subtract(base.reshape(-1, 2), moved).reshape(base.shape)
         for interval, dual in enumerate(self._duals):
             if not dual.numbers:
                 continue
-            matrix = matmul(response_p, dual.active[1:].T)
-            matrix = matrix + matmul(response_q, dual.reactive[1:].T)
+            matrix = np.array([self._response(what, number) for number in dual.numbers]).T
             steps = factors(matrix * units[interval])
             words = encode_words(steps.ravel()).reshape(*matrix.shape, 2)
             moved = apply_matrix(words, np.ascontiguousarray(result.duals[interval][1:]))
@@ -214,18 +229,11 @@ class Slacks:
         rated = limits.rated.tolist()
         if not rated:
             return
-        subtree = register.members[limits.rated]
         scaled = encode([2**FACTOR_BITS])
-        for base, inverse_penalty, is_reactive in (
-            (self.flow.active, register.inverse_penalty_p, False),
-            (self.flow.reactive, register.inverse_penalty_q, True),
-        ):
+        for base, is_reactive in ((self.flow.active, False), (self.flow.reactive, True)):
             wide = PRIME_FIELD.scale(scaled, np.ascontiguousarray(base[rated]).reshape(-1, 2))
             wide = wide.reshape(len(rated), -1, 2)
-            nothing = np.zeros_like(subtree)
-            response = subtree * inverse_penalty
-            pair = (nothing, response) if is_reactive else (response, nothing)
-            flows = self._corrected(result, wide, *pair)
+            flows = self._corrected(result, wide, "reactive" if is_reactive else "active")
             charge = register.charging_flow[limits.rated] if is_reactive else np.zeros(len(rated))
             inside = BOX_SHARE * self._ratings(todo) - register.inner
             for sign in (1.0, -1.0):
