@@ -26,6 +26,9 @@ LIMIT_TOLERANCE = 1e-7
 ROWS_PER_PASS = 6
 """So many of the worst exceeded rows of an interval join the central problem in one pass."""
 
+SITES_AT_ONCE = 128
+"""Sites that plan alone are solved so many at a time: 10,000 at once take 8 GB."""
+
 SITES_PER_ROW = 20
 """More join in a large network, one for so many sites: else passes grow with its feeders."""
 
@@ -65,7 +68,16 @@ def alone(day: Day) -> Coordination:
     Network limits do not enter: nobody looks at the network. A site whose devices could not carry
     out its part chooses anew by itself.
     """
-    sites = list(day.sites)
+    starts = range(0, len(day.sites), SITES_AT_ONCE)
+    parts = [_alone(day, list(day.sites[start : start + SITES_AT_ONCE])) for start in starts]
+    solutions, plans, prices = zip(*parts, strict=True)
+    failed = (one for one in solutions if one.status is not SolveStatus.OPTIMAL)
+    setpoints = [x for plan in plans for x in plan]
+    return _coordination(day, next(failed, solutions[0]), setpoints, np.concatenate(prices))
+
+
+def _alone(day: Day, sites: list[Site]) -> tuple[Solution, list[Floats], Floats]:
+    """Solve some sites side by side; return their set-points and prices as well."""
     count = day.interval_count
     own = stack(sites)
     inject = sparse.block_diag([site.inject_p for site in sites], format="csc")
@@ -98,7 +110,7 @@ def alone(day: Day) -> Coordination:
         if is_solved and is_broken(site, x):
             setpoints[index] = chosen_alone(day, site)
     price = -solution.multipliers[len(own.lower) : len(own.lower) + len(demand)]
-    return _coordination(day, solution, setpoints, price.reshape(len(sites), count))
+    return solution, setpoints, price.reshape(len(sites), count)
 
 
 def mixed_alone(day: Day, site: Site) -> MixedSolution:
