@@ -5,6 +5,7 @@
 Sources are threads of a few processes that have nothing but their invitations; each has its own
 keys and connection. A twentieth is silent, a hundredth is out of bounds, and a hundredth changes
 in every interval. Each figure is compared with what follows from the inputs that counted.
+In the end the organisations are moved apart, by `--then-ms` there and back.
 """
 
 import argparse
@@ -32,7 +33,9 @@ from veilgrid.source.sender import Order, Sender, read_invitation
 COMMAND = (sys.executable, "-m", "veilgrid")
 UPPER, FAILURE, TRIM = 12, 0.02, 0.3
 TIERS = ("household", "household", "aggregator")
-A_PROCESS = 250
+PROCESSES = 8
+AHEAD = 250
+"""More sources are started when all but so many count."""
 QUESTIONS = {
     "mean": f"function=trimmed-mean trim={TRIM}",
     "capacity": "function=capacity step=1",
@@ -89,8 +92,9 @@ class Hosts:
 
     def __init__(self, folder: Path, asked: argparse.Namespace, held: ExitStack) -> None:
         self.folder, self.asked, self.held = folder, asked, held
+        self.each = min(max(asked.sources // PROCESSES, 250), 1000)
         self.names = [f"o{k + 1}" for k in range(asked.parties)]
-        self.network = held.enter_context(Namespaces(self.names, asked.delay_ms / 1000))
+        self.network = held.enter_context(Namespaces(self.names, 0.0))
 
     def call(self, *words: object) -> None:
         told = [*COMMAND, *map(str, words)]
@@ -132,7 +136,7 @@ class Hosts:
     def sources(self, first: int) -> None:
         own = self.folder / f"sources-{first}"
         own.mkdir()
-        for number in range(first, min(first + A_PROCESS, self.asked.sources)):
+        for number in range(first, min(first + self.each, self.asked.sources)):
             if not is_silent(number):
                 name = f"m{number}.invitation"
                 (self.folder / "o1/invitations" / name).rename(own / name)
@@ -176,10 +180,10 @@ def run(hosts: Hosts) -> list[dict[str, Any]]:
     victim = [hosts.node(name, f"{name}-party") for name in hosts.names[1:]][-1]
     honest = sum(not is_silent(k) and not is_lying(k) for k in range(asked.sources))
     figures, seen, began = hosts.figures(), [], time.monotonic()
-    waiting, counted = list(range(0, asked.sources, A_PROCESS)), {}
+    waiting, counted = list(range(0, asked.sources, hosts.each)), {}
     frequent = [name for name in asked.questions if name != "market"] or asked.questions
     while (least := min(counted.get(name, 0) for name in frequent)) < honest:
-        while waiting and (not asked.hold or least >= 0.9 * waiting[0] - A_PROCESS):
+        while waiting and (not asked.hold or least >= 0.9 * waiting[0] - AHEAD):
             hosts.sources(waiting.pop(0))
         seen.append(next(figures))
         counted[seen[-1]["question"]] = seen[-1].get("accepted", 0)
@@ -205,6 +209,14 @@ def run(hosts: Hosts) -> list[dict[str, Any]]:
             )
         ],
     )
+    if asked.then_ms:
+        hosts.network.delay(asked.then_ms / 2000)
+        began, start = time.monotonic(), len(seen)
+        while (passed := time.monotonic() - began) < min(asked.seconds, 60):
+            seen.append(next(figures))
+        for name in frequent:
+            own = [one for one in seen[start:] if one["question"] == name]
+            show(f"{name}, round trips of {asked.then_ms:g} ms", own, honest, passed)
     time.sleep(3 + asked.sources / 1000)  # Sources write down what they were told.
     return seen
 
@@ -247,7 +259,7 @@ def check(folder: Path, figures: list[dict[str, Any]], count: int) -> None:
 def main(words: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     usual = {"parties": 5, "sources": 2000, "seconds": 600, "every": 1, "hold": 3600}
-    for name, default in (usual | {"window": 0.1, "patience": 10.0, "delay-ms": 0.0}).items():
+    for name, default in (usual | {"window": 0.1, "patience": 10.0, "then-ms": 20.0}).items():
         parser.add_argument(f"--{name}", type=type(default), default=default)
     parser.add_argument("--questions", nargs="+", choices=QUESTIONS, default=list(QUESTIONS))
     parser.add_argument("--kill", action="store_true", help="a party is away for a while")

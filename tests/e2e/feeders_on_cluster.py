@@ -24,7 +24,7 @@ TABLES = ("days", "buses", "branches", "devices", "substation", "settlement")
 
 
 def write_feeders(folder: Path, feeders: int, days: int) -> list[str]:
-    """Write feeders like the six-bus one: each has its own size, each day its own weather."""
+    """Write feeders like six-bus without its generator: each of its own size, with its weather."""
     usual = bundled_scenarios()["six-bus"]
     text = (usual / "scenario.toml").read_text(encoding="utf-8")
     for feeder in range(feeders):
@@ -35,6 +35,8 @@ def write_feeders(folder: Path, feeders: int, days: int) -> list[str]:
             own.mkdir(parents=True)
             for file in usual.glob("*.csv"):
                 (own / file.name).write_bytes(file.read_bytes())
+            devices = pd.read_csv(own / "devices.csv", dtype=str)
+            devices[devices["kind"] != "generator"].to_csv(own / "devices.csv", index=False)
             for name, factor in (("load_p_mw", size), ("available_mw", draw.uniform(0.3, 1.0))):
                 table = pd.read_csv(own / f"{name}.csv", index_col=0)
                 (table * factor).round(6).to_csv(own / f"{name}.csv")

@@ -132,6 +132,11 @@ class Namespaces:
         """Let no packet pass from or to these namespaces; none: all links are whole again."""
         self._cut = frozenset(socket.inet_aton(self.host(node)) for node in nodes)
 
+    def delay(self, delay_s: float) -> None:
+        """Hold packets up from now on, one way, in links that began without a delay."""
+        invariant(not self._by_kernel, "only own links change their delay")
+        self._delay_s = delay_s
+
     def round_trip_s(self) -> float:
         """Measure between the first two processes, as the median of some octets' way and back."""
         here, there = self._nodes[:2]
@@ -211,7 +216,6 @@ class Namespaces:
 
     def _carry(self) -> None:
         """Carry packets to where they go, each after the delay, until told to stop."""
-        delay_s = 0.0 if self._by_kernel else self._delay_s
         waiting: deque[tuple[float, int, bytes]] = deque()
         watched = [self._stop, *self._devices.values()]
         while True:
@@ -219,6 +223,7 @@ class Namespaces:
             ready, _, _ = select.select(watched, [], [], wait)
             if self._stop in ready:
                 return
+            delay_s = 0.0 if self._by_kernel else self._delay_s
             for device in ready:
                 for packet in self._read(device):
                     target = self._devices.get(packet[_DESTINATION])
