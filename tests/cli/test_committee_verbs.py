@@ -35,7 +35,7 @@ def test_a_committee_is_written_whole(tmp_path: Path, meters: Path) -> None:
     assert [one["role"] for one in told["processes"]] == ["coordinator", *["party"] * 5]
     settings = read_settings(folder / "nodes" / "party-4.toml")
     agreed = agreed_of(settings)[""]
-    assert (agreed.terms.degree, len(agreed.terms.seats)) == (2, 5)
+    assert (agreed.terms.degree, len(agreed.terms.parties)) == (2, 5)
     assert [one.upper for one in agreed.file.source] == [12.5, 400]
     paths = sorted((folder / "invitations").iterdir())
     assert [path.name for path in paths] == ["b-..-c.invitation", "meter 1.invitation"]

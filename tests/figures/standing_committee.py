@@ -39,8 +39,8 @@ def agreed_on(function: str, count: int, parties: int = 4, **more: Any) -> Agree
     )
     asked = {"every_s": 60, "window_s": 2.0, **more}
     file = CommitteeFile(format=1, function=function, source=sources, **asked)
-    seats = tuple(NodeId(f"p{k}") for k in range(1, parties + 1))
-    return Agreed("street", file, Terms(b"street", seats, (parties - 1) // 2))
+    party_names = tuple(NodeId(f"p{k}") for k in range(1, parties + 1))
+    return Agreed("street", file, Terms(b"street", party_names, (parties - 1) // 2))
 
 
 class Source:
@@ -58,7 +58,7 @@ class Source:
         signature = wire.signed(agreed.name, wire.ENROLMENT, invitation, self.name, key)
         members = opening.members
         scope = wire.scope_of(agreed.name, members, opening.degree, agreed.form(self.name))
-        boxes = [box_of(signer_of(agreed.terms.seats[one - 1]).verify_key) for one in members]
+        boxes = [box_of(signer_of(agreed.terms.parties[one - 1]).verify_key) for one in members]
         draw = SeededRandomness(hash(members) % 1000).octets
         said, *keys = sharing.register(scope, self.name, opening.degree, boxes, self.signer, draw)
         self.kept[members] = keys
@@ -133,7 +133,7 @@ class Played:
 
 
 def keys_of(agreed: Agreed) -> dict[NodeId, bytes]:
-    return {name: signer_of(name).verify_key for name in (*agreed.terms.seats, COORDINATOR)}
+    return {name: signer_of(name).verify_key for name in (*agreed.terms.parties, COORDINATOR)}
 
 
 def parties_of(agreed: Agreed, seed: int = 0) -> dict[NodeId, Callable[[Sequence[Any]], Any]]:
@@ -147,9 +147,9 @@ def parties_of(agreed: Agreed, seed: int = 0) -> dict[NodeId, Callable[[Sequence
             signer=signer_of(name),
             verify_keys=keys_of(agreed),
             box_key=box_key_of(signer_of(name)),
-            randomness=SeededRandomness(seed + agreed.terms.seats.index(name)),
+            randomness=SeededRandomness(seed + agreed.terms.parties.index(name)),
             records=records,
             timing=TIMING,
         )
 
-    return {name: build(name) for name in agreed.terms.seats}
+    return {name: build(name) for name in agreed.terms.parties}

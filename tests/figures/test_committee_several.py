@@ -42,7 +42,7 @@ from veilgrid.machine import (
 from veilgrid.runtime.in_memory import InMemory
 
 COUNT = 8
-SEATS = [NodeId(f"p{k}") for k in range(1, 4)]
+ALL_PARTIES = [NodeId(f"p{k}") for k in range(1, 4)]
 
 
 def file_with(*questions: NamedQuestion) -> QuestionsFile:
@@ -66,7 +66,7 @@ def asked(name: str, function: str, **more: Any) -> NamedQuestion:
 def test_each_question_is_answered_for_its_own_sources() -> None:
     """Rounds of all run at the same time, between the same parties."""
     load_, usual = asked("load", "sum"), asked("usual", "median", tiers=("household",))
-    agreed = agreed_on("street", questions_of(file_with(load_, usual)), SEATS, 1)
+    agreed = agreed_on("street", questions_of(file_with(load_, usual)), ALL_PARTIES, 1)
     said = [readings(1, COUNT), readings(2, COUNT)]
     played = {
         name: Played(one, [{who: sent[who] for who in one.rows} for sent in said])
@@ -74,11 +74,12 @@ def test_each_question_is_answered_for_its_own_sources() -> None:
     }
     makes = {name: parties_of(one) for name, one in agreed.items()}
     everyone: dict[NodeId, Machine] = {
-        seat: Several({name: make[seat](()) for name, make in makes.items()}) for seat in SEATS
+        party_index: Several({name: make[party_index](()) for name, make in makes.items()})
+        for party_index in ALL_PARTIES
     }
     memory = InMemory({**everyone, COORDINATOR: Several(played)})
     memory.run(lambda: all(one.at < len(one.intervals) for one in played.values()))
-    for name in (COORDINATOR, *SEATS):
+    for name in (COORDINATOR, *ALL_PARTIES):
         found = {
             (one.question, one.what.number): msgspec.json.decode(one.what.line)["figure"]
             for one in memory.outcomes[name]
@@ -96,22 +97,22 @@ class Speaking:
     """Says and keeps something whatever happens."""
 
     def handle(self, event: Event) -> list[Effect]:  # noqa: ARG002
-        return [Send(SEATS[0], RollCall(1)), Persist(Learnt(2)), SetTimer("later", 3)]
+        return [Send(ALL_PARTIES[0], RollCall(1)), Persist(Learnt(2)), SetTimer("later", 3)]
 
 
 def test_an_only_question_says_and_keeps_what_it_did_before_there_were_several() -> None:
     """A folder of an earlier version goes on: its frames and its journal have no names in them."""
     only = Several({"": Speaking()}).handle(TimerFired(START))
-    assert only == [Send(SEATS[0], RollCall(1)), Persist(Learnt(2)), SetTimer("/later", 3)]
+    assert only == [Send(ALL_PARTIES[0], RollCall(1)), Persist(Learnt(2)), SetTimer("/later", 3)]
     assert Several({"": Speaking()}).handle(TimerFired("/later")) == only
     named = Several({"load": Speaking()}).handle(TimerFired(START))
     assert named[:2] == [
-        Send(SEATS[0], QuestionMessage("load", RollCall(1))),
+        Send(ALL_PARTIES[0], QuestionMessage("load", RollCall(1))),
         Persist(QuestionRecord("load", Learnt(2))),
     ]
     assert (
         Several({"load": Speaking()}).handle(
-            Received(SEATS[0], QuestionMessage("else", RollCall(1)))
+            Received(ALL_PARTIES[0], QuestionMessage("else", RollCall(1)))
         )
         == []
     )

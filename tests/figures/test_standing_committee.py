@@ -147,7 +147,7 @@ def test_a_party_that_dies_and_comes_back_does_not_stop_the_rounds(
     played = Played(agreed, intervals)
     makes = parties_of(agreed)
     everyone: dict[NodeId, Machine] = {name: make(()) for name, make in makes.items()}
-    last = agreed.terms.seats[-1]
+    last = agreed.terms.parties[-1]
     everyone[last] = Mortal(makes[last], played, {1})
     memory = InMemory({**everyone, COORDINATOR: played})
     memory.run(lambda: played.at < len(played.intervals))
@@ -182,7 +182,7 @@ def test_a_party_counts_the_days_rounds_by_itself() -> None:
     agreed = agreed_on("mean", COUNT, 3, every_s=43_200, epsilon=8.0)
     terms, coordinator = agreed.terms, signer_of(COORDINATOR)
     spent = [Charged(number, 0) for number in range(1, 5)]
-    party = parties_of(agreed)[terms.seats[0]](spent)
+    party = parties_of(agreed)[terms.parties[0]](spent)
     for number, time_s, is_entered in ((5, 60, False), (6, 86_460, True)):
         call = Call(terms.committee, number, 0, [1, 2, 3], terms.degree, [])
         party.handle(Received(COORDINATOR, RoundTime(number, time_s)))
@@ -196,7 +196,7 @@ def test_a_party_counts_the_days_rounds_by_itself() -> None:
 def test_a_party_believes_its_own_clock() -> None:
     """A coordinator that names another day gets no round for it."""
     agreed = agreed_on("mean", COUNT, 3)
-    party = parties_of(agreed)[agreed.terms.seats[0]](())
+    party = parties_of(agreed)[agreed.terms.parties[0]](())
     party.handle(Received(party.me, Due(600)))
     party.handle(Received(COORDINATOR, RoundTime(1, 7200)))
     call = Call(agreed.terms.committee, 1, 0, [1, 2, 3], agreed.terms.degree, [])
@@ -208,7 +208,7 @@ def test_a_party_gives_a_figure_between_intervals_only_if_all_agreed_on_it() -> 
     """Else whoever runs the coordinator could watch the street by the second."""
     for on_request, reasons in ((False, ["for no interval"]), (True, [])):
         agreed = agreed_on("mean", COUNT, 3, on_request=on_request)
-        party = parties_of(agreed)[agreed.terms.seats[0]](())
+        party = parties_of(agreed)[agreed.terms.parties[0]](())
         party.handle(Received(party.me, Due(600)))
         party.handle(Received(COORDINATOR, RoundTime(1, 621)))
         call = Call(agreed.terms.committee, 1, 0, [1, 2, 3], agreed.terms.degree, [])
@@ -243,7 +243,7 @@ def test_weights_follow_what_sources_did_also_where_a_party_was_away() -> None:
     played = Played(agreed, intervals)
     makes = parties_of(agreed)
     everyone: dict[NodeId, Machine] = {name: make(()) for name, make in makes.items()}
-    last = agreed.terms.seats[-1]
+    last = agreed.terms.parties[-1]
     everyone[last] = Mortal(makes[last], played, {1})
     memory = InMemory({**everyone, COORDINATOR: played})
     memory.run(lambda: played.at < len(played.intervals))
@@ -267,7 +267,7 @@ def test_weights_follow_what_sources_did_also_where_a_party_was_away() -> None:
 def test_nobody_makes_a_committee_forget() -> None:
     """A party that knows a later figure goes by no earlier one, and not by none."""
     agreed = agreed_on("weighted-mean", COUNT, 3, learns=True)
-    party = parties_of(agreed)[agreed.terms.seats[0]]([Learnt(5)])
+    party = parties_of(agreed)[agreed.terms.parties[0]]([Learnt(5)])
     party.handle(Received(COORDINATOR, RoundTime(6, 60)))
     call = Call(agreed.terms.committee, 6, 0, [1, 2, 3], agreed.terms.degree, [])
     (told,) = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
@@ -286,9 +286,9 @@ def test_a_round_that_is_repeated_is_for_the_present_interval() -> None:
     }
     machine.handle(Received(COORDINATOR, Due(120)))
     effects = []
-    for seat, name in enumerate(agreed.terms.seats[:3], 1):
+    for party_index, name in enumerate(agreed.terms.parties[:3], 1):
         verdict = signed_verdict(
-            RoundVerdict(session, 1, seat, "silent", b"", [4]), signer_of(name)
+            RoundVerdict(session, 1, party_index, "silent", b"", [4]), signer_of(name)
         )
         effects += machine.handle(Received(name, verdict))
     sent = [one.message for one in effects if isinstance(one, Send)]

@@ -57,7 +57,7 @@ class Committees:
     """Everything that is fixed before a run."""
 
     def __init__(self, n: int, degree: int, seed: int, *, degree_min: int = 1) -> None:
-        names = tuple(NodeId(f"p{seat}") for seat in range(1, n + 1))
+        names = tuple(NodeId(f"p{party_index}") for party_index in range(1, n + 1))
         self.terms = Terms(b"sim %d" % seed, names, degree, degree_min)
         self.seed = seed
         self.signers = {
@@ -85,7 +85,7 @@ class Committees:
             signer=self.signers[name],
             verify_keys=self.keys,
             # The same stream in every life: nothing may depend on a fresh one.
-            randomness=SeededRandomness(1000 * self.seed + self.terms.seats.index(name)),
+            randomness=SeededRandomness(1000 * self.seed + self.terms.parties.index(name)),
             records=records,
             intake_ns=SECOND_NS,
             patience_ns=SECOND_NS // 2,
@@ -144,9 +144,9 @@ class Committees:
 
             return build
 
-        builds: dict[NodeId, Any] = {name: build_member(name) for name in self.terms.seats}
+        builds: dict[NodeId, Any] = {name: build_member(name) for name in self.terms.parties}
         builds[COORDINATOR] = lambda records: self.coordinator(records, task_count)
-        honest = [name for name in self.terms.seats if name not in liars]
+        honest = [name for name in self.terms.parties if name not in liars]
         watching = [
             Right(honest),
             OneAnswer(honest),

@@ -55,7 +55,11 @@ class FalseWitness:
         if not isinstance(effect, Send) or not isinstance(effect.message, RoundVerdict):
             return effect
         kind = self._rng.choice(["cheated", "silent", "finished", "refused", "left"])
-        others = [s for s in range(1, len(self._member.terms.seats) + 1) if s != self._member.seat]
+        others = [
+            s
+            for s in range(1, len(self._member.terms.parties) + 1)
+            if s != self._member.party_index
+        ]
         culprits = [self._rng.choice(others)] if kind in ("cheated", "silent") else []
         digest = hashlib.sha256(b"another").digest()
         lie = msgspec.structs.replace(effect.message, kind=kind, culprits=culprits, digest=digest)
@@ -77,7 +81,7 @@ def twins(machine: Machine, member: CommitteeMember, rng: random.Random) -> Mach
         patience_ns=member._patience_ns,
         patience_count=member._patience_count,
     )
-    names = [*member.terms.seats, COORDINATOR]
+    names = [*member.terms.parties, COORDINATOR]
     side = set(rng.sample(names, len(names) // 2)) | {COORDINATOR}
     return Twins((machine, other), (side, (set(names) - side) | {COORDINATOR}))
 
@@ -92,13 +96,13 @@ def cast(name: str, at: int) -> Wrap:
         case "silent":
             return lambda m, one, rng: Silent(m, 7 * at)  # noqa: ARG005
         case "replay":
-            return lambda m, one, rng: Replaying(m, rng, one.terms.seats, 0.3)
+            return lambda m, one, rng: Replaying(m, rng, one.terms.parties, 0.3)
         case "tamper":
             return lambda m, one, rng: Tampering(m, rng, (Said,), probability=0.3)  # noqa: ARG005
         case "rush":
             return lambda m, one, rng: Rushing(
                 Liar(m, one, rng, at, two_faced=False),
-                [name for name in one.terms.seats if name != one.me],
+                [name for name in one.terms.parties if name != one.me],
                 10**8,
             )
         case "twins":
@@ -281,15 +285,15 @@ def concluding(*verdicts: RoundVerdict) -> list[Any]:
     coordinator = made.coordinator((), 1)
     coordinator.handle(TimerFired(START))
     for verdict in verdicts:
-        coordinator.handle(Received(made.terms.seats[verdict.seat - 1], verdict))
+        coordinator.handle(Received(made.terms.parties[verdict.party_index - 1], verdict))
     return coordinator.rounds
 
 
-def finished(seat: int, digest: bytes, *, signer: int | None = None) -> RoundVerdict:
+def finished(party_index: int, digest: bytes, *, signer: int | None = None) -> RoundVerdict:
     made = Committees(5, 2, 1)
     session = made.terms.session(1, [1, 2, 3, 4, 5], 2)
-    plain = RoundVerdict(session, 1, seat, "finished", digest, [])
-    return signed_verdict(plain, made.signers[made.terms.seats[(signer or seat) - 1]])
+    plain = RoundVerdict(session, 1, party_index, "finished", digest, [])
+    return signed_verdict(plain, made.signers[made.terms.parties[(signer or party_index) - 1]])
 
 
 def test_a_result_needs_more_equal_words_than_may_be_corrupt() -> None:
@@ -314,11 +318,11 @@ def call_of(made: Committees, members: list[int], exclusions: list[Exclusion]) -
     return signed_call(plain, made.signers[COORDINATOR])
 
 
-def verdict_of(made: Committees, seat: int, kind: str, culprits: list[int]) -> RoundVerdict:
+def verdict_of(made: Committees, party_index: int, kind: str, culprits: list[int]) -> RoundVerdict:
     terms, members = made.terms, [1, 2, 3, 4, 5]
     session = terms.session(8, members, 2)
-    plain = RoundVerdict(session, 8, seat, kind, b"", culprits)
-    return signed_verdict(plain, made.signers[terms.seats[seat - 1]])
+    plain = RoundVerdict(session, 8, party_index, kind, b"", culprits)
+    return signed_verdict(plain, made.signers[terms.parties[party_index - 1]])
 
 
 def refused(made: Committees, call: Call) -> str:
@@ -330,13 +334,13 @@ def test_a_convener_cannot_choose_its_committee() -> None:
     made = Committees(5, 2, 1)
     assert refused(made, call_of(made, [1, 2, 3, 4, 5], [])) == ""
     assert "without a reason" in refused(made, call_of(made, [1, 2, 3, 4], []))
-    told = [verdict_of(made, seat, "cheated", [5]) for seat in (1, 2)]
+    told = [verdict_of(made, party_index, "cheated", [5]) for party_index in (1, 2)]
     few = Exclusion(8, [1, 2, 3, 4, 5], 2, told)
     assert "without a reason" in refused(made, call_of(made, [1, 2, 3, 4], [few]))
     whole = Exclusion(8, [1, 2, 3, 4, 5], 2, [*told, verdict_of(made, 3, "cheated", [5])])
     assert refused(made, call_of(made, [1, 2, 3, 4], [whole])) == ""
     assert "somebody who cheated" in refused(made, call_of(made, [1, 2, 3, 4, 5], [whole]))
-    forged = msgspec.structs.replace(verdict_of(made, 4, "cheated", [5]), seat=3)
+    forged = msgspec.structs.replace(verdict_of(made, 4, "cheated", [5]), party_index=3)
     third = Exclusion(8, [1, 2, 3, 4, 5], 2, [*told, forged])
     assert "does not stand" in refused(made, call_of(made, [1, 2, 3, 4], [third]))
     twice = Exclusion(8, [1, 2, 3, 4, 5], 2, [*told, told[0]])

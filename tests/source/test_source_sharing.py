@@ -34,8 +34,8 @@ def agreed(function: str, *, baseline: float | None = None) -> Agreed:
         for k in range(12)
     )
     file = CommitteeFile(format=1, function=function, every_s=60, window_s=5.0, source=sources)
-    seats = tuple(NodeId(f"p{k}") for k in range(1, 4))
-    return Agreed("street", file, Terms(b"street", seats, 1))
+    party_names = tuple(NodeId(f"p{k}") for k in range(1, 4))
+    return Agreed("street", file, Terms(b"street", party_names, 1))
 
 
 @pytest.mark.parametrize("baseline", [None, 2.0])

@@ -156,11 +156,11 @@ def cheapest_answer(day: Day, price_p: Floats, price_q: Floats) -> SiteAnswer:
     """
     members = list(day.flexible)
     nothing = np.zeros(len(members))
-    still = np.zeros((len(members), day.interval_count))
+    zeros = np.zeros((len(members), day.interval_count))
     with ThreadPoolExecutor() as pool:
         sites = [day.sites[i] for i in members]
         steps = SiteSteps(sites, nothing, nothing, pool, forms=[None] * len(sites))
-        return steps.answer(price_p[members], price_q[members], still, still)
+        return steps.answer(price_p[members], price_q[members], zeros, zeros)
 
 
 class Certified(NamedTuple):

@@ -273,8 +273,8 @@ def _is_possible(site: Site, setpoints: Floats) -> bool:
 
 def without(day: Day, index: int) -> Day:
     """Return the day with a silent site fixed at its register's fallback."""
-    still = day.sites[index].uncontrolled
-    fixed = replace(day.sites[index], lower=still, upper=still)
+    uncontrolled = day.sites[index].uncontrolled
+    fixed = replace(day.sites[index], lower=uncontrolled, upper=uncontrolled)
     return replace(day, sites=tuple(fixed if i == index else s for i, s in enumerate(day.sites)))
 
 

@@ -84,7 +84,7 @@ class Shape:
             curved=np.flatnonzero(site.quadratic),
         )
 
-    def still(self) -> "Shape":
+    def fixed(self) -> "Shape":
         """Return the shape of the same site without any choice: it takes its fallback."""
         nothing = np.zeros(0, dtype=np.int64)
         none = np.zeros(0, dtype=bool)

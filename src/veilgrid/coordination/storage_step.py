@@ -187,10 +187,10 @@ def _reactive_share(site: Site) -> float | None:
 def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
     """Return the one store that spans belong to; ``None`` where the pass does not serve it."""
     count = site.interval_count
-    still, full = np.zeros(count), np.ones(count)
+    zeros, full = np.zeros(count), np.ones(count)
     endless = np.full(count, np.inf)
     if not spans:
-        return _Store(-1, -1, -1, full, full, -endless, endless, full, still)
+        return _Store(-1, -1, -1, full, full, -endless, endless, full, zeros)
     kind, start = spans[0].kind, {span.group: span.start for span in spans}
     first = 0
     for device, _, length in site.row_names:
@@ -205,7 +205,7 @@ def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
         if (up[site.upper[charge : charge + count] > 0.0] <= 0.0).any():
             return None
         return _Store(
-            charge, -1, -1, np.where(up > 0.0, up, 1.0), full, floor, ceiling, full, still
+            charge, -1, -1, np.where(up > 0.0, up, 1.0), full, floor, ceiling, full, zeros
         )
     if kind not in (Battery.kind, HeatPump.kind):
         return None

@@ -133,9 +133,9 @@ def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]
         findings += map(_as_option, error.findings)
     if findings:
         raise InputError(findings)
-    seats = [NodeId(f"party-{number}") for number in range(count)]
+    party_names = [NodeId(f"party-{number}") for number in range(count)]
     # Whether bounds and noise can be had at all shows here, and not on every host.
-    agreed = agreed_on(plan.name, questions_of(plan.file), seats, plan.degree or most)
+    agreed = agreed_on(plan.name, questions_of(plan.file), party_names, plan.degree or most)
     return [
         f"{name}: {remark}" if name else remark
         for name, one in agreed.items()

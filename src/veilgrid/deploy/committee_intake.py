@@ -296,7 +296,7 @@ class Intake:
 
     async def _awaited(self, ticket: int, event: QuestionEvent, wait_s: float) -> Answer:
         """Hand an event to the machine, and answer what it says of the ticket."""
-        waiting = self._waiting[ticket] = asyncio.get_running_loop().create_future()
+        waiting = self._waiting[ticket] = asyncio.Future[Answer]()
         try:
             self._post(event)
             return await asyncio.wait_for(waiting, wait_s)

@@ -78,9 +78,9 @@ def agreed_of(settings: Settings) -> dict[str, Agreed]:
     path, deployment = settings.register_path, settings.deployment
     file = read_questions(settings.register_octets().decode(errors="replace"), str(path))
     check_committee(file, str(path))
-    seats = [NodeId(name) for name in names_of(settings, "party")]
-    degree = deployment.degree or (len(seats) - 1) // 2
-    return agreed_on(deployment.name, questions_of(file), seats, degree)
+    party_names = [NodeId(name) for name in names_of(settings, "party")]
+    degree = deployment.degree or (len(party_names) - 1) // 2
+    return agreed_on(deployment.name, questions_of(file), party_names, degree)
 
 
 def timing_of(settings: Settings, agreed: Agreed) -> Timing:

@@ -151,23 +151,23 @@ class CommitteeCoordinator:
                 return self._join(ticket, joining)
             case Received(sender, Handed(ticket, wire.Reading() as reading)) if sender == self.me:
                 return self._take(ticket, reading)
-            case Received(sender, message) if sender in self._agreed.terms.seats:
-                return self._heard(self._agreed.terms.seats.index(sender) + 1, event, message)
+            case Received(sender, message) if sender in self._agreed.terms.parties:
+                return self._heard(self._agreed.terms.parties.index(sender) + 1, event, message)
             case TimerFired() if self._caller is not None:
                 return self._translated(self._caller.handle(event))
             case _:
                 return []
 
-    def _heard(self, seat: int, event: Received, message: Any) -> list[Effect]:
+    def _heard(self, party_index: int, event: Received, message: Any) -> list[Effect]:
         match message:
             case Entry() as entry:
-                return self._on_entry(seat, entry)
+                return self._on_entry(party_index, entry)
             case Admitted() as admitted:
-                return self._on_admitted(seat, admitted)
+                return self._on_admitted(party_index, admitted)
             case PartyFigure() as found:
-                return self._on_found(seat, found)
-            case Present(named, last) if named == seat:
-                self._present[seat] = max(last, self._present.get(seat, 0))
+                return self._on_found(party_index, found)
+            case Present(named, last) if named == party_index:
+                self._present[party_index] = max(last, self._present.get(party_index, 0))
             case RoundVerdict():
                 pass
             case _:
@@ -201,7 +201,7 @@ class CommitteeCoordinator:
             records=[
                 *self._former,
                 *(Concluded(one) for one in self._failures),
-                *(Present(seat, last) for seat, last in self._present.items()),
+                *(Present(party_index, last) for party_index, last in self._present.items()),
             ],
             resend_ns=timing.patience_ns,
             patience_ns=timing.verdicts_ns,
@@ -264,7 +264,7 @@ class CommitteeCoordinator:
         self._rounds = dict(kept[-_ROUNDS_KEPT:])
         charged = self._budget.charge(call.number, self._time_s)
         moment = RoundTime(call.number, self._time_s, self._last)
-        moments = [Send(name, moment) for name in terms.seats]
+        moments = [Send(name, moment) for name in terms.parties]
         return [*map(Persist, charged), *moments]
 
     def _concluded(self, report: RoundReport) -> list[Effect]:
@@ -310,8 +310,8 @@ class CommitteeCoordinator:
         former = self._enrolments.get(source, enrolment)
         if former.verify_key != enrolment.verify_key and self._is_invited(former):
             return "somebody has used its invitation before, with other keys; ask for a new one"
-        seats = range(1, len(agreed.terms.seats) + 1)
-        if not joining.members or not set(joining.members) <= set(seats):
+        indices = range(1, len(agreed.terms.parties) + 1)
+        if not joining.members or not set(joining.members) <= set(indices):
             return "its keys are for parties that are not here"
         return ""
 
@@ -323,24 +323,26 @@ class CommitteeCoordinator:
     def _hand_on(self, joined: Joined) -> list[Effect]:
         return [Send(name, joined) for name in self._agreed.terms.names(joined.members)]
 
-    def _on_admitted(self, seat: int, admitted: Admitted) -> list[Effect]:
+    def _on_admitted(self, party_index: int, admitted: Admitted) -> list[Effect]:
         """Answer a source when every party has its keys, or one does not take them."""
         key = admitted.members, admitted.source
-        seats = self._admitted.get(key)
-        if seats is None or seat not in admitted.members:
+        receipts = self._admitted.get(key)
+        if receipts is None or party_index not in admitted.members:
             return []
         if admitted.reason:
-            seats.pop(seat, None)
+            receipts.pop(party_index, None)
         else:
-            seats[seat] = admitted.receipt
-            if seats.keys() != set(admitted.members):
+            receipts[party_index] = admitted.receipt
+            if receipts.keys() != set(admitted.members):
                 return []
         ticket = self._tickets.pop(key, None)
         if ticket is None:
             return []  # It has had its answer: the party has heard of it again after a restart.
         if admitted.reason:
             return [_told(ticket, admitted.source, "refused", admitted.reason)]
-        answer = wire.Answer("registered", receipts=tuple(seats[one] for one in admitted.members))
+        answer = wire.Answer(
+            "registered", receipts=tuple(receipts[one] for one in admitted.members)
+        )
         return [Persist(self._joined[key]), Decide(SourceAnswer(ticket, admitted.source, answer))]
 
     def _take(self, ticket: int, reading: wire.Reading) -> list[Effect]:
@@ -404,7 +406,7 @@ class CommitteeCoordinator:
 
     # -- one round --------------------------------------------------------------------------------
 
-    def _on_entry(self, seat: int, entry: Entry) -> list[Effect]:
+    def _on_entry(self, party_index: int, entry: Entry) -> list[Effect]:
         """Note that a party takes part; where it has lost readings, their sources send again."""
         round_ = self._rounds.get(entry.number)
         if round_ is None or entry.session != round_.session:
@@ -415,11 +417,11 @@ class CommitteeCoordinator:
                 self._held.keep_only(round_.session)
             lapsed = self._held.lapsed()
         told: list[Effect] = [Decide(Lapsed(lapsed))] if lapsed else []
-        return told if round_.is_open else [*told, *self._open(round_, seat, entry)]
+        return told if round_.is_open else [*told, *self._open(round_, party_index, entry)]
 
-    def _open(self, round_: _Round, seat: int, entry: Entry) -> list[Effect]:
+    def _open(self, round_: _Round, party_index: int, entry: Entry) -> list[Effect]:
         """Open a round for sources when more parties take part than may be corrupt."""
-        round_.entries[seat] = entry.signature
+        round_.entries[party_index] = entry.signature
         opening = wire.Opening(
             entry.number,
             round_.session,
@@ -428,7 +430,7 @@ class CommitteeCoordinator:
             round_.time_s,
             tuple(round_.entries.items()),
         )
-        keys = tuple(self._keys[name] for name in self._agreed.terms.seats)
+        keys = tuple(self._keys[name] for name in self._agreed.terms.parties)
         if not wire.is_vouched(self._agreed.name, opening, keys, self._agreed.terms.degree):
             return []
         round_.is_open = True
@@ -450,11 +452,11 @@ class CommitteeCoordinator:
         sent = [Send(name, one) for one in messages for name in self._names(round_)]
         return [*sent, Decide(RoundClosed(tuple(fresh)))]
 
-    def _on_found(self, seat: int, found: PartyFigure) -> list[Effect]:
+    def _on_found(self, party_index: int, found: PartyFigure) -> list[Effect]:
         """Publish a figure as soon as more parties have signed it than may be corrupt."""
         round_ = self._rounds.get(found.number)
-        party = self._agreed.terms.seats[seat - 1]
-        if round_ is None or seat not in round_.call.members or round_.answer is not None:
+        party = self._agreed.terms.parties[party_index - 1]
+        if round_ is None or party_index not in round_.call.members or round_.answer is not None:
             return []
         if not verify(self._keys[party], wire.FIGURE, found.figure, found.signature):
             return []
@@ -470,7 +472,7 @@ class CommitteeCoordinator:
             self._last, kept = line, [Persist(published)]
         return [
             *kept,
-            *(Send(name, published) for name in self._agreed.terms.seats),
+            *(Send(name, published) for name in self._agreed.terms.parties),
             Decide(published),
             self._answer(round_, self._with_summary(line, found.figure, alike)),
         ]

@@ -82,7 +82,7 @@ class HeldReadings:
     Attributes
     ----------
     members
-        Seats of these parties.
+        Indices of these parties.
     times_s
         Of their recent sessions.
     sessions

@@ -48,11 +48,11 @@ _COMMITTEE: Final = (RoundTime, RollCall, Joined, Published, Admitted, Entry, Pa
 """Messages that no round knows; from anybody but the coordinator they mean nothing."""
 
 Together = tuple[tuple[int, ...], int]
-"""Seats of parties that compute together, and the degree."""
+"""Indices of parties that compute together, and the degree."""
 
 
 class CommitteeParty:
-    """One seat of a standing committee.
+    """One party of a standing committee.
 
     Parameters
     ----------
@@ -81,7 +81,7 @@ class CommitteeParty:
     ) -> None:
         self.me, self._agreed, self._coordinator = me, agreed, coordinator
         self._signer, self._keys_of, self._box_key = signer, dict(verify_keys), box_key
-        self.seat = agreed.terms.seats.index(me) + 1
+        self.party_index = agreed.terms.parties.index(me) + 1
         self._moments: dict[int, RoundTime] = {}
         self._memory = Memory(self._is_signed, records)
         self._standings: Standings = {}
@@ -123,7 +123,7 @@ class CommitteeParty:
                 self._moments = dict([*self._moments.items(), (number, moment)][-_MOMENTS_MAX:])
                 return []
             case Received(sender, RollCall(number)) if sender == self._coordinator:
-                return [Send(sender, Present(self.seat, number))]
+                return [Send(sender, Present(self.party_index, number))]
             case Received(sender, Joined() as joined) if sender == self._coordinator:
                 return self._on_joined(joined)
             case Received(sender, Published() as published) if sender == self._coordinator:
@@ -192,7 +192,7 @@ class CommitteeParty:
             joined.registration,
             wire.scope_of(agreed.name, *together, agreed.form(source)),
             Enrolled(enrolment.verify_key),
-            joined.members.index(self.seat) + 1,
+            joined.members.index(self.party_index) + 1,
             len(joined.members),
             joined.degree,
             self._box_key,
@@ -209,11 +209,11 @@ class CommitteeParty:
     def _is_together(self, joined: Joined) -> bool:
         terms, members = self._agreed.terms, joined.members
         is_listed = sorted(set(members)) == list(members) and set(members) <= set(
-            range(1, len(terms.seats) + 1)
+            range(1, len(terms.parties) + 1)
         )
         return (
             is_listed
-            and self.seat in members
+            and self.party_index in members
             and terms.is_possible(len(members))
             and terms.degree_of(len(members)) == joined.degree
         )
@@ -297,7 +297,7 @@ class CommitteeParty:
             line = msgspec.json.decode(octets, type=wire.SignedFigure)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return False
-        keys = {str(name): self._keys_of[name] for name in self._agreed.terms.seats}
+        keys = {str(name): self._keys_of[name] for name in self._agreed.terms.parties}
         return len(wire.signers_of(line, keys)) > self._agreed.terms.degree
 
 

@@ -223,13 +223,13 @@ def _market_of(file: CommitteeFile) -> Market:
 
 
 def agreed_on(
-    committee: str, questions: Questions, seats: Sequence[NodeId], degree: int
+    committee: str, questions: Questions, party_names: Sequence[NodeId], degree: int
 ) -> dict[str, "Agreed"]:
     """Return what is agreed on for each question."""
     found = {}
     for question, file in questions.items():
         name = scoped(committee, question)
-        terms = Terms(name.encode(), tuple(seats), degree)
+        terms = Terms(name.encode(), tuple(party_names), degree)
         found[question] = Agreed(name, file, terms, question)
     return found
 
@@ -243,7 +243,7 @@ class Agreed:
     name
         Of committee and question; rounds and keys of another one count for nothing here.
     terms
-        Parties in the order of their seats, and degrees.
+        Parties in the agreed order, and degrees.
     question
         Empty where the committee has only one.
     """
@@ -278,7 +278,7 @@ class Agreed:
         )
         if file.epsilon is None:
             return Exact(file.question(), sources)
-        where = Where(parties=len(terms.seats), degree=terms.degree)
+        where = Where(parties=len(terms.parties), degree=terms.degree)
         releases = releases_a_day(file.every_s)
         return Private(file.question(), sources, where, file.epsilon, file.delta, releases)
 

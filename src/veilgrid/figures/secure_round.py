@@ -281,7 +281,7 @@ def _submissions(
     senders = {name: _sender(master, name) for name, one in inputs.items() if one is not None}
 
     def made(call: Call, session: bytes) -> list[Submission]:
-        public = [box_keys[seat - 1] for seat in call.members]
+        public = [box_keys[party_index - 1] for party_index in call.members]
         return [
             submit(
                 session,

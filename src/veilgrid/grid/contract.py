@@ -109,9 +109,9 @@ def charged(site: Site, charges: Charges | None, horizon: Horizon, base_mva: flo
         return site
     block = _meter(site, charges, horizon, base_mva)
     (height, width), count, added = site.matrix.shape, site.interval_count, len(block.linear)
-    still = _metered(site, site.uncontrolled, charges.peak_reached_mw / base_mva)[:added]
-    is_decided = not site.is_flexible and bool(np.all(still <= block.upper + 1e-12))
-    least, most = (still, still) if is_decided else (block.lower, block.upper)
+    uncontrolled = _metered(site, site.uncontrolled, charges.peak_reached_mw / base_mva)[:added]
+    is_decided = not site.is_flexible and bool(np.all(uncontrolled <= block.upper + 1e-12))
+    least, most = (uncontrolled, uncontrolled) if is_decided else (block.lower, block.upper)
     has_both = (most[:count] > 0.0) & (most[count : 2 * count] > 0.0)
     is_dearer = charges.import_price + charges.export_price < 0.0
     either = ((width, width + count),) if np.any(is_dearer & has_both) else ()
@@ -129,7 +129,7 @@ def charged(site: Site, charges: Charges | None, horizon: Horizon, base_mva: flo
         row_names=(*site.row_names, *(("contract", *row) for row in block.rows)),
         inject_p=sparse.csr_matrix(sparse.hstack([site.inject_p, blank])),
         inject_q=sparse.csr_matrix(sparse.hstack([site.inject_q, blank])),
-        uncontrolled=np.concatenate([site.uncontrolled, np.minimum(still, block.upper)]),
+        uncontrolled=np.concatenate([site.uncontrolled, np.minimum(uncontrolled, block.upper)]),
         either=(*site.either, *either),
         least=np.concatenate([site.least, block.least]),
     )

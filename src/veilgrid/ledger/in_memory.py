@@ -135,9 +135,9 @@ class InMemoryLedger:
         self, bids: Mapping[str, bytes], rigid: Sequence[str], redundancy: int, draw: Randomness
     ) -> None:
         sites = tuple(client_of(site) for site in bids)
-        still = tuple(client_of(site) for site in rigid)
+        fixed_sites = tuple(client_of(site) for site in rigid)
         day, values = self.day, {name: draw.octets(REVEAL_LENGTH) for name in self._validators}
-        self.write({OPERATOR: [OpenDay(day, sites, redundancy, still)]})
+        self.write({OPERATOR: [OpenDay(day, sites, redundancy, fixed_sites)]})
         self.write({client_of(site): [Bid(day, digest)] for site, digest in bids.items()})
         self.write({n: [SealBeacon(day, seal_of(v, n, day))] for n, v in values.items()})
         self.write({OPERATOR: [CloseBids(day)]})

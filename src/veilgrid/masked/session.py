@@ -174,8 +174,8 @@ class Session:
             self.last_near[site] = np.asarray(masked)
             found = self.rows[site].rows.recover(self.last_near[site])
             demand_p[place] = found[:count]
-            still = self.fallback_q[self.indices[place]]
-            demand_q[place] = found[count:] if len(found) > count else still
+            uncontrolled = self.fallback_q[self.indices[place]]
+            demand_q[place] = found[count:] if len(found) > count else uncontrolled
         return demand_p, demand_q
 
     def _take(self, taken: AnswersReceived, demand_p: Floats, demand_q: Floats) -> None:

@@ -217,11 +217,11 @@ class EdgeDevices:
             linear_digest(edge.near.digest, edge.near.linear),
             rows.digest,
         )
-        still = device.site.uncontrolled
+        uncontrolled = device.site.uncontrolled
         device.declared = Declared(
             book,
-            octets_of(device.site.demand_p(still)),
-            octets_of(device.site.demand_q(still)),
+            octets_of(device.site.demand_p(uncontrolled)),
+            octets_of(device.site.demand_q(uncontrolled)),
             octets_of(rows.matrix),
             octets_of(rows.offset),
             octets_of(edge.near.linear),
@@ -362,9 +362,9 @@ class EdgeDevices:
         if device is None or view.settlement is None:
             return []
         self._recover(name)
-        is_still = name in view.excluded or name not in self._seeds
-        setpoints = device.site.uncontrolled if is_still else device.setpoints
-        if setpoints is None or (not is_still and device.settled != device.recovered):
+        is_fixed = name in view.excluded or name not in self._seeds
+        setpoints = device.site.uncontrolled if is_fixed else device.setpoints
+        if setpoints is None or (not is_fixed and device.settled != device.recovered):
             return []
         costs = Costs(name, device.site.cost(setpoints), device.cost_alone)
         return [Send(NodeId(self.agreement.operator), costs)]

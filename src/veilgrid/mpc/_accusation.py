@@ -72,18 +72,18 @@ PUBLIC: Final = -1
 def _record(party: Side) -> Transcript | None:
     """Return the rounds of the function up to the failing one, with what kings heard."""
     state, last = party.state, failing_round(party)
-    if state.first < 0 or last < state.first or state.rounds[last].heard is None:
+    if state.first < 0 or last < state.first or state.rounds[last].incoming is None:
         return None
     to_kings = _king_words(party)
     rounds = []
     for number in range(state.first, last + 1):
-        heard = state.rounds[number].heard or []
-        if heard and state.spoken[number].private_length:
+        incoming = state.rounds[number].incoming or []
+        if incoming and state.spoken[number].private_length:
             columns = to_kings.get(number)
             if columns is None:
                 return None
-            heard = [Incoming(one.shared, columns[i]) for i, one in enumerate(heard)]
-        rounds.append(heard)
+            incoming = [Incoming(one.shared, columns[i]) for i, one in enumerate(incoming)]
+        rounds.append(incoming)
     return Transcript(rounds, state.heads[state.first : last + 1])
 
 
@@ -97,7 +97,7 @@ def _king_words(party: Side) -> dict[int, list[Words]]:
     }
     out: dict[int, list[Words]] = {}
     for number, heading in enumerate(state.rounds):
-        if heading.heard is None:
+        if heading.incoming is None:
             continue
         size = state.spoken[number].private_length
         if number == 0 or size == 0:
@@ -265,12 +265,12 @@ def _offsets(party: Side) -> Iterator[tuple[_Section, int]]:
 
 def _wrong_shares(party: Side, true: Mapping[int, Words]) -> set[int]:
     """Return whose opened shares are not what the summands add up to."""
-    heard = party.state.rounds[failing_round(party)].heard or []
+    incoming = party.state.rounds[failing_round(party)].incoming or []
     named = set()
     for section, at in _offsets(party):
         size = section.sizes[party.number - 1]
         for number in range(1, party.n + 1):
-            told = _cut(section, heard[number - 1].shared, number)
+            told = _cut(section, incoming[number - 1].shared, number)
             should = _share(party, section.field, true, at, size, number)
             if section.field is not None:
                 told = section.field.flat(section.field.from_words(told))

@@ -123,7 +123,7 @@ def at_sight(party: Side, cheaters: tuple[int, ...]) -> set[int]:
         return named
     if state.failed_at == failing:
         return set(cheaters) or _other_digests(party, failing)
-    is_passed = failing < len(state.rounds) and state.rounds[failing].heard is not None
+    is_passed = failing < len(state.rounds) and state.rounds[failing].incoming is not None
     return raised[failing] if is_passed else set()
 
 
@@ -167,13 +167,13 @@ def _forgetful(party: Side, failing: int) -> set[int]:
 
 def _other_digests(party: Side, failing: int) -> set[int]:
     """Return who claimed in the failing round to have heard something else."""
-    heard = party.state.rounds[failing].heard
+    incoming = party.state.rounds[failing].incoming
     own = np.frombuffer(party.state.heads[failing], "<u8")
     starts, named = [0] * party.n, set()
     for label, sizes in party.state.spoken[failing].parts(party.n):
-        for number in range(1, party.n + 1) if heard is not None and label == "agree" else ():
+        for number in range(1, party.n + 1) if incoming is not None and label == "agree" else ():
             start = starts[number - 1]
-            told = heard[number - 1].shared[start : start + own.size]  # type: ignore[index]
+            told = incoming[number - 1].shared[start : start + own.size]  # type: ignore[index]
             if not np.array_equal(told, own):
                 named.add(number)
         starts = [start + size for start, size in zip(starts, sizes, strict=False)]

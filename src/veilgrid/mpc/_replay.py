@@ -200,18 +200,18 @@ class ReplayEngine(Engine):
         In a recorded round with kings, column ``k`` of the private words of a party is what it
         said to king ``k``.
         """
-        heard: list[Incoming]
+        incoming: list[Incoming]
         if not self.by_kings(flat.size):
-            heard = yield Round(flat, label="product")
-            return [one.shared for one in heard]
+            incoming = yield Round(flat, label="product")
+            return [one.shared for one in incoming]
         private = self.slices(flat, width)
         size = private[0].size
         to_kings = yield Round(flat[:0], private=private, private_length=size, label="to kings")
-        heard = yield Round(private[0], label="from kings")
+        incoming = yield Round(private[0], label="from kings")
         columns = [np.array(one.private).reshape(size, self.n) for one in to_kings]
         for king in range(self.n):
             others = [columns[i][:, king].copy() for i in range(self.n) if i != king]
-            columns[king][:, king] = self._left_over(heard[king].shared, others, width)
+            columns[king][:, king] = self._left_over(incoming[king].shared, others, width)
         return [column.T.reshape(-1)[: flat.size] for column in columns]
 
     @staticmethod
@@ -249,9 +249,9 @@ def replay(program: Program, source: Replayed, record: Transcript) -> Words:
     steps = program(engine)
     try:
         spoken = next(steps)
-        for heard in record.rounds[:-1]:
+        for incoming in record.rounds[:-1]:
             at += 1
-            spoken = steps.send(heard)
+            spoken = steps.send(incoming)
     except (StopIteration, CheckFailed):
         return np.empty(0, np.uint64)
     return spoken.shared

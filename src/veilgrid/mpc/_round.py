@@ -108,9 +108,9 @@ def together(*steps: Steps[Any]) -> Steps[tuple[Any, ...]]:
             continue
         order = sorted(waiting)
         rounds = [waiting[index] for index in order]
-        heard = yield _merged(rounds)
+        incoming = yield _merged(rounds)
         waiting.clear()
-        for index, part in zip(order, _split(rounds, heard), strict=True):
+        for index, part in zip(order, _split(rounds, incoming), strict=True):
             _advance(steps, index, part, waiting, results)
     return tuple(results)
 
@@ -118,12 +118,12 @@ def together(*steps: Steps[Any]) -> Steps[tuple[Any, ...]]:
 def _advance(
     steps: Sequence[Steps[Any]],
     index: int,
-    heard: list[Incoming] | None,
+    incoming: list[Incoming] | None,
     waiting: dict[int, Round],
     results: list[Any],
 ) -> None:
     try:
-        waiting[index] = next(steps[index]) if heard is None else steps[index].send(heard)
+        waiting[index] = next(steps[index]) if incoming is None else steps[index].send(incoming)
     except StopIteration as stop:
         results[index] = stop.value
 
@@ -149,9 +149,9 @@ def _merged(rounds: list[Round]) -> Round:
     )
 
 
-def _split(rounds: list[Round], heard: list[Incoming]) -> list[list[Incoming]]:
+def _split(rounds: list[Round], incoming: list[Incoming]) -> list[list[Incoming]]:
     parts: list[list[Incoming]] = [[] for _ in rounds]
-    for party, one in enumerate(heard):
+    for party, one in enumerate(incoming):
         at, private_at = 0, 0
         for part, spoken in zip(parts, rounds, strict=True):
             size = spoken.shared.size if spoken.lengths is None else spoken.lengths[party]

@@ -37,11 +37,11 @@ def set_up(
     """
     groups = groups_of(n, degree)
     own = {k: randomness.octets(32) for k, members in enumerate(groups) if me in members}
-    heard = yield _first_round(me, n, groups, own, public)
-    others = others_than_most([one.shared[-_WORDS:] for one in heard], degree)
+    incoming = yield _first_round(me, n, groups, own, public)
+    others = others_than_most([one.shared[-_WORDS:] for one in incoming], degree)
     if others is not None:
         raise CheckFailed(OTHER_NUMBERS, others)
-    received, complaints = _received(me, n, groups, own, heard)
+    received, complaints = _received(me, n, groups, own, incoming)
     answers = yield Round(np.array(complaints, np.uint64), label="key complaints")
     disputed = _disputed(n, groups, answers)
     if any(disputed):
@@ -49,7 +49,7 @@ def set_up(
         lengths = tuple(_WORDS * len(one) for one in disputed)
         shared = np.concatenate(shown) if shown else EMPTY
         opened = yield Round(shared, lengths, label="key contributions")
-        _apply(n, groups, disputed, heard, opened, received)
+        _apply(n, groups, disputed, incoming, opened, received)
     return _keyring(me, n, degree, groups, received, session)
 
 
@@ -82,7 +82,7 @@ def _commitment(contribution: bytes) -> bytes:
 
 
 def _received(
-    me: int, n: int, groups: Sequence[Members], own: dict[int, bytes], heard: Sequence[Incoming]
+    me: int, n: int, groups: Sequence[Members], own: dict[int, bytes], incoming: Sequence[Incoming]
 ) -> tuple[dict[tuple[int, int], bytes], list[int]]:
     """Return contributions by (group, party), and for each party the groups complained of."""
     received = {(k, me): value for k, value in own.items()}
@@ -92,18 +92,20 @@ def _received(
             continue
         common = [k for k, members in enumerate(groups) if me in members and party in members]
         for place, k in enumerate(common):
-            words = heard[party - 1].private[_WORDS * place : _WORDS * (place + 1)]
+            words = incoming[party - 1].private[_WORDS * place : _WORDS * (place + 1)]
             value = bytes(octets_of(words))
-            if _commitment(value) == _committed(groups, heard, k, party):
+            if _commitment(value) == _committed(groups, incoming, k, party):
                 received[k, party] = value
             else:
                 complaints[party - 1] |= 1 << k
     return received, complaints
 
 
-def _committed(groups: Sequence[Members], heard: Sequence[Incoming], k: int, party: int) -> bytes:
+def _committed(
+    groups: Sequence[Members], incoming: Sequence[Incoming], k: int, party: int
+) -> bytes:
     place = [g for g, members in enumerate(groups) if party in members].index(k)
-    return bytes(octets_of(heard[party - 1].shared[_WORDS * place : _WORDS * (place + 1)]))
+    return bytes(octets_of(incoming[party - 1].shared[_WORDS * place : _WORDS * (place + 1)]))
 
 
 def _disputed(n: int, groups: Sequence[Members], answers: Sequence[Incoming]) -> list[list[int]]:
@@ -125,7 +127,7 @@ def _apply(
     n: int,
     groups: Sequence[Members],
     disputed: list[list[int]],
-    heard: Sequence[Incoming],
+    incoming: Sequence[Incoming],
     opened: Sequence[Incoming],
     received: dict[tuple[int, int], bytes],
 ) -> None:
@@ -134,7 +136,7 @@ def _apply(
         for place, k in enumerate(disputed[party - 1]):
             words = opened[party - 1].shared[_WORDS * place : _WORDS * (place + 1)]
             value = bytes(octets_of(words))
-            if _commitment(value) != _committed(groups, heard, k, party):
+            if _commitment(value) != _committed(groups, incoming, k, party):
                 raise CheckFailed("a key contribution does not match its commitment", (party,))
             received[k, party] = value
 

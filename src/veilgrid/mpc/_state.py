@@ -58,7 +58,7 @@ class Heading:
         What each party said, own included, by 1-based number.
     digests
         Of their shared words.
-    heard
+    incoming
         The same as words, once complete.
     late
         How many counts of patience this party waited for whom.
@@ -68,7 +68,7 @@ class Heading:
 
     said: dict[int, Said] = field(default_factory=dict)
     digests: dict[int, bytes] = field(default_factory=dict)
-    heard: list[Incoming] | None = None
+    incoming: list[Incoming] | None = None
     late: Counter[int] = field(default_factory=Counter)
     wanted: dict[int, set[int]] = field(default_factory=dict)
 

@@ -377,10 +377,10 @@ def _agreed(
     """Return whose submissions all parties hold: usually after comparing one digest."""
     table = mailbox.received.roster()
     digest = hashlib.sha256(table.tobytes() + mailbox.received.known.tobytes()).digest()
-    heard = yield Round(words_of(digest), label="roster digest")
+    incoming = yield Round(words_of(digest), label="roster digest")
     entries = table.reshape(-1, 5)
     # A seed that cannot be read shows in its readers' tables, and in those of who says it likewise.
-    is_same = all(np.array_equal(one.shared, heard[0].shared) for one in heard)
+    is_same = all(np.array_equal(one.shared, incoming[0].shared) for one in incoming)
     if is_same and not entries[:, 4].any():
         is_there: Mask = (entries[:, :4] != 0).any(axis=1)
         flags.update({names[row]: "missing" for row in np.flatnonzero(~is_there)})

@@ -53,7 +53,7 @@ _EARLY_MAX: Final = 64
 
 
 class CommitteeMember:
-    """One seat of a committee, over rounds and restarts.
+    """One member of a committee, over rounds and restarts.
 
     Parameters
     ----------
@@ -96,8 +96,8 @@ class CommitteeMember:
         patience_count: int = 3,
         mailbox_of: Callable[..., Mailbox] = Mailbox,
     ) -> None:
-        invariant(me in terms.seats, "a member has a seat")
-        self.me, self.terms, self.seat = me, terms, terms.seats.index(me) + 1
+        invariant(me in terms.parties, "a member is one of the parties")
+        self.me, self.terms, self.party_index = me, terms, terms.parties.index(me) + 1
         self._gateways = (coordinator,) if gateways is None else tuple(gateways)
         self._coordinator, self._program_of, self._clients = coordinator, program_of, dict(clients)
         self._box_key, self._signer, self._keys = box_key, signer, dict(verify_keys)
@@ -158,7 +158,7 @@ class CommitteeMember:
 
     def _present(self) -> Send:
         last = self.last.number if self.last is not None else 0
-        return Send(self._coordinator, Present(self.seat, last))
+        return Send(self._coordinator, Present(self.party_index, last))
 
     def _on_call(self, call: Call) -> list[Effect]:
         key = self._keys[self._coordinator]
@@ -170,9 +170,9 @@ class CommitteeMember:
             if self._verdict is None:
                 return []
             return [Send(self._coordinator, self._verdict), self._present()]
-        if self.seat not in call.members:
+        if self.party_index not in call.members:
             # Also after a call that it never got, else it would be left out for good.
-            return [Send(self._coordinator, Present(self.seat, call.number))]
+            return [Send(self._coordinator, Present(self.party_index, call.number))]
         return self._enter(call, proven)
 
     def _enter(self, call: Call, proven: set[int]) -> list[Effect]:
@@ -228,9 +228,9 @@ class CommitteeMember:
             is_input = isinstance(message, Submission)
             return [*effects, *self._closed(session)] if is_input else effects
         # A peer or client may have heard of the next round first.
-        is_seat = event.sender in self.terms.seats
-        size = _EARLY_MAX if is_seat else _EARLY_MAX + len(self._clients)
-        if is_seat or len(self._early) <= _EARLY_MAX:
+        is_party = event.sender in self.terms.parties
+        size = _EARLY_MAX if is_party else _EARLY_MAX + len(self._clients)
+        if is_party or len(self._early) <= _EARLY_MAX:
             self._early.setdefault(event.sender, deque(maxlen=size)).append(event)
         return []
 
@@ -285,8 +285,8 @@ class CommitteeMember:
         else:
             kind, reason, culprits, result = outcome.kind, outcome.reason, outcome.culprits, None
             digest = hashlib.sha256(reason.encode()).digest() if kind == "refused" else b""
-        seats = [self.terms.seats.index(NodeId(name)) + 1 for name in culprits]
-        self._verdict = self._signed(last, kind, digest, seats)  # type: ignore[arg-type]
+        indices = [self.terms.parties.index(NodeId(name)) + 1 for name in culprits]
+        self._verdict = self._signed(last, kind, digest, indices)  # type: ignore[arg-type]
         told = Outcome(
             last.number,  # type: ignore[union-attr]
             call.task,  # type: ignore[union-attr]
@@ -304,7 +304,7 @@ class CommitteeMember:
         ]
 
     def _signed(self, last: Entered, kind: str, digest: bytes, culprits: list[int]) -> RoundVerdict:
-        verdict = RoundVerdict(last.session, last.number, self.seat, kind, digest, culprits)
+        verdict = RoundVerdict(last.session, last.number, self.party_index, kind, digest, culprits)
         return signed_verdict(verdict, self._signer)
 
     def _on_left(self, verdict: RoundVerdict) -> list[Effect]:
@@ -312,9 +312,9 @@ class CommitteeMember:
         last = self.last
         if last is None or verdict.session != last.session or verdict.kind != "left":
             return []
-        if self._verdict is not None or verdict.seat not in last.members:
+        if self._verdict is not None or verdict.party_index not in last.members:
             return []
-        name = self.terms.seats[verdict.seat - 1]
+        name = self.terms.parties[verdict.party_index - 1]
         if not is_signed(verdict, self._keys[name]):
             return []
         self.parties.pop(last.session, None)

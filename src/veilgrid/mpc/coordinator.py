@@ -200,7 +200,7 @@ class RoundCoordinator:
             if isinstance(record, Called):
                 self._number, self._former = record.call.number, record.call
             elif isinstance(record, Present):
-                self._is_back(record.seat, record.last)
+                self._is_back(record.party_index, record.last)
             else:
                 self._learn(record.report)
 
@@ -213,10 +213,10 @@ class RoundCoordinator:
                 return self._on_again(self.call)
             case TimerFired(name) if name == _WAIT and self.call is None:
                 return self._on_wait()
-            case Received(sender, RoundVerdict() as verdict) if sender in self.terms.seats:
+            case Received(sender, RoundVerdict() as verdict) if sender in self.terms.parties:
                 return self._on_verdict(sender, verdict)
-            case Received(sender, Present(seat, last)) if sender in self.terms.seats:
-                return self._on_present(sender, seat, last)
+            case Received(sender, Present(party_index, last)) if sender in self.terms.parties:
+                return self._on_present(sender, party_index, last)
             case _:
                 return []
 
@@ -238,7 +238,11 @@ class RoundCoordinator:
         if len(tried) >= ATTEMPT_MAX:
             return self._stop(f"no result in {ATTEMPT_MAX} rounds")
         out = {*self._absent, *self._cheaters}
-        members = [seat for seat in range(1, len(self.terms.seats) + 1) if seat not in out]
+        members = [
+            party_index
+            for party_index in range(1, len(self.terms.parties) + 1)
+            if party_index not in out
+        ]
         if not self.terms.is_possible(len(members)):
             self._left = self._return_count
             return self._on_wait() if self._absent else self._stop(self._too_few(len(members)))
@@ -254,18 +258,18 @@ class RoundCoordinator:
         own = self._gateway.answer(self.call) if self._gateway is not None else []
         return [
             Persist(Called(self.call)),
-            *self._tell(self.call, range(1, len(terms.seats) + 1)),
+            *self._tell(self.call, range(1, len(terms.parties) + 1)),
             *(Send(name, self.call) for name in self._gateways),
             *own,
             SetTimer(_AGAIN, self._resend_ns),
         ]
 
-    def _tell(self, call: Call, seats: Sequence[int]) -> list[Effect]:
-        return [Send(name, call) for name in self.terms.names(seats)]
+    def _tell(self, call: Call, indices: Sequence[int]) -> list[Effect]:
+        return [Send(name, call) for name in self.terms.names(indices)]
 
     def _too_few(self, count: int) -> str:
         needed = next(
-            (n for n in range(count, len(self.terms.seats) + 1) if self.terms.is_possible(n)), 3
+            (n for n in range(count, len(self.terms.parties) + 1) if self.terms.is_possible(n)), 3
         )
         return f"{count} parties are left, {needed} are needed for the agreed least degree"
 
@@ -275,7 +279,9 @@ class RoundCoordinator:
         if self._left <= 0:
             return self._conclude(is_last=True)
         waiting = [
-            seat for seat in range(1, len(self.terms.seats) + 1) if seat not in self._verdicts
+            party_index
+            for party_index in range(1, len(self.terms.parties) + 1)
+            if party_index not in self._verdicts
         ]
         again: list[Effect] = [Send(name, call) for name in self._gateways]
         return [*again, *self._tell(call, waiting), SetTimer(_AGAIN, self._resend_ns)]
@@ -285,40 +291,43 @@ class RoundCoordinator:
         self._left -= 1
         if self._left <= 0:
             out = {*self._absent, *self._cheaters}
-            return self._stop(self._too_few(len(self.terms.seats) - len(out)))
+            return self._stop(self._too_few(len(self.terms.parties) - len(out)))
         asked = [] if self._former is None else self._tell(self._former, sorted(self._absent))
         return [*asked, SetTimer(_WAIT, self._resend_ns)]
 
     # -- hearing ----------------------------------------------------------------------------------
 
-    def _on_present(self, sender: NodeId, seat: int, last: int) -> list[Effect]:
+    def _on_present(self, sender: NodeId, party_index: int, last: int) -> list[Effect]:
         """Count a member in again that was silent in an earlier round."""
-        if not 1 <= seat <= len(self.terms.seats) or self.terms.seats[seat - 1] != sender:
+        if (
+            not 1 <= party_index <= len(self.terms.parties)
+            or self.terms.parties[party_index - 1] != sender
+        ):
             return []
-        is_back = self._is_back(seat, last)
+        is_back = self._is_back(party_index, last)
         return self._next() if is_back and self.call is None and not self._is_over else []
 
-    def _is_back(self, seat: int, last: int) -> bool:
+    def _is_back(self, party_index: int, last: int) -> bool:
         """Note who is there for rounds after ``last``; return whether it was missed until now."""
-        self._present[seat] = max(last, self._present.get(seat, 0))
-        if seat not in self._absent or last < self._absent[seat]:
+        self._present[party_index] = max(last, self._present.get(party_index, 0))
+        if party_index not in self._absent or last < self._absent[party_index]:
             return False
-        del self._absent[seat]
+        del self._absent[party_index]
         return True
 
     def _on_verdict(self, sender: NodeId, verdict: RoundVerdict) -> list[Effect]:
         call = self.call
-        if call is None or verdict.number != call.number or verdict.seat not in call.members:
+        if call is None or verdict.number != call.number or verdict.party_index not in call.members:
             return []
         if verdict.session != self.terms.session(call.number, call.members, call.degree):
             return []
-        is_own = self.terms.seats[verdict.seat - 1] == sender
+        is_own = self.terms.parties[verdict.party_index - 1] == sender
         known = set(verdict.culprits) <= set(call.members)
-        if not is_own or not known or verdict.seat in self._verdicts:
+        if not is_own or not known or verdict.party_index in self._verdicts:
             return []
         if not is_signed(verdict, self._keys[sender]):
             return []
-        self._verdicts[verdict.seat] = verdict
+        self._verdicts[verdict.party_index] = verdict
         return self._conclude(is_last=False)
 
     def _conclude(self, *, is_last: bool) -> list[Effect]:
@@ -365,15 +374,15 @@ class RoundCoordinator:
         faulty, cheated = faults(report.exclusion)
         self._exclusions.append(report.exclusion)
         self._cheaters |= cheated
-        for seat in faulty - cheated:
-            if self._present.get(seat, -1) < report.number:
-                self._absent[seat] = report.number
+        for party_index in faulty - cheated:
+            if self._present.get(party_index, -1) < report.number:
+                self._absent[party_index] = report.number
 
     def _stop(self, reason: str) -> list[Effect]:
         if self._is_over:
             return []
         self._is_over = True
-        everyone = [*self.terms.seats, *self._gateways]
+        everyone = [*self.terms.parties, *self._gateways]
         return [
             *(Send(name, Close(self.terms.committee)) for name in everyone),
             Decide(CommitteeReport(self.rounds, reason)),

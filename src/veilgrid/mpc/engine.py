@@ -160,14 +160,16 @@ class Engine:
         """Open a vector of which every party holds a summand; small ones to all at once."""
         flat = field.flat(said)
         if not self.by_kings(flat.size):
-            heard = yield Round(flat, label="product")
-            return self._total(field, [one.shared for one in heard])
+            incoming = yield Round(flat, label="product")
+            return self._total(field, [one.shared for one in incoming])
         private = self.slices(flat, field.words)
         size = private[0].size
-        heard = yield Round(EMPTY, private=private, private_length=size, label="product to kings")
-        total = self._total(field, [one.private for one in heard])
-        heard = yield Round(field.flat(total), label="product from kings")
-        totals = np.concatenate([one.shared for one in heard])[: flat.size]
+        incoming = yield Round(
+            EMPTY, private=private, private_length=size, label="product to kings"
+        )
+        total = self._total(field, [one.private for one in incoming])
+        incoming = yield Round(field.flat(total), label="product from kings")
+        totals = np.concatenate([one.shared for one in incoming])[: flat.size]
         return field.from_words(totals)
 
     @staticmethod
@@ -200,8 +202,8 @@ class Engine:
         local = _binary.octal_multiply(left, right)
         _binary.octal_accumulate(said, self._octal_weight, local ^ mask)
         if not self.by_kings(said.size):
-            heard = yield Round(said.reshape(-1), label="and")
-            opened = self._xor([one.shared for one in heard])
+            incoming = yield Round(said.reshape(-1), label="and")
+            opened = self._xor([one.shared for one in incoming])
         else:
             opened = yield from self._xor_by_kings(said.reshape(-1))
         result = self.source.constant(opened.reshape(-1, 3)) ^ mask
@@ -213,10 +215,10 @@ class Engine:
     def _xor_by_kings(self, flat: Words) -> Steps[Words]:
         private = self.slices(flat, 3)
         size = private[0].size
-        heard = yield Round(EMPTY, private=private, private_length=size, label="and to kings")
-        total = self._xor([one.private for one in heard])
-        heard = yield Round(total, label="and from kings")
-        return np.concatenate([one.shared for one in heard])[: flat.size]
+        incoming = yield Round(EMPTY, private=private, private_length=size, label="and to kings")
+        total = self._xor([one.private for one in incoming])
+        incoming = yield Round(total, label="and from kings")
+        return np.concatenate([one.shared for one in incoming])[: flat.size]
 
     @staticmethod
     def _xor(parts: list[Words]) -> Words:
@@ -288,8 +290,8 @@ class Engine:
     def same(self, public: bytes) -> Steps[None]:
         """Compare public numbers that came up on the way, before shares meet them [mpc 3.2]."""
         own = np.frombuffer(hashlib.sha256(public).digest(), "<u8").astype(np.uint64)
-        heard = yield Round(own, label="public numbers")
-        others = others_than_most([one.shared for one in heard], self.degree)
+        incoming = yield Round(own, label="public numbers")
+        others = others_than_most([one.shared for one in incoming], self.degree)
         if others is not None:
             raise CheckFailed(OTHER_NUMBERS, others)
 
@@ -301,8 +303,8 @@ class Engine:
         Nothing is corrected here: shares that contradict each other end the computation.
         """
         was_agreed = self._is_agreed
-        heard = yield Round(PRIME_FIELD.flat(data), label="masked")
-        shares = [PRIME_FIELD.from_words(one.shared) for one in heard]
+        incoming = yield Round(PRIME_FIELD.flat(data), label="masked")
+        shares = [PRIME_FIELD.from_words(one.shared) for one in incoming]
         opening = open_shares(PRIME_FIELD, shares, self.degree)
         if not opening.is_consistent or opening.values is None:
             raise CheckFailed("shares of a masked opening contradict each other", opening.cheaters)
@@ -312,12 +314,12 @@ class Engine:
     def reveal_octal(self, data: Words) -> Steps[Words]:
         """Open bit-sliced shares (word, 3) that are masked by a secret uniform element."""
         was_agreed = self._is_agreed
-        heard = yield Round(np.ascontiguousarray(data).reshape(-1), label="masked bits")
+        incoming = yield Round(np.ascontiguousarray(data).reshape(-1), label="masked bits")
         rows = octal_parity(self.n, self.degree)
         totals = []
         for row in rows:
             total = np.zeros(data.shape, np.uint64)
-            for factor, one in zip(row, heard, strict=True):
+            for factor, one in zip(row, incoming, strict=True):
                 if factor:
                     _binary.octal_accumulate(total, factor, one.shared.reshape(data.shape))
             totals.append(total)
@@ -375,8 +377,8 @@ class Engine:
     def _compare(self) -> Steps[None]:
         """Compare digests of all that was said before."""
         own = np.frombuffer(self.digest(), "<u8").astype(np.uint64)
-        heard = yield Round(own, label="agree")
-        if any(not np.array_equal(one.shared, own) for one in heard):
+        incoming = yield Round(own, label="agree")
+        if any(not np.array_equal(one.shared, own) for one in incoming):
             raise CheckFailed("the parties did not hear the same")
         self._agreed = self.digest()
         # The check that this ends is one; of another that still runs more is to be compared.
@@ -412,8 +414,8 @@ class Engine:
         """Open field elements, and leave them as they are."""
         yield from self.agree()
         was_agreed = self._is_agreed
-        heard = yield Round(PRIME_FIELD.flat(data), label="output")
-        shares = [PRIME_FIELD.from_words(one.shared) for one in heard]
+        incoming = yield Round(PRIME_FIELD.flat(data), label="output")
+        shares = [PRIME_FIELD.from_words(one.shared) for one in incoming]
         opening = open_shares(PRIME_FIELD, shares, self.degree)
         if opening.cheaters or opening.values is None:
             raise CheckFailed("shares of an output contradict each other", opening.cheaters)

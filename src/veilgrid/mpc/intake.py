@@ -166,11 +166,11 @@ def _forward(
         received = mailbox.received.get(name)
         if holder == mailbox.party and received is not None:
             own.append(_padded(received.submission, _size(mailbox, name)))
-    heard = yield Round(np.concatenate(own), tuple(lengths), label="submissions")
+    incoming = yield Round(np.concatenate(own), tuple(lengths), label="submissions")
     at = [0] * mpc.n
     for name, holder in lacking:
         size = _size(mailbox, name)
-        words = heard[holder - 1].shared[at[holder - 1] : at[holder - 1] + size]
+        words = incoming[holder - 1].shared[at[holder - 1] : at[holder - 1] + size]
         at[holder - 1] += size
         _take(mailbox, name, chosen[name], words, holder)
 
@@ -235,10 +235,10 @@ def _seeds(
         lengths[holder - 1] += 2
         if holder == mailbox.party:
             own.append(words_of(mailbox.received[name].seeds.get(members, bytes(16))))
-    heard = yield Round(np.concatenate(own), tuple(lengths), label="seeds")
+    incoming = yield Round(np.concatenate(own), tuple(lengths), label="seeds")
     at = [0] * mpc.n
     for name, members, holder in shown:
-        words = heard[holder - 1].shared[at[holder - 1] : at[holder - 1] + 2]
+        words = incoming[holder - 1].shared[at[holder - 1] : at[holder - 1] + 2]
         at[holder - 1] += 2
         seed = words.tobytes()
         received = mailbox.received[name]

@@ -183,12 +183,12 @@ class Party:
 
     # -- speaking and listening -----------------------------------------------------------------
 
-    def _advance(self, heard: list[Incoming] | None) -> list[Effect]:
+    def _advance(self, incoming: list[Incoming] | None) -> list[Effect]:
         """Step the function; say what it wants said, or end."""
         steps = self.state.steps
         invariant(steps is not None and not self.state.is_over, "only a running party advances")
         try:
-            spoken = next(steps) if heard is None else steps.send(heard)  # type: ignore[union-attr,arg-type]
+            spoken = next(steps) if incoming is None else steps.send(incoming)  # type: ignore[union-attr,arg-type]
         except StopIteration as stop:
             return [*self._deliver(), *self._finish(stop.value)]
         except CheckFailed as failed:
@@ -306,14 +306,14 @@ class Party:
             if wrong:
                 effects += _dispute.fail(self, "a message has the wrong length", wrong)
                 break
-            heard = [self._words(heading, number) for number in range(1, self.n + 1)]
-            heading.heard = [*heard]
-            heading.heard[self.number - 1] = Incoming(heard[self.number - 1].shared, EMPTY)
+            incoming = [self._words(heading, number) for number in range(1, self.n + 1)]
+            heading.incoming = [*incoming]
+            heading.incoming[self.number - 1] = Incoming(incoming[self.number - 1].shared, EMPTY)
             digest = hashlib.sha256(state.head)
             for number in range(1, self.n + 1):
                 digest.update(heading.digests[number])
             state.head = digest.digest()
-            effects += self._advance(heard)
+            effects += self._advance(incoming)
             effects += _dispute.join(self)
         return effects
 

@@ -19,14 +19,15 @@ from veilgrid.signature import Signs, verify
 CALL_DOMAIN: Final = "mpc/1/call"
 VERDICT_DOMAIN: Final = "mpc/1/verdict"
 MEMBERS_MIN: Final = 3
+_AS_STORED: Final = {"party_index": "seat"}
 
 
-class RoundVerdict(msgspec.Struct, frozen=True, tag="Verdict"):
+class RoundVerdict(msgspec.Struct, frozen=True, tag="Verdict", rename=_AS_STORED):
     """How a round ended for one member, signed.
 
     Attributes
     ----------
-    seat : 1..7
+    party_index : 1..7
         Of the member in the committee.
     kind
         ``finished``, ``cheated`` or ``silent`` (of ``culprits``), ``refused`` (the function found
@@ -34,12 +35,12 @@ class RoundVerdict(msgspec.Struct, frozen=True, tag="Verdict"):
     digest
         SHA-256 of the encoded result, or of the reason; empty if there is neither.
     culprits
-        Seats.
+        Party indices.
     """
 
     session: bytes
     number: int
-    seat: int
+    party_index: int
     kind: str
     digest: bytes
     culprits: list[int]
@@ -65,11 +66,11 @@ class Call(msgspec.Struct, frozen=True, tag=True):
     task
         Which of the results that are wanted it is for; the same one again after a failure.
     members
-        Seats that take part, rising.
+        Indices of the parties that take part, rising.
     degree
         Of all sharings of this round.
     exclusions
-        Why the other seats do not.
+        Why the others do not.
     """
 
     committee: bytes
@@ -88,10 +89,10 @@ class Sent(msgspec.Struct, frozen=True, tag=True):
     missing: list[str]
 
 
-class Present(msgspec.Struct, frozen=True, tag=True):
+class Present(msgspec.Struct, frozen=True, tag=True, rename=_AS_STORED):
     """A member that was left out, or restarted, is there for rounds after ``last``."""
 
-    seat: int
+    party_index: int
     last: int
 
 
@@ -153,8 +154,8 @@ class Terms:
     ----------
     committee
         Name of this committee and its purpose; differs between any two.
-    seats
-        All members ever, in order; the first has seat 1.
+    parties
+        All members ever, in order; the first has index 1.
     degree
         With all of them.
     degree_min
@@ -165,7 +166,7 @@ class Terms:
     """
 
     committee: bytes
-    seats: tuple[NodeId, ...]
+    parties: tuple[NodeId, ...]
     degree: int
     degree_min: int = 1
     is_linear: bool = False
@@ -173,7 +174,7 @@ class Terms:
     def degree_of(self, count: int) -> int:
         """Return the degree of a round with ``count`` members."""
         largest = policy.linear_degree(count) if self.is_linear else policy.product_degree(count)
-        return self.degree if count == len(self.seats) else min(self.degree, largest)
+        return self.degree if count == len(self.parties) else min(self.degree, largest)
 
     def is_possible(self, count: int) -> bool:
         """Return whether a round may run with ``count`` members."""
@@ -190,8 +191,8 @@ class Terms:
         return hashlib.sha256(text + bytes(members)).digest()
 
     def names(self, members: Iterable[int]) -> tuple[NodeId, ...]:
-        """Return the names of seats."""
-        return tuple(self.seats[seat - 1] for seat in members)
+        """Return the names of parties by their indices."""
+        return tuple(self.parties[party_index - 1] for party_index in members)
 
 
 def signed_call(call: Call, signer: Signs) -> Call:
@@ -238,9 +239,9 @@ def accusations_of(verdicts: Iterable[RoundVerdict], kinds: Sequence[str]) -> se
     edges = set()
     for verdict in verdicts:
         if verdict.kind == "left" and "silent" in kinds:
-            edges.add((verdict.seat, verdict.seat))
+            edges.add((verdict.party_index, verdict.party_index))
         elif verdict.kind in kinds:
-            edges |= {(verdict.seat, culprit) for culprit in verdict.culprits}
+            edges |= {(verdict.party_index, culprit) for culprit in verdict.culprits}
     return edges
 
 
@@ -254,15 +255,15 @@ def faults(exclusion: Exclusion) -> tuple[set[int], set[int]]:
 
 def is_genuine(exclusion: Exclusion, terms: Terms, keys: Mapping[NodeId, bytes]) -> bool:
     """Return whether every verdict is of this round, of a member of it, and signed."""
-    seats = [verdict.seat for verdict in exclusion.verdicts]
-    if len(set(seats)) != len(seats) or not set(seats) <= set(exclusion.members):
+    indices = [verdict.party_index for verdict in exclusion.verdicts]
+    if len(set(indices)) != len(indices) or not set(indices) <= set(exclusion.members):
         return False
     session = terms.session(exclusion.number, exclusion.members, exclusion.degree)
     return all(
         verdict.session == session
         and verdict.number == exclusion.number
         and set(verdict.culprits) <= set(exclusion.members)
-        and is_signed(verdict, keys[terms.seats[verdict.seat - 1]])
+        and is_signed(verdict, keys[terms.parties[verdict.party_index - 1]])
         for verdict in exclusion.verdicts
     )
 
@@ -271,7 +272,7 @@ def refusal(
     call: Call, terms: Terms, coordinator_key: bytes, keys: Mapping[NodeId, bytes]
 ) -> tuple[str, set[int]]:
     """Return why a call is refused (empty if it is not), and who is proved to have cheated."""
-    everyone = set(range(1, len(terms.seats) + 1))
+    everyone = set(range(1, len(terms.parties) + 1))
     members = set(call.members)
     if not verify(coordinator_key, CALL_DOMAIN, _unsigned(call), call.signature):
         return "not signed by the coordinator", set()

@@ -148,12 +148,12 @@ def lockstep(steps: list[Steps[object]]) -> list[object]:
         ended = 0
         spoken: list[Round] = []
         for index, one in enumerate(steps):
-            heard = [
+            incoming = [
                 Incoming(said.shared, said.private[index] if said.private else said.shared[:0])
                 for said in rounds
             ]
             try:
-                spoken.append(one.send(heard))
+                spoken.append(one.send(incoming))
             except StopIteration as stop:
                 results[index] = stop.value
                 ended += 1

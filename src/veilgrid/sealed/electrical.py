@@ -25,7 +25,7 @@ from veilgrid.sealed.step_dual import COMPARED_BOUND, NEAR_PARTIES_MAX, rounded_
 SWEEPS: Final = 4
 """Repetitions after the lossless flow; what the last one moved is checked."""
 
-STILL_PU: Final = 2e-6
+SETTLED_PU: Final = 2e-6
 """Per-unit squared; a voltage that the last sweep moved by more has not settled."""
 
 TOLERANCE_PU: Final = 1.8e-6
@@ -442,8 +442,8 @@ def _limits(mpc: Mpc, register: Register, feeder: _Feeder, former: Words) -> Ste
         ceiling = np.repeat(mpc.constant(steps).data, times, axis=0)
         asked.append(_subtract(flat, ceiling) if sign > 0 else _subtract(ceiling, flat))
     step = _subtract(feeder.voltage.reshape(-1, 2), former.reshape(-1, 2))
-    still = mpc.constant([rounded_steps(STILL_PU, POWER_BITS)]).data
-    allowed = np.repeat(still, len(step), axis=0)
+    settled = mpc.constant([rounded_steps(SETTLED_PU, POWER_BITS)]).data
+    allowed = np.repeat(settled, len(step), axis=0)
     asked += [_add(allowed, step), _subtract(allowed, step)]
     bits = np.array((yield from below_zero(mpc, asked))).reshape(len(asked), len(flat))
     rows = list(bits)

@@ -412,7 +412,7 @@ def own_costs(mpc: Mpc, stack: Stack, bent: Shares) -> Steps[Shares]:
 
 def _with_fallbacks(mpc: Mpc, stack: Stack, own: Shares) -> Shares:
     """Add what the devices of sites that take their fallback cost; no message."""
-    still = np.array([shape.variable_count == 0 for shape in stack.shapes])
-    up = encode_words(np.where(still, 2 ** (COST_BITS + 1 - POWER_BITS), 0).astype(np.int64))
+    is_fixed = np.array([shape.variable_count == 0 for shape in stack.shapes])
+    up = encode_words(np.where(is_fixed, 2 ** (COST_BITS + 1 - POWER_BITS), 0).astype(np.int64))
     costs = PRIME_FIELD.multiply(np.ascontiguousarray(stack.bids["fallback_cost"].data), up)
     return mpc.wrap(PRIME_FIELD.add(own.data, costs), COMPARED_BOUND)

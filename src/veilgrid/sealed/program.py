@@ -163,7 +163,7 @@ def state_program(
     mpc: Engine,
     register: Register,
     mailbox: Mailbox,
-    still: Mapping[int, Shares],
+    fixed_sites: Mapping[int, Shares],
     binding: Binding,
     pads: Pads,
     *,
@@ -185,7 +185,7 @@ def state_program(
     times = register.interval_count
     states = heads(taken.vectors, 2 * times)
     first = FirstStates(mpc, register, shapes, pads.bids, states if shapes else {})
-    state_p, state_q = _network(mpc, register, {**states, **first.states, **still})
+    state_p, state_q = _network(mpc, register, {**states, **first.states, **fixed_sites})
     tails = [one[2 * times :] for one in taken.vectors.values()]
     moved = _total([one[-2 * times :] for one in tails] if is_balanced else [])
     step, strange, balance = yield from together(
@@ -296,7 +296,7 @@ def answer_program(
     register: Register,
     mailbox: Mailbox,
     priced: Priced,
-    still: Mapping[int, Shares],
+    fixed_sites: Mapping[int, Shares],
     limits: Tolerances,
 ) -> Steps[dict[str, Any]]:
     """Open cost and claimed gap of the sites' answers, and sums of products over all sites.
@@ -309,11 +309,11 @@ def answer_program(
         return taken.refusal
     times = register.interval_count
     claims = _total([one[2 * times :] for one in taken.vectors.values()]) or mpc.constant([0, 0])
-    everyone = {**taken.vectors, **still}
+    everyone = {**taken.vectors, **fixed_sites}
     step = priced.step(mpc)
     total = _total([one[:times] for one in everyone.values()]) or mpc.constant([0] * times)
     exchange = _exchange_cost(register, total, priced.binding.price)
-    owed = yield from _owed_by_still(mpc, step, still)
+    owed = yield from _owed_by_fixed(mpc, step, fixed_sites)
     amounts = _amounts(mpc, step, owed, claims, exchange)
     opened = yield from mpc.open_elements(np.concatenate([amounts, claims.data[2:]]))
     cost, gap = (value / 2.0**WIDE_BITS for value in opened[:2])
@@ -348,15 +348,17 @@ def _missed(mpc: Engine, register: Register, total: Shares, guessed: Words) -> S
     return (yield from mpc.open_elements(surplus))[0] / 2.0**WIDE_BITS
 
 
-def _owed_by_still(
-    mpc: Engine, step: StepResult, still: Mapping[int, Shares], *, is_ray: bool = False
+def _owed_by_fixed(
+    mpc: Engine, step: StepResult, fixed_sites: Mapping[int, Shares], *, is_ray: bool = False
 ) -> Steps[Shares]:
     """Return what sites that take their fallback pay together, scale 2**94 price units."""
-    if not still:
+    if not fixed_sites:
         return mpc.constant([0])
-    price = mpc.wrap(_both(mpc, step, list(still), is_ray=is_ray).reshape(-1, 2), NARROW_PRICE)
-    width = len(price) // len(still)
-    demand = concatenate([one[:width] for one in still.values()]).claim(POWER_MAX)
+    price = mpc.wrap(
+        _both(mpc, step, list(fixed_sites), is_ray=is_ray).reshape(-1, 2), NARROW_PRICE
+    )
+    width = len(price) // len(fixed_sites)
+    demand = concatenate([one[:width] for one in fixed_sites.values()]).claim(POWER_MAX)
     return (yield from mpc.inner(price, demand))
 
 

@@ -149,7 +149,7 @@ class TaskSchedule:
         return tuple(bus for bus in self.flexible if bus not in self.excluded)
 
     @property
-    def still(self) -> tuple[int, ...]:
+    def fixed_sites(self) -> tuple[int, ...]:
         """Buses that take their committed fallback."""
         members = set(self.members)
         return tuple(bus for bus in range(self.register.bus_count) if bus not in members)

@@ -52,7 +52,7 @@ class LastReported:
     may_narrow: bool = False
 
 
-def _heard(mpc: Engine, mailbox: Mailbox | None) -> dict[int, Shares]:
+def _shared_inputs(mpc: Engine, mailbox: Mailbox | None) -> dict[int, Shares]:
     if mailbox is None:
         return {}
     return {
@@ -72,7 +72,9 @@ def certificate_program(
 ) -> Steps[dict[str, Any]]:
     """Check the day against the bids; open each payment to its site and the settlement agent."""
     proved = yield from take_in(mpc, proofs, PRICE_MAX)
-    answers, site_gaps = (_heard(mpc, mailbox) for mailbox in (said.answers, said.site_gaps))
+    answers, site_gaps = (
+        _shared_inputs(mpc, mailbox) for mailbox in (said.answers, said.site_gaps)
+    )
     times = register.interval_count
     runs = {bus: shapes[bus].proof_runs for bus in proved.vectors}
     claimed = [(2 * times, POWER_MAX), (2, CLAIM_MAX)]

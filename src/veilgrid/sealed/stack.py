@@ -32,7 +32,7 @@ class Stack:
         a row that is not bounded below or above no multiplier for that: neither would be paid for.
         """
         own = [
-            shape if proof is not None else shape.still()
+            shape if proof is not None else shape.fixed()
             for shape, proof in zip(shapes, proofs, strict=True)
         ]
         kept = [

@@ -188,7 +188,7 @@ def excess_of(
     plain = replace(register, inner=EXCESS_TOLERANCE)
     nothing = ActiveSet([AT_HIGH] * register.interval_count, [{} for _ in register.buy])
     work = Duals(mpc, plain, demand_p, demand_q)
-    left = np.concatenate(Slacks(work).slacks(work.still(nothing), places))
+    left = np.concatenate(Slacks(work).slacks(work.unpriced(nothing), places))
     chosen = np.flatnonzero((yield from below_zero(mpc, [left])))
     if not len(chosen):
         return []
@@ -225,7 +225,7 @@ def limit_checks(
     plain = replace(register, inner=EXCESS_TOLERANCE - tolerance)
     nothing = ActiveSet([AT_HIGH] * register.interval_count, [{} for _ in register.buy])
     work = Duals(mpc, plain, demand_p, demand_q)
-    slacks, result = Slacks(work), work.still(nothing)
+    slacks, result = Slacks(work), work.unpriced(nothing)
     checks = slacks.checks(result, list(range(register.interval_count)), looks)
     wrong = checks.chosen((yield from below_zero(mpc, checks.values, DROPPED_BITS)))
     flagged = yield from _looked_into(mpc, slacks, result, wrong)

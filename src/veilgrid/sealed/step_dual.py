@@ -289,7 +289,7 @@ class Duals:
         numbers = [ready.dual.numbers for ready in self.ready]
         return StepResult(self.register, active, duals, numbers, count)
 
-    def still(self, active: ActiveSet) -> StepResult:
+    def unpriced(self, active: ActiveSet) -> StepResult:
         """Return a step in which every price is zero: states are their own targets."""
         register = self.register
         self.take_up(active)
@@ -342,7 +342,7 @@ def _ready_of(register: Register, active: ActiveSet, interval: int) -> EncodedDu
     rows = tuple(sorted(active.rows[interval].items()))
     key = (active.price[interval], rows, register.softness[interval], register.inner)
     recent: dict[object, EncodedDual] = register.prepared.setdefault(interval, {})
-    found = recent[key] = recent.pop(key, None) or _ready(register, active, interval)
+    found = recent[key] = recent.pop(key) if key in recent else _ready(register, active, interval)
     if len(recent) > _DUALS_KEPT:
         del recent[next(iter(recent))]
     return found

@@ -68,10 +68,10 @@ def program_of(
     if task.kind == BIDS:
         return lambda mpc: bids_program(mpc, mailbox, shapes)
     bids, register = mailboxes[schedule.bid_task], schedule.register
-    taking, absent = list(schedule.still), frozenset(schedule.absent)
+    taking, absent = list(schedule.fixed_sites), frozenset(schedule.absent)
     pads = Pads(bids, absent, session_of(task.number))
 
-    def still(mpc: Engine) -> dict[int, Shares]:
+    def fixed_sites(mpc: Engine) -> dict[int, Shares]:
         return fallbacks(mpc, register, bids, taking, absent)
 
     if task.kind == STATE:
@@ -82,7 +82,7 @@ def program_of(
             mpc,
             register,
             mailbox,
-            still(mpc),
+            fixed_sites(mpc),
             binding,
             pads,
             looks=looks,
@@ -110,7 +110,7 @@ def program_of(
         return lambda mpc: challenge_program(mpc, shapes, bids, mailbox, asked)
     priced = priced_in(schedule.priced_by)
     if task.kind == ANSWER:
-        return lambda mpc: answer_program(mpc, register, mailbox, priced, still(mpc), limits)
+        return lambda mpc: answer_program(mpc, register, mailbox, priced, fixed_sites(mpc), limits)
     if task.kind == RAY:
         members = schedule.members
         return lambda mpc: ray_program(mpc, priced, members, pads)

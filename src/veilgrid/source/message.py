@@ -81,13 +81,13 @@ class Opening(msgspec.Struct, frozen=True):
     number, session
         Of the round; what is said in a session counts in no other.
     members
-        Seats of the parties that take part, rising.
+        Indices of the parties that take part, rising.
     degree
         So many of them together learn nothing.
     time_s : seconds since 1970
         End of the interval that the round is for.
     signatures
-        Seat and signature of parties that take part in it.
+        Index and signature of parties that take part in it.
     """
 
     number: int
@@ -263,8 +263,8 @@ def is_received(
     """
     said = statement(committee, *about_keys(joining.enrolment, joining.registration))
     return len(receipts) == len(joining.members) and all(
-        verify(keys[seat - 1], RECEIPT, said, receipt)
-        for seat, receipt in zip(joining.members, receipts, strict=True)
+        verify(keys[party_index - 1], RECEIPT, said, receipt)
+        for party_index, receipt in zip(joining.members, receipts, strict=True)
     )
 
 
@@ -279,14 +279,14 @@ def is_vouched(committee: str, opening: Opening, keys: tuple[bytes, ...], degree
     One of them is honest then, and has checked why anybody is left out [mpc 11.2].
     """
     said = statement(committee, *about_opening(opening))
-    seats = {
-        seat
-        for seat, signature in opening.signatures
-        if seat in opening.members
-        and 1 <= seat <= len(keys)
-        and verify(keys[seat - 1], ROUND, said, signature)
+    indices = {
+        party_index
+        for party_index, signature in opening.signatures
+        if party_index in opening.members
+        and 1 <= party_index <= len(keys)
+        and verify(keys[party_index - 1], ROUND, said, signature)
     }
-    return len(seats) > degree
+    return len(indices) > degree
 
 
 def signed(committee: str, domain: str, signer: Signs, *about: Any) -> bytes:
@@ -325,7 +325,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True):
     authority : PEM
         Who signs that certificate.
     parties, degree
-        In the order of their seats; so many of them together learn nothing.
+        In the agreed order; so many of them together learn nothing.
     key : 64 hexadecimal digits
         Secret half of the invitation; of no use once the source has taken part.
     """

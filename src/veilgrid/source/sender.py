@@ -342,7 +342,8 @@ class Sender:
         if known is not None:
             return known
         boxes = [
-            bytes(VerifyKey(self._parties[seat - 1]).to_curve25519_public_key()) for seat in members
+            bytes(VerifyKey(self._parties[party_index - 1]).to_curve25519_public_key())
+            for party_index in members
         ]
         source, draw = invitation.source, self._own.draws(scope + b"".join(boxes))
         signer = self._own.signer

@@ -84,7 +84,7 @@ def _stopped(setting: AttackSetting, case: str, ended: Attacked, what: str) -> A
 
 
 def colluding_party(setting: AttackSetting) -> AttackResult:
-    """Let a party of the committee change what it says; then another takes its seat."""
+    """Let a party of the committee change what it says; then another takes its place."""
     case, named = "colluding-dispatcher", set()
     for place in ROUNDS:
         ended = _played(setting, deviant=(LIAR, NETWORK_STEP, place))
@@ -100,10 +100,10 @@ def colluding_party(setting: AttackSetting) -> AttackResult:
     again = _played(setting)
     plan = again.coordination
     if plan is None or plan.status is not RunStatus.CONVERGED:
-        return _stopped(setting, case, again, "another party took its seat")
+        return _stopped(setting, case, again, "another party took its place")
     why = (
         "nobody dispatches; a party that changed what it said and signed it was named before "
-        "anything opened, and the day ran again with another in its seat"
+        "anything opened, and the day ran again with another in its place"
     )
     gain, cost = setting.gain(plan), setting.day.cost(plan.setpoints)
     return setting.result(

@@ -101,8 +101,8 @@ class MoneyAndPower(Checker):
                 if bus in result.excluded or name not in self._honest:
                     continue
                 index = self._agreement.buses.index(bus)
-                is_still = index not in self._agreement.flexible
-                done = device.site.uncontrolled if is_still else device.setpoints
+                is_fixed = index not in self._agreement.flexible
+                done = device.site.uncontrolled if is_fixed else device.setpoints
                 if done is None:
                     raise Violation(f"site {bus} has no set-points at the end of the day")
                 off = float(abs(device.site.demand_p(done) - planned[index]).max())
