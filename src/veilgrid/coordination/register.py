@@ -158,7 +158,7 @@ class Register:
         """Return this register with other rules; what follows from network and tariff is kept."""
         other = replace(self, **changes)
         kept = {name: own for name, own in self.__dict__.items() if name in _OF_NETWORK}
-        other.__dict__.update(kept, prepared=self.prepared)
+        other.__dict__.update(kept, prepared=self.prepared, responses=self.responses)
         return other
 
     @cached_property
@@ -269,6 +269,11 @@ class Register:
         for part in parts:
             found.update(np.ascontiguousarray(part, dtype="<f8").tobytes())
         return found.digest()
+
+    @cached_property
+    def responses(self) -> dict[object, Floats]:
+        """What rows move under the penalties given at first, as far as that was asked for."""
+        return {}
 
     @cached_property
     def prepared(self) -> dict[object, Any]:

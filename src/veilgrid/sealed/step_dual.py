@@ -33,7 +33,7 @@ FRESH_GRAIN: Final = POWER_BITS - 12
 lie learns what others draw no finer than that."""
 
 _DUALS_KEPT: Final = 6
-"""Of an interval, those used last; in a large network each has megabytes."""
+"""For each interval, in the mean; in a large network each has megabytes."""
 
 ENTRY_MAX: Final = 2.0**30
 """Largest public number of a dual, price units; far above any price."""
@@ -340,11 +340,13 @@ def public_of(register: Register, active: ActiveSet) -> bytes:
 def _ready_of(register: Register, active: ActiveSet, interval: int) -> EncodedDual:
     """Return one interval's dual on a fixed active set."""
     rows = tuple(sorted(active.rows[interval].items()))
-    key = (active.price[interval], rows, register.softness[interval], register.inner)
-    recent: dict[object, EncodedDual] = register.prepared.setdefault(interval, {})
-    found = recent[key] = recent.pop(key) if key in recent else _ready(register, active, interval)
-    if len(recent) > _DUALS_KEPT:
-        del recent[next(iter(recent))]
+    key = (interval, active.price[interval], rows, register.softness[interval], register.inner)
+    prepared = register.prepared
+    if key not in prepared:
+        prepared[key] = _ready(register, active, interval)
+        if len(prepared) > _DUALS_KEPT * register.interval_count:
+            del prepared[next(iter(prepared))]
+    found: EncodedDual = prepared[key]
     return found
 
 

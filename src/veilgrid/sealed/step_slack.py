@@ -144,7 +144,7 @@ class Slacks:
         It takes the square of the buses, so it is worked out once for all intervals and steps.
         """
         register = self.register
-        if (moved, number) not in register.prepared:
+        if (moved, number) not in register.responses:
             price = np.ones(register.bus_count), np.zeros(register.bus_count)
             row = price if number is None else register.row(number)[:2]
             if moved == "drop":
@@ -153,9 +153,8 @@ class Slacks:
                 matrices = {int(moved == "reactive"): register.members[register.limits.rated]}
             inverse = register.inverse_penalty_p, register.inverse_penalty_q
             parts = [added(matrix * inverse[k] * row[k]) for k, matrix in matrices.items()]
-            register.prepared[moved, number] = sum(parts)
-        found: Floats = register.prepared[moved, number]
-        return found
+            register.responses[moved, number] = np.sum(parts, axis=0)
+        return register.responses[moved, number]
 
     def _corrected(self, result: StepResult, base: Words, what: Moved) -> Words:
         """Subtract what prices move: ``base - response (rows' dual)``, each (bus, interval)."""
