@@ -134,11 +134,19 @@ def bench_dispatch(
         count = max(1, round(size / feeder))
         peer = in_child(scenario, "central", count, timeout_s)
         if peer is None:
-            raise SetupError(f"central took more than {timeout_s:.0f} s at {size} sites")
+            tell(f"central took more than {timeout_s:.0f} s at {size} sites")
+        beside = peer or {
+            "sites": count * feeder + 1,
+            "seconds": None,
+            "memory_mib": None,
+            "cost": None,
+        }
         for scheme in schemes:
             ours = peer if scheme == "central" else in_child(scenario, scheme, count, timeout_s)
-            rows.append(_row(scheme, ours, peer, timeout_s))
+            rows.append(_row(scheme, ours, beside, timeout_s))
             tell(f"{rows[-1]['what']}: {rows[-1]['status']}")
+    if all(row["ours"] is None and row["peer"] is None for row in rows):
+        raise SetupError(f"central took more than {timeout_s:.0f} s, and so did all others")
     return rows
 
 
@@ -154,7 +162,7 @@ def _row(scheme: str, ours: Row | None, peer: Row, timeout_s: float) -> Row:
         **blank,
         **memory,
         "ours": ours["seconds"],
-        "ratio": peer["seconds"] / ours["seconds"],
+        "ratio": peer["seconds"] and peer["seconds"] / ours["seconds"],
         "memory_mib": ours["memory_mib"],
         "iterations": ours["iterations"],
         "gap": (ours["cost"] - peer["cost"]) / abs(peer["cost"]) if known else None,

@@ -52,8 +52,8 @@ def bench_growth(
     with tempfile.TemporaryDirectory(prefix="veilgrid-growth-") as folder:
         home = Path(folder)
         for kind in kinds:
-            _measured(_command(kind, _least(kind), home))  # Kernels are compiled from here on.
-            start = _measured(_command(kind, _least(kind), home))
+            # The first may compile kernels, and a start that was held up bends every exponent.
+            start = min(_measured(_command(kind, _least(kind), home)) for _ in range(3))
             before: tuple[int, Usage] | None = None
             for factor in factors:
                 size = USUAL[kind] * factor
