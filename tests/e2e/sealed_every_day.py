@@ -84,9 +84,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("days", nargs="*", default=list(bundled_scenarios()))
     parser.add_argument("--port", type=int, default=23_000)
+    parser.add_argument("--only", choices=["plain", "tight"])
     asked, failed = parser.parse_args(), 0
     for scenario in map(open_scenario, asked.days):
-        for kind, one in (("as it is", scenario), ("tight", tightened(scenario))):
+        for kind in [asked.only] if asked.only else ["plain", "tight"]:
+            one = tightened(scenario) if kind == "tight" else scenario
             is_right, words = judged(one, asked.port)
             failed += not is_right
             print(f"{scenario.name}, {kind}: {words}{'' if is_right else ': WRONG'}", flush=True)

@@ -10,13 +10,14 @@ from hypothesis import strategies as st
 from strategies import networks
 from veilgrid.coordination.network_step import NetworkStep, NetworkTarget
 from veilgrid.coordination.register import FACTOR_BITS, POWER_BITS, Register, power_steps
+from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Correction, Limits, flows
 from veilgrid.grid.network import Network
 from veilgrid.mpc.field import decode
 from veilgrid.mpc.plain import Plain
 from veilgrid.sealed import step
 from veilgrid.sealed.step import PASSES_MAX, limit_checks, network_step
-from veilgrid.sealed.step_dual import StepResult
+from veilgrid.sealed.step_dual import FRESH_GRAIN, StepResult
 from veilgrid.sealed.step_set import ActiveSet
 
 SCALE = 2.0 ** (POWER_BITS + FACTOR_BITS)
@@ -192,3 +193,18 @@ def test_states_far_beyond_the_network_still_give_possible_prices(
         price, *shadow_prices = (value / 2.0**POWER_BITS * register.unit for value in decode(dual))
         assert register.sell[interval] - 1e-6 <= price <= register.buy[interval] + 1e-6
         assert all(-1e-6 <= one <= SHADOW_PRICE_MAX + 1e-6 for one in shadow_prices)
+
+
+@pytest.mark.parametrize("steps", [0.0, 0.9, -0.9, 2.5, -2.5])
+def test_coarse_prices_move_by_whole_steps_towards_the_exact_ones(steps: float) -> None:
+    """On a fixed grid a settled price jumped, and days with tight limits never ended."""
+    tree = open_scenario("six-bus").network.tree
+    limits = Limits(tree=tree, squared_min=None, squared_max=None)
+    register = register_of(limits, np.array([1.0]), np.array([0.0]), np.full(12, 0.01))
+    size, state = 2.0 ** (FRESH_GRAIN - POWER_BITS), np.full((12, 1), 0.004321)
+    former, mpc = projected(register, state), Plain()
+    moved = mpc.constant(power_steps(state[:6] + 0.01 * steps * size).ravel())
+    found = mpc.run(
+        network_step(mpc, register, moved, moved, former.active, fresh=[0], former=former)
+    )
+    assert prices_of(found)[0, 0] - prices_of(former)[0, 0] == int(steps) * size

@@ -169,6 +169,7 @@ def state_program(
     *,
     looks: Looks = EVERYTHING,
     fresh: Collection[int] = (),
+    before: "Priced | None" = None,
     shapes: Sequence[Shape] = (),
     is_watched: bool = False,
     is_balanced: bool = False,
@@ -188,8 +189,18 @@ def state_program(
     state_p, state_q = _network(mpc, register, {**states, **first.states, **fixed_sites})
     tails = [one[2 * times :] for one in taken.vectors.values()]
     moved = _total([one[-2 * times :] for one in tails] if is_balanced else [])
+    former = None if before is None else before.step(mpc)
     step, strange, balance = yield from together(
-        network_step(mpc, register, state_p, state_q, binding.active(), looks=looks, fresh=fresh),
+        network_step(
+            mpc,
+            register,
+            state_p,
+            state_q,
+            binding.active(),
+            looks=looks,
+            fresh=fresh,
+            former=former,
+        ),
         first.strange(),
         _out_of_balance(mpc, register, moved),
     )

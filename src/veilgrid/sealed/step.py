@@ -43,6 +43,7 @@ def network_step(
     *,
     looks: Looks = EVERYTHING,
     fresh: Collection[int] | None = None,
+    former: StepResult | None = None,
 ) -> Steps[StepResult]:
     """Project shared states onto what the network can carry.
 
@@ -61,6 +62,8 @@ def network_step(
     fresh
         Intervals in which the active set changed lately: there, and where it changes here, prices
         open in coarser steps. ``None`` = nowhere.
+    former
+        The step before, from whose prices these coarser steps are counted.
 
     Returns
     -------
@@ -86,7 +89,7 @@ def network_step(
         near = yield from work.near(current, count, rough)
         checks = slacks.checks(near, todo, looks, rough)
         exact, wrong, are_kept = yield from together(
-            work.exact(current, count, rough, coarse(current)),
+            work.exact(current, count, rough, coarse(current), former),
             below_zero(mpc, checks.values, DROPPED_BITS),
             bounds_kept(mpc, work, rough),
         )

@@ -5,7 +5,7 @@ states plus a constant, so they cost no message but that of the truncation [seal
 """
 
 import hashlib
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -169,6 +169,12 @@ class StepResult:
                 out[:, interval] = PRIME_FIELD.add(own, part)
         return Shares(out.reshape(-1, 2), COMPARED_BOUND, constant.constant)
 
+    def entries(self, interval: int, numbers: tuple[int, ...]) -> Words:
+        """Return an interval's price and the shadow prices of some rows, zero if not in play."""
+        places = {number: place for place, number in enumerate(self.numbers[interval], 1)}
+        padded = np.concatenate([self.duals[interval], PRIME_FIELD.zeros(1)])
+        return padded[[0, *(places.get(number, -1) for number in numbers)]]
+
     def rent(self, constant: "Shares") -> Shares:
         """Return what all binding rows collect, one element, scale 2**62 price units."""
         total = PRIME_FIELD.zeros(1)
@@ -231,23 +237,35 @@ class Duals:
         self.ready = [_ready_of(register, active, t) for t in range(register.interval_count)]
 
     def exact(
-        self, active: ActiveSet, count: int, rough: Words, fresh: Collection[int] = ()
+        self,
+        active: ActiveSet,
+        count: int,
+        rough: Words,
+        fresh: Collection[int] = (),
+        former: StepResult | None = None,
     ) -> Steps[StepResult]:
         """Return the dual that rough free entries make, rounded down to the steps that may open.
 
         In ``fresh`` intervals the active set changed lately: there steps are :data:`FRESH_GRAIN`
         or coarser. Steps are counted from the lower bounds, so that rounded entries keep them.
+        Coarse ones are counted from the ``former`` dual and rounded towards it: a price that has
+        settled would else jump by up to a step, and change the active set again and again.
         """
         grain = self.register.grain
         grains = [max(grain, FRESH_GRAIN) if t in fresh else grain for t in range(len(self.ready))]
         counts = [len(ready.dual.free) for ready in self.ready]
-        return (yield from self._cut(active, count, rough, np.repeat(grains, counts)))
+        origins = {
+            t: former.entries(t, self.ready[t].dual.numbers)[list(self.ready[t].dual.free)]
+            for t in fresh
+            if former is not None and grain < FRESH_GRAIN and counts[t]
+        }
+        return (yield from self._cut(active, count, rough, np.repeat(grains, counts), origins))
 
     def near(self, active: ActiveSet, count: int, rough: Words) -> Steps[StepResult]:
         """Return the dual but for a few steps of ``2**-32``: good enough to ask what changes."""
         if self._mpc.n > NEAR_PARTIES_MAX:
             whole = np.zeros(len(rough), dtype=np.int64)
-            return (yield from self._cut(active, count, rough, whole))
+            return (yield from self._cut(active, count, rough, whole, {}))
         found = rough
         if len(rough):
             shared = self._mpc.wrap(rough, COMPARED_BOUND)
@@ -255,29 +273,38 @@ class Duals:
         return self._result(active, count, found)
 
     def _cut(
-        self, active: ActiveSet, count: int, rough: Words, grains: Integers
+        self,
+        active: ActiveSet,
+        count: int,
+        rough: Words,
+        grains: Integers,
+        origins: Mapping[int, Words],
     ) -> Steps[StepResult]:
-        """Round free entries down to steps of so many places of their last ones, (entry,)."""
+        """Round free entries to steps of so many places, (entry,), towards where they count from.
+
+        That is ``origins``, by interval, or else their lower bounds.
+        """
         if not len(rough):
             return self._result(active, count, rough)
-        low = np.concatenate([ready.low for ready in self.ready])
-        found, scale = low.copy(), PRIME_FIELD.scale
-        above = PRIME_FIELD.subtract(rough, scale(encode([2**FACTOR_BITS]), low))
-        sizes = sorted(set(grains.tolist()))
-        chosen = [np.flatnonzero(grains == size) for size in sizes]
+        found = np.concatenate([origins.get(t, one.low) for t, one in enumerate(self.ready)])
+        above = PRIME_FIELD.subtract(rough, PRIME_FIELD.scale(encode([2**FACTOR_BITS]), found))
+        chosen = {size: np.flatnonzero(grains == size) for size in sorted(set(grains.tolist()))}
         cut = yield from together(
             *(
-                self._mpc.truncate(
-                    self._mpc.wrap(np.ascontiguousarray(above[places]), COMPARED_BOUND),
-                    FACTOR_BITS + size,
-                )
-                for size, places in zip(sizes, chosen, strict=True)
+                self._steps(above[places], size, is_signed=bool(origins) and size == FRESH_GRAIN)
+                for size, places in chosen.items()
             )
         )
-        for size, places, steps in zip(sizes, chosen, cut, strict=True):
-            part = np.ascontiguousarray(low[places])
-            found[places] = PRIME_FIELD.add(scale(encode([2**size]), steps.data), part)
+        for places, moved in zip(chosen.values(), cut, strict=True):
+            found[places] = PRIME_FIELD.add(found[places], moved)
         return self._result(active, count, found)
+
+    def _steps(self, distances: Words, size: int, *, is_signed: bool) -> Steps[Words]:
+        """Round distances of scale 2**62 towards zero, to multiples of ``2**size`` at 2**32."""
+        mpc, wide = self._mpc, self._mpc.wrap(distances, COMPARED_BOUND)
+        signs = [mpc.is_negative(wide)] if is_signed else []
+        down, *up = yield from together(mpc.truncate(wide, FACTOR_BITS + size), *signs)
+        return PRIME_FIELD.scale(encode([2**size]), sum(up, down).data)
 
     def _result(self, active: ActiveSet, count: int, found: Words) -> StepResult:
         duals, at = [], 0

@@ -74,7 +74,13 @@ def program_of(
     def fixed_sites(mpc: Engine) -> dict[int, Shares]:
         return fallbacks(mpc, register, bids, taking, absent)
 
+    def priced_in(step: int) -> Priced:
+        """Return the network step of an iteration."""
+        own = Pads(bids, absent, session_of(schedule.state_tasks[step]))
+        return Priced(schedule.registers[step], schedule.bindings[step], schedule.kept[step], own)
+
     if task.kind == STATE:
+        before = priced_in(task.iteration - 1) if task.iteration > 1 else None
         looks, binding = schedule.looks, schedule.binding
         flags = {"is_watched": schedule.is_watched, "is_balanced": schedule.is_balanced}
         first, fresh = shapes if task.iteration == 1 else (), schedule.fresh(task.iteration)
@@ -87,16 +93,12 @@ def program_of(
             pads,
             looks=looks,
             fresh=fresh,
+            before=before,
             shapes=first,
             **flags,
         )
     if task.kind == SITE_GAP:
         return lambda mpc: site_gap_program(mpc, mailbox)
-
-    def priced_in(step: int) -> Priced:
-        """Return the network step of an iteration."""
-        own = Pads(bids, absent, session_of(schedule.state_tasks[step]))
-        return Priced(schedule.registers[step], schedule.bindings[step], schedule.kept[step], own)
 
     if task.kind == CHALLENGE:
         step = task.iteration - 1
