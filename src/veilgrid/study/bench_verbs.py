@@ -19,7 +19,7 @@ from veilgrid.study.bench_dispatch import copies
 FACTORS: Final = (1, 10, 100)
 """Times the usual size."""
 
-USUAL: Final = {"plan": 5, "aggregate": 1_000, "capacity": 1_000, "market": 1_000}
+USUAL: Final = {"plan": 60, "aggregate": 1_000, "capacity": 1_000, "market": 1_000}
 """Sites of a feeder, sources, devices and orders."""
 
 GOAL: Final = 1.1
@@ -86,7 +86,7 @@ def _exponent(small: float, large: float, start: float, times: float) -> float |
 
 
 def _least(kind: str) -> int:
-    return 5 if kind == "plan" else 300
+    return USUAL[kind] if kind == "plan" else 300
 
 
 def _command(kind: str, size: int, home: Path) -> list[str]:
@@ -94,7 +94,7 @@ def _command(kind: str, size: int, home: Path) -> list[str]:
     path = home / f"{kind}-{size}"
     if kind == "plan":
         if not path.exists():
-            save_scenario(copies(open_scenario("six-bus"), max(size // 5, 1)), path)
+            save_scenario(copies(open_scenario(), size // USUAL[kind]), path)
         return ["run", str(path), "--scheme", "exchange"]
     path.write_text("\n".join(_lines(kind, size)) + "\n", encoding="utf-8")
     return [kind, str(path), *(["--function", "mean"] if kind == "aggregate" else [])]
