@@ -13,6 +13,7 @@ from multiprocessing import get_context
 from typing import Final, Generic, TypeVar
 
 from veilgrid.errors import Finding, InputError, SetupError, VeilgridError
+from veilgrid.runtime.tuning import tune
 
 Piece = TypeVar("Piece")
 Result = TypeVar("Result")
@@ -166,6 +167,7 @@ def _use_one_processor() -> None:
     from threadpoolctl import threadpool_limits
 
     threadpool_limits(1)
+    tune()
 
 
 # -- a Dask cluster --------------------------------------------------------------------------------

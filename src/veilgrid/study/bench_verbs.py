@@ -67,9 +67,8 @@ def bench_growth(
                     "exponent": None,
                     "memory_exponent": None,
                 }
-                if before is not None and before[0] > _least(kind):
-                    # What is taken off as the start had some rows, too.
-                    times = (size - _least(kind)) / (before[0] - _least(kind))
+                if before is not None:
+                    times = size / before[0]
                     for key, place in (("exponent", 0), ("memory_exponent", 1)):
                         row[key] = _exponent(before[1][place], cost[place], start[place], times)
                 rows.append(row)
