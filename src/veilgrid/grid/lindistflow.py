@@ -151,9 +151,15 @@ class Limits:
         """Directions of the polygon's sides, (side,), radians."""
         return np.asarray(np.arange(POLYGON_SIDES) * (2.0 * np.pi / POLYGON_SIDES))
 
-    def shared_impedance(self, bus: int) -> tuple[Floats, Floats]:
-        """Return twice the resistance and reactance that each bus's path shares with this one's."""
-        return _row_of(self._shared[0], bus), _row_of(self._shared[1], bus)
+    @cached_property
+    def shared_resistance(self) -> Floats:
+        """(bus, bus), per-unit: twice the resistance that two buses' paths share."""
+        return np.asarray(self._shared[0].toarray())
+
+    @cached_property
+    def shared_reactance(self) -> Floats:
+        """(bus, bus), per-unit: twice the reactance that two buses' paths share."""
+        return np.asarray(self._shared[1].toarray())
 
     @cached_property
     def _shared(self) -> list[sparse.csr_matrix]:
@@ -239,7 +245,7 @@ class Limits:
             limit = self.squared_min if kind == 0 else self.squared_max
             invariant(limit is not None, "a row exists only where its limit does")
             sign = 1.0 if kind == 0 else -1.0
-            active, reactive = (sign * one for one in self.shared_impedance(bus))
+            active, reactive = (sign * _row_of(shared, bus) for shared in self._shared)
             bound = sign * (self.tree.slack_voltage_pu**2 - float(limit or 0.0))
         else:
             member = _row_of(self.tree.subtree, bus)

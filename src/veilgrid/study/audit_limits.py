@@ -118,7 +118,7 @@ def extreme_equations(
         bus, t = (int(part) for part in np.unravel_index(place, magnitude.shape))
         if bus != limits.tree.root:
             off = float(magnitude[bus, t]) ** 2 - float(shown[name]) ** 2
-            add(t, *limits.shared_impedance(bus), off)
+            add(t, limits.shared_resistance[bus], limits.shared_reactance[bus], off)
     if shown.get("loading_max") is not None:
         heavy = np.where(np.isfinite(state.loading), state.loading, 0.0)
         bus, t = (int(part) for part in np.unravel_index(heavy.argmax(), heavy.shape))

@@ -176,7 +176,7 @@ def voltage_equations(limits: Limits, voltages: Mapping[tuple[int, int], float])
     charged = charging_injection(limits.tree)
     places: dict[int, list[tuple[Floats, Floats, float]]] = {}
     for (bus, interval), squared in voltages.items():
-        active, reactive = limits.shared_impedance(bus)
+        active, reactive = limits.shared_resistance[bus], limits.shared_reactance[bus]
         value = limits.tree.slack_voltage_pu**2 - squared + float(reactive @ charged)
         places.setdefault(interval, []).append((active, reactive, value))
     return [joined(interval, rows) for interval, rows in sorted(places.items())]
