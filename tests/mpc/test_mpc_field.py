@@ -13,7 +13,8 @@ from mpyc import finfields, thresha
 
 from veilgrid.errors import InputError
 from veilgrid.mpc import _binary, _jit, _prime
-from veilgrid.mpc._points import octal_spike, octal_weights, spike, weights
+from veilgrid.mpc._bulk import column_sums
+from veilgrid.mpc._points import in_a_row, lagrange, octal_spike, octal_weights, spike, weights
 from veilgrid.mpc.field import (
     BINARY_FIELD,
     BOUND_MAX,
@@ -27,6 +28,7 @@ from veilgrid.mpc.field import (
     octal_inverse,
     octal_times,
 )
+from veilgrid.mpc.prss import Stream, client_words, derive_keys, keyring_of
 from veilgrid.mpc.shamir import open_shares, share
 from veilgrid.secret import SeededRandomness
 
@@ -71,6 +73,37 @@ def test_prime_kernels_agree_with_integers(pairs: list[tuple[int, int]]) -> None
     out = a.copy()
     _prime.accumulate(out, PRIME_FIELD.vector([pairs[0][0]]), b)
     assert PRIME_FIELD.numbers(out) == [(x + pairs[0][0] * y) % PRIME for x, y in pairs]
+
+
+any_words = st.one_of(st.integers(0, 2**128 - 1), st.sampled_from([2**128 - 1, PRIME, PRIME + 1]))
+
+
+@given(pairs=st.lists(st.tuples(elements, any_words), min_size=1), times=st.sampled_from([1, 999]))
+def test_sums_of_products_of_any_words_are_exact(pairs: list[tuple[int, int]], times: int) -> None:
+    """They are reduced once, at the end, and what peers say goes into them as it is."""
+    factors, words = (PRIME_FIELD.vector(side) for side in zip(*pairs * times, strict=True))
+    right = [times * sum(x * y for x, y in pairs) % PRIME]
+    blocks = words.reshape(-1, 1, 2)
+    for found in (_prime.combine(factors, blocks), column_sums(blocks, 0, 1, factors)):
+        assert PRIME_FIELD.numbers(found) == right
+        assert int(found[0, 1]) < 2**63
+
+
+@pytest.mark.parametrize("field", [PRIME_FIELD, BINARY_FIELD], ids=lambda field: field.name)
+@given(count=st.integers(1, 20), at=st.one_of(st.integers(0, 25), large))
+def test_factors_of_points_in_a_row_are_lagranges(field: Field, count: int, at: int) -> None:
+    assert field.numbers(in_a_row(field, count, at)) == lagrange(field, range(count), at)
+
+
+@given(counts=st.lists(st.sampled_from([0, 1, 7, 2047, 2048, 2049, 40_001]), min_size=1))
+def test_a_stream_is_the_same_however_it_is_cut(counts: list[int]) -> None:
+    """A word that came twice would mask two secrets."""
+    cut, whole = (keyring_of(1, 3, 1, derive_keys(3, 1, b""), b"") for _ in range(2))
+    pieces = [cut.random(BINARY_FIELD, count) for count in counts]
+    assert np.array_equal(np.concatenate(pieces), whole.random(BINARY_FIELD, sum(counts)))
+    stream = Stream(b"key", b"client")
+    words = np.concatenate([stream.words(count) for count in counts])
+    assert np.array_equal(words, client_words(b"key", (), sum(counts)))
 
 
 @given(low=st.integers(0, 2**64 - 1), high=st.integers(0, 2**64 - 1))

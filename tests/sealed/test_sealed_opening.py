@@ -1,13 +1,13 @@
 """What opens to one site: to it alone, and who bends it is named or told apart [sealed 3.4]."""
 
 from collections import Counter
-from dataclasses import replace
 from itertools import pairwise
 from typing import Any
 
 import msgspec
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import START, NodeId, Received, TimerFired

@@ -258,10 +258,8 @@ def _tallied(
         for level in range(len(one.levels)):
             share = np.where(below == level, _CLASS_STEPS - weight, 0)
             share = share + np.where(below + 1 == level, weight, 0)
-            held = np.flatnonzero(share)
-            part = batch.of(held)
-            hot.append(part.column_sums("bin", share[held]))
-            fill.append(part.column_sums(inside[0], share[held]) * inside[1])
+            hot.append(batch.column_sums("bin", share))
+            fill.append(batch.column_sums(inside[0], share) * inside[1])
         bound = capacity * _CLASS_STEPS
         counts.append(concatenate(hot).claim(bound))
         fills.append(concatenate(fill).claim(bound * FILL_STEPS))

@@ -34,7 +34,7 @@ from veilgrid.mpc import Mailbox, Program
 from veilgrid.mpc.client import Enrolled
 from veilgrid.mpc.committee import CommitteeMember
 from veilgrid.mpc.keyed import KeyedMailbox, PartyKeys, admit
-from veilgrid.mpc.message import Submission
+from veilgrid.mpc.message import Said, Submission
 from veilgrid.mpc.rounds import Call, Ended, Entered, Outcome, Present, Sent
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signs, verify
@@ -116,6 +116,8 @@ class CommitteeParty:
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         match event:
+            case Received(_, Said()):  # Nearly all events are.
+                pass
             case Received(sender, Due(time_s)) if sender == self.me:
                 self._now_s = time_s
                 return []

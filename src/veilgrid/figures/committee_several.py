@@ -6,7 +6,7 @@ has none, and nothing is added.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -70,8 +70,8 @@ class Several:
             case TimerFired(name):
                 question, _, inner = name.partition("/")
                 return self._step(question, TimerFired(inner))
-            case Received(_, QuestionMessage(question, message) | QuestionEvent(question, message)):
-                return self._step(question, replace(event, message=message))
+            case Received(who, QuestionMessage(question, said) | QuestionEvent(question, said)):
+                return self._step(question, Received(who, said))
             case Received():
                 return self._step("", event)
             case _:
@@ -87,8 +87,8 @@ class Several:
 def _named(question: str, effect: Effect) -> Effect:
     """Return an effect with the name of its question."""
     match effect:
-        case SetTimer(name):
-            return replace(effect, name=f"{question}/{name}")
+        case SetTimer(name, delay_ns):
+            return SetTimer(f"{question}/{name}", delay_ns)
         case Decide(outcome):
             return Decide(QuestionEvent(question, outcome))
         case Send(to, message) if question:

@@ -14,7 +14,8 @@ from typing import Final
 import numpy as np
 
 from veilgrid.errors import invariant
-from veilgrid.mpc import Mpc, Shares, Steps, by_rank, clip, concatenate
+from veilgrid.mpc import Mpc, Shares, Steps, by_rank, clip, concatenate, together
+from veilgrid.mpc._prime import running_sums
 from veilgrid.mpc.bulk import BulkBatch
 from veilgrid.mpc.layout import Equal, Integers, Layout, Number, OneHot, Scaled
 
@@ -189,10 +190,10 @@ def crossing(mpc: Mpc, levels: Shares, bins: int) -> Steps[Crossing]:
     height = heights[:rows].claim(levels.bound)
     depth = (-heights[rows:]).claim(levels.bound)
     gap = height + depth
-    ladder = concatenate([height * _STEPS - gap * k for k in range(1, _STEPS)])
+    steps = list(range(1, _STEPS)) * rows
+    ladder = (height * _STEPS).repeat(_STEPS - 1) - gap.repeat(_STEPS - 1) * steps
     short = yield from mpc.is_negative(ladder)
-    order = np.arange((_STEPS - 1) * rows).reshape(_STEPS - 1, rows).T.reshape(-1)
-    fraction = (_STEPS - 1) - short[order].sum(_STEPS - 1)
+    fraction = (_STEPS - 1) - short.sum(_STEPS - 1)
     return Crossing(chosen, (1 - upper).claim(1), height, depth, fraction.claim(_STEPS))
 
 
@@ -201,10 +202,8 @@ def _at_masses(mpc: Mpc, histogram: Histogram, masses: Sequence[int]) -> Steps[C
     invariant(
         all(0 <= mass < histogram.mass for mass in masses), "less than the whole weight is passed"
     )
-    running = [mpc.constant([0])]
-    for k in range(len(histogram.counts)):
-        running.append(running[-1] + histogram.counts[k])
-    passed = concatenate(running).claim(histogram.mass)
+    running = mpc.wrap(running_sums(histogram.counts.data), histogram.mass)
+    passed = concatenate([mpc.constant([0]), running])
     levels = concatenate([mass - passed for mass in masses]).claim(histogram.mass)
     return (yield from crossing(mpc, levels, len(histogram.counts)))
 
@@ -267,12 +266,12 @@ def mean_between(mpc: Mpc, histogram: Histogram, low: int, high: int) -> Steps[F
     found = yield from _at_masses(mpc, histogram, cuts)
     # A single cut keeps the tail beyond it; two cuts drop the tails.
     is_below = [low == 0] if len(cuts) == 1 else [True, False]
-    tails = yield from _tails(mpc, histogram, found, is_below)
-    numerator = tails if len(cuts) == 1 else total - tails.sum()
     first, last = _row(found, 0, histogram), _row(found, len(cuts) - 1, histogram)
-    spread = yield from _spread(
-        mpc, histogram, first if low > 0 else None, last if high < mass else None
+    tails, spread = yield from together(
+        _tails(mpc, histogram, found, is_below),
+        _spread(mpc, histogram, first if low > 0 else None, last if high < mass else None),
     )
+    numerator = tails if len(cuts) == 1 else total - tails.sum()
     divisor = _UNIT * (high - low)
     bound = 4 * _UNIT * mass * max(int(np.abs(histogram.edges).max()), 1)
     parts = concatenate([numerator.claim(bound), spread])

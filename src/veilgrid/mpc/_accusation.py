@@ -291,8 +291,8 @@ def _share(
             continue
         part = true[group][at : at + size]
         if field is None:
-            factor = octal_spike(party.n, members, number)
-            _binary.octal_accumulate(total, factor, part.reshape(-1, 3))
+            factor = np.array([octal_spike(party.n, members, number)], np.uint64)
+            total ^= _binary.octal_combine(factor, np.array([part]))
         else:
             factors = field.vector([spike(field, party.n, members, number)])
             field.accumulate(total, factors, field.from_words(part))

@@ -70,12 +70,15 @@ def scale(factor: Words, a: Words) -> Words:
 
 @compiled
 def combine(factors: Words, blocks: Words) -> Words:
-    """Return the sum over blocks of factor times block: (block,), (block, element)."""
+    """Return the sum over blocks of factor times block: (block,), (block, element).
+
+    Blocks may be any words.
+    """
     out = np.empty(blocks.shape[1], np.uint64)
     for i in range(blocks.shape[1]):
         low, high = np.uint64(0), np.uint64(0)
         for k in range(blocks.shape[0]):
-            wide = carryless(factors[k], blocks[k, i])
+            wide = carryless(factors[k], blocks[k, i] & _MASK)
             low ^= wide[0]
             high ^= wide[1]
         out[i] = reduced(low, high)
@@ -199,18 +202,21 @@ def octal_multiply(a: Words, b: Words) -> Words:
 
 
 @compiled
-def octal_accumulate(out: Words, factor: int, a: Words) -> None:
-    """Add ``factor`` (0..7) times ``a`` to ``out`` in place, bit-sliced."""
-    f0 = np.uint64(0) - np.uint64(factor & 1)
-    f1 = np.uint64(0) - np.uint64((factor >> 1) & 1)
-    f2 = np.uint64(0) - np.uint64((factor >> 2) & 1)
-    for i in range(a.shape[0]):
-        a0, a1, a2 = a[i, 0], a[i, 1], a[i, 2]
-        c3 = (a1 & f2) ^ (a2 & f1)
-        c4 = a2 & f2
-        out[i, 0] ^= (a0 & f0) ^ c3
-        out[i, 1] ^= (a0 & f1) ^ (a1 & f0) ^ c3 ^ c4
-        out[i, 2] ^= (a0 & f2) ^ (a1 & f1) ^ (a2 & f0) ^ c4
+def octal_combine(factors: Words, blocks: Words) -> Words:
+    """Return the sum over bit-sliced blocks (block, 3 word) times factors 0..7: (word, 3)."""
+    out = np.zeros((blocks.shape[1] // 3, 3), np.uint64)
+    for k in range(blocks.shape[0]):
+        f0 = np.uint64(0) - (factors[k] & _ONE)
+        f1 = np.uint64(0) - ((factors[k] >> _ONE) & _ONE)
+        f2 = np.uint64(0) - (factors[k] >> np.uint64(2))
+        for i in range(out.shape[0]):
+            a0, a1, a2 = blocks[k, 3 * i], blocks[k, 3 * i + 1], blocks[k, 3 * i + 2]
+            c3 = (a1 & f2) ^ (a2 & f1)
+            c4 = a2 & f2
+            out[i, 0] ^= (a0 & f0) ^ c3
+            out[i, 1] ^= (a0 & f1) ^ (a1 & f0) ^ c3 ^ c4
+            out[i, 2] ^= (a0 & f2) ^ (a1 & f1) ^ (a2 & f0) ^ c4
+    return out
 
 
 @compiled
@@ -308,19 +314,4 @@ def weighed(inverted: Words, at: Any) -> Words:
     for j in range(count - 1, -1, -1):
         out[j] = product(out[j], above)
         above = product(above, at ^ np.uint64(j))
-    return out
-
-
-@compiled
-def lagrange(points: Words, at: Any) -> Words:
-    """Return the factors with which values at ``points`` add up to the value ``at``."""
-    count = points.shape[0]
-    out = np.empty(count, np.uint64)
-    for j in range(count):
-        top, bottom = np.uint64(1), np.uint64(1)
-        for k in range(count):
-            if k != j:
-                top = product(top, at ^ points[k])
-                bottom = product(bottom, points[j] ^ points[k])
-        out[j] = product(top, power(bottom, 2**63 - 2))
     return out

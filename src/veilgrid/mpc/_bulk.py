@@ -3,7 +3,11 @@
 import numpy as np
 
 from veilgrid.mpc._jit import compiled
-from veilgrid.mpc._prime import Words, _product, _sum
+from veilgrid.mpc._prime import Words
+from veilgrid.mpc._wide import NO_PRODUCTS, add_product, plus, reduced
+
+_TILE = 32
+"""Clients whose products are added up before they are reduced."""
 
 
 @compiled
@@ -17,16 +21,16 @@ def project(data: Words, start: int, factors: Words) -> Words:
     single = factors.shape[0] == 1
     for i in range(count):
         row = 0 if single else i
-        s0, s1 = np.uint64(0), np.uint64(0)
+        total = NO_PRODUCTS
         for k in range(factors.shape[1]):
-            p0, p1 = _product(
+            total = add_product(
+                total,
                 data[i, start + k, 0],
                 data[i, start + k, 1],
                 factors[row, k, 0],
                 factors[row, k, 1],
             )
-            s0, s1 = _sum(s0, s1, p0, p1)
-        out[i, 0], out[i, 1] = s0, s1
+        out[i, 0], out[i, 1] = reduced(total)
     return out
 
 
@@ -34,11 +38,17 @@ def project(data: Words, start: int, factors: Words) -> Words:
 def column_sums(data: Words, start: int, size: int, weights: Words) -> Words:
     """Return for each of ``size`` elements the sum over clients, weighted: (element, 2)."""
     out = np.zeros((size, 2), np.uint64)
+    rows, count = np.empty(data.shape[0], np.uint64), 0
     for i in range(data.shape[0]):
-        w0, w1 = weights[i, 0], weights[i, 1]
-        if w0 == 0 and w1 == 0:
-            continue
+        rows[count] = i
+        count += (weights[i, 0] | weights[i, 1]) != 0
+    for first in range(0, count, _TILE):
+        tile = rows[first : min(first + _TILE, count)]
         for k in range(size):
-            p0, p1 = _product(data[i, start + k, 0], data[i, start + k, 1], w0, w1)
-            out[k, 0], out[k, 1] = _sum(out[k, 0], out[k, 1], p0, p1)
+            total, at = NO_PRODUCTS, np.uint64(start + k)
+            for row in tile:
+                w0, w1 = weights[row, 0], weights[row, 1]
+                total = add_product(total, data[row, at, 0], data[row, at, 1], w0, w1)
+            low, high = reduced(total)
+            out[k, 0], out[k, 1] = plus(out[k, 0], out[k, 1], low, high)
     return out

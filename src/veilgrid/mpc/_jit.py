@@ -23,21 +23,6 @@ def compiled(function: F) -> F:
 
 
 @intrinsic  # type: ignore[untyped-decorator]
-def multiply_wide(typing_context: Any, a: Any, b: Any) -> Any:  # noqa: ARG001
-    """Return low and high word of the product of two 64-bit words."""
-    pair = types.UniTuple(types.uint64, 2)
-
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        wide, word = ir.IntType(128), ir.IntType(64)
-        product = builder.mul(builder.zext(arguments[0], wide), builder.zext(arguments[1], wide))
-        low = builder.trunc(product, word)
-        high = builder.trunc(builder.lshr(product, ir.Constant(wide, 64)), word)
-        return context.make_tuple(builder, signature.return_type, (low, high))
-
-    return pair(types.uint64, types.uint64), generate
-
-
-@intrinsic  # type: ignore[untyped-decorator]
 def _carryless_native(typing_context: Any, a: Any, b: Any) -> Any:  # noqa: ARG001
     pair = types.UniTuple(types.uint64, 2)
 

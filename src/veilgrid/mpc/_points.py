@@ -8,9 +8,8 @@ from typing import Any
 import numpy as np
 
 from veilgrid.errors import invariant
-from veilgrid.mpc import _binary
+from veilgrid.mpc import _binary, _prime
 from veilgrid.mpc.field import (
-    BINARY_FIELD,
     PRIME_FIELD,
     Field,
     Words,
@@ -22,8 +21,6 @@ from veilgrid.mpc.field import (
 
 def lagrange(field: Field, points: Sequence[int], at: int) -> list[int]:
     """Return the factors with which values at ``points`` add up to the value ``at``."""
-    if field is BINARY_FIELD:
-        return field.numbers(_binary.lagrange(field.vector(points), np.uint64(at)))
     below, factors = [1], []
     for other in points:
         below.append(field.times(below[-1], field.minus(at, other)))
@@ -43,13 +40,15 @@ def constants(field: Field, numbers: tuple[int, ...]) -> Words:
 def in_a_row(field: Field, count: int, at: int) -> Words:
     """Return the factors of :func:`lagrange` for the points 0 to ``count - 1``, as a vector."""
     if field is PRIME_FIELD:
-        return field.vector(lagrange(field, range(count), at))
-    return np.asarray(_binary.weighed(_inverted(count), np.uint64(at)))
+        return np.asarray(_prime.weighed(_inverted(field, count), field.vector([at])))
+    return np.asarray(_binary.weighed(_inverted(field, count), np.uint64(at)))
 
 
 @cache
-def _inverted(count: int) -> Words:
+def _inverted(field: Field, count: int) -> Words:
     """Return for each point from 0 on the inverse product of its distances from the others."""
+    if field is PRIME_FIELD:
+        return field.vector(_bottoms(field, tuple(range(count))))
     return np.asarray(_binary.distances(count))
 
 
@@ -106,6 +105,13 @@ def spike(field: Field, n: int, members: tuple[int, ...], party: int) -> int:
         lambda top, bottom: field.times(top, field.inverse(bottom)),
         field.minus,
     )
+
+
+@cache
+def spikes(field: Field, n: int, degree: int, party: int) -> Words:
+    """Return :func:`spike` for each set that a party is in, as a vector."""
+    own = [members for members in key_sets(n, degree) if party in members]
+    return field.vector(spike(field, n, members, party) for members in own)
 
 
 @cache

@@ -71,15 +71,6 @@ class Replayed:
         raise InvariantError("violated: only kinds that stand for results are asked for one")
 
 
-def _stripped(field: Field, words: Words, count: int) -> Words:
-    """Read random elements as the keyring does: the top bit is dropped."""
-    out = words.reshape(field.zeros(count).shape).copy()
-    if field.words == 2:
-        out[:, 1] &= np.uint64(2**63 - 1)
-        return field.from_words(out.reshape(-1))
-    return field.from_words(out)
-
-
 class SetSummand(Replayed):
     """The summand that belongs to one set's key."""
 
@@ -110,7 +101,7 @@ class SetSummand(Replayed):
         return self._stream.words(count)
 
     def random(self, field: Field, count: int) -> Words:
-        return _stripped(field, self._stream.words(count * field.words), count)
+        return field.from_words(self._stream.words(count * field.words))
 
     def octal_random(self, count: int) -> Words:
         return self._stream.words(3 * count).reshape(count, 3)
@@ -129,7 +120,7 @@ class PairZeros(Replayed):
         self._stream = Stream(key, b"pair" + bytes(pair) + session)
 
     def zero(self, field: Field, count: int) -> Words:
-        return _stripped(field, self._stream.words(count * field.words), count)
+        return field.from_words(self._stream.words(count * field.words))
 
     def octal_zero(self, count: int) -> Words:
         return self._stream.words(3 * count).reshape(count, 3)
@@ -172,7 +163,7 @@ class ReplayEngine(Engine):
         mask, zero = self.source.random(field, count), self.source.zero(field, count)
         parts = yield from self._parts(field.flat(field.zeros(count)), field.words)
         said = [field.from_words(part) for part in parts]
-        opened = self._total(field, said)
+        opened = self._total(field, parts)
         if isinstance(self._replayed, SetSummand):
             return field.subtract(field.zeros(count), mask)
         return self._replayed.result(opened, mask, zero, said)

@@ -1,20 +1,17 @@
 """What a secure computation says and hears in one round [mpc 4.2]."""
 
 from collections.abc import Generator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 import numpy as np
 
-from veilgrid.errors import invariant
 from veilgrid.mpc.field import Words
 
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class Round:
+class Round(msgspec.Struct, frozen=True):
     """Words for everyone, and words for one party each.
 
     Attributes
@@ -98,9 +95,8 @@ def together(*steps: Steps[Any]) -> Steps[tuple[Any, ...]]:
     """Run computations side by side: what they say in one step travels in one round."""
     results: list[Any] = [None] * len(steps)
     waiting: dict[int, Round] = {}
-    for index, step in enumerate(steps):
+    for index in range(len(steps)):
         _advance(steps, index, None, waiting, results)
-        invariant(step is steps[index], "each computation is stepped in order")
     while waiting:
         if len(waiting) == 1:
             index, spoken = waiting.popitem()

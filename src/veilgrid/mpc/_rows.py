@@ -8,7 +8,7 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from veilgrid.mpc._points import key_sets, spike
+from veilgrid.mpc._points import key_sets, spikes
 from veilgrid.mpc.client import CheckedSubmission, Mailbox
 from veilgrid.mpc.field import PRIME_FIELD, Words, words_of
 from veilgrid.mpc.message import Submission
@@ -48,8 +48,6 @@ class Rows:
         self._commitments = np.zeros((count, len(self._sets), _DIGEST), np.uint8)
         self._boxes = np.zeros((count, mailbox.n, box_octets), np.uint8)
         self._signatures = np.zeros((count, signature_octets), np.uint8)
-        points = [spike(PRIME_FIELD, mailbox.n, members, mailbox.party) for members in self._own]
-        self._factors = [PRIME_FIELD.vector([point]) for point in points]
 
     def __len__(self) -> int:
         return int(np.count_nonzero(self.is_present))
@@ -73,25 +71,24 @@ class Rows:
         boxes = np.frombuffer(b"".join(said.boxes), np.uint8)
         self._boxes[row] = boxes.reshape(self._boxes.shape[1:])
         self._signatures[row] = np.frombuffer(said.signature, np.uint8)
-        for place, members in enumerate(self._own):
-            seed = received.seeds.get(members)
-            self._has_seed[row, place] = seed is not None
-            self._seeds[row, place] = np.frombuffer(seed or bytes(_SEED), np.uint8)
+        seeds = [received.seeds.get(members) for members in self._own]
+        self._has_seed[row] = [seed is not None for seed in seeds]
+        octets = b"".join(seed or bytes(_SEED) for seed in seeds)
+        self._seeds[row] = np.frombuffer(octets, np.uint8).reshape(-1, _SEED)
         self.is_present[row] = True
-        if self._has_seed[row].all():
-            own = self._share(row)
+        if all(seeds):
+            own = self._share(row, received.seeds)
             self.shares[row], self.pads[row] = own[:-1], own[-1]
 
-    def _share(self, row: int) -> Words:
+    def _share(self, row: int, seeds: Mapping[Members, bytes]) -> Words:
         """Return the own share of an input: what the own seeds expand to, and the correction.
 
         One element more, without a correction, is the client's pad [mpc 7.9].
         """
-        total = PRIME_FIELD.from_words(with_pad(self.corrections[row]))
-        for place, members in enumerate(self._own):
-            words = client_words(self._seeds[row, place].tobytes(), members, total.size)
-            PRIME_FIELD.accumulate(total, self._factors[place], PRIME_FIELD.from_words(words))
-        return total
+        mailbox, correction = self._mailbox, PRIME_FIELD.from_words(with_pad(self.corrections[row]))
+        words = np.array([client_words(seeds[one], one, correction.size) for one in self._own])
+        factors = spikes(PRIME_FIELD, mailbox.n, mailbox.degree, mailbox.party)
+        return PRIME_FIELD.add(correction, PRIME_FIELD.combine(factors, PRIME_FIELD.blocks(words)))
 
     def __getitem__(self, name: str) -> CheckedSubmission:
         row, mailbox = self.place[name], self._mailbox

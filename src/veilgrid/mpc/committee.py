@@ -28,7 +28,7 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc._state import Program
 from veilgrid.mpc.client import Enrolled, Mailbox
-from veilgrid.mpc.message import Aborted, Finished, Relay, Submission
+from veilgrid.mpc.message import Aborted, Finished, Relay, Said, Submission
 from veilgrid.mpc.party import Party
 from veilgrid.mpc.rounds import (
     Call,
@@ -122,6 +122,8 @@ class CommitteeMember:
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event. All branching on event kind happens here."""
         match event:
+            case Received(_, Said() as said):  # Nearly all events are.
+                return self._on_inner(event, said)
             case TimerFired(name) if name == START:
                 return self._on_start()
             case TimerFired(name):

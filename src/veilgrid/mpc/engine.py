@@ -12,7 +12,7 @@ import numpy as np
 
 from veilgrid.errors import RunAborted, invariant
 from veilgrid.mpc import _binary, circuit, prepared
-from veilgrid.mpc._points import octal_parity, octal_weights, weights
+from veilgrid.mpc._points import constants, octal_parity, octal_weights, weights
 from veilgrid.mpc._round import EMPTY, Round, Steps, others_than_most
 from veilgrid.mpc._shares import Shares, check_bound
 from veilgrid.mpc.arithmetic import CheckFailed, ShareSource
@@ -26,7 +26,7 @@ KING_WORDS: Final = 1 << 13
 PENDING_MAX: Final = {"products": 1 << 22, "gates": 1 << 25}
 """Multiplications of one kind that wait for their check before one is forced; 40 MB of gates."""
 
-_STEP: Final = 1 << 14
+_STEP: Final = 1 << 13
 
 OTHER_NUMBERS: Final = (
     "the parties compute with different public numbers: all have to run the same version of "
@@ -63,7 +63,7 @@ class Engine:
             field.name: field.vector([weights(field, self.n)[self.me - 1]])
             for field in (PRIME_FIELD, BINARY_FIELD)
         }
-        self._octal_weight = octal_weights(self.n)[self.me - 1]
+        self._octal_weight = np.array([octal_weights(self.n)[self.me - 1]], np.uint64)
 
     # -- without a message ----------------------------------------------------------------------
 
@@ -126,16 +126,11 @@ class Engine:
 
     def inner_unchecked(self, field: Field, a: Words, b: Words, width: int) -> Steps[Words]:
         """Return shares of the inner product of each ``width`` elements."""
-        local = field.empty(a.shape[0] // width)
-        shape = (width, 2) if field.words == 2 else (width,)
-        for first in range(0, local.shape[0], _STEP):
-            part = slice(first, min(first + _STEP, local.shape[0]))
-            wide = slice(first * width, part.stop * width)
-            if width == 1:
-                local[part] = field.multiply(a[wide], b[wide])
-            else:
-                left, right = a[wide].reshape(-1, *shape), b[wide].reshape(-1, *shape)
-                local[part] = field.rows(left, right)
+        if width == 1:
+            local = field.multiply(a, b)
+        else:
+            shape = (-1, width, *a.shape[1:])
+            local = field.rows(a.reshape(shape), b.reshape(shape))
         return (yield from self.summed(field, local))
 
     def summed(self, field: Field, local: Words) -> Steps[Words]:
@@ -144,17 +139,21 @@ class Engine:
         Each party's product, masked, is a summand of the masked result, which is opened.
         """
         invariant(2 * self.degree < self.n, "multiplication needs 2 degree + 1 <= parties")
-        weight = self._weights[field.name]
-        mask, said = field.empty(local.shape[0]), field.empty(local.shape[0])
-        for first in range(0, local.shape[0], _STEP):
-            part = slice(first, min(first + _STEP, local.shape[0]))
-            size = part.stop - part.start
-            mask[part] = self.source.random(field, size)
-            masked = self.source.zero(field, size)
-            field.accumulate(masked, weight, field.add(local[part], mask[part]))
-            said[part] = masked
+        if len(local) <= _STEP:
+            mask, said = self._masked(field, local)
+        else:  # In pieces that stay in the processor's cache.
+            mask, said = np.empty_like(local), np.empty_like(local)
+            for first in range(0, len(local), _STEP):
+                part = slice(first, first + _STEP)
+                mask[part], said[part] = self._masked(field, local[part])
         opened = yield from self._gather(field, said)
         return field.subtract(self.source.constant(opened), mask)
+
+    def _masked(self, field: Field, local: Words) -> tuple[Words, Words]:
+        """Return shares of masks, and the own summands of the masked products."""
+        mask, said = self.source.random(field, len(local)), self.source.zero(field, len(local))
+        field.accumulate(said, self._weights[field.name], field.add(local, mask))
+        return mask, said
 
     def _gather(self, field: Field, said: Words) -> Steps[Words]:
         """Open a vector of which every party holds a summand; small ones to all at once."""
@@ -180,15 +179,15 @@ class Engine:
     def slices(self, flat: Words, width: int) -> tuple[Words, ...]:
         """Cut a vector of elements of ``width`` words into one slice of equal size a king."""
         size = -(-flat.size // (width * self.n)) * width
-        padded = np.concatenate([flat, np.zeros(size * self.n - flat.size, np.uint64)])
-        return tuple(padded.reshape(self.n, size))
+        parts = (flat[king * size : (king + 1) * size] for king in range(self.n))
+        return tuple(
+            one if one.size == size else np.append(one, np.zeros(size - one.size, np.uint64))
+            for one in parts
+        )
 
     @staticmethod
     def _total(field: Field, parts: list[Words]) -> Words:
-        total = field.from_words(parts[0])
-        for part in parts[1:]:
-            total = field.add(total, field.from_words(part))
-        return total
+        return field.combine(constants(field, (1,) * len(parts)), field.blocks(np.array(parts)))
 
     def both(self, a: Words, b: Words) -> Steps[Words]:
         """Return the conjunction of bit-sliced shared bits, shape (..., word, 3) [mpc 5.1]."""
@@ -200,7 +199,8 @@ class Engine:
         mask = self.source.octal_random(count)
         said = self.source.octal_zero(count)
         local = _binary.octal_multiply(left, right)
-        _binary.octal_accumulate(said, self._octal_weight, local ^ mask)
+        local ^= mask
+        said ^= _binary.octal_combine(self._octal_weight, local.reshape(1, -1))
         if not self.by_kings(said.size):
             incoming = yield Round(said.reshape(-1), label="and")
             opened = self._xor([one.shared for one in incoming])
@@ -304,7 +304,7 @@ class Engine:
         """
         was_agreed = self._is_agreed
         incoming = yield Round(PRIME_FIELD.flat(data), label="masked")
-        shares = [PRIME_FIELD.from_words(one.shared) for one in incoming]
+        shares = PRIME_FIELD.read_all([one.shared for one in incoming])
         opening = open_shares(PRIME_FIELD, shares, self.degree)
         if not opening.is_consistent or opening.values is None:
             raise CheckFailed("shares of a masked opening contradict each other", opening.cheaters)
@@ -315,18 +315,13 @@ class Engine:
         """Open bit-sliced shares (word, 3) that are masked by a secret uniform element."""
         was_agreed = self._is_agreed
         incoming = yield Round(np.ascontiguousarray(data).reshape(-1), label="masked bits")
-        rows = octal_parity(self.n, self.degree)
-        totals = []
-        for row in rows:
-            total = np.zeros(data.shape, np.uint64)
-            for factor, one in zip(row, incoming, strict=True):
-                if factor:
-                    _binary.octal_accumulate(total, factor, one.shared.reshape(data.shape))
-            totals.append(total)
-        if any(bool(total.any()) for total in totals[1:]):
+        shares = np.array([one.shared for one in incoming])
+        rows = np.array(octal_parity(self.n, self.degree), np.uint64)
+        totals = [_binary.octal_combine(row, shares) for row in rows]
+        if any(map(np.count_nonzero, totals[1:])):
             raise CheckFailed("shares of a masked opening of bits contradict each other")
         self._stays_agreed(was_agreed)
-        return totals[0]
+        return totals[0].reshape(data.shape)
 
     def coin(self) -> Steps[int]:
         """Return a uniform public number that nobody could foresee."""
@@ -415,7 +410,7 @@ class Engine:
         yield from self.agree()
         was_agreed = self._is_agreed
         incoming = yield Round(PRIME_FIELD.flat(data), label="output")
-        shares = [PRIME_FIELD.from_words(one.shared) for one in incoming]
+        shares = PRIME_FIELD.read_all([one.shared for one in incoming])
         opening = open_shares(PRIME_FIELD, shares, self.degree)
         if opening.cheaters or opening.values is None:
             raise CheckFailed("shares of an output contradict each other", opening.cheaters)

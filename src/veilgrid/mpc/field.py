@@ -5,7 +5,7 @@ GF(8) and checked in its extension GF(2**63). A vector of the prime field has sh
 one of the large binary field shape (element,); both are sliced along their first axis.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final
@@ -13,7 +13,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
-from veilgrid.errors import Finding, InputError, invariant
+from veilgrid.errors import Finding, InputError
 from veilgrid.mpc import _binary, _prime
 
 Words = npt.NDArray[np.uint64]
@@ -61,10 +61,6 @@ class Field:
         """Return a vector of ``count`` zeros."""
         return np.zeros((count, 2) if self.words == 2 else count, np.uint64)
 
-    def empty(self, count: int) -> Words:
-        """Return a vector of ``count`` elements that are still to be written."""
-        return np.empty((count, 2) if self.words == 2 else count, np.uint64)
-
     def vector(self, values: Iterable[int]) -> Words:
         """Return a vector of the given canonical numbers."""
         numbers = list(values)
@@ -83,6 +79,14 @@ class Field:
         if self.words == 1:
             return words & np.uint64(2**63 - 1)
         return _prime.normalise(words.reshape(-1, 2))
+
+    def blocks(self, rows: Words) -> Words:
+        """Return rows of words (block, word) in the shape that ``combine`` takes."""
+        return rows if self.words == 1 else rows.reshape(len(rows), -1, 2)
+
+    def read_all(self, parts: Sequence[Words]) -> Words:
+        """Read flat arrays of one length as blocks of elements."""
+        return self.blocks(self.from_words(np.concatenate(parts)).reshape(len(parts), -1))
 
     def flat(self, vector: Words) -> Words:
         """Return ``vector`` as a flat array of words."""
@@ -222,5 +226,4 @@ def words_of(octets: bytes | bytearray | memoryview) -> Words:
 def octets_of(words: Words) -> Any:
     """Return words as little-endian octets without copying."""
     array = np.ascontiguousarray(words, "<u8").reshape(-1)
-    invariant(array.dtype.itemsize == 8, "a word has eight octets")
     return array.data.cast("B") if array.size else b""

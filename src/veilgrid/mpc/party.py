@@ -9,11 +9,10 @@ that names who deviated (:mod:`veilgrid.mpc._dispute`).
 import hashlib
 import weakref
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import Any, Final
 
-import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from veilgrid.errors import InputError, RunAborted, invariant
 from veilgrid.machine import (
@@ -123,6 +122,8 @@ class Party:
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event. All branching on event kind happens here."""
         match event:
+            case Received(sender, Said() as said) if sender in self._numbers:
+                return self.on_said(self._numbers[sender], said)
             case TimerFired(name) if name in (START, _INTAKE) and self.state.steps is None:
                 return self._on_start(is_closing=name == _INTAKE)
             case Received(_, Submission() as submission):
@@ -131,8 +132,6 @@ class Party:
                 return self._on_patience()
             case TimerFired(name) if name == _dispute.TIMER:
                 return _dispute.on_timer(self)
-            case Received(sender, Said() as said) if sender in self._numbers:
-                return self.on_said(self._numbers[sender], said)
             case Received(sender, Relay(author, said)) if sender in self._numbers:
                 return self.on_said(author, said) if not said.private else []
             case Received(sender, AskAgain() as ask) if sender in self._numbers:
@@ -246,7 +245,7 @@ class Party:
         private = bytes(octets_of(spoken.private[receiver - 1]))
         digest = hashlib.sha256(private).digest()
         text = private_statement(self.session, said.round, self.number, receiver, digest)
-        return msgspec.structs.replace(said, private=private, private_signature=self.sign(text))
+        return replace(said, private=private, private_signature=self.sign(text))
 
     def sign(self, payload: bytes) -> bytes:
         """Sign what this party says."""

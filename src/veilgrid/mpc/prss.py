@@ -7,6 +7,7 @@ others is unknown to it.
 
 import hashlib
 from collections.abc import Mapping
+from functools import cache
 from typing import Final
 
 import numpy as np
@@ -14,14 +15,15 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from veilgrid.errors import invariant
 from veilgrid.mpc import _binary
-from veilgrid.mpc._points import constants, key_sets, octal_spike, spike
+from veilgrid.mpc._points import constants, key_sets, octal_spike, spike, spikes
 from veilgrid.mpc.field import Field, Words
 
 Members = tuple[int, ...]
 
 _FROM_ZERO: Final = modes.CTR(bytes(16))
-_BLOCK: Final = 1 << 16
-_ZEROS: Final = bytes(_BLOCK)
+_ZEROS: Final = memoryview(bytes(1 << 18))
+_AHEAD: Final = 1 << 11
+"""Words that are made before they are asked for."""
 
 
 class Stream:
@@ -45,22 +47,19 @@ class Stream:
         if count <= self._ahead.size:
             taken, self._ahead = self._ahead[:count], self._ahead[count:]
             return taken
-        out = np.empty(count, np.uint64)
-        filled = self._ahead.size
-        out[:filled] = self._ahead
-        step = _BLOCK // 8
-        while count - filled >= step:
-            self._fill(out[filled : filled + step])
-            filled += step
-        ahead = np.empty(step, np.uint64)
-        self._fill(ahead)
-        rest = count - filled
-        out[filled:] = ahead[:rest]
-        self._ahead = ahead[rest:]
-        return out
+        out = np.empty(count + _AHEAD, np.uint64)
+        self.fill(out)
+        self._ahead = out[count:].copy()
+        return out[:count]
 
-    def _fill(self, block: Words) -> None:
-        self._encryptor.update_into(_ZEROS[: block.nbytes], block.view(np.uint8).data)
+    def fill(self, out: Words) -> None:
+        """Write the next words into a flat array, which is at least as long as what is ahead."""
+        filled = self._ahead.size
+        out[:filled], self._ahead = self._ahead, self._ahead[:0]
+        rest = out[filled:].view(np.uint8).data
+        for first in range(0, len(rest), len(_ZEROS)):
+            block = rest[first : first + len(_ZEROS)]
+            self._encryptor.update_into(_ZEROS[: len(block)], block)
 
 
 def client_words(seed: bytes, members: Members, count: int, purpose: bytes = b"") -> Words:
@@ -105,6 +104,7 @@ class Keyring:
             pair: Stream(key, b"pair" + bytes(pair) + session) for pair, key in pair_keys.items()
         }
         invariant(len(self._pairs) == n - 1, "a party shares one key with each other party")
+        self._octal_spikes = np.array([octal_spike(n, one, me) for one in self.sets], np.uint64)
         self._learned: dict[str, Mapping[Members, bytes]] = {}
         self.seeds: Mapping[str, Mapping[Members, bytes]] = self._learned
         self.contributions: dict[int, list[bytes]] = {}
@@ -151,38 +151,37 @@ class Keyring:
 
     def random(self, field: Field, count: int) -> Words:
         """Return shares of ``count`` uniform elements that nobody knows."""
-        out = field.zeros(count)
-        for members in self.sets:
-            factor = constants(field, (spike(field, self.n, members, self.me),))
-            words = self._sets[members].words(count * field.words)
-            field.accumulate(out, factor, words.reshape(out.shape))
-        return out
+        words = field.blocks(_next_of(self._sets, count * field.words))
+        return field.combine(spikes(field, self.n, self.degree, self.me), words)
 
     def zero(self, field: Field, count: int) -> Words:
         """Return this party's part of vectors that add up to zero over all parties."""
-        out = field.zeros(count)
-        for pair, stream in self._pairs.items():
-            sign = 1 if self.me == pair[0] else field.minus(0, 1)
-            words = stream.words(count * field.words)
-            field.accumulate(out, constants(field, (sign,)), words.reshape(out.shape))
-        return out
+        words = field.blocks(_next_of(self._pairs, count * field.words))
+        return field.combine(_signs(field, self.me, tuple(self._pairs)), words)
 
     def octal_random(self, count: int) -> Words:
         """Return bit-sliced shares of ``64 count`` uniform elements of GF(8)."""
-        out = np.zeros((count, 3), np.uint64)
-        for members in self.sets:
-            factor = octal_spike(self.n, members, self.me)
-            _binary.octal_accumulate(
-                out, factor, self._sets[members].words(3 * count).reshape(count, 3)
-            )
-        return out
+        return _binary.octal_combine(self._octal_spikes, _next_of(self._sets, 3 * count))
 
     def octal_zero(self, count: int) -> Words:
         """Return bit-sliced parts that add up to zero over all parties."""
-        out = np.zeros((count, 3), np.uint64)
-        for stream in self._pairs.values():
-            out ^= stream.words(3 * count).reshape(count, 3)
-        return out
+        total: Words = np.bitwise_xor.reduce(_next_of(self._pairs, 3 * count))
+        return total.reshape(count, 3)
+
+
+def _next_of(streams: Mapping[Members, Stream], count: int) -> Words:
+    """Return the next words of each stream: (stream, word)."""
+    if count < _AHEAD:
+        return np.array([stream.words(count) for stream in streams.values()])
+    out = np.empty((len(streams), count), np.uint64)
+    for row, stream in zip(out, streams.values(), strict=True):
+        stream.fill(row)
+    return out
+
+
+@cache
+def _signs(field: Field, me: int, pairs: tuple[Members, ...]) -> Words:
+    return field.vector(1 if me == pair[0] else field.minus(0, 1) for pair in pairs)
 
 
 def derive_keys(

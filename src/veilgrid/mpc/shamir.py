@@ -82,14 +82,14 @@ def _top(count: int) -> Words:
     return np.tile(np.array([2**64 - 1, 2**63 - 1], np.uint64), count)
 
 
-def open_shares(field: Field, shares: Sequence[Words], degree: int) -> Reconstruction:
+def open_shares(field: Field, shares: Sequence[Words] | Words, degree: int) -> Reconstruction:
     """Open a vector from the shares of all parties, in order, and find out who lied.
 
     Values are corrected and liars named only if ``degree`` liars cannot pass for honest, which
     is so for ``3 degree + 1`` parties or more. Beyond that, contradictions are only detected.
     """
     n = len(shares)
-    blocks, rows = np.array(shares), parity(field, n, degree)
+    blocks, rows = np.asarray(shares), parity(field, n, degree)
     values, *rests = (field.combine(constants(field, row), blocks) for row in rows)
     rests = [field.from_words(rest.reshape(-1)) for rest in rests]
     if not any(map(np.count_nonzero, rests)):

@@ -115,7 +115,7 @@ def _folded(engine: Arithmetic, field: Field, a: Words, b: Words, c: Words) -> S
 def _compared(engine: Arithmetic, field: Field, claim: Claim) -> Steps[None]:
     """Open a blinded product and its factors."""
     incoming = yield Round(field.flat(np.concatenate(claim)), label=f"check {field.name}")
-    opened = open_shares(field, [field.from_words(one.shared) for one in incoming], engine.degree)
+    opened = open_shares(field, field.read_all([one.shared for one in incoming]), engine.degree)
     if not opened.is_consistent or opened.values is None:
         raise CheckFailed("shares of a check contradict each other", opened.cheaters)
     x, y, z = field.numbers(opened.values)

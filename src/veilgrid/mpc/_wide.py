@@ -1,0 +1,100 @@
+"""Arithmetic modulo 2**127 - 1 for kernels, on integers wider than numba knows.
+
+Numbers are words, the lowest first. A sum of products is kept in five words and reduced once.
+"""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import numpy as np
+from llvmlite import ir  # type: ignore[import-untyped]
+from numba import types
+from numba.core.cgutils import unpack_tuple
+from numba.extending import intrinsic
+
+NO_PRODUCTS: Final = (np.uint64(0),) * 5
+
+_BITS: Final = 127
+_ELEMENT: Final = types.UniTuple(types.uint64, 2)
+_PRODUCTS: Final = types.UniTuple(types.uint64, len(NO_PRODUCTS))
+_OPERANDS: Final = (types.uint64,) * 4
+
+
+@intrinsic  # type: ignore[untyped-decorator]
+def plus(typing_context: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noqa: ARG001
+    """Add two numbers whose sum is at most twice the prime."""
+
+    def generate(context: Any, builder: Any, _: Any, words: Any) -> Any:
+        total = _added(builder, _joined(builder, words[:2], 128), _joined(builder, words[2:], 128))
+        return context.make_tuple(builder, _ELEMENT, _words(builder, total))
+
+    return _ELEMENT(*_OPERANDS), generate
+
+
+@intrinsic  # type: ignore[untyped-decorator]
+def times(typing_context: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noqa: ARG001
+    """Multiply two numbers below 2**127."""
+
+    def generate(context: Any, builder: Any, _: Any, words: Any) -> Any:
+        product = _folded(builder, _product(builder, words), 2)
+        return context.make_tuple(builder, _ELEMENT, _words(builder, product))
+
+    return _ELEMENT(*_OPERANDS), generate
+
+
+@intrinsic  # type: ignore[untyped-decorator]
+def add_product(typing_context: Any, total: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noqa: ARG001
+    """Add the product of any two numbers of two words to a sum of products."""
+
+    def generate(context: Any, builder: Any, _: Any, given: Any) -> Any:
+        before = _joined(builder, unpack_tuple(builder, given[0]), 320)
+        after = builder.add(before, builder.zext(_product(builder, given[1:]), before.type))
+        return context.make_tuple(builder, _PRODUCTS, _words(builder, after))
+
+    return _PRODUCTS(_PRODUCTS, *_OPERANDS), generate
+
+
+@intrinsic  # type: ignore[untyped-decorator]
+def reduced(typing_context: Any, total: Any) -> Any:  # noqa: ARG001
+    """Return a sum of products as an element."""
+
+    def generate(context: Any, builder: Any, _: Any, given: Any) -> Any:
+        whole = _joined(builder, unpack_tuple(builder, given[0]), 320)
+        return context.make_tuple(builder, _ELEMENT, _words(builder, _folded(builder, whole, 3)))
+
+    return _ELEMENT(_PRODUCTS), generate
+
+
+def _joined(builder: Any, words: Sequence[Any], bits: int) -> Any:
+    wide = ir.IntType(bits)
+    number = wide(0)
+    for place, word in enumerate(words):
+        number = builder.or_(number, builder.shl(builder.zext(word, wide), wide(64 * place)))
+    return number
+
+
+def _words(builder: Any, number: Any) -> list[Any]:
+    shifted = (builder.lshr(number, number.type(at)) for at in range(0, number.type.width, 64))
+    return [builder.trunc(one, ir.IntType(64)) for one in shifted]
+
+
+def _product(builder: Any, words: Sequence[Any]) -> Any:
+    return builder.mul(_joined(builder, words[:2], 256), _joined(builder, words[2:], 256))
+
+
+def _digit(builder: Any, number: Any, place: int) -> Any:
+    """Return a digit to the base 2**127, which is one in the field."""
+    shifted = builder.trunc(builder.lshr(number, number.type(_BITS * place)), ir.IntType(128))
+    return builder.and_(shifted, shifted.type(2**_BITS - 1))
+
+
+def _added(builder: Any, a: Any, b: Any) -> Any:
+    total = builder.add(a, b)
+    return builder.add(_digit(builder, total, 0), _digit(builder, total, 1))
+
+
+def _folded(builder: Any, number: Any, digit_count: int) -> Any:
+    total = _digit(builder, number, 0)
+    for place in range(1, digit_count):
+        total = _added(builder, total, _digit(builder, number, place))
+    return total
