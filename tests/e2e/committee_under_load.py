@@ -18,7 +18,7 @@ import tempfile
 import threading
 import time
 import urllib.request
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import groupby
@@ -34,12 +34,12 @@ COMMAND = (sys.executable, "-m", "veilgrid")
 UPPER, FAILURE, TRIM = 12, 0.02, 0.3
 TIERS = ("household", "household", "aggregator")
 PROCESSES = 8
-AHEAD = 250
-"""More sources are started when all but so many count."""
+AHEAD = 400
+"""More sources are started when all count but so many for each second of an interval."""
 QUESTIONS = {
     "mean": f"function=trimmed-mean trim={TRIM}",
     "capacity": "function=capacity step=1",
-    "market": "function=market every=60 window=30 price-upper=200 price-step=1",
+    "market": "function=market every=60 window=45 price-upper=200 price-step=1",
 }
 
 
@@ -94,6 +94,7 @@ class Hosts:
         self.folder, self.asked, self.held = folder, asked, held
         self.each = min(max(asked.sources // PROCESSES, 250), 1000)
         self.names = [f"o{k + 1}" for k in range(asked.parties)]
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.network = held.enter_context(Namespaces(self.names, 0.0))
 
     def call(self, *words: object) -> None:
@@ -126,6 +127,7 @@ class Hosts:
                 stderr=log,
                 env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},
             )
+        self.processes[name] = process
         self.held.enter_context(process)
         self.held.callback(process.kill)
         return process
@@ -149,6 +151,15 @@ class Hosts:
         opener.add_handler(urllib.request.HTTPHandler())
         with self.network.inside("o1"), opener.open(f"http://127.0.0.1:{port}{path}") as answer:
             return answer.read().decode()
+
+    def processor_s(self) -> Counter[str]:
+        """Return the processor time so far of one party, the coordinator and all sources."""
+        used = Counter[str]()
+        for name, process in self.processes.items():
+            if not name.endswith("-party"):
+                ticks = Path(f"/proc/{process.pid}/stat").read_text().split(")")[-1].split()[11:13]
+                used[name.split("-")[0]] += sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+        return used
 
     def octets(self) -> float:
         """Return what the first party has received so far."""
@@ -183,13 +194,14 @@ def run(hosts: Hosts) -> list[dict[str, Any]]:
     waiting, counted = list(range(0, asked.sources, hosts.each)), {}
     frequent = [name for name in asked.questions if name != "market"] or asked.questions
     while (least := min(counted.get(name, 0) for name in frequent)) < honest:
-        while waiting and (not asked.hold or least >= 0.9 * waiting[0] - AHEAD):
+        while waiting and (not asked.hold or least >= 0.9 * waiting[0] - AHEAD * asked.every):
             hosts.sources(waiting.pop(0))
         seen.append(next(figures))
         counted[seen[-1]["question"]] = seen[-1].get("accepted", 0)
         assert time.monotonic() - began < 900, f"only {counted} of {honest} sources count"
     print(f"{honest} sources count after {time.monotonic() - began:.0f} s", flush=True)
     began, start, octets = time.monotonic(), len(seen), hosts.octets()
+    used = hosts.processor_s()
     steps = [victim.kill, lambda: hosts.node(last, f"{last}-party")] if asked.kill else []
     while (passed := time.monotonic() - began) < asked.seconds:
         seen.append(next(figures))
@@ -198,6 +210,8 @@ def run(hosts: Hosts) -> list[dict[str, Any]]:
     each = (hosts.octets() - octets) / (len(seen) - start) / asked.sources
     peak = int(Path(f"/proc/{first.pid}/status").read_text().split("VmHWM:")[1].split()[0]) >> 10
     print(f"a party: {peak} MiB at most; it receives {each:,.0f} octets a source and round")
+    shares = (f"{who} {s / passed:.0%}" for who, s in (hosts.processor_s() - used).items())
+    print("of a core:", ", ".join(shares))
     for name in asked.questions:
         show(name, [one for one in seen[start:] if one["question"] == name], honest, passed)
     print(

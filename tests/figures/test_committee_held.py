@@ -10,8 +10,8 @@ import pytest
 from standing_committee import COORDINATOR, Played, Source, agreed_on, keys_of, parties_of
 from test_standing_committee import run
 
-from veilgrid.figures.committee_message import Joined, Lapsed, RoundTime
-from veilgrid.machine import Decide, Effect, Event, Persist, Received, Send
+from veilgrid.figures.committee_message import Due, Joined, Lapsed, RoundTime
+from veilgrid.machine import Decide, Effect, Event, Persist, Received, Send, TimerFired
 from veilgrid.mpc import Engine, bulk
 from veilgrid.mpc.message import Submission
 from veilgrid.mpc.rounds import Sent
@@ -50,6 +50,20 @@ def test_a_reading_counts_until_it_is_replaced_or_too_old() -> None:
     assert [len(one["renewed"]) for one in figures] == [4, 1, 1, 0, 1, 0]
     assert [one["source"] for one in figures[3]["rejected"]] == ["meter-1"]
     assert played.lapsed == {"meter-2", "meter-3"}
+
+
+@pytest.mark.parametrize(("ended", "times"), [([120], [60, 120]), ([120, 180], [60, 180])])
+def test_the_last_interval_that_ends_during_a_round_has_its_figure_after_it(
+    ended: list[int], times: list[int]
+) -> None:
+    class Slow(Played):
+        def handle(self, event: Event) -> list[Effect]:
+            is_now = event == TimerFired("window1")
+            late = [Send(COORDINATOR, Due(one)) for one in ended if is_now]
+            return [*late, *super().handle(event)]
+
+    figures = run(Slow(agreed_on("sum", 4, 3, hold_s=240), [FIRST]))
+    assert [(one["time"], one["value"]) for one in figures] == [(one, 15) for one in times]
 
 
 def test_a_coordinator_cannot_make_a_reading_count_for_longer() -> None:

@@ -76,7 +76,7 @@ def in_the_clear(
         "counted": np.flatnonzero(batch.is_counted).tolist(),
         "flags": flags,
     }
-    return SecureResult(result, 0.1, 100)
+    return SecureResult(result, 0.1, {"party-1": 100})
 
 
 def written(path: Path, intervals: Any, count: int = 40, more: float = 0.0) -> Path:

@@ -23,7 +23,7 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.mpc import prss
-from veilgrid.mpc.committee import CommitteeMember
+from veilgrid.mpc.committee import CommitteeMember, digest_of_result
 from veilgrid.mpc.coordinator import CommitteeReport
 from veilgrid.mpc.message import Said
 from veilgrid.mpc.rounds import (
@@ -391,7 +391,7 @@ def trial(seed: int) -> str:
     report = report_of(world, 200_000)
     honest = {str(party) for party in world._nodes} - {COORDINATOR, *map(str, corrupt)}
     told = {
-        (one.number, hashlib.sha256(msgspec.msgpack.encode(one.result)).digest())
+        (one.number, digest_of_result(one.result))
         for party in world._nodes
         if str(party) in honest
         for one in world.decided(party)

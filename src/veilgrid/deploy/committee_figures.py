@@ -1,13 +1,20 @@
 """Signed figures of a committee: their file, and a line for people."""
 
 import json
+import logging
+import os
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from veilgrid.deploy.status import FIGURES_MAX
 from veilgrid.source.message import SignedFigure
+
+TAIL_OCTETS: Final = 8 << 20
+"""So much of the end of a file is read, however long the committee has run."""
+
+_log = logging.getLogger("veilgrid.node")
 
 
 class FigureFile:
@@ -16,7 +23,10 @@ class FigureFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         path.parent.mkdir(parents=True, exist_ok=True)
-        lines = path.read_bytes().splitlines() if path.exists() else []
+        lines, torn = last_lines(path) if path.exists() else ([], b"")
+        if torn:
+            _log.warning("%s ends in half a figure, which is dropped", path)
+            os.truncate(path, path.stat().st_size - len(torn))
         self.recent = lines[-FIGURES_MAX:]
         self._last: dict[str, int] = {}
         for figure in map(figure_in, lines):
@@ -30,6 +40,14 @@ class FigureFile:
             file.write(line + b"\n")
         self._last[question] = number
         return True
+
+
+def last_lines(path: Path) -> tuple[list[bytes], bytes]:
+    """Return the last whole lines of a file, and what there is of one that is not finished."""
+    with path.open("rb") as file:
+        start = file.seek(max(file.seek(0, os.SEEK_END) - TAIL_OCTETS, 0))
+        *lines, rest = file.read().split(b"\n")
+    return lines[1 if start else 0 :], rest
 
 
 def figure_in(line: bytes) -> dict[str, Any]:

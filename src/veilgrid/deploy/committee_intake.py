@@ -15,10 +15,9 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 import uvicorn
-from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
+from starlette.routing import Route, Router
 
 from veilgrid.certificate import Credentials
 from veilgrid.errors import SetupError
@@ -50,6 +49,7 @@ _HELD_OFFER_S: Final = 5.0
 """A round is offered so long at least where a late reading counts in the next one."""
 _ASKED_A_SECOND: Final = 50
 """About so many resting sources ask each second whether their readings are still held."""
+_AT_ONCE: Final = 100
 _BUFFER: Final = 1 << 14
 """Octets that asyncio sets aside for each connection; at its own 256 KiB they are gigabytes."""
 _OWN_FILES: Final = 64
@@ -110,7 +110,7 @@ class Intake:
         self._keys, self._asked_s = dict(verify_keys), dict[str, int]()
         self._asking: dict[str, set[int]] = {name: set() for name in questions}
         self._open: dict[str, tuple[Opening, float]] = {}
-        self._changed = asyncio.Event()
+        self._changed = {name: asyncio.Event() for name in questions}
         self._member: NodeProcess | None = None
         self._context: ssl.SSLContext | None = None
 
@@ -118,13 +118,13 @@ class Intake:
 
     async def run(self, member: NodeProcess) -> None:
         """Serve sources and say when intervals end, until cancelled."""
-        self._member, self._changed = member, asyncio.Event()
+        self._member = member
         self._context = self._credentials.open_context()
         self._context.num_tickets = 0  # No source resumes a session.
         sslproto.SSLProtocol.max_size = _BUFFER
         _allow_connections(self._count)
         config = uvicorn.Config(
-            Starlette(
+            Router(
                 routes=[
                     Route("/questions", self._listed),
                     Route("/round", self._round),
@@ -139,6 +139,8 @@ class Intake:
             log_config=None,
             log_level="warning",
             access_log=False,
+            http="httptools",
+            date_header=False,
             server_header=False,
             proxy_headers=False,
             lifespan="off",
@@ -191,8 +193,8 @@ class Intake:
                 file = self._questions[question].file
                 window_s = max(file.window_s, _HELD_OFFER_S if file.hold_s else 0)
                 self._open[question] = opening, time.monotonic() + window_s
-                self._changed.set()
-                self._changed = asyncio.Event()
+                self._changed[question].set()
+                self._changed[question] = asyncio.Event()
             case SourceAnswer(ticket, _, answer):
                 self._settle(ticket, answer)
             case RoundClosed(held):
@@ -244,17 +246,22 @@ class Intake:
                 opening, closes = self._open[question]
                 left = closes - time.monotonic()
                 if opening.number > last and left > 0:
-                    form = agreed.form(source)
-                    every_s, hold_s = agreed.file.every_s, agreed.file.hold_s or 0
-                    ask_s = max(self._ask_s, min(every_s, int(POLL_S))) if hold_s else 0
-                    offer = RoundOffer(opening, round(left, 3), every_s, hold_s=hold_s, ask_s=ask_s)
-                    key = "order" if isinstance(form, OrderForm) else "form"
-                    return _json(msgspec.structs.replace(offer, **{key: form}), 200)
+                    if not agreed.file.hold_s:
+                        await asyncio.sleep(turn_s(agreed, source) - agreed.file.window_s + left)
+                    return _json(self._offer(agreed, source, opening, closes), 200)
             try:
-                changed = self._changed.wait()
-                await asyncio.wait_for(changed, max(deadline - time.monotonic(), 0))
+                async with asyncio.timeout(deadline - time.monotonic()):
+                    await self._changed[question].wait()
             except TimeoutError:
                 return Response(status_code=204)
+
+    def _offer(self, agreed: Agreed, source: str, opening: Opening, closes: float) -> RoundOffer:
+        form, left = agreed.form(source), max(round(closes - time.monotonic(), 3), 0.0)
+        every_s, hold_s = agreed.file.every_s, agreed.file.hold_s or 0
+        ask_s = max(self._ask_s, min(every_s, int(POLL_S))) if hold_s else 0
+        offer = RoundOffer(opening, left, every_s, hold_s=hold_s, ask_s=ask_s)
+        key = "order" if isinstance(form, OrderForm) else "form"
+        return msgspec.structs.replace(offer, **{key: form})
 
     async def _held(self, request: Request) -> Response:
         """Answer as soon as a source's reading is held no more; 204 while it still is."""
@@ -341,6 +348,15 @@ class Intake:
         if not is_fresh or asking.time_s <= self._asked_s.get(asking.node, 0):
             return Answer("refused", "it was signed at another time; is the clock right?")
         return None
+
+
+def turn_s(agreed: Agreed, source: str) -> float:
+    """Return how long after its start a round is offered to a source.
+
+    If thousands answered at once, the rounds of other questions would wait behind them.
+    """
+    gap_s = min(1 / _ASKED_A_SECOND, agreed.file.window_s / 2 / len(agreed.rows))
+    return max(agreed.rows[source] - _AT_ONCE, 0) * gap_s
 
 
 def _is_fault(record: logging.LogRecord) -> bool:

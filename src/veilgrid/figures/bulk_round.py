@@ -1,28 +1,21 @@
-"""One round over very many inputs of one shape, with parties in this process."""
+"""A secure round over the rows of a table: gateways send them, and keep their pads."""
 
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
-from nacl.public import PrivateKey
 
-from veilgrid.errors import RunAborted
-from veilgrid.machine import Machine, NodeId
-from veilgrid.mpc import Party, Program
+from veilgrid.figures.secure_round import COORDINATOR, Committee, NamedProgram, secure_round
 from veilgrid.mpc._round import Steps
 from veilgrid.mpc.bulk import BulkBatch, Told, bulk_intake, untold
-from veilgrid.mpc.client import Enrolled, submit_with_seeds
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field import PRIME_FIELD, Words
+from veilgrid.mpc.form import NOTHING
 from veilgrid.mpc.gateways import GatewayMailbox, gateways_of
 from veilgrid.mpc.layout import Integers, Layout
-from veilgrid.mpc.message import Finished, Message
-from veilgrid.runtime.local import run_machines
-from veilgrid.runtime.wire import Codec
-from veilgrid.secret import Randomness, Secret, SeededRandomness, SystemRandomness
-from veilgrid.signature import Signer
+from veilgrid.secret import Secret
 
 PARTY_COUNT: Final = 3
 DEGREE: Final = 1
@@ -41,7 +34,7 @@ class BulkResult:
     seconds, octets
         Of the committee: from its start to the last opened number, sent by all parties together.
     intake_seconds
-        Making and accepting the clients' messages, for all of them in this one process.
+        Making the clients' messages, for all of them in this one process.
     told
         The result by party, as each of them says it.
     pads : (client, 2)
@@ -84,81 +77,33 @@ def bulk_round(
     RunAborted
         The parties ended without a result.
     """
-    randomness: Randomness = SystemRandomness() if seed is None else SeededRandomness(seed)
-    draw = randomness.octets
-    session = purpose + draw(16)
-    parties = tuple(NodeId(f"party-{index}") for index in range(1, PARTY_COUNT + 1))
-    boxes = [PrivateKey(draw(32)) for _ in parties]
-    signers = {name: Signer(Secret(draw(32))) for name in parties}
-    rows = gateways_of(len(names), layout.size)
-    senders = {name: Signer(Secret(draw(32))) for name in rows}
-    enrolled = {name: Enrolled(signer.verify_key) for name, signer in senders.items()}
-    mailboxes = [
-        GatewayMailbox(
-            place,
-            PARTY_COUNT,
-            DEGREE,
-            session,
-            enrolled,
-            Secret(bytes(boxes[place - 1])),
-            names=tuple(names),
-            layout=layout,
-            rows=rows,
-        )
-        for place in range(1, PARTY_COUNT + 1)
-    ]
-    mailboxes[0].told = told
-    public = [bytes(box.public_key) for box in boxes]
-    began = time.perf_counter()
-    pads = np.zeros((len(names), 2), np.uint64)
-    for gateway, own in rows.items():
-        told(f"{own[0]:,} of {len(names):,} inputs shared")
-        said, seeds = submit_with_seeds(
-            session,
-            gateway,
-            (inputs(own) if callable(inputs) else inputs[own]).reshape(-1),
-            degree=DEGREE,
-            box_keys=public,
-            signer=senders[gateway],
-            randomness=randomness,
-        )
-        pads[own] = seeds.words(len(own) * (layout.size + 1))[-len(own) :]
-        for mailbox in mailboxes:
-            mailbox.accept(said)
-    intake_seconds = time.perf_counter() - began
-    machines: dict[NodeId, Machine] = {
-        name: Party(
-            name,
-            parties,
-            DEGREE,
-            _program(mailbox, program, count_min),
-            signer=signers[name],
-            verify_keys={one: signer.verify_key for one, signer in signers.items()},
-            randomness=randomness,
-            session=session,
-        )
-        for name, mailbox in zip(parties, mailboxes, strict=True)
-    }
-    began = time.perf_counter()
-    results = run_machines(machines, codecs={name: Codec(Message) for name in machines})
-    seconds = time.perf_counter() - began
-    outcome = results[0].outcomes[0]
-    if not isinstance(outcome, Finished):
-        raise RunAborted(outcome.reason, ", ".join(outcome.culprits) or None)
-    answers = [
-        one.outcomes[0].result[0] for one in results if isinstance(one.outcomes[0], Finished)
-    ]
-    result, flags = outcome.result
-    octets = sum(one.octets_sent for one in results)
-    return BulkResult(result, flags, seconds, octets, intake_seconds, answers, Secret(pads))
+    gateways = gateways_of(len(names), layout.size)
 
+    def encoded(rows: Integers) -> Integers:
+        told(f"{rows[0]:,} of {len(names):,} inputs shared")
+        return (inputs(rows) if callable(inputs) else inputs[rows]).reshape(-1)
 
-def _program(
-    mailbox: GatewayMailbox, program: Callable[[Engine, BulkBatch], Steps[Any]], count_min: int
-) -> Program:
-    def steps(mpc: Engine) -> Steps[Any]:
+    def steps(mailbox: Any, mpc: Engine) -> Steps[dict[str, Any]]:
         batch = yield from bulk_intake(mpc, mailbox, count_min)
-        answer = yield from program(mpc, batch)
-        return answer, batch.flags
+        return {"answer": (yield from program(mpc, batch)), "flags": batch.flags}
 
-    return steps
+    mailbox_of = partial(GatewayMailbox, names=tuple(names), layout=layout, rows=gateways)
+    done = secure_round(
+        Committee.fresh(PARTY_COUNT, DEGREE, purpose, seed),
+        dict.fromkeys(gateways, NOTHING),
+        {name: partial(encoded, rows) for name, rows in gateways.items()},
+        NamedProgram(lambda _, mailbox: partial(steps, mailbox), None, lambda _: mailbox_of),
+        told=told,
+    )
+    pads = np.zeros((len(names), 2), np.uint64)
+    for name, rows in gateways.items():
+        pads[rows] = done.seeds[name].words(len(rows) * (layout.size + 1))[-len(rows) :]
+    return BulkResult(
+        done.result["answer"],
+        done.result["flags"],
+        done.seconds - done.client_seconds,
+        done.octets - done.sent[COORDINATOR],
+        done.client_seconds,
+        [one["answer"] for one in done.told],
+        Secret(pads),
+    )

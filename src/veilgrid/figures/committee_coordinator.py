@@ -183,7 +183,10 @@ class CommitteeCoordinator:
             if self._caller.call is not None:
                 # If that round fails, it is repeated for this interval: its readings are fresh, and
                 # parties enter no round of a time that has passed.
+                can_wait = self._held is not None and not self._is_behind(self._caller.call.number)
                 self._time_s = time_s
+                if can_wait:
+                    return []
                 reason = "an interval has ended while the round of an earlier one still runs"
                 return [Decide(Failed(time_s, reason, is_final=False))]
             before = [Decide(Failed(self._time_s, "too few parties are there"))]
@@ -283,9 +286,13 @@ class CommitteeCoordinator:
     def _ended(self, report: CommitteeReport) -> list[Effect]:
         self._caller = None
         last = report.rounds[-1] if report.rounds else None
-        if not report.stopped or (last is not None and last.kind == "refused"):
-            return []
-        return [Decide(Failed(self._time_s, report.stopped))]
+        if last is None or (report.stopped and last.kind != "refused"):
+            return [Decide(Failed(self._time_s, report.stopped))]
+        return self._begin(self._time_s) if self._is_behind(last.number) else []
+
+    def _is_behind(self, number: int) -> bool:
+        """Return whether an interval ended during a round, and held readings can still serve it."""
+        return self._held is not None and self._rounds[number].time_s < self._time_s
 
     # -- sources ----------------------------------------------------------------------------------
 

@@ -1,16 +1,16 @@
 """A round of aggregation as a committee runs it: told, computed, read [figures 3]."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from veilgrid.errors import invariant
 from veilgrid.figures.aggregate import Question, RoundPlan, Source, answer_steps, plan_of
 from veilgrid.figures.trust import TrustSettings
-from veilgrid.mpc import Engine, Enrolled, Mailbox, Program, Steps
+from veilgrid.mpc import Engine, Mailbox, Program, Steps
 from veilgrid.mpc.bulk import BulkMailbox, bulk_intake
 from veilgrid.mpc.gateways import GatewayMailbox, gateways_of
-from veilgrid.secret import Secret
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,28 +40,7 @@ def mailbox_of(round_: AggregateRound) -> Callable[..., Mailbox]:
     """Return what makes a party's mailbox for this round: clients are gateways."""
     plan = round_.plan()
     rows = gateways_of(len(plan.names), plan.layout.size, round_.silent)
-
-    def made(
-        party: int,
-        n: int,
-        degree: int,
-        session: bytes,
-        clients: Mapping[str, Enrolled],
-        box_key: Secret[bytes],
-    ) -> Mailbox:
-        return GatewayMailbox(
-            party,
-            n,
-            degree,
-            session,
-            clients,
-            box_key,
-            names=plan.names,
-            layout=plan.layout,
-            rows=rows,
-        )
-
-    return made
+    return partial(GatewayMailbox, names=plan.names, layout=plan.layout, rows=rows)
 
 
 def program_of(round_: AggregateRound, mailbox: Mailbox) -> Program:

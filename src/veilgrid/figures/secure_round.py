@@ -1,10 +1,10 @@
-"""One secure round with its parties and clients, run from the command line."""
+"""One secure round with its parties and clients, played in memory or by processes."""
 
 import hashlib
 import time
 import typing
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import msgspec
@@ -14,8 +14,8 @@ from veilgrid.errors import Finding, InputError, RunAborted, invariant
 from veilgrid.machine import Machine, NodeId
 from veilgrid.mpc import Program
 from veilgrid.mpc.bulk import Told, untold
-from veilgrid.mpc.client import Enrolled, Mailbox, submit
-from veilgrid.mpc.committee import CommitteeMember
+from veilgrid.mpc.client import Enrolled, Mailbox, Seeds, submit_with_seeds
+from veilgrid.mpc.committee import CommitteeMember, digest_of_result
 from veilgrid.mpc.coordinator import (
     Called,
     CommitteeReport,
@@ -105,7 +105,7 @@ class NamedProgram:
 
 @dataclass(frozen=True, slots=True)
 class SecureResult:
-    """What a round gave, and what it cost: wall seconds, octets sent by all together.
+    """What a round gave, and what it cost: wall seconds, octets sent by each process.
 
     Attributes
     ----------
@@ -113,13 +113,25 @@ class SecureResult:
         Where the parties ran, in words.
     rounds
         Every round that was called; more than one if a party failed and was left out.
+    told
+        The result as each party says it.
+    seeds, client_seconds
+        Of :class:`Clients`, where they were played in this process.
     """
 
     result: dict[str, Any]
     seconds: float
-    octets: int
+    sent: Mapping[NodeId, int]
     mode: str = IN_PROCESS
     rounds: Sequence[RoundReport] = field(default=())
+    told: Sequence[dict[str, Any]] = ()
+    seeds: Mapping[str, Seeds] = field(default_factory=dict)
+    client_seconds: float = 0.0
+
+    @property
+    def octets(self) -> int:
+        """Return what all have sent together."""
+        return sum(self.sent.values())
 
     @property
     def degree(self) -> int | None:
@@ -193,13 +205,14 @@ def secure_round(
     if processes:
         invariant(isinstance(program_of, NamedProgram), "processes are told a task, not a closure")
         return _by_processes(committee, forms, inputs, program_of, waits, timeout_s)  # type: ignore[arg-type]
-    machines = _machines(committee, forms, inputs, program_of, waits, told)
+    machines, clients = _machines(committee, forms, inputs, program_of, waits, told)
     last: list[Any] = [None, b""]
     codecs = {name: _Handed(last) for name in machines}
     started = time.perf_counter()
     results = run_machines(machines, codecs=codecs)
     seconds = time.perf_counter() - started
-    return _result(results, seconds, IN_PROCESS)
+    done = _result(results, seconds, IN_PROCESS)
+    return replace(done, seeds=clients.seeds, client_seconds=clients.seconds)
 
 
 class _Handed(Codec):
@@ -245,11 +258,11 @@ def _result(results: Sequence[ProcessResult], seconds: float, mode: str) -> Secu
         why = reasons[-1:] if is_refused else [*reasons[-1:], report.stopped]
         raise RunAborted("; ".join(why), ", ".join(culprits) or None)
     last = report.rounds[-1]
-    for one in outcomes:
-        octets = msgspec.msgpack.encode(one.result)
-        if one.number == last.number and hashlib.sha256(octets).digest() == last.digest:
-            sent = sum(each.octets_sent for each in results)
-            return SecureResult(one.result, seconds, sent, mode, report.rounds)
+    told = [one.result for one in outcomes if (one.number, one.kind) == (last.number, "finished")]
+    for result in told:
+        if digest_of_result(result) == last.digest:
+            sent = {each.node: each.octets_sent for each in results}
+            return SecureResult(result, seconds, sent, mode, report.rounds, told)
     raise RunAborted("no party returned the result that the others agreed on")
 
 
@@ -271,32 +284,42 @@ def _enrolled(master: bytes, forms: Mapping[str, Form]) -> dict[str, Enrolled]:
     return {name: Enrolled(_sender(master, name).verify_key, form) for name, form in forms.items()}
 
 
-def _submissions(
-    master: bytes,
-    inputs: Mapping[str, Input | None],
-    box_keys: Sequence[bytes],
-    randomness: Randomness,
-) -> Callable[[Call, bytes], list[Submission]]:
-    """Return what makes all clients' messages for a round, afresh for each."""
-    senders = {name: _sender(master, name) for name, one in inputs.items() if one is not None}
+@dataclass(slots=True)
+class Clients:
+    """All clients of a round, played by one process.
 
-    def made(call: Call, session: bytes) -> list[Submission]:
-        public = [box_keys[party_index - 1] for party_index in call.members]
-        return [
-            submit(
-                session,
-                client,
-                numbers() if callable(numbers) else numbers,
-                degree=call.degree,
-                box_keys=public,
-                signer=senders[client],
-                randomness=randomness,
-            )
-            for client, numbers in inputs.items()
-            if numbers is not None
-        ]
+    Attributes
+    ----------
+    seeds
+        Of each one's last message: they take the pads off what opens to it.
+    seconds
+        Taken to make messages.
+    """
 
-    return made
+    master: bytes = field(repr=False)
+    inputs: Mapping[str, Input | None] = field(repr=False)
+    box_keys: Sequence[bytes]
+    randomness: Randomness
+    seeds: dict[str, Seeds] = field(default_factory=dict)
+    seconds: float = 0.0
+
+    def __call__(self, call: Call, session: bytes) -> list[Submission]:
+        """Return their messages, afresh for each round."""
+        began, made = time.perf_counter(), []
+        for client, numbers in self.inputs.items():
+            if numbers is not None:
+                said, self.seeds[client] = submit_with_seeds(
+                    session,
+                    client,
+                    numbers() if callable(numbers) else numbers,
+                    degree=call.degree,
+                    box_keys=[self.box_keys[party_index - 1] for party_index in call.members],
+                    signer=_sender(self.master, client),
+                    randomness=self.randomness,
+                )
+                made.append(said)
+        self.seconds += time.perf_counter() - began
+        return made
 
 
 def _silent(clients: Iterable[str], inputs: Mapping[str, Input | None]) -> list[str]:
@@ -310,7 +333,7 @@ def _machines(
     program_of: Callable[[Mailbox], Program],
     waits: Timing,
     told: Told,
-) -> dict[NodeId, Machine]:
+) -> tuple[dict[NodeId, Machine], Clients]:
     from nacl.public import PrivateKey
 
     draw = committee.randomness.octets
@@ -320,9 +343,7 @@ def _machines(
     keys = {name: signer.verify_key for name, signer in signers.items()}
     clients = _enrolled(master, forms)
     public = [bytes(box.public_key) for box in boxes]
-    made = _submissions(
-        master, {name: inputs.get(name) for name in forms}, public, committee.randomness
-    )
+    made = Clients(master, {name: inputs.get(name) for name in forms}, public, committee.randomness)
     kind = Mailbox if not isinstance(program_of, NamedProgram) else program_of.mailboxes()
 
     def mailbox_of(party: int, *about: Any) -> Mailbox:
@@ -357,7 +378,7 @@ def _machines(
         gateway=Gateway(terms, COORDINATOR, made, keys, _silent(forms, inputs)),
         patience_ns=waits.verdicts_ns,
     )
-    return machines
+    return machines, made
 
 
 # -- processes ------------------------------------------------------------------------------------
@@ -440,7 +461,7 @@ def build_coordinator(
         name: None if one is None else np.frombuffer(one, np.int64)
         for name, one in arguments.inputs.items()
     }
-    made = _submissions(arguments.master, inputs, arguments.box_keys, randomness)
+    made = Clients(arguments.master, inputs, arguments.box_keys, randomness)
     return RoundCoordinator(
         me,
         terms,

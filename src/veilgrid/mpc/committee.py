@@ -283,7 +283,7 @@ class CommitteeMember:
         members = self.terms.names(call.members)  # type: ignore[union-attr]
         if isinstance(outcome, Finished):
             kind, reason, culprits, result = "finished", "", [], outcome.result
-            digest = hashlib.sha256(msgspec.msgpack.encode(result)).digest()
+            digest = digest_of_result(result)
         else:
             kind, reason, culprits, result = outcome.kind, outcome.reason, outcome.culprits, None
             digest = hashlib.sha256(reason.encode()).digest() if kind == "refused" else b""
@@ -325,6 +325,11 @@ class CommitteeMember:
     def _on_close(self, committee: bytes) -> list[Effect]:
         is_this = committee == self.terms.committee
         return [Decide("closed")] if is_this else []
+
+
+def digest_of_result(result: Any) -> bytes:
+    """Return by what members compare results; as JSON, integers may have any size."""
+    return hashlib.sha256(msgspec.json.encode(result)).digest()
 
 
 def _session_of(message: Any) -> bytes:

@@ -396,7 +396,7 @@ class Engine:
     def open(self, x: Shares) -> Steps[list[int]]:
         """Open to all parties, after everything it depends on has been verified."""
         values = yield from self.open_elements(x.data)
-        if any(abs(value) > x.bound for value in values):
+        if max(map(abs, values), default=0) > x.bound:
             # All multiplications were verified, so a share of the result must be wrong.
             raise CheckFailed("an opened result exceeds its bound")
         return values

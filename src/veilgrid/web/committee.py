@@ -1,20 +1,17 @@
 """The figures of a committee, as a process of this host has kept them."""
 
-import os
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
 from veilgrid.deploy.committee_check import check_lines
-from veilgrid.deploy.committee_figures import figure_in, why_withheld
+from veilgrid.deploy.committee_figures import figure_in, last_lines, why_withheld
 from veilgrid.deploy.settings import DEPLOYMENT, read_deployment
+from veilgrid.deploy.status import FIGURES_MAX
 from veilgrid.report.plot import axis, layout
 from veilgrid.web.model import Card, Chart, CommitteeView
 
-TAIL_OCTETS: Final = 8 << 20
-LINES_MAX: Final = 1000
-"""So much of the end of the file is shown, however long the committee has run."""
 _NAMED_MAX: Final = 5
 _UNITS: Final = {"capacity": "kW", "market": "a unit traded", "variance": "readings' unit squared"}
 
@@ -23,7 +20,7 @@ def committee_view(folder: Path) -> CommitteeView:
     """Return the last figure of each question and their course; signatures are checked anew."""
     deployment = read_deployment(folder / DEPLOYMENT)
     files = sorted((folder / "figures").glob("*.jsonl"), key=lambda path: path.stat().st_mtime)
-    lines = _last_lines(files[-1]) if files else []
+    lines = last_lines(files[-1])[0][-FIGURES_MAX:] if files else []
     checked = check_lines(lines, deployment)
     questions: dict[str, list[dict[str, Any]]] = {}
     for line, one in zip(lines, checked, strict=True):
@@ -37,13 +34,6 @@ def committee_view(folder: Path) -> CommitteeView:
         pictures=[_chart(name, figures) for name, figures in listed],
         refused=sum(bool(one.problem) for one in checked),
     )
-
-
-def _last_lines(path: Path) -> list[bytes]:
-    """Return whole lines only: the last may be being written."""
-    with path.open("rb") as file:
-        start = file.seek(max(file.seek(0, os.SEEK_END) - TAIL_OCTETS, 0))
-        return file.read().split(b"\n")[1 if start else 0 : -1][-LINES_MAX:]
 
 
 def _unit(figure: dict[str, Any]) -> str:
