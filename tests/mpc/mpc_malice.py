@@ -21,7 +21,7 @@ from veilgrid.mpc._round import Incoming, Round, Steps
 from veilgrid.mpc._shares import Shares, concatenate
 from veilgrid.mpc.engine import CheckFailed, Engine
 from veilgrid.mpc.field import PRIME_FIELD, Words, encode
-from veilgrid.mpc.order import sort
+from veilgrid.mpc.order import sample_sort, sort
 from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.shamir import share
 from veilgrid.secret import SeededRandomness
@@ -60,6 +60,11 @@ def compare(mpc: Engine, x: Shares) -> Steps[list[int]]:
 
 def ordered(mpc: Engine, x: Shares) -> Steps[list[int]]:
     rising = yield from sort(mpc, x)
+    return (yield from mpc.open(rising))
+
+
+def shuffled(mpc: Engine, x: Shares) -> Steps[list[int]]:
+    rising = yield from sample_sort(mpc, x)
     return (yield from mpc.open(rising))
 
 
@@ -225,7 +230,8 @@ def campaign(trials: int, first_seed: int = 0) -> Counter[tuple[str, str]]:
         # Most trials take the cheapest functions and sizes; every one of them appears.
         n, degree = SIZES[rng.choices(range(5), (60, 20, 12, 5, 3))[0]]
         function, round_max = rng.choices(
-            ((product, 10), (linear, 2), (compare, 26), (ordered, 26)), (74, 20, 5, 1)
+            ((product, 10), (linear, 2), (compare, 26), (ordered, 26), (shuffled, 28)),
+            (73, 20, 5, 1, 1),
         )[0]
         outcome = trial(seed, n, degree, function, round_max)
         if outcome == "WRONG":

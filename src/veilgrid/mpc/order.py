@@ -6,19 +6,27 @@ Every function runs with :class:`~veilgrid.mpc.engine.Engine` on shares and with
 
 from collections.abc import Sequence
 from functools import cache
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
 
 from veilgrid.errors import invariant
+from veilgrid.mpc._points import key_sets
 from veilgrid.mpc._round import Steps
 from veilgrid.mpc._shares import Shares, concatenate, place_at
+from veilgrid.mpc.circuit import COMPARABLE_BITS
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.plain import Plain
 from veilgrid.mpc.prepared import Masks
+from veilgrid.mpc.shuffle import shuffle
 
 Mpc = Engine | Plain
 Indices = npt.NDArray[np.int64]
+
+SHUFFLED_MIN: Final = 64
+_COMPARED: Final = 36_000
+"""Comparisons times key sets that cost about as much as the rounds of one more step."""
 
 
 def less(mpc: Mpc, a: Shares, b: Shares) -> Steps[Shares]:
@@ -102,6 +110,46 @@ def merge_network(count: int) -> tuple[tuple[Indices, Indices], ...]:
 
 def sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
     """Return the elements in rising order; who was where stays secret."""
+    has_room = (2 * (x.bound + 1) * len(x)).bit_length() <= COMPARABLE_BITS
+    if isinstance(mpc, Engine) and has_room and len(x) >= SHUFFLED_MIN:
+        return (yield from sample_sort(mpc, x))
+    return (yield from merge_sort(mpc, x))
+
+
+def sample_sort(mpc: Engine, x: Shares) -> Steps[Shares]:
+    """Shuffle, then cut at pivots by comparisons that open.
+
+    With their first places the keys all differ, so what opens is a uniform order whatever ``x`` is.
+    """
+    count = len(x)
+    x, keys = yield from shuffle(mpc, [x, x * count + range(count)])
+    budget = max(_COMPARED // len(key_sets(mpc.n, mpc.degree)), 2 * count)
+    buckets = np.zeros(count, np.int64)
+    while buckets.max() < count - 1:
+        pivots, others = _with_pivots(buckets, budget)
+        is_below = np.array((yield from mpc.open_negative(keys[pivots] - keys[others])), bool)
+        is_pivot = np.isin(np.arange(count), pivots)
+        above_one = np.concatenate([others[is_below], pivots[~is_below & is_pivot[others]]])
+        within = 2 * np.bincount(above_one, minlength=count) + is_pivot
+        buckets = np.unique(2 * count * buckets + within, return_inverse=True)[1]
+    return x[np.argsort(buckets)]
+
+
+def _with_pivots(buckets: Indices, budget: int) -> tuple[Indices, Indices]:
+    """Pair the first elements of each bucket with all later ones, about so many pairs in all."""
+    order, sizes = np.argsort(buckets, kind="stable"), np.bincount(buckets)
+    places = np.arange(len(order))
+    later = np.repeat(sizes.cumsum(), sizes) - places - 1
+    if 2 * later.sum() > 3 * budget:
+        earlier = np.repeat(sizes, sizes) - later - 1
+        later[earlier >= budget // np.count_nonzero(later)] = 0
+    first = np.repeat(places, later)
+    apart = np.arange(len(first)) - np.repeat(later.cumsum() - later, later) + 1
+    return order[first], order[first + apart]
+
+
+def merge_sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
+    """Sort by a network, in which nothing opens."""
     stages = merge_network(len(x))
     masks = yield from mpc.prepare([len(first) for first, _ in stages], x - x)
     for (first, second), mask in zip(stages, masks, strict=True):

@@ -1,0 +1,85 @@
+"""A shuffle is the permutations of all sets' keys; what a sort opens behind it tells nothing."""
+
+import random
+from collections import Counter
+from typing import Any
+
+import numpy as np
+import pytest
+from mpc_committee import parties_of, run
+from scipy.stats import chisquare
+from test_mpc_functions import BOUND, on_shares, sorting
+from test_mpc_party import Liar
+
+from veilgrid.machine import NodeId
+from veilgrid.mpc import Aborted, Engine, Shares, concatenate, order, shuffle
+from veilgrid.mpc.prss import derive_keys, keyring_of
+from veilgrid.mpc.workload import lockstep
+
+
+@pytest.mark.parametrize("count", [1, 32, 33, 1000, 1025])
+def test_switches_apply_the_very_permutations_that_sets_drew(
+    count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    drawn, permuted = {}, shuffle._permuted
+
+    def noted(engine: Engine, members: Any, data: Any, sources: Any) -> Any:
+        if engine.me in members:
+            drawn.setdefault(members, sources[0, :count])
+        return permuted(engine, members, data, sources)
+
+    def shuffled(mpc: Engine, x: Shares) -> Any:
+        return (yield from mpc.open(concatenate((yield from shuffle.shuffle(mpc, [x, -x])))))
+
+    monkeypatch.setattr(shuffle, "_permuted", noted)
+    found = on_shares(3, 1, shuffled, list(range(count)))
+    right = drawn[1, 2][drawn[1, 3]][drawn[2, 3]]
+    assert found == [*right, *-right]
+
+
+@pytest.mark.parametrize(
+    ("n", "degree", "count", "spread"),
+    [(3, 1, 700, BOUND), (3, 1, 400, 0), (4, 1, 300, 3), (5, 2, 200, BOUND), (7, 3, 70, 9)],
+)
+def test_long_vectors_are_sorted_whatever_their_ties(
+    n: int, degree: int, count: int, spread: int
+) -> None:
+    rng = random.Random(count)
+    values = [BOUND, *(rng.randint(-spread, spread) for _ in range(count)), -BOUND]
+    assert on_shares(n, degree, sorting, values) == sorted(values)
+
+
+def test_numbers_too_wide_for_their_places_are_sorted_all_the_same() -> None:
+    values = [(-1) ** k * 2**76 // k for k in range(1, 65)]
+    assert on_shares(3, 1, sorting, values, 2**76) == sorted(values)
+
+
+@pytest.mark.parametrize("values", [[1, 2, 3], [5, 5, 5]])
+def test_a_party_that_knows_all_keys_but_one_sees_every_order_alike(values: list[int]) -> None:
+    seen = Counter[tuple[int, ...]]()
+
+    class Curious(Engine):
+        def open_negative(self, x: Shares, dropped: int = 0) -> Any:
+            bits = yield from super().open_negative(x, dropped)
+            seen[tuple(bits)] += self.me == 1
+            return bits
+
+    sets, pairs = derive_keys(3, 1, b"known")
+    for unknown in range(60):
+        keys = {**sets, (2, 3): bytes([unknown])}, pairs
+        engines = [Curious(keyring_of(i, 3, 1, keys, b""), lambda: bytes(32)) for i in (1, 2, 3)]
+        lockstep([order.sample_sort(one, one.constant(values)) for one in engines])
+    assert len(seen) == 6
+    assert chisquare(np.array(list(seen.values()))).pvalue > 1e-3
+
+
+@pytest.mark.parametrize("number", [2, 6, 10, 11, 15, 21, 26, 28])
+def test_who_lies_in_a_shuffle_or_behind_it_is_named(number: int) -> None:
+    values = [(7 * k) % 41 for k in range(64)]
+    machines: Any = dict(parties_of(3, 1, lambda mpc: sorting(mpc, mpc.constant(values))))
+    liar = NodeId(f"p{number % 3 + 1}")
+    machines[liar] = Liar(machines[liar], number, number, two_faced=False)
+    decided = run(machines)
+    for name in set(machines) - {liar}:
+        assert isinstance(decided[name], Aborted)
+        assert decided[name].culprits == [liar]
