@@ -74,8 +74,9 @@ class Credentials:
 
     def open_context(self) -> ssl.SSLContext:
         """Return TLS settings for accepting callers without a certificate."""
-        context = self.server_context()
-        context.verify_mode = ssl.CERT_NONE
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        self.load_into(context)
         return context
 
     def _filled(self, context: ssl.SSLContext) -> ssl.SSLContext:
@@ -95,7 +96,8 @@ class Credentials:
         """
         password = self.password.reveal_to("key file") if self.password else b""
         try:
-            context.load_verify_locations(str(self.authority))
+            if context.verify_mode != ssl.CERT_NONE:  # Else it would only lengthen each handshake.
+                context.load_verify_locations(str(self.authority))
             context.load_cert_chain(str(self.certificate), str(self.key), lambda: password)
         except (OSError, ssl.SSLError) as error:
             raise SetupError(

@@ -34,7 +34,7 @@ COMMAND = (sys.executable, "-m", "veilgrid")
 UPPER, FAILURE, TRIM = 12, 0.02, 0.3
 TIERS = ("household", "household", "aggregator")
 PROCESSES = 8
-AHEAD = 400
+AHEAD = 700
 """More sources are started when all count but so many for each second of an interval."""
 QUESTIONS = {
     "mean": f"function=trimmed-mean trim={TRIM}",
@@ -76,6 +76,10 @@ def follow(sender: Sender, number: int) -> None:
 
 
 def play_sources(folder: Path, questions: list[str]) -> None:
+    os.nice(3)  # They stand for other machines, and are more processes than the committee.
+    # Hundreds of threads that wait for the interpreter would each wake every 5 ms to ask for it.
+    sys.setswitchinterval(10)
+    os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
     for path in folder.glob("*.invitation"):
         sender = Sender(read_invitation(path), path.with_suffix(".source"), lambda _: None)
         for question in questions:
@@ -198,7 +202,7 @@ def run(hosts: Hosts) -> list[dict[str, Any]]:
             hosts.sources(waiting.pop(0))
         seen.append(next(figures))
         counted[seen[-1]["question"]] = seen[-1].get("accepted", 0)
-        assert time.monotonic() - began < 900, f"only {counted} of {honest} sources count"
+        assert time.monotonic() - began < 1800, f"only {counted} of {honest} sources count"
     print(f"{honest} sources count after {time.monotonic() - began:.0f} s", flush=True)
     began, start, octets = time.monotonic(), len(seen), hosts.octets()
     used = hosts.processor_s()

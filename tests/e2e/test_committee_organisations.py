@@ -9,6 +9,8 @@ import json
 import os
 import shutil
 import signal
+import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -25,6 +27,7 @@ import pytest
 from click.testing import CliRunner
 
 from free_ports import free_ports
+from veilgrid.certificate import trusting
 from veilgrid.cli import cli
 from veilgrid.deploy.hosted import journal_path
 from veilgrid.deploy.settings import read_settings
@@ -308,3 +311,13 @@ def test_who_is_no_source_hears_it_at_once(street: Street, tmp_path: Path) -> No
         pytest.raises(SetupError, match="in use by another process"),
     ):
         Sender(found, tmp_path / "one.source", lambda _: None)
+
+
+def test_a_stranger_whose_headers_never_end_is_hung_up_on(street: Street) -> None:
+    street.wait(lambda: bool(street.figures()))
+    told = read_invitation(street.invitation(0))
+    plain = socket.create_connection((told.host, told.port), timeout=60)
+    with trusting(told.authority).wrap_socket(plain) as line:
+        line.sendall(b"GET /questions HTTP/1.1\r\nLong: ")
+        with pytest.raises((ConnectionError, ssl.SSLError)):
+            line.sendall(b"x" * (32 << 20))

@@ -121,6 +121,7 @@ def _run(app: object, listener: socket.socket, feed: EventFeed) -> None:
         access_log=False,
         server_header=False,
         proxy_headers=False,
+        http="h11",  # It bounds the length of headers.
         ws="none",
         limit_concurrency=CONNECTION_COUNT_MAX,
         timeout_keep_alive=5,

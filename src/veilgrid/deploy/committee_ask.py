@@ -50,5 +50,7 @@ def ask(settings: Settings, question: str, wait_s: float) -> bytes:
         return figure
     detail = "no answer" if answer is None else answer.detail
     if answer is not None and answer.reason in ("unknown", "refused"):
-        raise InputError([Finding("--question", detail)])
+        raise InputError(
+            [Finding("--question" if answer.reason == "unknown" else deployment.name, detail)]
+        )
     raise TransportError(detail)

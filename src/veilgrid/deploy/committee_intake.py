@@ -18,6 +18,7 @@ import uvicorn
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route, Router
+from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from veilgrid.certificate import Credentials
 from veilgrid.errors import SetupError
@@ -44,6 +45,7 @@ from veilgrid.source.message import Answer, Asking, Joining, Opening, OrderForm,
 
 POLL_S: Final = 25.0
 """A source that asks for the next round hears so late at the latest that there is none yet."""
+_HEAD_MAX: Final = 1 << 16
 _BODY_MAX: Final = 1 << 20
 _HELD_OFFER_S: Final = 5.0
 """A round is offered so long at least where a late reading counts in the next one."""
@@ -69,6 +71,26 @@ class _Server(uvicorn.Server):
     def capture_signals(self) -> Iterator[None]:
         """Leave signals to the process, which ends this server with the rest."""
         yield
+
+
+class _BoundedHeads(HttpToolsProtocol):
+    """Hangs up on who sends headers without end; this parser would keep them all."""
+
+    _left = _HEAD_MAX
+
+    def data_received(self, data: bytes) -> None:
+        self._left -= len(data)
+        super().data_received(data)
+        if self._left < 0:
+            self.transport.abort()
+
+    def on_body(self, body: bytes) -> None:
+        self._left += len(body)
+        super().on_body(body)
+
+    def on_message_complete(self) -> None:
+        self._left = _HEAD_MAX
+        super().on_message_complete()
 
 
 class Intake:
@@ -103,7 +125,8 @@ class Intake:
         self._me, self._questions, self._credentials = me, questions, credentials
         self._host, self._port, self._answer_s = host, port, answer_s
         self._count = sum(len(one.rows) for one in questions.values())
-        self._ask_s = math.ceil(self._count / _ASKED_A_SECOND)
+        resting = sum(len(one.rows) for one in questions.values() if one.file.hold_s)
+        self._ask_s = math.ceil(resting / _ASKED_A_SECOND)
         self._tickets = itertools.count(1)
         self._waiting: dict[int, asyncio.Future[Answer]] = {}
         self._lapses: dict[tuple[str, str], asyncio.Event] = {}
@@ -139,7 +162,7 @@ class Intake:
             log_config=None,
             log_level="warning",
             access_log=False,
-            http="httptools",
+            http=_BoundedHeads,
             date_header=False,
             server_header=False,
             proxy_headers=False,
@@ -355,7 +378,7 @@ def turn_s(agreed: Agreed, source: str) -> float:
 
     If thousands answered at once, the rounds of other questions would wait behind them.
     """
-    gap_s = min(1 / _ASKED_A_SECOND, agreed.file.window_s / 2 / len(agreed.rows))
+    gap_s = min(1 / _ASKED_A_SECOND, min(agreed.file.window_s / 2, POLL_S) / len(agreed.rows))
     return max(agreed.rows[source] - _AT_ONCE, 0) * gap_s
 
 

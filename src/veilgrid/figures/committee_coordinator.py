@@ -355,7 +355,7 @@ class CommitteeCoordinator:
     def _take(self, ticket: int, reading: wire.Reading) -> list[Effect]:
         """Hand a source's message on, or tell it why not."""
         said, held = reading.submission, self._held
-        source, submission = said.client, msgspec.convert(said, Submission, from_attributes=True)
+        source, submission = said.client, Submission(**msgspec.structs.asdict(said))
         if held is not None and said.session in held.times_s:
             if refused := self._not_genuine(ticket, reading, held.members):
                 return refused

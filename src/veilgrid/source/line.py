@@ -14,6 +14,7 @@ from veilgrid.source.message import Answer
 REQUEST_S: Final = 60.0
 T = TypeVar("T")
 
+_Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)  # They open no file.
 _context_for = cache(trusting)  # One for all sources of a gateway.
 
 
@@ -92,6 +93,6 @@ def _is_closed(connection: http.client.HTTPSConnection) -> bool:
     """Return whether the other end has hung up: between two requests it says nothing else."""
     if connection.sock is None:
         return True
-    with selectors.DefaultSelector() as selector:
+    with _Selector() as selector:
         selector.register(connection.sock, selectors.EVENT_READ)
         return bool(selector.select(0))
