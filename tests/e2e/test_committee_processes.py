@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from committee_sum import program_of
+from committee_sum import LAYOUT, mailbox_of, program_of
 
 from veilgrid.errors import InputError
 from veilgrid.figures import rounds
@@ -24,7 +24,6 @@ from veilgrid.figures.secure_round import (
 )
 from veilgrid.machine import NodeId
 from veilgrid.mpc.coordinator import CommitteeReport
-from veilgrid.mpc.form import NOTHING, number, number_bits
 from veilgrid.mpc.gateways import gateways_of
 from veilgrid.mpc.rounds import Outcome
 from veilgrid.runtime.journal import _FILE_HEADER as EMPTY_JOURNAL
@@ -41,10 +40,10 @@ Deed = Callable[[Deployment], None]
 
 
 def specs_of(n: int, degree: int) -> list[ProcessSpec]:
-    forms = {name: number(0, 2**30) for name in SECRETS}
-    inputs = {name: number_bits(forms[name], value) for name, value in SECRETS.items()}
+    names = list(SECRETS)
+    inputs = {name: LAYOUT.encode({"value": [value]})[0] for name, value in SECRETS.items()}
     committee = Committee.fresh(n, degree, b"e2e", None)
-    return round_specs(committee, forms, inputs, NamedProgram(program_of, 2), TIMING)
+    return round_specs(committee, names, inputs, NamedProgram(program_of, 2, mailbox_of), TIMING)
 
 
 def played(
@@ -123,9 +122,9 @@ def test_a_round_of_processes_gives_what_one_process_gives() -> None:
     task = NamedProgram(rounds.program_of, told, rounds.mailbox_of)
     plan = told.plan()
     (gateway,) = gateways_of(len(SECRETS), plan.layout.size)
-    forms, inputs = {gateway: NOTHING}, {gateway: plan.encode([3.0, 4.5, 7.0]).reshape(-1)}
+    names, inputs = [gateway], {gateway: plan.encode([3.0, 4.5, 7.0]).reshape(-1)}
     apart, together = (
-        secure_round(Committee.fresh(3, 1, b"e2e", None), forms, inputs, task, processes=processes)
+        secure_round(Committee.fresh(3, 1, b"e2e", None), names, inputs, task, processes=processes)
         for processes in (True, False)
     )
     assert apart.result == together.result
@@ -133,5 +132,5 @@ def test_a_round_of_processes_gives_what_one_process_gives() -> None:
     assert 0 < apart.octets < 2 * together.octets
     seeded = Committee.fresh(3, 1, b"e2e", 7)
     with pytest.raises(InputError, match="one process only"):
-        secure_round(seeded, forms, inputs, task, processes=True)
+        secure_round(seeded, names, inputs, task, processes=True)
     assert "committee_liars" not in sys.modules

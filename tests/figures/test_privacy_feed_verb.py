@@ -60,10 +60,10 @@ def test_what_a_feed_pays_covers_a_device_and_a_day(way: str, intervals: int, pe
 
 
 def in_the_clear(
-    committee: Any, forms: Any, inputs: Any, task: Any, *, processes: bool = False
+    committee: Any, clients: Any, inputs: Any, task: Any, *, processes: bool = False
 ) -> SecureResult:
     """Run the round on plain numbers, noise and all; as fast as tests need it."""
-    del forms, processes
+    del clients, processes
     asked = task.question
     mpc = Plain(int.from_bytes(committee.randomness.octets(4), "little"))
     names = list(inputs)

@@ -1,7 +1,6 @@
 """A private figure: what is planned, what the committee opens, what happens if some cheat."""
 
 import math
-from functools import partial
 from typing import Any
 
 import numpy as np
@@ -24,15 +23,10 @@ from veilgrid.figures.privacy_round import (
     answer_of,
     ask,
     error_of,
-    forms_of,
-    inputs_of,
-    program_of,
     read_off,
-    released,
 )
 from veilgrid.figures.secure_round import Committee, NamedProgram, secure_round
-from veilgrid.mpc.form import NOTHING, Form
-from veilgrid.mpc.noise import noise_bits, with_noise
+from veilgrid.mpc.bulk import plain_batch
 from veilgrid.mpc.plain import Plain
 from veilgrid.secret import SeededRandomness
 
@@ -49,25 +43,12 @@ def fleet(count: int, upper: int = 10_000) -> tuple[list[PrivateSource], dict[st
 def round_of(question: PrivateQuestion, values: dict[str, int], **changed: Any) -> dict[str, Any]:
     """Let the parties compute in this process; ``changed`` replaces inputs by name."""
     who = question.who
-    inputs: dict[str, Any] = dict(inputs_of(question, values, SeededRandomness(9)))
-    inputs.update(changed)
-    committee = Committee.fresh(who.parties, who.degree, b"private", 11)
-    round_ = PrivateRound(question, 2)
-    forms = forms_of(question)
-    return secure_round(committee, forms, inputs, partial(program_of, round_)).result
-
-
-def bulk_round_of(
-    question: PrivateQuestion, values: dict[str, int], **changed: Any
-) -> dict[str, Any]:
-    """The same through the intake for many clients."""
-    who = question.who
-    forms = dict.fromkeys(privacy_bulk.clients_of(question), NOTHING)
+    names = privacy_bulk.clients_of(question)
     inputs: dict[str, Any] = dict(privacy_bulk.inputs_of(question, values, SeededRandomness(9)))
     inputs.update(changed)
     committee = Committee.fresh(who.parties, who.degree, b"private", 11)
     task = NamedProgram(privacy_bulk.program_of, PrivateRound(question, 2), privacy_bulk.mailbox_of)
-    return secure_round(committee, forms, inputs, task).result
+    return secure_round(committee, names, inputs, task).result
 
 
 def numbers_of(result: dict[str, Any]) -> list[int]:
@@ -76,17 +57,10 @@ def numbers_of(result: dict[str, Any]) -> list[int]:
 
 def in_the_clear(question: PrivateQuestion, values: dict[str, int], seed: int) -> list[int]:
     """The same function on plain numbers, with the same inputs as devices would send."""
-    plain, forms = Plain(seed), forms_of(question)
-    inputs = inputs_of(question, values, SeededRandomness(seed))
-    shared = {name: plain.constant(forms[name].values(bits)) for name, bits in inputs.items()}
-    devices = {name: one for name, one in shared.items() if not name.startswith("noise of")}
-    noises = [one for name, one in shared.items() if name.startswith("noise of")]
-    steps = released(plain, question, devices, noises)
-    try:
-        next(steps)
-    except StopIteration as stop:
-        return list(stop.value)
-    raise AssertionError("plain numbers need no round")
+    plain, inputs = Plain(seed), privacy_bulk.inputs_of(question, values, SeededRandomness(seed))
+    rows = np.array(list(inputs.values()))
+    batch = plain_batch(plain, privacy_bulk.layout_of(question), rows, list(inputs))
+    return plain.run(privacy_bulk.released(plain, question, batch))
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -108,13 +82,13 @@ def test_the_error_has_the_standard_deviation_that_was_printed(mode: str, functi
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_the_intake_for_many_clients_gives_the_same_kind_of_answer(mode: str) -> None:
+def test_only_readings_within_their_bounds_count(mode: str) -> None:
     """At the bounds, missing, and out of bounds: each is taken for what it is."""
     sources, values = fleet(12)
     values |= {"s0": 0, "s1": 10_000, "s3": 10_001, "s4": -5}
     del values["s5"]
     question = ask("weighted-mean", sources, PROMISE, Who(12), mode=mode)
-    result = bulk_round_of(question, values)
+    result = round_of(question, values)
     refused = {"s5"} if mode == "local" else {"s3", "s4", "s5"}
     assert set(result["flags"]) == refused
     kept = {k: min(max(v, 0), 10_000) for k, v in values.items() if k not in refused}
@@ -126,12 +100,12 @@ def test_the_intake_for_many_clients_gives_the_same_kind_of_answer(mode: str) ->
     assert abs(found - truth) < 6 * question.plan.noise_sd / mass
 
 
-def test_the_intake_for_many_clients_counts_bins_at_both_ends() -> None:
+def test_bins_at_both_ends_count() -> None:
     sources, values = fleet(60)
     sources = [PrivateSource(one.name, one.lower, one.upper) for one in sources]
     values |= {"s0": 0, "s1": 10_000, "s2": 10_001}
     question = ask("median", sources, Guarantee(9.0, 1e-3), Who(60))
-    result = bulk_round_of(question, values)
+    result = round_of(question, values)
     assert list(result["flags"]) == ["s2"]
     found = answer_of(question, numbers_of(result), result["clients"])
     del values["s2"]
@@ -153,36 +127,33 @@ def test_a_committee_answers_within_the_noise(mode: str) -> None:
     assert found != truth
 
 
-@pytest.mark.parametrize("run", [round_of, bulk_round_of])
-def test_a_party_without_noise_is_named_and_the_others_cover_for_it(run: Any) -> None:
+def test_a_party_without_noise_is_named_and_the_others_cover_for_it() -> None:
     """Two honest parties add the whole variance that the promise needs."""
     sources, values = fleet(10)
     question = ask("sum", sources, PROMISE, Who(10), mode="parties")
     assert 2 * question.plan.share_variance >= question.plan.charge.sigma**2
-    result = run(question, values, **{"noise of party 2": None})
+    result = round_of(question, values, **{"noise of party 2": None})
     assert result["silent"] == ["2"]
     truth = sum(values.values())
     found = answer_of(question, numbers_of(result), result["clients"])
     assert abs(found - truth) < 6 * question.plan.noise_sd
 
 
-@pytest.mark.parametrize("run", [round_of, bulk_round_of])
-def test_without_two_parties_noise_nothing_opens(run: Any) -> None:
+def test_without_two_parties_noise_nothing_opens() -> None:
     sources, values = fleet(10)
     question = ask("sum", sources, PROMISE, Who(10), mode="parties")
     absent = {"noise of party 1": None, "noise of party 3": None}
     with pytest.raises(RunAborted, match="no valid noise"):
-        run(question, values, **absent)
+        round_of(question, values, **absent)
 
 
 def test_noise_beyond_its_bound_is_refused_on_shares() -> None:
     """A party cannot push the figure further than honest noise might."""
     sources, values = fleet(10)
-    question = ask("sum", sources, PROMISE, Who(10), mode="parties")
-    form = forms_of(question)["noise of party 1"]
-    beyond = [1] * form.bit_count
-    beyond[0] = 1_000_000
-    result = round_of(question, values, **{"noise of party 1": beyond})
+    question = ask("median", sources, PROMISE, Who(10), mode="parties")
+    name = "noise of party 1, bin 7"
+    beyond = privacy_bulk.inputs_of(question, values, SeededRandomness(1))[name]
+    result = round_of(question, values, **{name: [*beyond[:-1], 1_000_000]})
     assert result["silent"] == ["1"]
 
 
@@ -205,19 +176,31 @@ def test_among_many_clients_parties_add_noise_only_and_devices_readings_only(
     elif what == "value":
         too_much = {"value": np.array([10_001]), "noise": np.array([0])}
     bits = layout.encode(too_much, row)[0].tolist()
-    result = bulk_round_of(question, values, **{who: bits})
+    result = round_of(question, values, **{who: bits})
     assert result["silent"] == (["1"] if who.startswith("noise") else [])
     assert list(result["flags"]) == ([] if who.startswith("noise") else ["s4"])
 
 
 def test_a_device_cannot_smuggle_noise_beyond_its_bound() -> None:
-    form = Form(2, ((1, 2),), (0,))
-    widened = with_noise(form, 5)
-    assert widened.values([1, 1, *noise_bits(widened, 5, -5)]) == [3, -5]
-    assert widened.values([0, 1, *noise_bits(widened, 5, 5)]) == [2, 5]
-    assert any(bit not in (0, 1) for bit in noise_bits(widened, 5, 6))
-    reached = {tuple(widened.values([0, 0, *(n >> k & 1 for k in range(4))]))[1] for n in range(16)}
-    assert reached == set(range(-5, 6))
+    question = ask("sum", fleet(4)[0], PROMISE, Who(4), mode="devices")
+    layout, bound = privacy_bulk.layout_of(question), question.plan.share_bound
+    inputs = layout.encode({"value": [3] * 4, "noise": [-bound, bound, -bound - 1, bound + 1]})
+    assert layout.is_valid(inputs).tolist() == [True, True, False, False]
+
+
+def test_each_bin_gets_its_own_noise_of_every_party_and_no_count_of_theirs() -> None:
+    sources, values = fleet(20)
+    question = ask("median", sources, PROMISE, Who(20), mode="parties")
+    layout, exact = privacy_bulk.layout_of(question), []
+    for seed in (1, 2):
+        sent = privacy_bulk.inputs_of(question, values, SeededRandomness(seed))
+        noise = layout.numbers(np.array(list(sent.values())), "noise")[20:].reshape(3, 64)
+        assert noise.std(axis=1).all()
+        exact.append(in_the_clear(question, values, seed) - noise.sum(axis=0))
+    weights = [question.weights[name] for name in values]
+    counts, _ = np.histogram(list(values.values()), question.edges, weights=weights)
+    right = [int(count) * question.plan.factor >> question.plan.shift for count in counts]
+    assert exact[0].tolist() == exact[1].tolist() == right
 
 
 @pytest.mark.parametrize("mode", ["committee", "parties"])
@@ -256,11 +239,10 @@ def test_reading_off_a_histogram_agrees_with_numpy() -> None:
 def test_a_histogram_reading_out_of_its_own_bounds_fails_its_check(low: int, high: int) -> None:
     sources = [PrivateSource("a", 0, 10_000), PrivateSource("b", low, high)]
     question = ask("median", sources, PROMISE, Who(2))
-    form = forms_of(question)["b"]
+    layout = privacy_bulk.layout_of(question)
     for value, is_valid in ((low, True), (high, True), (low - 1, False), (high + 1, False)):
-        bits = inputs_of(question, {"b": value}, SeededRandomness(1))["b"]
-        weights, total = form.equalities[0]
-        assert (sum(w * b for w, b in zip(weights, bits, strict=True)) == total) == is_valid
+        sent = privacy_bulk.inputs_of(question, {"a": 0, "b": value}, SeededRandomness(1))
+        assert layout.is_valid(np.array(list(sent.values()))).tolist() == [True, is_valid]
 
 
 def test_what_one_device_can_change_is_covered_by_the_charge() -> None:

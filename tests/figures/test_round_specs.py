@@ -18,7 +18,6 @@ from veilgrid.figures.secure_round import (
     round_specs,
     secure_round,
 )
-from veilgrid.mpc.form import NOTHING
 from veilgrid.mpc.gateways import gateways_of
 from veilgrid.mpc.rounds import Message
 from veilgrid.runtime.local import run_machines
@@ -34,10 +33,10 @@ def test_machines_made_of_what_processes_are_told_give_the_same_figure() -> None
     encoded = plan.encode([float(row) for row in range(9)])
     rows = gateways_of(9, plan.layout.size, round_.silent)
     inputs: Any = {name: encoded[own].reshape(-1) for name, own in rows.items()}
-    forms = dict.fromkeys(rows, NOTHING)
+    names = list(rows)
     task = NamedProgram(program_of, round_, mailbox_of)
     committee = Committee.fresh(3, 1, b"told", 7)
-    specs = round_specs(committee, forms, inputs, task, Timing())
+    specs = round_specs(committee, names, inputs, task, Timing())
     signers = {spec.node: Signer(Secret(bytes([k]) * 32)) for k, spec in enumerate(specs, 1)}
     keys = {name: signer.verify_key for name, signer in signers.items()}
     machines = {}
@@ -49,6 +48,6 @@ def test_machines_made_of_what_processes_are_told_give_the_same_figure() -> None
         machines[spec.node] = build(spec.node, told, (), draw, signers[spec.node], keys)
     results = run_machines(machines, codecs={name: Codec(Message) for name in machines})
     apart = _result(results, 0.0, "as told").result
-    assert apart == secure_round(committee, forms, inputs, task).result
+    assert apart == secure_round(committee, names, inputs, task).result
     assert apart["flags"] == {"m4": "missing"}
     assert int(apart["numbers"][0]) == round(sum(np.delete(np.arange(9), 4)) * plan.scale)

@@ -39,9 +39,9 @@ from veilgrid.machine import START, Decide, NodeId, Received, Send, SetTimer, Ti
 from veilgrid.mpc import client as client_module
 from veilgrid.mpc import engine as engine_module
 from veilgrid.mpc._shares import concatenate
+from veilgrid.mpc.bulk import BulkMailbox, bulk_intake
 from veilgrid.mpc.client import Enrolled, Mailbox, submit
-from veilgrid.mpc.form import number, number_bits
-from veilgrid.mpc.intake import intake
+from veilgrid.mpc.layout import Layout, Number
 from veilgrid.mpc.message import Aborted, Finished, Submission
 from veilgrid.mpc.party import Party
 from veilgrid.secret import Secret, SeededRandomness
@@ -49,7 +49,7 @@ from veilgrid.signature import canonical
 
 STEP_MAX = 50_000
 INPUTS = {"ada": 19, "bob": 23}
-FORM = number(0, 31)
+LAYOUT = Layout((Number("value", 0, 31),))
 _SECRETS: dict[bytes, bytes] = {}
 
 
@@ -103,8 +103,8 @@ def compare(mpc: Any, _: Mailbox | None) -> Any:
 
 def clients(mpc: Any, mailbox: Mailbox | None) -> Any:
     assert mailbox is not None
-    batch = yield from intake(mpc, mailbox, 1)
-    values = concatenate(batch.values.values())
+    batch = yield from bulk_intake(mpc, mailbox, 1)
+    values = batch.number("value")
     square = yield from mpc.inner(values, values)
     opened = yield from mpc.open(concatenate([values.sum(), square]))
     return [batch.clients, *opened]
@@ -162,6 +162,10 @@ EVE = ("", "", "honest", "not bits", "no seeds", "other seeds", "to some", "two"
 """What a third client does; mostly there is none."""
 
 
+def _bits(value: int) -> list[int]:
+    return LAYOUT.encode({"value": [value]})[0].tolist()
+
+
 def _submission(case: Case, session: bytes, client: str, bits: list[int], seed: int) -> Submission:
     return submit(
         session,
@@ -179,15 +183,14 @@ def _submissions(case: Case, session: bytes) -> list[list[Submission]]:
     if case.function is not clients:
         return [[] for _ in range(case.n)]
     sent = [
-        _submission(case, session, client, number_bits(FORM, value), value)
-        for client, value in INPUTS.items()
+        _submission(case, session, client, _bits(value), value) for client, value in INPUTS.items()
     ]
     out = [list(sent) for _ in range(case.n)]
     if case.eve in ("", "silent"):
         return out
     rng = random.Random(case.seed + 2)
     chosen = rng.randrange(case.n)
-    bits = number_bits(FORM, 7)
+    bits = _bits(7)
     eve = _submission(case, session, "eve", [3, *bits[1:]] if case.eve == "not bits" else bits, 7)
     if case.eve in ("no seeds", "other seeds"):
         boxes = list(eve.boxes)
@@ -197,7 +200,7 @@ def _submissions(case: Case, session: bytes) -> list[list[Submission]]:
         plain = msgspec.structs.replace(eve, boxes=boxes)
         signature = SIGNERS[NodeId("eve")].sign(client_module.DOMAIN, client_module._payload(plain))
         eve = msgspec.structs.replace(plain, signature=signature)
-    other = _submission(case, session, "eve", number_bits(FORM, 9), 9)
+    other = _submission(case, session, "eve", _bits(9), 9)
     for place, received in enumerate(out):
         if case.eve != "to some" or place != chosen:
             received.append(other if case.eve == "two" and place == chosen else eve)
@@ -219,9 +222,9 @@ def party_of(case: Case, number: int, session: bytes, submissions: list[Submissi
     mailbox = None
     if submissions:
         known = [*INPUTS, "eve"] if case.eve else INPUTS
-        enrolled = {client: Enrolled(KEYS[NodeId(client)], FORM) for client in known}
+        enrolled = {client: Enrolled(KEYS[NodeId(client)]) for client in known}
         key = Secret(bytes(BOXES[number - 1]))
-        mailbox = Mailbox(number, case.n, case.degree, session, enrolled, key)
+        mailbox = BulkMailbox(number, case.n, case.degree, session, enrolled, key, LAYOUT)
         for submission in submissions:
             mailbox.accept(submission)
     return Party(

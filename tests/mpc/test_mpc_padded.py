@@ -11,6 +11,7 @@ from test_mpc_party import Denying, Liar
 from veilgrid.machine import NodeId
 from veilgrid.mpc import client
 from veilgrid.mpc.bulk import bulk_intake
+from veilgrid.mpc.field import PRIME_FIELD
 from veilgrid.mpc.message import Aborted, Finished
 from veilgrid.mpc.padded import open_padded, read_padded
 from veilgrid.secret import Secret, SeededRandomness
@@ -20,7 +21,7 @@ def pads_of(committee: Committee, inputs: np.ndarray, *, n: int = 3) -> list[Sec
     """Send everybody's input, and keep what only its sender knows."""
     pads = []
     for row, name in enumerate(committee.names):
-        said, pad = client.submit_with_pad(
+        said, seeds = client.submit_with_seeds(
             SESSION,
             name,
             inputs[row].tolist(),
@@ -30,7 +31,7 @@ def pads_of(committee: Committee, inputs: np.ndarray, *, n: int = 3) -> list[Sec
             randomness=SeededRandomness(row),
         )
         assert [one.accept(said) for one in committee.mailboxes] == [""] * n
-        pads.append(pad)
+        pads.append(Secret(PRIME_FIELD.numbers(seeds.words(inputs.shape[1] + 1))[-1]))
     return pads
 
 

@@ -3,6 +3,7 @@
 import hashlib
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -11,12 +12,12 @@ from nacl.public import PrivateKey
 from veilgrid.machine import Effect, Event, Machine, NodeId, Send
 from veilgrid.mpc._round import Steps
 from veilgrid.mpc._shares import concatenate
+from veilgrid.mpc.bulk import BulkMailbox, bulk_intake
 from veilgrid.mpc.client import Enrolled, Mailbox, submit
 from veilgrid.mpc.committee import CommitteeMember
 from veilgrid.mpc.coordinator import Gateway, RoundCoordinator, RoundReport
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.form import number, number_bits
-from veilgrid.mpc.intake import intake
+from veilgrid.mpc.layout import Layout, Number
 from veilgrid.mpc.message import Said, private_statement, statement
 from veilgrid.mpc.party import Program
 from veilgrid.mpc.rounds import Call, Entered, Message, Outcome, Terms
@@ -26,6 +27,7 @@ from veilgrid.signature import Signer
 
 COORDINATOR = NodeId("coordinator")
 SECRETS = {"ada": 771_234_567, "bob": 772_345_678, "eve": 773_456_789}
+LAYOUT = Layout((Number("value", 0, 2**30),))
 SECOND_NS = 1_000_000_000
 
 Wrap = Callable[[Machine, CommitteeMember, random.Random], Machine]
@@ -35,8 +37,8 @@ def program_of(mailbox: Mailbox) -> Program:
     """The sum of all inputs, and the product of the first with itself modulo nothing."""
 
     def program(mpc: Engine) -> Steps[dict[str, Any]]:
-        batch = yield from intake(mpc, mailbox, 1)
-        values = concatenate(batch.values.values())
+        batch = yield from bulk_intake(mpc, mailbox, 1)
+        values = batch.number("value")
         square = yield from mpc.inner(values, values)
         opened = yield from mpc.open(concatenate([values.sum(), square]))
         return {
@@ -68,13 +70,9 @@ class Committees:
         self.boxes = {
             name: PrivateKey(hashlib.sha256(b"box" + name.encode()).digest()) for name in names
         }
-        form = number(0, 2**30)
-        self.forms = dict.fromkeys(SECRETS, form)
 
     def member(self, name: NodeId, records: Sequence[Any]) -> CommitteeMember:
-        clients = {
-            client: Enrolled(self.keys[NodeId(client)], form) for client, form in self.forms.items()
-        }
+        clients = {client: Enrolled(self.keys[NodeId(client)]) for client in SECRETS}
         return CommitteeMember(
             name,
             self.terms,
@@ -90,6 +88,7 @@ class Committees:
             intake_ns=SECOND_NS,
             patience_ns=SECOND_NS // 2,
             patience_count=6,
+            mailbox_of=partial(BulkMailbox, layout=LAYOUT),
         )
 
     def coordinator(self, records: Sequence[Any], task_count: int) -> RoundCoordinator:
@@ -100,7 +99,7 @@ class Committees:
                 submit(
                     session,
                     client,
-                    number_bits(self.forms[client], value),
+                    LAYOUT.encode({"value": [value]})[0],
                     degree=call.degree,
                     box_keys=[
                         bytes(self.boxes[name].public_key)

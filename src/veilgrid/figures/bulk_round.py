@@ -12,7 +12,6 @@ from veilgrid.mpc._round import Steps
 from veilgrid.mpc.bulk import BulkBatch, Told, bulk_intake, untold
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field import PRIME_FIELD, Words
-from veilgrid.mpc.form import NOTHING
 from veilgrid.mpc.gateways import GatewayMailbox, gateways_of
 from veilgrid.mpc.layout import Integers, Layout
 from veilgrid.secret import Secret
@@ -90,7 +89,7 @@ def bulk_round(
     mailbox_of = partial(GatewayMailbox, names=tuple(names), layout=layout, rows=gateways)
     done = secure_round(
         Committee.fresh(PARTY_COUNT, DEGREE, purpose, seed),
-        dict.fromkeys(gateways, NOTHING),
+        list(gateways),
         {name: partial(encoded, rows) for name, rows in gateways.items()},
         NamedProgram(lambda _, mailbox: partial(steps, mailbox), None, lambda _: mailbox_of),
         told=told,

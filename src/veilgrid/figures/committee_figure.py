@@ -19,7 +19,6 @@ from veilgrid.figures.source_history import RoundHistory
 from veilgrid.figures.trust import Conduct, Standing, TrustSettings
 from veilgrid.grid.network import Floats
 from veilgrid.mpc.bulk import Told, untold
-from veilgrid.mpc.form import NOTHING
 from veilgrid.mpc.gateways import gateways_of
 from veilgrid.mpc.layout import Integers
 
@@ -114,7 +113,7 @@ def _secure(
     inputs = {name: partial(_encoded, plan, values, rows) for name, rows in gateways.items()}
     done = secure_round(
         committee,
-        dict.fromkeys(gateways, NOTHING),
+        list(gateways),
         inputs,
         NamedProgram(program_of, round_, mailbox_of),
         processes=setting.processes,

@@ -1,12 +1,11 @@
-"""A private figure of very many devices of one kind [figures 7.2].
+"""A private figure on shares: what clients send, and what parties compute [figures 7.2].
 
-The same questions and noise as in ``figures/privacy_round.py``, with the intake for many clients.
-Parties that add noise to a sum are clients with a reading of zero, as devices then have a noise of
-zero. Noise of parties on histograms is the exception: 64 numbers of zero from each device would
-cost more than they save, so that stays there.
+Parties that add noise are clients whose reading does not count, one client for each number that
+opens; devices then have a noise of zero.
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 
 import numpy as np
@@ -30,47 +29,45 @@ from veilgrid.mpc.noise import coarsened, discrete_gaussian
 from veilgrid.secret import Randomness
 
 
-def is_bulk(question: PrivateQuestion) -> bool:
-    """Return whether the intake for many clients serves this question."""
-    return question.plan.mode != "parties" or not question.edges
-
-
 def clients_of(question: PrivateQuestion) -> list[str]:
     """Return who sends something: devices, and parties that add noise."""
-    return [*(one.name for one in question.sources), *_parties(question)]
+    names = [*(one.name for one in question.sources), *_parties(question)]
+    invariant(len(set(names)) == len(names), "no device is called like a party's noise")
+    return names
 
 
-def _parties(question: PrivateQuestion) -> list[str]:
+def _parties(question: PrivateQuestion) -> dict[str, str]:
+    """Return the clients that carry noise of parties, and whose each is."""
     if question.plan.mode != "parties":
-        return []
-    return [f"{NOISE}{party}" for party in range(1, question.who.parties + 1)]
+        return {}
+    ends = [f", bin {k}" for k in range(BINS)] if question.edges else [""]
+    numbers = range(1, question.who.parties + 1)
+    return {f"{NOISE}{party}{end}": str(party) for party in numbers for end in ends}
 
 
 def _bounds(question: PrivateQuestion) -> tuple[Integers, Integers]:
-    lower = np.array([one.lower for one in question.sources], np.int64)
-    upper = np.array([one.upper for one in question.sources], np.int64)
+    """Return the bounds of all clients' readings; those of parties leave no choice."""
+    fixed = [question.edges[0] if question.edges else 0] * len(_parties(question))
+    lower = np.array([*(one.lower for one in question.sources), *fixed], np.int64)
+    upper = np.array([*(one.upper for one in question.sources), *fixed], np.int64)
     return lower, upper
 
 
 def layout_of(question: PrivateQuestion) -> Layout:
-    """Return what every device may send; its bounds are checked on shares."""
-    lower, upper = _bounds(question)
-    plan = question.plan
-    if question.edges:
-        return histogram_layout(lower, upper, np.array(question.edges, np.int64))
+    """Return what every client may send; its bounds are checked on shares."""
+    plan, edges = question.plan, np.array(question.edges, np.int64)
     if plan.mode == "local":
+        # One number, noise included: not even all parties together see the reading.
         both = np.array([local_bounds(plan, one) for one in question.sources], np.int64)
         return number_layout(both[:, 0], both[:, 1])
-    count = len(_parties(question))
-    none, bound = np.zeros(count, np.int64), np.zeros(len(lower) + count, np.int64)
-    if count:
-        bound[len(lower) :] = plan.share_bound
-        values = Number("value", np.concatenate([lower, none]), np.concatenate([upper, none]))
-        return Layout((values, Number("noise", -bound, bound)))
-    parts = [Number("value", lower, upper)]
-    if plan.mode == "devices":
-        parts.append(Number("noise", -plan.share_bound, plan.share_bound))
-    return Layout(tuple(parts))
+    lower, upper = _bounds(question)
+    layout = histogram_layout(lower, upper, edges) if edges.size else number_layout(lower, upper)
+    if plan.mode == "committee":
+        return layout
+    bound = np.full(len(lower), plan.share_bound, np.int64)
+    if plan.mode == "parties":
+        bound[: len(question.sources)] = 0
+    return replace(layout, parts=(*layout.parts, Number("noise", -bound, bound)))
 
 
 def inputs_of(
@@ -87,41 +84,20 @@ def inputs_of(
     randomness
         Where noise is drawn from.
     """
-    layout, plan = layout_of(question), question.plan
+    plan, parties, names = question.plan, _parties(question), clients_of(question)
     lower, upper = _bounds(question)
-    listed = np.array([values.get(one.name, one.lower) for one in question.sources], np.int64)
-    if plan.mode == "parties":
-        return _with_parties(question, values, listed, randomness)
-    noise = np.array(shares_of_noise(plan, len(listed), randomness), np.int64)
-    if question.edges:
-        rows = encode_values(layout, listed, np.array(question.edges, np.int64))
-    elif plan.mode == "local":
+    listed = np.array(
+        [values.get(*one) for one in zip(names, lower.tolist(), strict=True)], np.int64
+    )
+    drawn = shares_of_noise(plan, len(parties or names), randomness)
+    noise = np.array([0] * (len(names) - len(drawn)) + drawn, np.int64)
+    if plan.mode == "local":
         # A device cannot be caught lying here, so an honest one keeps its own bounds.
         within = np.clip(listed, lower, upper).tolist()
-        coarse = np.array([rounded(plan, int(value)) for value in within], np.int64)
-        rows = layout.encode({"value": coarse + noise})
-    elif plan.mode == "devices":
-        rows = layout.encode({"value": listed, "noise": noise})
-    else:
-        rows = layout.encode({"value": listed})
-    return {
-        one.name: row.tolist()
-        for one, row in zip(question.sources, rows, strict=True)
-        if one.name in values
-    }
-
-
-def _with_parties(
-    question: PrivateQuestion, values: Mapping[str, int], listed: Integers, randomness: Randomness
-) -> dict[str, list[int]]:
-    """Return what devices send, and what each party sends as its noise."""
-    parties = _parties(question)
-    drawn = np.array(shares_of_noise(question.plan, len(parties), randomness), np.int64)
-    readings = np.concatenate([listed, np.zeros(len(parties), np.int64)])
-    noise = np.concatenate([np.zeros(len(listed), np.int64), drawn])
-    rows = layout_of(question).encode({"value": readings, "noise": noise})
-    named = zip(clients_of(question), rows, strict=True)
-    return {name: row.tolist() for name, row in named if name in values or name in parties}
+        listed = np.array([rounded(plan, value) for value in within], np.int64) + noise
+    edges = np.array(question.edges, np.int64) if question.edges else None
+    rows = zip(names, encode_values(layout_of(question), listed, edges, noise=noise), strict=True)
+    return {name: row.tolist() for name, row in rows if name in values or name in parties}
 
 
 def mailbox_of(round_: PrivateRound) -> Callable[..., Mailbox]:
@@ -130,14 +106,18 @@ def mailbox_of(round_: PrivateRound) -> Callable[..., Mailbox]:
 
 
 def program_of(round_: PrivateRound, mailbox: Mailbox) -> Program:
-    """Return a party's program; its result is that of ``privacy_round.program_of``."""
+    """Return a party's program: check inputs, add noise, open.
+
+    Its result maps ``numbers`` to the opened integers, ``clients`` to the devices that counted,
+    ``flags`` to why others did not, and ``silent`` to parties without valid noise.
+    """
     question, count_min = round_.question, round_.count_min
 
     def program(mpc: Engine) -> Steps[dict[str, object]]:
         invariant(isinstance(mailbox, BulkMailbox), "the mailbox is one for many clients")
         batch = yield from bulk_intake(mpc, mailbox, count_min)  # type: ignore[arg-type]
-        noisy = set(_parties(question))
-        silent = [name for name in batch.flags if name in noisy]
+        noisy = _parties(question)
+        silent = sorted({noisy[name] for name in batch.flags if name in noisy})
         devices = [name for name in batch.clients if name not in noisy]
         check_presence(question, len(devices), len(silent), count_min)
         opened = yield from released(mpc, question, batch)
@@ -146,7 +126,7 @@ def program_of(round_: PrivateRound, mailbox: Mailbox) -> Program:
             "clients": devices,
             "flags": {name: why for name, why in batch.flags.items() if name not in noisy},
             "replaced": [],
-            "silent": [name.removeprefix(NOISE) for name in silent],
+            "silent": silent,
         }
 
     return program
@@ -165,9 +145,10 @@ def released(mpc: Mpc, question: PrivateQuestion, batch: BulkBatch) -> Steps[lis
     else:
         figure = batch.number("value").weighted_sum(kept)
     figure = yield from coarsened(mpc, figure, plan.factor, plan.shift)
-    if plan.mode in ("devices", "parties"):
-        noise = batch.number("noise").weighted_sum(batch.is_counted.astype(np.int64))
+    if plan.mode == "committee":
+        noise = yield from discrete_gaussian(mpc, len(figure), plan.charge.sigma)
     else:
-        width = BINS if question.edges else 1
-        noise = yield from discrete_gaussian(mpc, width, plan.charge.sigma)
+        first = len(question.sources) if plan.mode == "parties" else 0
+        rows = np.arange(first, len(batch.names)).reshape(-1, len(figure))
+        noise = batch.number("noise")[rows.T.ravel()].sum(len(rows))
     return (yield from mpc.open(figure + noise))

@@ -1,4 +1,4 @@
-"""One private figure, computed by a committee: inputs, noise, answer [figures 7.2].
+"""One private figure: the question, shares of noise, the answer [figures 7.2].
 
 Sums are released with noise on the sum; medians, quantiles, trimmed means and tail means are read
 off a histogram whose counts carry noise. Nothing but the noisy numbers is opened.
@@ -22,15 +22,6 @@ from veilgrid.figures.privacy import (
 )
 from veilgrid.figures.privacy_sampler import discrete_gaussian as gaussian_draws
 from veilgrid.figures.privacy_sampler import skellam
-from veilgrid.mpc import Program
-from veilgrid.mpc._round import Steps
-from veilgrid.mpc._shares import Shares, concatenate
-from veilgrid.mpc.client import Mailbox
-from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.form import Form, number, range_bits
-from veilgrid.mpc.intake import intake
-from veilgrid.mpc.noise import coarsened, discrete_gaussian, noise_bits, with_noise
-from veilgrid.mpc.order import Mpc
 from veilgrid.secret import Randomness
 
 Floats = npt.NDArray[np.float64]
@@ -164,33 +155,6 @@ def error_of(question: PrivateQuestion) -> float:
 # -- inputs --------------------------------------------------------------------------------------
 
 
-def forms_of(question: PrivateQuestion) -> dict[str, Form]:
-    """Return what each device may send, and what each party may send as noise."""
-    plan, out = question.plan, {}
-    for one in question.sources:
-        invariant(not one.name.startswith(NOISE), "no device is called like a party's noise")
-        out[one.name] = _form(question, one)
-    if plan.mode == "parties":
-        one_number = number(-plan.share_bound, plan.share_bound)
-        form = one_number
-        for _ in range(BINS - 1 if question.edges else 0):
-            form = _joined(form, one_number)
-        for party in range(1, question.who.parties + 1):
-            out[f"{NOISE}{party}"] = form
-    return out
-
-
-def _form(question: PrivateQuestion, source: PrivateSource) -> Form:
-    plan = question.plan
-    if question.edges:
-        return _bins_form(source, question.edges)
-    if plan.mode == "local":
-        # One number, noise included: not even all parties together see the reading.
-        return number(*local_bounds(plan, source))
-    form = number(source.lower, source.upper)
-    return with_noise(form, plan.share_bound) if plan.mode == "devices" else form
-
-
 def local_bounds(plan: ReleasePlan, source: PrivateSource) -> tuple[int, int]:
     """Return the bounds of a coarse reading with a device's own noise."""
     low, high = rounded(plan, source.lower), rounded(plan, source.upper)
@@ -200,79 +164,6 @@ def local_bounds(plan: ReleasePlan, source: PrivateSource) -> tuple[int, int]:
 def rounded(plan: ReleasePlan, value: int) -> int:
     """Return a reading in coarse steps."""
     return (value * plan.factor) >> plan.shift
-
-
-def _joined(form: Form, other: Form) -> Form:
-    left, right = form.bit_count, other.bit_count
-    rows = [(*row, *[0] * right) for row in form.weights]
-    rows += [(*[0] * left, *row) for row in other.weights]
-    return Form(left + right, tuple(rows), (*form.offsets, *other.offsets))
-
-
-def _bins_form(source: PrivateSource, edges: Sequence[int]) -> Form:
-    """Return the form of a one in exactly one of the bins that touch the device's bounds."""
-    allowed = _allowed(source, edges)
-    rows = tuple(tuple(int(k == b) for b in allowed) for k in range(BINS))
-    return Form(len(allowed), rows, (0,) * BINS, (((1,) * len(allowed), 1),))
-
-
-def _bin(value: int, edges: Sequence[int]) -> int:
-    return min(max(int(np.searchsorted(edges, value, side="right")) - 1, 0), BINS - 1)
-
-
-def _allowed(source: PrivateSource, edges: Sequence[int]) -> range:
-    return range(_bin(source.lower, edges), _bin(source.upper, edges) + 1)
-
-
-def inputs_of(
-    question: PrivateQuestion, values: dict[str, int], randomness: Randomness
-) -> dict[str, list[int]]:
-    """Return the bits that devices and parties send; each draws its own noise.
-
-    Parameters
-    ----------
-    question
-        What is asked.
-    values : by device, steps
-        Readings; a device that is missing sends nothing, one out of its bounds will be found out.
-    randomness
-        Where noise is drawn from.
-    """
-    forms, plan = forms_of(question), question.plan
-    out: dict[str, list[int]] = {}
-    asked = [one for one in question.sources if one.name in values]
-    noises = shares_of_noise(plan, len(asked), randomness)
-    for one, noise in zip(asked, noises, strict=True):
-        form, value = forms[one.name], values[one.name]
-        if plan.mode == "local":
-            # A device cannot be caught lying here, so an honest one keeps its own bounds.
-            within = min(max(value, one.lower), one.upper)
-            out[one.name] = range_bits(
-                rounded(plan, within) + noise - form.offsets[0], form.weights[0]
-            )
-            continue
-        bits = _reading_bits(one, value, form, question.edges)
-        if plan.mode == "devices":
-            bits += noise_bits(form, plan.share_bound, noise)
-        out[one.name] = bits
-    if plan.mode == "parties":
-        count = BINS if question.edges else 1
-        drawn = shares_of_noise(plan, count * question.who.parties, randomness)
-        single = number(-plan.share_bound, plan.share_bound)
-        for party in range(question.who.parties):
-            own = drawn[party * count : (party + 1) * count]
-            coded = [range_bits(noise + plan.share_bound, single.weights[0]) for noise in own]
-            out[f"{NOISE}{party + 1}"] = [bit for bits in coded for bit in bits]
-    return out
-
-
-def _reading_bits(source: PrivateSource, value: int, form: Form, edges: Sequence[int]) -> list[int]:
-    if not edges:
-        size = number(source.lower, source.upper).bit_count
-        return range_bits(value - source.lower, form.weights[0][:size])
-    allowed = _allowed(source, edges)
-    is_valid = source.lower <= value <= source.upper
-    return [int(is_valid and _bin(value, edges) == b) for b in allowed]
 
 
 def shares_of_noise(plan: ReleasePlan, count: int, randomness: Randomness) -> list[int]:
@@ -301,32 +192,6 @@ class PrivateRound:
     count_min: int
 
 
-def program_of(round_: PrivateRound, mailbox: Mailbox) -> Program:
-    """Return a party's program: check inputs, add noise, open.
-
-    Its result maps ``numbers`` to the opened integers, ``clients`` to the devices that counted,
-    ``flags`` to why others did not, and ``silent`` to parties without valid noise.
-    """
-    question, count_min = round_.question, round_.count_min
-
-    def program(mpc: Engine) -> Steps[dict[str, object]]:
-        batch = yield from intake(mpc, mailbox, count_min)
-        devices = {k: v for k, v in batch.values.items() if not k.startswith(NOISE)}
-        noises = [v for k, v in batch.values.items() if k.startswith(NOISE)]
-        silent = [name for name in batch.flags if name.startswith(NOISE)]
-        check_presence(question, len(devices), len(silent), count_min)
-        opened = yield from released(mpc, question, devices, noises)
-        return {
-            "numbers": [str(value) for value in opened],
-            "clients": list(devices),
-            "flags": {k: v for k, v in batch.flags.items() if k not in silent},
-            "replaced": list(batch.replaced),
-            "silent": [name.removeprefix(NOISE) for name in silent],
-        }
-
-    return program
-
-
 def check_presence(question: PrivateQuestion, devices: int, silent: int, count_min: int) -> None:
     """End the computation where too few add readings or noise."""
     who, plan = question.who, question.plan
@@ -337,42 +202,6 @@ def check_presence(question: PrivateQuestion, devices: int, silent: int, count_m
     floor = int(who.honest_share * who.devices)
     if plan.mode == "devices" and devices < floor:
         raise RunAborted(f"only {devices} devices added noise, at least {floor} are needed")
-
-
-def released(
-    mpc: Mpc, question: PrivateQuestion, devices: dict[str, Shares], noises: Sequence[Shares]
-) -> Steps[list[int]]:
-    """Open the figure with its noise, in coarse steps.
-
-    Parameters
-    ----------
-    mpc
-        Engine or plain numbers.
-    question
-        What is asked.
-    devices
-        By device, shares of its reading or bins, and of its noise where it adds some.
-    noises
-        Shares of each party's noise, one number a figure.
-    """
-    plan, weights = question.plan, question.weights
-    factors = np.array([weights[name] for name in devices], np.int64)
-    width = BINS if question.edges else 1
-    stacked = concatenate(devices.values())
-    per_device = len(stacked) // len(devices)
-    if plan.mode == "local":
-        return (yield from mpc.open(stacked.weighted_sum(factors)))
-    columns = [stacked[k::per_device].weighted_sum(factors) for k in range(width)]
-    figures = yield from coarsened(mpc, concatenate(columns), plan.factor, plan.shift)
-    if plan.mode == "committee":
-        drawn = yield from discrete_gaussian(mpc, width, plan.charge.sigma)
-        figures = figures + drawn
-    elif plan.mode == "devices":
-        figures = figures + stacked[1::per_device].sum()
-    else:
-        for noise in noises:
-            figures = figures + noise
-    return (yield from mpc.open(figures))
 
 
 # -- the answer ----------------------------------------------------------------------------------

@@ -25,14 +25,10 @@ from veilgrid.figures.privacy_round import (
     answer_of,
     ask,
     error_of,
-    forms_of,
-    inputs_of,
-    program_of,
 )
 from veilgrid.figures.readings import Readings
 from veilgrid.figures.secure_round import Committee, NamedProgram, secure_round
 from veilgrid.figures.trust import TrustSettings, weights_for
-from veilgrid.mpc.form import NOTHING
 
 REASONS: Final = {
     "invalid": "the value is not within its bounds (found by the check on shares)",
@@ -243,14 +239,10 @@ def _round(
         if value is not None
     }
     told = PrivateRound(asked, question.count_min)
-    if privacy_bulk.is_bulk(asked):
-        task = NamedProgram(privacy_bulk.program_of, told, privacy_bulk.mailbox_of)
-        forms = dict.fromkeys(privacy_bulk.clients_of(asked), NOTHING)
-        inputs = privacy_bulk.inputs_of(asked, values, committee.randomness)
-    else:
-        task = NamedProgram(program_of, told)
-        forms, inputs = forms_of(asked), inputs_of(asked, values, committee.randomness)
-    done = secure_round(committee, forms, inputs, task, processes=where.processes)
+    task = NamedProgram(privacy_bulk.program_of, told, privacy_bulk.mailbox_of)
+    clients = privacy_bulk.clients_of(asked)
+    inputs = privacy_bulk.inputs_of(asked, values, committee.randomness)
+    done = secure_round(committee, clients, inputs, task, processes=where.processes)
     result = done.result
     rejected = [{"source": name, "reason": reason} for name, reason in readings.skipped]
     rejected += [

@@ -37,7 +37,6 @@ from veilgrid.figures.privacy_feed import plan_feed, running_totals
 from veilgrid.figures.private_figure import REASONS, Privacy, Where
 from veilgrid.figures.readings import Readings
 from veilgrid.figures.secure_round import Committee, NamedProgram, secure_round
-from veilgrid.mpc.form import NOTHING
 
 _STEPS_BITS: Final = 24
 _STEPS_MAX: Final = 1_000_000
@@ -294,7 +293,7 @@ def _round(
     committee = Committee.fresh(where.parties, where.degree, b"feed", where.seed)
     done = secure_round(
         committee,
-        dict.fromkeys(names, NOTHING),
+        list(names),
         inputs,
         NamedProgram(program_of, asked, mailbox_of),
         processes=where.processes,

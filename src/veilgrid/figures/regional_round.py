@@ -28,7 +28,6 @@ from veilgrid.figures.regions import (
 from veilgrid.figures.rounds import AggregateRound
 from veilgrid.figures.secure_round import Committee, NamedProgram, SecureResult, secure_round
 from veilgrid.figures.trust import TrustSettings
-from veilgrid.mpc.form import NOTHING
 from veilgrid.mpc.layout import Integers
 
 Way = Literal["clear", "committee"]
@@ -259,7 +258,7 @@ def _by_committee(
     }
     done = secure_round(
         committee,
-        dict.fromkeys(inputs, NOTHING),
+        list(inputs),
         inputs,
         NamedProgram(region_program_of, asked, region_mailbox_of),
         processes=machines.processes,
@@ -285,7 +284,7 @@ def _across(
     inputs = {name: row.tolist() for name, row in zip(told.regions, encoded, strict=True)}
     return secure_round(
         machines.committee(b"regions", 0),
-        dict.fromkeys(inputs, NOTHING),
+        list(inputs),
         inputs,
         NamedProgram(program_of, told, mailbox_of),
         processes=machines.processes,

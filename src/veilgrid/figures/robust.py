@@ -89,14 +89,16 @@ def histogram_layout(lower: Integers, upper: Integers, edges: Integers) -> Layou
     return Layout((*parts, Number("room", 0, largest)), (inside, room))
 
 
-def encode_values(layout: Layout, values: Integers, edges: Integers | None = None) -> Integers:
+def encode_values(
+    layout: Layout, values: Integers, edges: Integers | None = None, **more: Integers
+) -> Integers:
     """Return inputs for values: (source, element); out of bounds gives an invalid input."""
     if edges is None:
-        return layout.encode({"value": values})
+        return layout.encode({"value": values, **more})
     place = np.clip(np.searchsorted(edges, values, side="right") - 1, 0, len(edges) - 2)
     offset = values - edges[place]
     room = np.diff(edges)[place] - 1 - offset
-    return layout.encode({"value": values, "bin": place, "offset": offset, "room": room})
+    return layout.encode({"value": values, "bin": place, "offset": offset, "room": room, **more})
 
 
 # -- a histogram on shares -----------------------------------------------------------------------

@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.errors import Finding, InputError, RunAborted, invariant
+from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.machine import Machine, NodeId
 from veilgrid.mpc import Program
 from veilgrid.mpc.bulk import Told, untold
@@ -24,7 +24,6 @@ from veilgrid.mpc.coordinator import (
     RoundCoordinator,
     RoundReport,
 )
-from veilgrid.mpc.form import Form
 from veilgrid.mpc.gateways import GatewayMailbox
 from veilgrid.mpc.layout import Integers
 from veilgrid.mpc.message import Submission
@@ -41,7 +40,7 @@ PROCESSES: Final = "processes with mutual TLS on this machine"
 RoundCoordinatorRecord = Called | Concluded
 
 Input = Sequence[int] | Integers | Callable[[], Integers]
-"""What a client sends, encoded for its form, or what encodes it when it is needed."""
+"""What a client sends, as elements, or what encodes it when it is needed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,12 +86,12 @@ class NamedProgram:
     question
         Anything msgspec can encode.
     mailbox_of
-        Called with the question, returns what makes mailboxes; None: one form a client.
+        Called with the question, returns what makes mailboxes.
     """
 
     function: Callable[[Any, Mailbox], Program]
     question: Any
-    mailbox_of: Callable[[Any], Callable[..., Mailbox]] | None = None
+    mailbox_of: Callable[[Any], Callable[..., Mailbox]]
 
     def __call__(self, mailbox: Mailbox) -> Program:
         """Return the program of one party."""
@@ -100,7 +99,7 @@ class NamedProgram:
 
     def mailboxes(self) -> Callable[..., Mailbox]:
         """Return what makes a party's mailbox."""
-        return Mailbox if self.mailbox_of is None else self.mailbox_of(self.question)
+        return self.mailbox_of(self.question)
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,9 +158,9 @@ class Timing(msgspec.Struct, frozen=True):
 
 def secure_round(
     committee: Committee,
-    forms: Mapping[str, Form],
+    names: Sequence[str],
     inputs: Mapping[str, Input | None],
-    program_of: Callable[[Mailbox], Program],
+    task: NamedProgram,
     *,
     processes: bool = False,
     timing: Timing | None = None,
@@ -177,14 +176,12 @@ def secure_round(
     ----------
     committee
         Who computes.
-    forms
-        Client name -> what its input must be; the parties check it on shares.
+    names
+        Of the clients, in order.
     inputs
-        Client name -> its input encoded for its form (see :mod:`veilgrid.mpc.form`); None or
-        absent: it sends nothing and is flagged ``missing``.
-    program_of
-        A party's mailbox -> its program; the program's result must be the same at all parties.
-        For processes it must be a :class:`NamedProgram`.
+        By client its elements; None or absent: it sends nothing and is flagged ``missing``.
+    task
+        What parties compute; its result must be the same at all of them.
     processes
         Run every party as a process of its own, connected with mutual TLS.
     timing
@@ -203,9 +200,8 @@ def secure_round(
     """
     waits = timing or Timing()
     if processes:
-        invariant(isinstance(program_of, NamedProgram), "processes are told a task, not a closure")
-        return _by_processes(committee, forms, inputs, program_of, waits, timeout_s)  # type: ignore[arg-type]
-    machines, clients = _machines(committee, forms, inputs, program_of, waits, told)
+        return _by_processes(committee, names, inputs, task, waits, timeout_s)
+    machines, clients = _machines(committee, names, inputs, task, waits, told)
     last: list[Any] = [None, b""]
     codecs = {name: _Handed(last) for name in machines}
     started = time.perf_counter()
@@ -280,8 +276,8 @@ def _sender(master: bytes, client: str) -> Signer:
     )
 
 
-def _enrolled(master: bytes, forms: Mapping[str, Form]) -> dict[str, Enrolled]:
-    return {name: Enrolled(_sender(master, name).verify_key, form) for name, form in forms.items()}
+def _enrolled(master: bytes, names: Sequence[str]) -> dict[str, Enrolled]:
+    return {name: Enrolled(_sender(master, name).verify_key) for name in names}
 
 
 @dataclass(slots=True)
@@ -328,9 +324,9 @@ def _silent(clients: Iterable[str], inputs: Mapping[str, Input | None]) -> list[
 
 def _machines(
     committee: Committee,
-    forms: Mapping[str, Form],
+    names: Sequence[str],
     inputs: Mapping[str, Input | None],
-    program_of: Callable[[Mailbox], Program],
+    task: NamedProgram,
     waits: Timing,
     told: Told,
 ) -> tuple[dict[NodeId, Machine], Clients]:
@@ -341,10 +337,10 @@ def _machines(
     boxes = [PrivateKey(draw(32)) for _ in committee.names]
     signers = {name: Signer(Secret(draw(32))) for name in (*committee.names, COORDINATOR)}
     keys = {name: signer.verify_key for name, signer in signers.items()}
-    clients = _enrolled(master, forms)
+    clients = _enrolled(master, names)
     public = [bytes(box.public_key) for box in boxes]
-    made = Clients(master, {name: inputs.get(name) for name in forms}, public, committee.randomness)
-    kind = Mailbox if not isinstance(program_of, NamedProgram) else program_of.mailboxes()
+    made = Clients(master, {name: inputs.get(name) for name in names}, public, committee.randomness)
+    kind = task.mailboxes()
 
     def mailbox_of(party: int, *about: Any) -> Mailbox:
         made = kind(party, *about)
@@ -357,7 +353,7 @@ def _machines(
             name,
             terms,
             COORDINATOR,
-            program_of,
+            task,
             clients=clients,
             box_key=Secret(bytes(box)),
             signer=signers[name],
@@ -375,7 +371,7 @@ def _machines(
         terms,
         signer=signers[COORDINATOR],
         verify_keys=keys,
-        gateway=Gateway(terms, COORDINATOR, made, keys, _silent(forms, inputs)),
+        gateway=Gateway(terms, COORDINATOR, made, keys, _silent(names, inputs)),
         patience_ns=waits.verdicts_ns,
     )
     return machines, made
@@ -385,16 +381,15 @@ def _machines(
 
 
 class MemberArguments(msgspec.Struct, frozen=True):
-    """What a party's process is told; forms are listed once, clients name theirs by place."""
+    """What a party's process is told."""
 
     terms: Terms
     task: str
     question: msgspec.Raw
-    forms: list[Form]
-    clients: dict[str, tuple[bytes, int]]
+    clients: dict[str, bytes]
     box_key: bytes
     timing: Timing
-    mailbox: str = ""
+    mailbox: str
 
 
 class RoundCoordinatorArguments(msgspec.Struct, frozen=True):
@@ -423,12 +418,8 @@ def build_member(
     function = load_name(arguments.task)
     hints = [hint for name, hint in typing.get_type_hints(function).items() if name != "return"]
     question = msgspec.msgpack.decode(arguments.question, type=hints[0])
-    clients = {
-        name: Enrolled(key, arguments.forms[place])
-        for name, (key, place) in arguments.clients.items()
-    }
-    mailbox_of = load_name(arguments.mailbox) if arguments.mailbox else None
-    task = NamedProgram(function, question, mailbox_of)
+    clients = {name: Enrolled(key) for name, key in arguments.clients.items()}
+    task = NamedProgram(function, question, load_name(arguments.mailbox))
     return CommitteeMember(
         me,
         arguments.terms,
@@ -479,7 +470,7 @@ def _path(function: Callable[..., Any]) -> str:
 
 def round_specs(
     committee: Committee,
-    forms: Mapping[str, Form],
+    names: Sequence[str],
     inputs: Mapping[str, Input | None],
     task: NamedProgram,
     waits: Timing,
@@ -490,27 +481,21 @@ def round_specs(
     draw, terms = committee.randomness.octets, _terms(committee)
     master = draw(32)
     boxes = [PrivateKey(draw(32)) for _ in committee.names]
-    places: dict[Form, int] = {}
-    clients = {
-        name: (one.verify_key, places.setdefault(one.form, len(places)))
-        for name, one in _enrolled(master, forms).items()
-    }
+    clients = {name: one.verify_key for name, one in _enrolled(master, names).items()}
     question = msgspec.Raw(msgspec.msgpack.encode(task.question))
     name = _path(task.function)
-    mailbox = "" if task.mailbox_of is None else _path(task.mailbox_of)
+    mailbox = _path(task.mailbox_of)
     specs = [
         ProcessSpec(
             node=party,
             factory="veilgrid.figures.secure_round:build_member",
             messages="veilgrid.mpc.rounds:Message",
             records="veilgrid.mpc.rounds:Record",
-            arguments=MemberArguments(
-                terms, name, question, list(places), clients, bytes(box), waits, mailbox
-            ),
+            arguments=MemberArguments(terms, name, question, clients, bytes(box), waits, mailbox),
         )
         for party, box in zip(committee.names, boxes, strict=True)
     ]
-    given = {client: inputs.get(client) for client in forms}
+    given = {client: inputs.get(client) for client in names}
     told = {
         client: None
         if one is None
@@ -531,7 +516,7 @@ def round_specs(
 
 def _by_processes(
     committee: Committee,
-    forms: Mapping[str, Form],
+    names: Sequence[str],
     inputs: Mapping[str, Input | None],
     task: NamedProgram,
     waits: Timing,
@@ -540,7 +525,7 @@ def _by_processes(
     if committee.randomness.is_deterministic:
         problem = "a run with a seed replays in one process only: processes draw from the system"
         raise InputError([Finding("--seed", problem, "leave out --seed or --processes")])
-    specs = round_specs(committee, forms, inputs, task, waits)
+    specs = round_specs(committee, names, inputs, task, waits)
     parties = [spec.node for spec in specs if spec.node != COORDINATOR]
     with Deployment(specs) as deployment:
         deployment.start()

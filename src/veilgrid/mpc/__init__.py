@@ -3,11 +3,9 @@
 from veilgrid.mpc._round import Steps, together
 from veilgrid.mpc._shares import Shares, concatenate, public_matrix
 from veilgrid.mpc._state import Program
-from veilgrid.mpc.client import Enrolled, Mailbox, read_output, submit
+from veilgrid.mpc.client import Enrolled, Mailbox, submit
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.form import Form
-from veilgrid.mpc.intake import InputBatch, intake
-from veilgrid.mpc.message import Aborted, Finished, Message, Output, Submission
+from veilgrid.mpc.message import Aborted, Finished, Message, Submission
 from veilgrid.mpc.order import (
     Mpc,
     by_rank,
@@ -26,12 +24,9 @@ __all__ = [
     "Engine",
     "Enrolled",
     "Finished",
-    "Form",
-    "InputBatch",
     "Mailbox",
     "Message",
     "Mpc",
-    "Output",
     "Party",
     "Plain",
     "Program",
@@ -42,11 +37,9 @@ __all__ = [
     "clip",
     "concatenate",
     "equal",
-    "intake",
     "less",
     "minimum_maximum",
     "public_matrix",
-    "read_output",
     "select",
     "sort",
     "submit",

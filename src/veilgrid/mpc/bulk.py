@@ -66,7 +66,7 @@ class BulkMailbox(Mailbox):
     ----------
     party, n, degree, session, clients, box_key
         As of :class:`~veilgrid.mpc.client.Mailbox`; the order of ``clients`` is that of the rows
-        of all arrays and must be the same at all parties. Their forms are not looked at.
+        of all arrays and must be the same at all parties. Their sizes are not looked at.
     layout
         What every client sends.
     fallback : (client, element) or None

@@ -1,4 +1,4 @@
-"""Clients: one sealed message in, a sealed share of a result from every party out [mpc 7.4].
+"""A client's one message with its input in shares, and a party's mailbox [mpc 7.4].
 
 A client chooses one seed for each set of parties. What the seeds expand to, plus a correction
 that all may see, is its input; so a sharing is of the right degree whatever the client does.
@@ -15,7 +15,6 @@ import numpy.typing as npt
 from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, PublicKey, SealedBox
 
-from veilgrid.errors import Finding, InputError
 from veilgrid.mpc._points import key_sets
 from veilgrid.mpc.field import (
     PRIME_FIELD,
@@ -26,10 +25,8 @@ from veilgrid.mpc.field import (
     octets_of,
     words_of,
 )
-from veilgrid.mpc.form import NOTHING, Form
-from veilgrid.mpc.message import Output, Submission
+from veilgrid.mpc.message import Submission
 from veilgrid.mpc.prss import Members, client_words
-from veilgrid.mpc.shamir import open_shares
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signs, verify
 
@@ -45,18 +42,12 @@ class Enrolled:
     ----------
     verify_key
         Of its signatures.
-    form
-        What it may send; left out where all send alike (:mod:`veilgrid.mpc.bulk`).
-    fallback
-        Values used when its input is missing or invalid; None leaves it out.
-    box_key
-        Public key for results that open to it alone; empty if none do.
+    size
+        Elements that it sends; left out where all send alike (:mod:`veilgrid.mpc.bulk`).
     """
 
     verify_key: bytes
-    form: Form = NOTHING
-    fallback: tuple[int, ...] | None = None
-    box_key: bytes = b""
+    size: int = 0
 
 
 def commitment(session: bytes, client: str, members: Members, seed: bytes) -> bytes:
@@ -97,8 +88,8 @@ def submit(
         Of the computation; a message for another one is refused.
     client
         Own name.
-    bits : 0 or 1 each
-        The input in its form.
+    bits
+        The elements of the input.
     degree
         Of the sharings.
     box_keys
@@ -148,32 +139,6 @@ class Seeds:
         """Return what opened to this client alone, from what opened to all behind its pads."""
         opened = PRIME_FIELD.from_words(words_of(octets))
         return decode(PRIME_FIELD.subtract(opened, self.words(len(opened), purpose)))
-
-
-def submit_with_pad(
-    session: bytes,
-    client: str,
-    bits: Sequence[int],
-    *,
-    degree: int,
-    box_keys: Sequence[bytes],
-    signer: Signs,
-    randomness: Randomness,
-) -> tuple[Submission, Secret[int]]:
-    """Make a client's one message, and keep the number that hides what opens to it [mpc 7.9].
-
-    The pad is what the seeds expand to behind the input, so it takes no octet of the message.
-    """
-    submission, seeds = submit_with_seeds(
-        session,
-        client,
-        bits,
-        degree=degree,
-        box_keys=box_keys,
-        signer=signer,
-        randomness=randomness,
-    )
-    return submission, Secret(PRIME_FIELD.numbers(seeds.words(len(bits) + 1)[-1:])[0])
 
 
 def submit_with_seeds(
@@ -292,7 +257,7 @@ class Mailbox:
 
     def size(self, client: str) -> int:
         """Return how many elements a client sends."""
-        return self.clients[client].form.bit_count
+        return self.clients[client].size
 
     def label(self, client: str) -> str:
         """Return how a client's message names its shape."""
@@ -337,31 +302,3 @@ class Mailbox:
         place = key_sets(self.n, self.degree).index(members)
         right = commitment(submission.session, submission.client, members, seed)
         return submission.commitments[place] == right
-
-
-def seal_output(session: bytes, label: str, octets: bytes, box_key: bytes) -> Output:
-    """Return a share of a result, sealed for one client."""
-    return Output(session, label, SealedBox(PublicKey(box_key)).encrypt(octets))
-
-
-def read_output(
-    outputs: Sequence[Output], degree: int, box_key: Secret[bytes]
-) -> tuple[list[int], tuple[int, ...]]:
-    """Open a result from all parties' sealed shares, in the order of the parties.
-
-    Returns
-    -------
-    values, cheaters
-        The integers, and the parties whose shares were corrected.
-
-    Raises
-    ------
-    InputError
-        The shares contradict each other and too few are right to tell which ones.
-    """
-    box = SealedBox(PrivateKey(box_key.reveal_to("decryption")))
-    shares = [PRIME_FIELD.from_words(words_of(box.decrypt(output.box))) for output in outputs]
-    opening = open_shares(PRIME_FIELD, shares, degree)
-    if opening.values is None:
-        raise InputError([Finding("result", "the parties' shares contradict each other")])
-    return decode(opening.values), opening.cheaters

@@ -10,7 +10,7 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.errors import RunAborted, invariant
+from veilgrid.errors import invariant
 from veilgrid.mpc import _binary, circuit, prepared
 from veilgrid.mpc._points import constants, octal_parity, octal_weights, weights
 from veilgrid.mpc._round import EMPTY, Round, Steps, others_than_most
@@ -53,8 +53,6 @@ class Engine:
         self.products: list[tuple[Words, Words, Words]] = []
         self.gates: list[tuple[Words, Words, Words]] = []
         self.product_count = self.gate_count = 0
-        self.deliveries: list[tuple[str, str, Words]] = []
-        self.kept: dict[str, Shares] = {}
         self._pending = {"products": 0, "gates": 0}
         self._running = 0
         self._is_settled = True
@@ -416,20 +414,3 @@ class Engine:
             raise CheckFailed("shares of an output contradict each other", opening.cheaters)
         self._stays_agreed(was_agreed)
         return opening.values
-
-    def deliver(self, client: str, label: str, x: Shares) -> Steps[None]:
-        """Let ``x`` open to one client only, after everything it depends on was verified.
-
-        Every party sends its share, sealed, to the client when the function ends.
-        """
-        yield from self.agree()
-        self.deliveries.append((client, label, x.data))
-
-    def keep(self, name: str, x: Shares) -> Steps[None]:
-        """Keep ``x`` shared for a later computation, after everything was verified."""
-        yield from self.agree()
-        self.kept[name] = x
-
-    def abort(self, reason: str) -> RunAborted:
-        """Return the error that ends a function which found its input unusable."""
-        return RunAborted(reason)

@@ -1,63 +1,21 @@
-"""Agree on clients' inputs, check them on shares, replace what is missing or invalid [mpc 7.5]."""
+"""Agree on which messages of clients count, and pass them on to who lacks them [mpc 7.5]."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
 import numpy as np
 
-from veilgrid.errors import RunAborted
 from veilgrid.mpc._points import key_sets
 from veilgrid.mpc._round import EMPTY, Incoming, Round, Steps
-from veilgrid.mpc._shares import Shares, public_matrix
 from veilgrid.mpc.arithmetic import CheckFailed
-from veilgrid.mpc.client import Mailbox
+from veilgrid.mpc.client import Mailbox, digest_of
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field import PRIME_FIELD, Words, octets_of, words_of
+from veilgrid.mpc.field import Words, octets_of, words_of
 from veilgrid.mpc.message import Submission
-from veilgrid.mpc.prss import Members, Stream
+from veilgrid.mpc.prss import Members
 
 _ENTRY: Final = 5  # four words of digest, one of complaints
-
-
-@dataclass(frozen=True, slots=True)
-class InputBatch:
-    """Inputs that passed, and what became of the others.
-
-    Attributes
-    ----------
-    values
-        By client, shares of its values.
-    flags
-        By client that did not pass: ``missing``, ``unreadable``, ``contradictory`` or
-        ``invalid``.
-    replaced
-        Clients whose fallback stands in.
-    """
-
-    values: dict[str, Shares]
-    flags: dict[str, str] = field(default_factory=dict)
-    replaced: tuple[str, ...] = ()
-
-    @property
-    def clients(self) -> list[str]:
-        """Return the clients that are counted, in order."""
-        return list(self.values)
-
-
-def intake(mpc: Engine, mailbox: Mailbox, count_min: int = 1) -> Steps[InputBatch]:
-    """Return the inputs that all parties agree on and that are valid.
-
-    Nothing else opens before: a batch of fewer than ``count_min`` inputs ends the computation.
-    """
-    names = sorted(mailbox.clients)
-    flags: dict[str, str] = {}
-    chosen = yield from agree_on_submissions(mpc, mailbox, names, flags)
-    present = [name for name in names if name in chosen]
-    _learn(mpc, mailbox, present)
-    valid = yield from _validated(mpc, mailbox, present, flags)
-    return _batch(mpc, mailbox, names, valid, flags, count_min)
 
 
 def agree_on_submissions(
@@ -183,8 +141,6 @@ def _padded(submission: Submission, size: int) -> Words:
 
 
 def _take(mailbox: Mailbox, name: str, digest: bytes, words: Words, holder: int) -> None:
-    from veilgrid.mpc.client import digest_of
-
     octets = bytes(octets_of(words))
     length = min(int.from_bytes(octets[:8], "little"), len(octets) - 8)
     try:
@@ -247,87 +203,3 @@ def _seeds(
         if mailbox.party in members:
             received.seeds[members] = seed
             mailbox.received[name] = received
-
-
-def _learn(mpc: Engine, mailbox: Mailbox, present: Sequence[str]) -> None:
-    for name in present:
-        mpc.source.learn(name, mailbox.received[name].seeds)
-
-
-def _bits(mpc: Engine, mailbox: Mailbox, name: str) -> Words:
-    """Return shares of the bits of a client's input, valid or not."""
-    count = mailbox.clients[name].form.bit_count
-    correction = words_of(mailbox.received[name].submission.correction)
-    total = mpc.source.constant(PRIME_FIELD.from_words(correction))
-    for members in mpc.source.sets:
-        words = mpc.source.client_words(name, members, 2 * count)
-        part = mpc.source.known(PRIME_FIELD, members, PRIME_FIELD.from_words(words))
-        total = PRIME_FIELD.add(total, part)
-    return total
-
-
-def _validated(
-    mpc: Engine, mailbox: Mailbox, present: Sequence[str], flags: dict[str, str]
-) -> Steps[dict[str, Words]]:
-    """Open, for each client, one number that is zero if and only if its input is valid.
-
-    Each bit b adds a random multiple of b b - b, each equality a random multiple of its error.
-    """
-    if not present:
-        return {}
-    bits = {name: _bits(mpc, mailbox, name) for name in present}
-    seed = yield from mpc.coin()
-    stream = Stream(seed.to_bytes(16, "little"), b"validity")
-    width = max(one.shape[0] for one in bits.values())
-    left, right, rest = [], [], []
-    for name in present:
-        one, form = bits[name], mailbox.clients[name].form
-        weight = PRIME_FIELD.from_words(stream.words(2 * one.shape[0]))
-        weighed = PRIME_FIELD.multiply(weight, one)
-        error = PRIME_FIELD.subtract(PRIME_FIELD.zeros(1), PRIME_FIELD.inner(weight, one))
-        for row, total in form.equalities:
-            factor = PRIME_FIELD.from_words(stream.words(2))
-            sums = PRIME_FIELD.inner(PRIME_FIELD.vector(row), one)
-            off = PRIME_FIELD.subtract(sums, mpc.source.constant(PRIME_FIELD.vector([total])))
-            error = PRIME_FIELD.add(error, PRIME_FIELD.multiply(factor, off))
-        padding = PRIME_FIELD.zeros(width - one.shape[0])
-        left += [weighed, padding]
-        right += [one, padding]
-        rest.append(error)
-    squares = yield from mpc.product(
-        PRIME_FIELD, np.concatenate(left), np.concatenate(right), width
-    )
-    errors = PRIME_FIELD.add(squares, np.concatenate(rest))
-    opened = yield from mpc.open_elements(errors)
-    for name, value in zip(present, opened, strict=True):
-        if value:
-            flags[name] = "invalid"
-    return {name: one for name, one in bits.items() if name not in flags}
-
-
-def _batch(
-    mpc: Engine,
-    mailbox: Mailbox,
-    names: Sequence[str],
-    valid: dict[str, Words],
-    flags: dict[str, str],
-    count_min: int,
-) -> InputBatch:
-    """Turn valid bits into values and put in fallbacks."""
-    if len(valid) < count_min:
-        raise RunAborted(
-            f"only {len(valid)} of {len(names)} inputs are valid, at least {count_min} are "
-            "needed before anything opens; wait for more clients or lower the minimum"
-        )
-    values: dict[str, Shares] = {}
-    replaced = []
-    for name in names:
-        enrolled = mailbox.clients[name]
-        if name in valid:
-            bits = mpc.wrap(valid[name], 1)
-            offsets = list(enrolled.form.offsets)
-            values[name] = public_matrix(enrolled.form.weights, bits) + offsets
-        elif enrolled.fallback is not None:
-            values[name] = mpc.constant(enrolled.fallback)
-            replaced.append(name)
-    return InputBatch(values, flags, tuple(replaced))

@@ -141,14 +141,6 @@ class Submission(msgspec.Struct, frozen=True, tag=True):
     signature: bytes
 
 
-class Output(msgspec.Struct, frozen=True, tag=True):
-    """One party's sealed share of what opens to one client only."""
-
-    session: bytes
-    label: str
-    box: bytes
-
-
 Message = (
     Said
     | Alarm
@@ -159,7 +151,6 @@ Message = (
     | Sealed
     | Relay
     | Submission
-    | Output
 )
 
 

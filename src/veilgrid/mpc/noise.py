@@ -11,7 +11,6 @@ from functools import cache
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc._round import Steps
 from veilgrid.mpc._shares import Shares
-from veilgrid.mpc.form import Form, number, range_bits
 from veilgrid.mpc.order import Mpc
 
 DRAW_BITS = 62
@@ -79,22 +78,3 @@ def coarsened(mpc: Mpc, x: Shares, factor: int, shift: int) -> Steps[Shares]:
     if shift == 0:
         return scaled
     return (yield from mpc.truncate(scaled, shift))
-
-
-def with_noise(form: Form, bound: int) -> Form:
-    """Return a form that carries noise within ``-bound..bound`` as one more value [mpc 5.8].
-
-    Whoever sends it cannot shift the result by more than the bound.
-    """
-    noise = number(-bound, bound)
-    size = form.bit_count
-    rows = [(*row, *[0] * noise.bit_count) for row in form.weights]
-    rows.append((*[0] * size, *noise.weights[0]))
-    equalities = tuple(((*row, *[0] * noise.bit_count), total) for row, total in form.equalities)
-    return Form(size + noise.bit_count, tuple(rows), (*form.offsets, *noise.offsets), equalities)
-
-
-def noise_bits(form: Form, bound: int, noise: int) -> list[int]:
-    """Return the bits of noise for the last value of a form of :func:`with_noise`."""
-    size = number(-bound, bound).bit_count
-    return range_bits(noise + bound, form.weights[-1][-size:])

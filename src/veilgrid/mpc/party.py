@@ -31,9 +31,9 @@ from veilgrid.mpc._round import EMPTY, Incoming, Round, Steps, misshapen
 from veilgrid.mpc._setup import go_on, set_up
 from veilgrid.mpc._state import Heading, PartyState, Program
 from veilgrid.mpc.arithmetic import CheckFailed
-from veilgrid.mpc.client import Mailbox, seal_output
+from veilgrid.mpc.client import Mailbox
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field import PRIME_FIELD, Words, octets_of, words_of
+from veilgrid.mpc.field import octets_of, words_of
 from veilgrid.mpc.message import (
     DOMAIN,
     Aborted,
@@ -189,7 +189,7 @@ class Party:
         try:
             spoken = next(steps) if incoming is None else steps.send(incoming)  # type: ignore[union-attr,arg-type]
         except StopIteration as stop:
-            return [*self._deliver(), *self._finish(stop.value)]
+            return self._finish(stop.value)
         except CheckFailed as failed:
             return _dispute.fail(self, failed.what, failed.cheaters)
         except (InputError, RunAborted) as error:
@@ -198,17 +198,6 @@ class Party:
 
     def _finish(self, result: Any) -> list[Effect]:
         return self.decide(Finished(result, self.state.round + 1, self.state.octets_sent))
-
-    def _deliver(self) -> list[Effect]:
-        """Send own shares of results to the clients to whom they open."""
-        engine, mailbox = self.state.engine, self._mailbox
-        if engine is None or mailbox is None:
-            return []
-        return [
-            Send(NodeId(client), seal_output(self.session, label, _octets(data), key))
-            for client, label, data in engine.deliveries
-            if (key := mailbox.clients[client].box_key)
-        ]
 
     def _speak(self, spoken: Round) -> list[Effect]:
         state = self.state
@@ -410,7 +399,3 @@ class Party:
         keyring = self.state.keyring
         invariant(keyring is not None, "keys are used after they were agreed on")
         return keyring  # type: ignore[return-value]
-
-
-def _octets(data: Words) -> bytes:
-    return bytes(octets_of(PRIME_FIELD.flat(PRIME_FIELD.from_words(PRIME_FIELD.flat(data)))))

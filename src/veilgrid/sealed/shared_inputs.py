@@ -8,7 +8,7 @@ import numpy as np
 
 from veilgrid.coordination.register import POWER_MAX, Register
 from veilgrid.coordination.shape import PRICE_MAX, Shape
-from veilgrid.mpc import Engine, Form, Mailbox, Shares, Steps
+from veilgrid.mpc import Engine, Mailbox, Shares, Steps
 from veilgrid.mpc.bounded import BoundedVector, out_of_range
 from veilgrid.mpc.field import PRIME_FIELD, Words, octets_of, words_of
 from veilgrid.mpc.intake import agree_on_submissions
@@ -29,11 +29,6 @@ class AcceptedInputs:
     def refusal(self) -> dict[str, Any]:
         """The result of a task that lacks some sites' messages."""
         return {"missing": [[bus, reason] for bus, reason in sorted(self.flags.items())]}
-
-
-def vector_form(length: int) -> Form:
-    """Return the form of a vector of integers that is not checked when it arrives."""
-    return Form(length, (), ())
 
 
 def take_in(mpc: Engine, mailbox: Mailbox, bound: int) -> Steps[AcceptedInputs]:

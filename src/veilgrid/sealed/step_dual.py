@@ -367,7 +367,11 @@ def public_of(register: Register, active: ActiveSet) -> bytes:
 def _ready_of(register: Register, active: ActiveSet, interval: int) -> EncodedDual:
     """Return one interval's dual on a fixed active set."""
     rows = tuple(sorted(active.rows[interval].items()))
-    key = (interval, active.price[interval], rows, register.softness[interval], register.inner)
+    # Without rows, intervals of one tariff share their dual.
+    about = (
+        (interval, register.inner) if rows else (register.buy[interval], register.sell[interval])
+    )
+    key = (about, active.price[interval], rows, register.softness[interval])
     prepared = register.prepared
     if key not in prepared:
         prepared[key] = _ready(register, active, interval)

@@ -20,7 +20,7 @@ from veilgrid.sealed.program import (
 )
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.settle import LastReported, certificate_program
-from veilgrid.sealed.shared_inputs import AGENT, BID, Pads, client_of, fallbacks, vector_form
+from veilgrid.sealed.shared_inputs import AGENT, BID, Pads, client_of, fallbacks
 from veilgrid.sealed.step_dual import public_of
 
 
@@ -31,11 +31,11 @@ def clients_of(
     task = schedule.task
     label = BID if task.kind == BIDS else f"{task.kind} {task.number}"
     clients = {
-        client_of(bus, label): Enrolled(agreement.site_keys[bus], vector_form(length))
+        client_of(bus, label): Enrolled(agreement.site_keys[bus], length)
         for bus, length in schedule.lengths(shapes).items()
     }
     if task.kind == BIDS and agreement.agent is not None:
-        clients[client_of(AGENT, BID)] = Enrolled(agreement.agent_key, vector_form(1))
+        clients[client_of(AGENT, BID)] = Enrolled(agreement.agent_key, 1)
     return clients
 
 
