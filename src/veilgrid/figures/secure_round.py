@@ -115,7 +115,7 @@ class SecureResult:
     told
         The result as each party says it.
     seeds, client_seconds
-        Of :class:`Clients`, where they were played in this process.
+        Of :class:`PlayedClients`, where they were played in this process.
     """
 
     result: dict[str, Any]
@@ -281,7 +281,7 @@ def _enrolled(master: bytes, names: Sequence[str]) -> dict[str, Enrolled]:
 
 
 @dataclass(slots=True)
-class Clients:
+class PlayedClients:
     """All clients of a round, played by one process.
 
     Attributes
@@ -329,7 +329,7 @@ def _machines(
     task: NamedProgram,
     waits: Timing,
     told: Told,
-) -> tuple[dict[NodeId, Machine], Clients]:
+) -> tuple[dict[NodeId, Machine], PlayedClients]:
     from nacl.public import PrivateKey
 
     draw = committee.randomness.octets
@@ -339,7 +339,9 @@ def _machines(
     keys = {name: signer.verify_key for name, signer in signers.items()}
     clients = _enrolled(master, names)
     public = [bytes(box.public_key) for box in boxes]
-    made = Clients(master, {name: inputs.get(name) for name in names}, public, committee.randomness)
+    made = PlayedClients(
+        master, {name: inputs.get(name) for name in names}, public, committee.randomness
+    )
     kind = task.mailboxes()
 
     def mailbox_of(party: int, *about: Any) -> Mailbox:
@@ -452,7 +454,7 @@ def build_coordinator(
         name: None if one is None else np.frombuffer(one, np.int64)
         for name, one in arguments.inputs.items()
     }
-    made = Clients(arguments.master, inputs, arguments.box_keys, randomness)
+    made = PlayedClients(arguments.master, inputs, arguments.box_keys, randomness)
     return RoundCoordinator(
         me,
         terms,

@@ -21,6 +21,9 @@ from veilgrid.mpc.prss import Members
 RADIX: Final = 32
 """Inputs of a switch, a power of two: as many local products a number, and one round."""
 
+_UNCHECKED_MAX: Final = 1 << 13
+"""Numbers that are permuted before a check; until then each keeps some kilobytes of operands."""
+
 
 def shuffle(engine: Arithmetic, vectors: Sequence[Shares]) -> Steps[list[Shares]]:
     """Return vectors of one length, all in the same new order."""
@@ -30,7 +33,10 @@ def shuffle(engine: Arithmetic, vectors: Sequence[Shares]) -> Steps[list[Shares]
     size = -(-count // unit) * unit
     data = np.zeros((len(vectors), size, 2), np.uint64)
     data[:, :count] = [one.data for one in vectors]
-    for members in key_sets(engine.n, engine.degree):
+    between_checks = max(_UNCHECKED_MAX // (len(vectors) * size), 1)
+    for done, members in enumerate(key_sets(engine.n, engine.degree)):
+        if done and done % between_checks == 0:
+            yield from engine.settle()
         sources = np.arange(size)
         if members in engine.source.sets:
             sources[:count] = np.lexsort(engine.source.raw(members, 2 * count).reshape(2, count))
