@@ -16,8 +16,9 @@ from veilgrid.coordination.reference import central
 from veilgrid.coordination.site_step import SiteAnswer
 from veilgrid.errors import RunAborted
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.ledger.day_client import client_of
 from veilgrid.ledger.export import ExportFile, check_export
-from veilgrid.ledger.in_memory import InMemoryLedger, client_of
+from veilgrid.ledger.in_memory import InMemoryLedger
 from veilgrid.ledger.operation import (
     Absent,
     Approve,

@@ -6,13 +6,13 @@ proved is the same, so an outsider can check the export.
 """
 
 import hashlib
-from collections import deque
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from veilgrid.errors import RunAborted, invariant
 from veilgrid.ledger.application import DayApplication
-from veilgrid.ledger.client import Client
+from veilgrid.ledger.client import Client, Submit
+from veilgrid.ledger.day_client import client_of
 from veilgrid.ledger.export import Archive
 from veilgrid.ledger.message import (
     OPERATION_COUNT_MAX,
@@ -24,7 +24,6 @@ from veilgrid.ledger.message import (
     keys_of,
 )
 from veilgrid.ledger.operation import (
-    MONEY_MAX,
     REVEAL_LENGTH,
     Absent,
     Approve,
@@ -41,6 +40,7 @@ from veilgrid.ledger.operation import (
     SealBeacon,
     Settled,
     decode_result,
+    residual_of,
     seal_of,
     subject_of,
 )
@@ -48,7 +48,8 @@ from veilgrid.ledger.replica import Replica
 from veilgrid.ledger.service import CHECKPOINT_OPERATION
 from veilgrid.ledger.settings import ReplicaSettings
 from veilgrid.ledger.state import Roles
-from veilgrid.machine import Decide, Event, Machine, NodeId, Received, Send
+from veilgrid.machine import Effect, Event, Machine, NodeId
+from veilgrid.runtime.in_memory import InMemory
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer
 
@@ -58,14 +59,15 @@ ONE_AT_A_TIME: Final = ReplicaSettings(pipeline=1)
 """What waits while a batch is under way goes into one batch: fewer of them to sign."""
 
 
-def client_of(site: str) -> str:
-    """Return the name under which a site's edge device writes."""
-    return f"site:{site}"
+class _VotingReplica(NamedTuple):
+    """A validator: its replica, and the client by which it votes."""
 
+    replica: Replica
+    client: Client
 
-def residual_of(value: float) -> int:
-    """Return a residual in units of 1e-9 per unit, as records have it."""
-    return int(min(max(value, 0.0) * 1e9, float(MONEY_MAX)))
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance both by one event."""
+        return [*self.replica.handle(event), *self.client.handle(event)]
 
 
 class InMemoryLedger:
@@ -108,17 +110,18 @@ class InMemoryLedger:
         genesis = Configuration(0, members(validators), members([*clients, *workers]))
         notary, keys = Notary(genesis.digest()), keys_of(genesis.replicas)
         self._roles = Roles(OPERATOR, self._validators, tuple(workers))
-        self._machines: dict[str, Machine] = {}
-        self._writers: dict[str, Client] = {}
-        for name in validators:
+
+        def machine(me: NodeId) -> Machine:
+            client = Client(me, genesis, signers[me])
+            if me not in validators:
+                return client
             application = DayApplication(self._roles, notary, keys)
-            self._machines[name] = Replica(
-                NodeId(name), genesis, signers[name], application, settings=ONE_AT_A_TIME
-            )
-        for name in (*validators, *clients, *workers):
-            self._writers[name] = Client(NodeId(name), genesis, signers[name])
+            replica = Replica(me, genesis, signers[me], application, settings=ONE_AT_A_TIME)
+            return _VotingReplica(replica, client)
+
+        self._memory = InMemory({me: machine(me) for me in map(NodeId, signers)})
+        self._memory.run()
         self._archive = Archive(genesis)
-        self._answers: dict[str, list[tuple[bytes, ...]]] = {}
         self._open(bids, rigid, 1 if workers else 0, randomness)
 
     @property
@@ -161,34 +164,22 @@ class InMemoryLedger:
 
     def _ordered(self, said: Mapping[str, Sequence[bytes]]) -> dict[str, list[bytes]]:
         """Hand messages over until nothing is left to say."""
-        queue: deque[tuple[str, Event]] = deque()
-        self._answers = {name: [] for name in said}
         for name, own in said.items():
             for first in range(0, len(own), OPERATION_COUNT_MAX):
                 part = tuple(own[first : first + OPERATION_COUNT_MAX])
-                self._carry_out(name, self._writers[name].submit(part), queue)
-        while queue:
-            to, event = queue.popleft()
-            if to in self._machines:
-                self._carry_out(to, self._machines[to].handle(event), queue)
-            if to in self._writers:
-                self._carry_out(to, self._writers[to].handle(event), queue)
-        found = {name: [one for part in own for one in part] for name, own in self._answers.items()}
+                self._memory.tell(NodeId(name), Submit(part))
+        self._memory.run()
+        found: dict[str, list[bytes]] = {name: [] for name in said}
+        for name, outcomes in self._memory.outcomes.items():
+            for outcome in outcomes:
+                if isinstance(outcome, Executed):
+                    found[name] += outcome.results
+                elif name == self._validators[0]:
+                    self._archive.add(outcome)
+            outcomes.clear()
         is_complete = all(len(found[name]) == len(own) for name, own in said.items())
         invariant(is_complete, "every operation of a day without failures is answered")
         return found
-
-    def _carry_out(
-        self, name: str, effects: Sequence[Any], queue: deque[tuple[str, Event]]
-    ) -> None:
-        for effect in effects:
-            match effect:
-                case Send(to, message):
-                    queue.append((str(to), Received(NodeId(name), message)))
-                case Decide(Executed(_, results)):
-                    self._answers[name].append(tuple(results))
-                case Decide(outcome) if name == self._validators[0]:
-                    self._archive.add(outcome)
 
     def exclude(self, site: str) -> None:
         """Record that a site is absent; the others go on."""

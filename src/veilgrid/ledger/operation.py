@@ -262,3 +262,8 @@ def subject_of(proposal: ProposeIteration | ProposeSettlement) -> bytes:
 def is_digest(octets: bytes) -> bool:
     """Return whether this has the length of a digest."""
     return len(octets) == DIGEST_LENGTH
+
+
+def residual_of(value: float) -> int:
+    """Return a residual in units of 1e-9 per unit, as records have it."""
+    return int(min(max(value, 0.0) * 1e9, float(MONEY_MAX)))

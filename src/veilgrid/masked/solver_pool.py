@@ -13,7 +13,8 @@ import numpy as np
 
 from veilgrid.errors import RunAborted, invariant
 from veilgrid.grid.day import Day
-from veilgrid.ledger.in_memory import InMemoryLedger, client_of, digest_of_records
+from veilgrid.ledger.day_client import client_of
+from veilgrid.ledger.in_memory import InMemoryLedger, digest_of_records
 from veilgrid.ledger.operation import (
     Announce,
     Assigned,

@@ -65,12 +65,18 @@ class InMemory:
         self.sent = dict.fromkeys(machines, 0)
         self.received = dict.fromkeys(machines, 0)
         self.frames = dict.fromkeys(machines, 0)
-        self._queue: deque[tuple[NodeId, Event]] = deque()
+        self._queue: deque[tuple[NodeId, Event]] = deque(
+            (node, TimerFired(START)) for node in machines
+        )
         self._timers: list[tuple[int, int, NodeId, str]] = []
         self._current: dict[tuple[NodeId, str], int] = {}
         self._number = 0
         self._now_ns = 0
         self._began = time.perf_counter()
+
+    def tell(self, node: NodeId, message: Any) -> None:
+        """Hand a machine a message from its owner, under its own name, for the next ``run``."""
+        self._queue.append((node, Received(node, message)))
 
     def run(self, is_open: Callable[[], bool] = lambda: False, step_max: int = 10**9) -> None:
         """Step until nothing is left to do; timers fire only while ``is_open`` says so.
@@ -80,7 +86,6 @@ class InMemory:
         RunAborted
             After ``step_max`` events.
         """
-        self._queue.extend((node, TimerFired(START)) for node in self._machines)
         for _ in range(step_max):
             if not self._queue and (not is_open() or not self._fire()):
                 return

@@ -12,9 +12,8 @@ import msgspec
 from veilgrid.ledger.day_client import LedgerAgreement, bus_of
 from veilgrid.ledger.day_message import MESSAGES, ClientRecord
 from veilgrid.ledger.day_view import DayView
-from veilgrid.ledger.in_memory import residual_of
 from veilgrid.ledger.journalled import RECORDS as LEDGER_RECORDS
-from veilgrid.ledger.operation import ProposeIteration
+from veilgrid.ledger.operation import ProposeIteration, residual_of
 from veilgrid.machine import Effect, NodeId, Persist
 from veilgrid.sealed.message import DayEnded, Message
 from veilgrid.sealed.party import SealedParty
