@@ -19,7 +19,7 @@ from free_ports import free_ports
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "simulation"))
 
-from small_day import small_day, small_scenario
+from small_day import LIGHT, small_day, small_scenario
 
 from veilgrid.attest.software import SoftwareProvider
 from veilgrid.coordination.reference import central
@@ -105,11 +105,11 @@ def crew(tmp_path: Path) -> Iterator[Crew]:
     made.end()
 
 
-def scaffolded(crew: Crew, *options: str) -> list[str]:
+def scaffolded(crew: Crew, *options: str, load_share: float = 1.0) -> list[str]:
     """Write scenario and deployment; return the names of its processes."""
     scenario = crew.folder.parent / "small"
     scenario.mkdir()
-    small_scenario().write(scenario)
+    small_scenario(load_share).write(scenario)
     port = str(free_ports(10))
     told = ["init", str(crew.folder), "--scenario", str(scenario), "--base-port", port, *options]
     done = subprocess.run([*COMMAND, *told, "--json"], capture_output=True, text=True, check=True)
@@ -126,7 +126,7 @@ def refused(*arguments: str) -> tuple[int, str]:
 
 def test_a_day_from_files_goes_on_after_kill_9_of_half_of_it(crew: Crew, tmp_path: Path) -> None:
     """Who deploys must be able to lose any process, operator and edge devices included."""
-    nodes = scaffolded(crew, "--sites", "1", "--workers", "1")
+    nodes = scaffolded(crew, "--sites", "1", "--workers", "1", load_share=LIGHT)
     options = ("--once", "--linger", "4", "--out", str(tmp_path / "out"))
     for node in nodes:
         crew.start(node, *options)

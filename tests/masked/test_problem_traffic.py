@@ -23,7 +23,7 @@ def test_requests_that_have_piled_up_get_one_copy_and_a_later_one_another() -> N
     (job,) = [one for one in sites.handle(TimerFired(START)) if isinstance(one, Compute)]
     masked = job.kernel(*job.arguments)
     sites.handle(Computed(job.job, masked))
-    asked = Received(agreed.workers[0], FetchProblem("site:mill", masked[0].near.digest))
+    asked = Received(agreed.workers[0], FetchProblem("site:mill", masked.near.digest))
 
     def copies() -> int:
         sent = [one for _ in range(15) for one in sites.handle(asked) if isinstance(one, Send)]

@@ -47,6 +47,16 @@ def test_journals_of_a_deployment_that_was_killed_open_whole(
     assert all(part.build(list(records)) for part, records in parts.values())
 
 
+def test_a_masked_day_that_began_from_forecasts_stands_where_it_stood(tmp_path: Path) -> None:
+    """Its first answers are near targets: taken for answers to the tariff, they lead elsewhere."""
+    with tarfile.open(HERE / "deployments.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    part, records = resumed(tmp_path / "masked", "operator")
+    operator: Any = part.build(list(records))
+    session = operator.session
+    assert (session.primal, session.dual) == pytest.approx((0.059698535, 38.631114))
+
+
 @pytest.mark.parametrize("name", ["masked-ledger.json", "sealed-ledger.json"])
 def test_exports_of_ledgers_are_checked_as_before(name: str) -> None:
     assert check_export((HERE / name).read_bytes(), name).problems == ()

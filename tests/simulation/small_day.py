@@ -9,14 +9,19 @@ from veilgrid.grid.network import Branch, Bus, BusId, Network
 from veilgrid.grid.scenario import Scenario
 
 INTERVALS = 4
+LIGHT = 0.4
+"""Share of the load at which sites trade: a masked day takes 16 steps and changes its penalties.
+
+Under the whole load the first answers to the tariff are the plan, and nobody has time to fail.
+"""
 
 
 def small_day() -> Day:
-    """The day of the small scenario."""
-    return small_scenario().day()
+    """The day of the small scenario under light load."""
+    return small_scenario(LIGHT).day()
 
 
-def small_scenario() -> Scenario:
+def small_scenario(load_share: float = 1.0) -> Scenario:
     """A battery and a dear generator behind a substation with a changing tariff."""
     names = [BusId(name) for name in ("s", "a", "b", "c")]
     network = Network(
@@ -41,6 +46,7 @@ def small_scenario() -> Scenario:
     )
     times = np.arange(INTERVALS)
     load = 0.2 + 0.1 * np.abs(np.cos(times + np.arange(4)[:, np.newaxis]))
+    load *= load_share
     load[0] = 0.0
     devices = (
         Battery(

@@ -9,16 +9,19 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from small_day import small_day
+from small_day import small_day, small_scenario
 
 from veilgrid.coordination.reference import central
 from veilgrid.errors import ConfigError
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day_client import client_of
 from veilgrid.machine import NodeId
-from veilgrid.masked.message import MESSAGES, MaskSeed
+from veilgrid.masked.day import plan_masked
+from veilgrid.masked.message import CHEAPEST, MESSAGES, MaskSeed, StepEnded
+from veilgrid.runtime.in_memory import InMemory
 from veilgrid.runtime.simulator import Violation
 from veilgrid.runtime.simulator.world import MILLISECOND_NS, World
+from veilgrid.secret import SeededRandomness
 from veilgrid.study.simulated_day import (
     STEP_MAX,
     MaskSeeds,
@@ -50,6 +53,31 @@ def test_a_calm_day_costs_what_the_optimum_costs() -> None:
     assert found.result.is_ac_passed
     assert found.result.cost == pytest.approx(optimum(), rel=2e-4)
     assert sum(amount for _, amount in found.result.payments) == 0
+
+
+def test_machines_take_the_iterations_of_a_day_in_one_process() -> None:
+    """From the answers to the tariff on, and through a change of penalties."""
+    plan = plan_masked(DAY, Limits.of(DAY.network), SeededRandomness(1)).coordination
+    builds = day_builds(DAY, agreement_for(DAY, Faults()), 1, Faults())
+    memory = InMemory({name: build([]) for name, build in builds.items()})
+    memory.run()
+    *steps, result = memory.outcomes[NodeId("operator")]
+    moved = [one.dual for one in steps if isinstance(one, StepEnded) and one.kind != CHEAPEST]
+    assert plan.warm.powers.any()
+    assert result.status == "converged"
+    # The operator does not know what devices cost, so its gap is relative to less: it may go on.
+    expected = [entry.dual for entry in plan.history]
+    assert moved[: len(expected)] == pytest.approx(expected, rel=1e-3)
+
+
+def test_a_day_that_the_tariff_solves_is_settled_after_its_first_answers() -> None:
+    day = small_scenario().day()
+    found = simulate_day(day, 1, Faults())
+    assert (found.outcome, found.violations) == ("converged", ())
+    assert found.result is not None
+    assert (found.result.iterations, found.result.steps) == (1, 2)
+    best = day.cost(central(day, Limits.of(day.network)).setpoints)
+    assert found.result.cost == pytest.approx(best, rel=2e-4)
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(s, marks=pytest.mark.slow) for s in (1, 37))])

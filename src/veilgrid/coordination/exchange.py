@@ -122,6 +122,15 @@ class ExchangeState:
             return np.ones(self.target_p.shape[1])
         return stiffness_of(self.powers)
 
+    def without(self, place: int) -> "ExchangeState":
+        """Return the targets and prices of all sites but one."""
+        return ExchangeState(
+            target_p=np.delete(self.target_p, place, axis=0),
+            target_q=np.delete(self.target_q, place, axis=0),
+            price_p=np.delete(self.price_p, place, axis=0),
+            price_q=np.delete(self.price_q, place, axis=0),
+        )
+
     def fitted(self, opening: "ExchangeState") -> "ExchangeState | None":
         """Take over what fits another day: ``None`` if nothing does.
 
@@ -257,6 +266,7 @@ class Coordinator:
         self, terms: KnownDay, limits: Limits, metric: Metric, settings: ExchangeSettings
     ) -> None:
         self.settings, self.metric, self.members = settings, metric, list(terms.members)
+        self._terms, self._limits = terms, limits
         self._count, interval_count = len(terms.names), len(terms.buy)
         self._balance = IntervalBalance(interval_count)
         self._moved = np.zeros((2, interval_count))
@@ -279,6 +289,14 @@ class Coordinator:
         self._offers = 0
         self._own_cost = 0.0
         self.primal = self.dual = np.inf
+
+    def without(self, bus: int) -> "Coordinator":
+        """Return one that has not begun, and for which a member has no choice."""
+        terms = replace(self._terms, members=tuple(i for i in self.members if i != bus))
+        metric = self.metric.without(self.members.index(bus))
+        other = Coordinator(terms, self._limits, metric, self.settings)
+        other.network.announced = self.network.announced
+        return other
 
     def _stiffen(self) -> None:
         """Take up the penalties that are due from here on."""

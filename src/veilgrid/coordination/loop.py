@@ -19,6 +19,7 @@ from veilgrid.coordination.exchange import (
     ExchangeState,
     KnownDay,
     Metric,
+    Retry,
     StopRule,
 )
 from veilgrid.coordination.exchange_message import traffic
@@ -160,6 +161,21 @@ class Loop:
         elif self._last is not None:
             self.offer = self.coordinator.resume(self._last) or self.offer
         self.question = Ask.NEAR
+
+    def without(self, buses: Sequence[int], demand_p: Floats, demand_q: Floats) -> "Loop":
+        """Return the loop that goes on without some members, the others from where they stand.
+
+        ``demand_p`` and ``demand_q`` are as at the beginning, with the forecasts of these sites.
+        """
+        coordinator, offer = self.coordinator, self.offer
+        for bus in buses:
+            offer = offer.without(coordinator.members.index(bus))
+            coordinator = coordinator.without(bus)
+        rule = replace(self.rule, retry=Retry(), is_close=False)
+        opening = offer if coordinator.members and self.question is not Ask.TARIFF else None
+        rest = Loop(coordinator, rule, demand_p, demand_q, opening=opening, last=self._last)
+        rest.iteration = self.iteration
+        return rest
 
     @property
     def is_suspect(self) -> bool:
@@ -339,13 +355,11 @@ def coordinate(
                 try:
                     answer = sites.answer(loop.question, loop.offer, iteration)
                 except SiteSilent as silent:
-                    place = day.flexible.index(silent.index)
-                    day, metric = without(day, silent.index), metric.without(place)
+                    day = without(day, silent.index)
                     sites.exclude(silent.index)
                     excluded.append(silent.index)
                     setpoints = list(day.load_only)
-                    going = loop.offer if history else last
-                    loop = _begun(day, limits, metric, settings, going, announced, len(history))
+                    loop = loop.without([silent.index], *day.demands(setpoints))
                     continue
                 for index, x in zip(day.flexible, answer.setpoints, strict=True):
                     setpoints[index] = x
@@ -384,14 +398,11 @@ def _begun(
     settings: ExchangeSettings,
     last: ExchangeState | None,
     announced: list[list[int]],
-    iteration: int = 0,
 ) -> Loop:
     coordinator = Coordinator(KnownDay.of(day), limits, metric, settings)
     rule, known = StopRule.of(day, limits, settings), day.demands(list(day.load_only))
     coordinator.network.announced = announced
-    loop = Loop(coordinator, rule, *known, last=last)
-    loop.iteration = iteration
-    return loop
+    return Loop(coordinator, rule, *known, last=last)
 
 
 def plan_exchange(

@@ -51,7 +51,7 @@ from veilgrid.ledger.state import Roles
 from veilgrid.machine import Effect, Event, Machine, NodeId
 from veilgrid.runtime.in_memory import InMemory
 from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import Signer
+from veilgrid.signature import Signer, Signs
 
 OPERATOR: Final = "operator"
 
@@ -94,7 +94,7 @@ class InMemoryLedger:
         day: str,
         bids: Mapping[str, bytes],
         rigid: Sequence[str],
-        workers: Mapping[str, Signer],
+        workers: Mapping[str, Signs],
         validators: Sequence[str],
         randomness: Randomness,
     ) -> None:

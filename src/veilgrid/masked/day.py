@@ -106,7 +106,8 @@ def plan_masked(
             randomness,
             threads,
             misconduct,
-            day if settings.is_recorded else None,
+            day,
+            is_recorded=settings.is_recorded,
         )
         penalties = metric.active, metric.reactive
         sites = MaskedSites(day, *penalties, settings.options, pool, randomness, misconduct, watch)

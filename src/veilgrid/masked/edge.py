@@ -2,7 +2,7 @@
 
 Everything that later iterations need follows from what is registered at gate closure: another
 offer changes c', another scale of the penalties changes H' and c', G' and h' stay. Whoever holds
-the recovery rows computes both anew and so checks what an edge device hands in.
+the recovery rows computes c' anew and so checks what an edge device hands in.
 """
 
 from collections.abc import Callable
@@ -11,7 +11,10 @@ from typing import NamedTuple
 
 import numpy as np
 
+from veilgrid.coordination.accelerate import BALANCE_FACTOR
+from veilgrid.coordination.exchange import ExchangeState
 from veilgrid.grid.network import Floats
+from veilgrid.ledger.day_client import client_of
 from veilgrid.masked.dense import DenseSolution
 from veilgrid.masked.mask import (
     Mask,
@@ -22,7 +25,8 @@ from veilgrid.masked.mask import (
     linear_digest,
 )
 from veilgrid.masked.mask_site import SiteForm
-from veilgrid.masked.task import RegisteredBid, with_linear
+from veilgrid.masked.message import NEAR, BidDigests
+from veilgrid.masked.task import stiffened, with_linear
 from veilgrid.secret import Randomness
 
 LINEAR_TOLERANCE = 1e-9
@@ -30,13 +34,29 @@ LINEAR_TOLERANCE = 1e-9
 
 
 class SitePrices(NamedTuple):
-    """Prices and targets of one site, (interval,), and the scale of its penalties."""
+    """Prices and targets of one site, (interval,), and the power that scales its penalties."""
 
     price_p: Floats
     price_q: Floats
     target_p: Floats
     target_q: Floats
-    scale: float = 1.0
+    power: int = 0
+
+    @classmethod
+    def of(cls, offer: ExchangeState, place: int) -> "SitePrices":
+        """Take one member's part of an offer whose penalties are balanced by the day."""
+        return cls(
+            offer.price_p[place],
+            offer.price_q[place],
+            offer.target_p[place],
+            offer.target_q[place],
+            0 if offer.powers is None else int(offer.powers[0]),
+        )
+
+    @property
+    def scale(self) -> float:
+        """By which penalties are multiplied."""
+        return BALANCE_FACTOR**self.power
 
 
 Falsify = Callable[["EdgeDevice", SitePrices], SitePrices]
@@ -61,8 +81,7 @@ class EdgeDevice:
     key: Mask = field(init=False, repr=False)
     near: MaskedProblem = field(init=False, repr=False)
     cheapest: MaskedProblem = field(init=False, repr=False)
-    _forms: dict[float, SiteForm] = field(init=False, repr=False, default_factory=dict)
-    _scaled: dict[float, MaskedProblem] = field(init=False, repr=False, default_factory=dict)
+    _scaled: dict[int, tuple[SiteForm, MaskedProblem]] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         self.remask()
@@ -81,54 +100,30 @@ class EdgeDevice:
             quadratic=self.key.quadratic(self.form.cheapest),
             linear=self.key.linear(self.form.problem.linear, self.form.cheapest),
         )
-        self._scaled = {1.0: self.near}
+        self._scaled = {0: (self.form, self.near)}
 
-    def registration(self) -> RegisteredBid:
+    def bid(self) -> BidDigests:
         """Return what is recorded of the bid: digests only."""
-        own = self.rows()
-        return RegisteredBid(
-            site=self.name,
-            near=linear_digest(self.near.digest, self.near.linear),
-            cheapest=linear_digest(self.cheapest.digest, self.cheapest.linear),
-            rows=own.digest,
+        linear = linear_digest(self.near.digest, self.near.linear)
+        return BidDigests(
+            client_of(self.name), self.near.digest, self.cheapest.digest, linear, self.rows().digest
         )
 
     def rows(self) -> RecoveryRows:
         """Return the recovery rows of the net demands, for the coordinator."""
         return self.key.rows_for(self.form.coupling)
 
-    def near_at(self, scale: float) -> MaskedProblem:
-        """Return the registered problem with all penalties multiplied by a number; kept."""
-        if scale not in self._scaled:
-            form = self.form_at(scale).problem
-            self._scaled[scale] = replace(
-                self.near,
-                quadratic=self.key.quadratic(form.quadratic),
-                linear=self.key.linear(form.linear, form.quadratic),
-            )
-        return self._scaled[scale]
-
-    def form_at(self, scale: float) -> SiteForm:
-        """Return the bid with all penalties multiplied by a number."""
-        if scale not in self._forms:
-            self._forms[scale] = self.form.scaled(scale)
-        return self._forms[scale]
-
-    def problems(self) -> tuple[MaskedProblem, ...]:
-        """Return all problems that were made under the present key."""
-        return (self.cheapest, *self._scaled.values())
-
-    def near_task(self, offer: SitePrices) -> MaskedProblem:
-        """Mask one offer's linear cost."""
-        form = self.form_at(offer.scale)
+    def task(self, kind: str, offer: SitePrices) -> MaskedProblem:
+        """Mask an offer: with its targets if the answer is to be near them, else prices alone."""
+        if kind != NEAR:
+            linear = self.form.linear(offer.price_p, offer.price_q, is_cheapest=True)
+            return with_linear(self.cheapest, self.key.linear(linear, self.form.cheapest))
+        if offer.power not in self._scaled:
+            problem = stiffened(self.near, self.cheapest, offer.power)
+            self._scaled[offer.power] = self.form.scaled(offer.scale), problem
+        form, problem = self._scaled[offer.power]
         linear = form.linear(offer.price_p, offer.price_q, offer.target_p, offer.target_q)
-        linear = self.key.linear(linear, form.problem.quadratic)
-        return with_linear(self.near_at(offer.scale), linear)
-
-    def cheapest_task(self, price_p: Floats, price_q: Floats) -> MaskedProblem:
-        """Mask the linear cost of prices alone."""
-        linear = self.form.linear(price_p, price_q, is_cheapest=True)
-        return with_linear(self.cheapest, self.key.linear(linear, self.form.cheapest))
+        return with_linear(problem, self.key.linear(linear, form.problem.quadratic))
 
     def setpoints(self, solution: DenseSolution) -> Floats:
         """Recover the site's own set-points, (variable,), inside their bounds."""
@@ -137,56 +132,48 @@ class EdgeDevice:
         return np.clip(own, site.lower, site.upper)
 
 
-class Public(NamedTuple):
-    """What a coordinator needs of a site to compute its H' and c' anew.
+class RegisteredBid(NamedTuple):
+    """What a coordinator holds of a site, to compute its c' anew and recover its net demand.
 
     Attributes
     ----------
-    near, cheapest
-        The registered problems; their c' are those of the devices alone.
+    near, cheapest : (masked,)
+        c' of the devices alone, with and without penalty.
     rows
-        Of the net demands.
-    pull : (coupling variable,)
-        Penalties on the net demands at scale one.
+        Of the net demands: active, then reactive where that matters.
+    inverse_penalty : (1 or 2,), > 0
+        Of these net demands, at scale one.
     """
 
-    near: MaskedProblem
-    cheapest: MaskedProblem
+    book: BidDigests
+    near: Floats
+    cheapest: Floats
     rows: RecoveryRows
-    pull: Floats
+    inverse_penalty: Floats
 
     @classmethod
-    def of(cls, edge: EdgeDevice) -> "Public":
-        """Take what an edge device registered."""
-        form = edge.form
-        flows = [form.penalty_p, form.penalty_q][: 2 if form.has_reactive else 1]
-        pull = np.repeat(flows, form.site.interval_count)
-        return cls(edge.near, edge.cheapest, edge.rows(), pull)
+    def of(cls, edge: EdgeDevice) -> "RegisteredBid":
+        """Take what an edge device in this process registers."""
+        penalty = np.array([edge.form.penalty_p, edge.form.penalty_q])
+        inverse = 1.0 / penalty[penalty > 0.0]
+        return cls(edge.bid(), edge.near.linear, edge.cheapest.linear, edge.rows(), inverse)
 
-    def quadratic(self, scale: float) -> Floats:
-        """Return the H' that follows for a scale of the penalties."""
-        matrix = self.rows.matrix
-        return np.asarray(self.near.quadratic + (scale - 1.0) * (matrix.T * self.pull) @ matrix)
-
-    def near_linear(self, offer: SitePrices) -> Floats:
+    def linear(self, kind: str, offer: SitePrices) -> Floats:
         """Return the c' that follows from the registered one and an offer."""
-        price, target = self._coupled(offer)
-        move = (offer.scale - 1.0) * self.pull * self.rows.offset
-        move = move + price - offer.scale * self.pull * target
-        return np.asarray(self.near.linear + self.rows.matrix.T @ move)
+        flows = len(self.inverse_penalty)
+        price = np.concatenate([offer.price_p, offer.price_q][:flows])
+        if kind != NEAR:
+            return np.asarray(self.cheapest + self.rows.matrix.T @ price)
+        target = np.concatenate([offer.target_p, offer.target_q][:flows])
+        # The registered c' holds the penalty on x0 at scale one.
+        target = offer.scale * target - (offer.scale - 1.0) * self.rows.offset
+        move = price - target / np.repeat(self.inverse_penalty, len(offer.price_p))
+        return np.asarray(self.near + self.rows.matrix.T @ move)
 
-    def cheapest_linear(self, offer: SitePrices) -> Floats:
-        """Return the c' without penalty that follows from the registered one and prices."""
-        return np.asarray(self.cheapest.linear + self.rows.matrix.T @ self._coupled(offer)[0])
-
-    def _coupled(self, offer: SitePrices) -> tuple[Floats, Floats]:
-        """Return prices and targets in the order of the coupling variables."""
-        if len(self.pull) == len(offer.price_p):
-            return offer.price_p, offer.target_p
-        return (
-            np.concatenate([offer.price_p, offer.price_q]),
-            np.concatenate([offer.target_p, offer.target_q]),
-        )
+    def demands(self, y: Floats) -> tuple[Floats, Floats | None]:
+        """Recover active and, where it matters, reactive net demand, (interval,)."""
+        active, *reactive = np.split(self.rows.recover(y), len(self.inverse_penalty))
+        return active, reactive[0] if reactive else None
 
 
 def agrees(found: Floats, due: Floats) -> bool:

@@ -82,11 +82,6 @@ class SiteForm:
             parts.append(price_q - pull * self.penalty_q * target_q)
         return np.concatenate(parts)
 
-    def demands(self, coupling: Floats) -> tuple[Floats, Floats | None]:
-        """Cut recovered coupling variables into active and reactive demand (interval,)."""
-        count = self.site.interval_count
-        return coupling[:count], coupling[count:] if self.has_reactive else None
-
 
 def site_form(site: Site, penalty_p: float, penalty_q: float = 0.0) -> SiteForm:
     """Write a site's subproblem in standard form.

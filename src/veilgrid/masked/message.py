@@ -9,15 +9,17 @@ from typing import Final
 import msgspec
 import numpy as np
 
+from veilgrid.coordination.loop import Ask
 from veilgrid.grid.network import Floats
 from veilgrid.ledger.day_message import MESSAGES as DAY_MESSAGES
 from veilgrid.ledger.day_message import ClientRecord
 from veilgrid.ledger.journalled import RECORDS as LEDGER_RECORDS
 from veilgrid.ledger.message import digest_of, encode
-from veilgrid.masked.task import Claim
+from veilgrid.masked.task import Claim, WorkerSolution, solution_digest
 
-NEAR: Final = "near"
-CHEAPEST: Final = "cheapest"
+TARIFF: Final = Ask.TARIFF.value
+NEAR: Final = Ask.NEAR.value
+CHEAPEST: Final = Ask.CHEAPEST.value
 VOID: Final = "void"
 """Kind of a step whose answers are not used, because a site was excluded meanwhile."""
 
@@ -43,6 +45,13 @@ class BidDigests(msgspec.Struct, frozen=True, tag="Book"):
     def digest(self) -> bytes:
         """What is bid."""
         return digest_of("bid", encode(self))
+
+    def tasked(self, step: int, kind: str, linear: bytes, power: int) -> "Tasked":
+        """Return the task that this bid makes of a c' and a power of the penalties."""
+        if kind != NEAR:
+            return Tasked(step, kind, self.site, self.cheapest, linear)
+        other = self.cheapest if power else b""
+        return Tasked(step, kind, self.site, self.near, linear, power, other)
 
 
 class Declared(msgspec.Struct, frozen=True, tag=True):
@@ -79,7 +88,10 @@ class FetchBook(msgspec.Struct, frozen=True, tag=True):
 
 
 class Offered(msgspec.Struct, frozen=True, tag=True):
-    """Prices and targets of one site, (interval,) doubles, and the c' that follows from them."""
+    """Prices and targets of one site, (interval,) doubles, and the c' that follows from them.
+
+    Its penalties are multiplied by ``BALANCE_FACTOR ** power``.
+    """
 
     step: int
     kind: str
@@ -89,16 +101,27 @@ class Offered(msgspec.Struct, frozen=True, tag=True):
     target_p: bytes
     target_q: bytes
     linear: bytes
+    power: int = 0
 
 
 class Tasked(msgspec.Struct, frozen=True, tag=True):
-    """The c' of one task for workers and validators; ``base`` is the digest of the rest."""
+    """The c' of one task for workers and validators; ``base`` is the digest of the rest.
+
+    Where ``power`` is not zero, H' follows from that of ``base`` and that of ``cheapest``.
+    """
 
     step: int
     kind: str
     site: str
     base: bytes
     linear: bytes
+    power: int = 0
+    cheapest: bytes = b""
+
+    @property
+    def problems(self) -> tuple[bytes, ...]:
+        """Digests of the registered problems that it needs."""
+        return (self.base, self.cheapest) if self.power else (self.base,)
 
 
 class FetchTask(msgspec.Struct, frozen=True, tag=True):
@@ -132,6 +155,18 @@ class Solved(msgspec.Struct, frozen=True, tag=True):
     claim: Claim
     variables: bytes
     multipliers: bytes
+
+    @classmethod
+    def of(cls, site: str, step: int, submission: WorkerSolution) -> "Solved":
+        """Write a submission as it travels."""
+        claim, solution = submission
+        parts = (part.astype("<i8").tobytes() for part in (solution.y, solution.multipliers))
+        return cls(site, step, claim, *parts)
+
+    @property
+    def digest(self) -> bytes:
+        """Of the solution, whatever the claim says."""
+        return solution_digest(self.variables + self.multipliers)
 
 
 class FetchSolved(msgspec.Struct, frozen=True, tag=True):
@@ -231,9 +266,14 @@ class DeclarationReceived(msgspec.Struct, frozen=True, tag="Known"):
 
 
 class Begun(msgspec.Struct, frozen=True, tag=True):
-    """The operator began to coordinate without these sites."""
+    """The operator began to coordinate without these sites.
+
+    Journals of earlier versions lack ``asks_tariff``. Their days go on as they began: from the
+    forecasts, under fixed penalties.
+    """
 
     excluded: tuple[str, ...]
+    asks_tariff: bool = False
 
 
 class AnswersReceived(msgspec.Struct, frozen=True, tag="Taken"):
@@ -242,7 +282,7 @@ class AnswersReceived(msgspec.Struct, frozen=True, tag="Taken"):
     Attributes
     ----------
     variables : (masked,) doubles
-        The accepted masked solutions near targets, by site.
+        The accepted masked solutions, to the tariff or near targets, by site.
     site_gap
         Of the cheapest answers: what they would save, currency.
     excluded

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any
 
 import numpy as np
 
@@ -24,6 +24,7 @@ from veilgrid.ledger.operation import (
     OpenDay,
     ProposeIteration,
     ProposeSettlement,
+    residual_of,
 )
 from veilgrid.machine import (
     START,
@@ -37,10 +38,12 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
+from veilgrid.masked.edge import RegisteredBid
 from veilgrid.masked.mask import QUANTUM, RecoveryRows, linear_digest
 from veilgrid.masked.message import (
     CHEAPEST,
     NEAR,
+    TARIFF,
     VOID,
     AnswersReceived,
     Begun,
@@ -62,13 +65,11 @@ from veilgrid.masked.message import (
     floats_of,
     octets_of,
 )
-from veilgrid.masked.session import MemberRows, Session
-from veilgrid.masked.site import hashed
+from veilgrid.masked.session import Session
+from veilgrid.masked.task import site_gap_of
 from veilgrid.masked.validator import payments_of
 from veilgrid.masked.worker import ProblemCache
 from veilgrid.signature import Signs
-
-_RESIDUAL_MAX: Final = 1 << 53
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,8 +129,8 @@ class Operator:
         match record:
             case DeclarationReceived(declared):
                 self._known[declared.book.site] = declared
-            case Begun(excluded):
-                self._begin(excluded)
+            case Begun():
+                self._begin(record)
             case AnswersReceived() if self.session is not None:
                 self.session.absorb(record)
 
@@ -153,7 +154,7 @@ class Operator:
                 self._is_late = True
             case Received(sender, Declared() as declared):
                 return self._on_declared(sender, declared)
-            case Received(sender, Solved() as solved) if hashed(solved) == solved.claim.solution:
+            case Received(sender, Solved() as solved) if solved.digest == solved.claim.solution:
                 self._solved[solved.step, solved.site, solved.claim.solution] = solved
             case Received(_, ProblemData() as data) if self.session is not None:
                 self.cache.keep(data, frozenset(self._missing()))
@@ -174,32 +175,34 @@ class Operator:
 
     def _on_declared(self, sender: str, declared: Declared) -> list[Effect]:
         site = declared.book.site
-        if sender != self._home(site) or site in self._known or self._row(declared) is None:
+        if sender != self._home(site) or site in self._known or not self._is_sound(declared):
             return []
         self._known[site] = declared
         return [Persist(DeclarationReceived(declared))]
 
-    def _row(self, declared: Declared) -> MemberRows | None:
-        """Read what a site declares, None if it is malformed or not what its book says."""
+    def _is_sound(self, declared: Declared) -> bool:
+        """Whether a declaration is well-formed, and what its book says."""
         count = self.public.register.interval_count
-        demands = floats_of(declared.demand_p, count), floats_of(declared.demand_q, count)
-        if demands[0] is None or demands[1] is None:
-            return None
-        blank = np.zeros((0, 0))
-        if declared.book.site not in self.agreement.members:
-            return MemberRows(
-                declared, RecoveryRows(matrix=blank, offset=np.zeros(0)), blank, blank
-            )
+        if any(floats_of(one, count) is None for one in (declared.demand_p, declared.demand_q)):
+            return False
+        return declared.book.site not in self.agreement.members or self._bid(declared) is not None
+
+    def _bid(self, declared: Declared) -> RegisteredBid | None:
+        """Read what a member declares, None if it is malformed or not what its book says."""
+        register, book = self.public.register, declared.book
+        bus = self.agreement.buses.index(bus_of(book.site))
+        inverse = np.array([register.inverse_penalty_p[bus], register.inverse_penalty_q[bus]])
+        inverse = inverse[inverse > 0.0]
         near, cheapest = floats_of(declared.near, -1), floats_of(declared.cheapest, -1)
-        offset = floats_of(declared.offset, -1)
+        offset = floats_of(declared.offset, len(inverse) * register.interval_count)
         if near is None or cheapest is None or offset is None or len(near) != len(cheapest):
             return None
         matrix = floats_of(declared.rows, len(offset), len(near))
         if matrix is None:
             return None
-        rows, book = RecoveryRows(matrix=matrix, offset=offset), declared.book
+        rows = RecoveryRows(matrix=matrix, offset=offset)
         is_booked = rows.digest == book.rows and linear_digest(book.near, near) == book.linear
-        return MemberRows(declared, rows, near, cheapest) if is_booked else None
+        return RegisteredBid(book, near, cheapest, rows, inverse) if is_booked else None
 
     def _fetch(self) -> list[Effect]:
         """Ask for, and tell again, what has not arrived."""
@@ -268,8 +271,9 @@ class Operator:
             if missing and not self._is_late:
                 return []
             excluded = tuple(sorted({*view.excluded, *missing, *self._unbooked(view.bids)}))
-            effects.append(Persist(Begun(excluded)))
-            self._begin(excluded)
+            begun = Begun(excluded, asks_tariff=True)
+            effects.append(Persist(begun))
+            self._begin(begun)
             effects += self._fetch_problems()
         if view.settlement is not None:
             return [*effects, *self._close()]
@@ -281,22 +285,22 @@ class Operator:
         """Sites whose declaration is not what they bid on the ledger."""
         return {s for s, d in self._known.items() if bids.get(s) != d.book.digest}
 
-    def _begin(self, excluded: tuple[str, ...]) -> None:
-        rows = {}
+    def _begin(self, begun: Begun) -> None:
+        bids, excluded = {}, set(begun.excluded)
         demand_p, demand_q = self.fallback.demand_p.copy(), self.fallback.demand_q.copy()
         for site, declared in self._known.items():
-            row = self._row(declared)
-            if row is None or site in excluded:
+            if site in excluded:
                 continue
-            rows[site] = row
+            if site in self.agreement.members and (bid := self._bid(declared)):
+                bids[site] = bid
             index = self.agreement.buses.index(bus_of(site))
             count = self.public.register.interval_count
             for held, octets in ((demand_p, declared.demand_p), (demand_q, declared.demand_q)):
                 values = floats_of(octets, count)
                 invariant(values is not None, "declarations were read before")
                 held[index] = values
-        self.session = Session(self.public, self.agreement, rows, demand_p, demand_q, set(excluded))
-        self.session.begin()
+        self.session = Session(self.public, self.agreement, bids, demand_p, demand_q, excluded)
+        self.session.begin(asks_tariff=begun.asks_tariff)
 
     def _coordinate(self) -> list[Effect]:
         session, view = self._running(), self.ledger.view
@@ -328,22 +332,8 @@ class Operator:
         session, effects = self._running(), list[Effect]()
         self._sent_step, self._sent = step, {}
         self._solved = {k: s for k, s in self._solved.items() if k[0] >= step}
-        for place, site in enumerate(session.members):
-            offer, linear = session.offer, octets_of(session.linear(site))
-            book = session.rows[site].declared.book
-            base = book.near if session.kind == NEAR else book.cheapest
-            offered = Offered(
-                step,
-                session.kind,
-                site,
-                octets_of(offer.price_p[place]),
-                octets_of(offer.price_q[place]),
-                octets_of(offer.target_p[place]),
-                octets_of(offer.target_q[place]),
-                linear,
-            )
-            tasked = Tasked(step, session.kind, site, base, linear)
-            self._sent[site] = (offered, tasked)
+        for site in session.members:
+            offered, tasked = self._sent[site] = session.asked(step, site)
             effects.append(Send(self.agreement.home(site), offered))
             effects += send_all([*self.agreement.validators, *self.agreement.workers], tasked)
         absent = [s for s in self.agreement.members if s in session.excluded]
@@ -363,8 +353,7 @@ class Operator:
             return []
         if site not in session.members:
             return []
-        base = session.rows[site].declared.book.cheapest
-        return [Send(to, Tasked(step, CHEAPEST, site, base, octets_of(session.linear(site))))]
+        return [Send(to, session.asked(step, site)[1])]
 
     def _answer(self, step: int, site: str) -> Floats | None:
         """Return the accepted masked solution of a site, None before it is here."""
@@ -372,8 +361,8 @@ class Operator:
         if task is None or not task.accepted:
             return None
         solved = self._solved.get((step, site, task.solution))
-        row = self._running().rows[site]
-        if solved is None or len(solved.variables) != 8 * len(row.near):
+        bid = self._running().bids[site]
+        if solved is None or len(solved.variables) != 8 * len(bid.near):
             return None
         return np.asarray(np.frombuffer(solved.variables, dtype="<i8") * QUANTUM)
 
@@ -385,9 +374,9 @@ class Operator:
         else:
             values = {site: self._answer(step, site) for site in session.members}
             known = {site: y for site, y in values.items() if y is not None}
-            if session.kind == NEAR:
+            if session.kind != CHEAPEST:
                 octets = {site: octets_of(known[site]) for site in session.members}
-                taken = AnswersReceived(step, NEAR, octets)
+                taken = AnswersReceived(step, session.kind, octets)
             elif self._missing():
                 return self._fetch_problems()
             else:
@@ -397,18 +386,17 @@ class Operator:
 
     def _cheapest_taken(self, step: int, values: dict[str, Floats]) -> AnswersReceived:
         """Sum up what sites would save at the prices alone, from masked costs."""
-        session, site_gap = self._running(), 0.0
+        session, sites = self._running(), []
         for site in session.members:
-            base = self.cache.problems[session.rows[site].declared.book.cheapest]
+            base = self.cache.problems[session.bids[site].book.cheapest]
             problem = replace(base, linear=session.linear(site))
-            mine = problem.objective(session.last_near[site])
-            site_gap += max(mine - problem.objective(values[site]), 0.0)
-        return AnswersReceived(step, CHEAPEST, site_gap=site_gap)
+            sites.append((problem, session.answers[site], values[site]))
+        return AnswersReceived(step, CHEAPEST, site_gap=site_gap_of(sites))
 
     def _missing(self) -> dict[bytes, str]:
         """Problems without penalty that are not here yet, with their sites."""
         session = self._running()
-        named = {session.rows[site].declared.book.cheapest: site for site in session.members}
+        named = {session.bids[site].book.cheapest: site for site in session.members}
         return {d: site for d, site in named.items() if d not in self.cache.problems}
 
     def _fetch_problems(self) -> list[Effect]:
@@ -433,12 +421,12 @@ class Operator:
             invariant(report is not None, "a void step has its report")
         if not self._once("propose", step, len(view.excluded)):
             return effects
-        primal = 0.0 if report.kind != NEAR else session.primal  # type: ignore[union-attr]
+        primal = session.primal if report.kind in (TARIFF, NEAR) else 0.0  # type: ignore[union-attr]
         proposal = ProposeIteration(
             self.agreement.day,
             step,
             report.digest,  # type: ignore[union-attr]
-            min(round(primal / 1e-9), _RESIDUAL_MAX),
+            residual_of(primal),
             0,
             report.is_last,  # type: ignore[union-attr]
         )

@@ -106,8 +106,7 @@ class _EdgeSites:
             pool.traffic.order(len(problem.digest))
             pool.traffic.send(len(problem.octets))
             pool.traffic.send(len(problem.octets), pool.readers)
-        names = {bus: str(day.sites[bus].name) for bus in self._buses}
-        pool.assign(names, self._masked)
+        pool.open({bus: problem.digest for bus, problem in self._masked.items()})
 
     def solve(self, targets: Targets, wanted: Floats) -> tuple[list[Floats], LocalSolution]:
         """Get accepted answers to the targets of all copies; (bus, ...)."""
@@ -208,7 +207,8 @@ def plan_masked_published(
             randomness,
             threads,
             misconduct,
-            day if settings.is_recorded else None,
+            day,
+            is_recorded=settings.is_recorded,
         )
 
         def local_of(agreement: EdgeAgreement) -> _EdgeSites:

@@ -22,48 +22,38 @@ from veilgrid.coordination.site_step import SiteAnswer
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats
 from veilgrid.ledger.day_client import LedgerAgreement, bus_of
-from veilgrid.masked.mask import RecoveryRows
+from veilgrid.masked.edge import RegisteredBid, SitePrices
 from veilgrid.masked.message import (
     CHEAPEST,
-    NEAR,
     VOID,
     AnswersReceived,
-    Declared,
+    Offered,
     StepReport,
+    Tasked,
     floats_of,
     octets_of,
 )
 
 
 @dataclass(slots=True)
-class MemberRows:
-    """What the operator keeps of a site with a choice."""
-
-    declared: Declared
-    rows: RecoveryRows
-    near: Floats
-    cheapest: Floats
-
-
-@dataclass(slots=True)
 class Session:
-    """A day's coordination, begun anew where a site falls out.
+    """A day's coordination: the one loop, with answers that arrive as messages.
 
     Attributes
     ----------
-    rows
+    bids
         What each member declared.
     fallback_p, fallback_q : (bus, interval), per-unit
         Net demands of sites without choice, and of those that do not take part.
     taken
         Last step of the ledger whose answers were taken.
-    last_near
-        Masked solutions near the last targets, by member.
+    answers
+        Masked solutions that the plan is made of, by member.
     """
 
     public: PublicDay
     agreement: LedgerAgreement
-    rows: dict[str, MemberRows]
+    bids: dict[str, RegisteredBid]
     fallback_p: Floats
     fallback_q: Floats
     excluded: set[str] = field(default_factory=set)
@@ -71,7 +61,7 @@ class Session:
     primal: float = np.inf
     taken: int = 0
     report: StepReport | None = None
-    last_near: dict[str, Floats] = field(default_factory=dict)
+    answers: dict[str, Floats] = field(default_factory=dict)
     loop: Loop = field(init=False)
 
     @property
@@ -86,14 +76,8 @@ class Session:
 
     @property
     def kind(self) -> str:
-        """What is asked now: the cheapest answers to prices, or those near targets."""
-        is_over = self.loop.status is RunStatus.CONVERGED
-        return CHEAPEST if is_over or self.loop.question is Ask.CHEAPEST else NEAR
-
-    @property
-    def offer(self) -> ExchangeState:
-        """The targets and prices that members are offered."""
-        return self.loop.offer
+        """What is asked now; at the end, what was asked last of a day that converged."""
+        return (self.loop.question or Ask.CHEAPEST).value
 
     @property
     def iterations(self) -> int:
@@ -105,8 +89,8 @@ class Session:
         """Movement of targets in the last step, currency per per-unit."""
         return self.loop.dual
 
-    def begin(self, start: ExchangeState | None = None, iteration: int = 0) -> None:
-        """Start, at the tariff or where a site fell out."""
+    def begin(self, *, asks_tariff: bool) -> None:
+        """Start with the cheapest answers to the tariff, or as earlier versions did."""
         register, settings = self.public.register, self.public.settings
         members = self.indices
         inverse_penalty_p, inverse_penalty_q = (
@@ -125,8 +109,6 @@ class Session:
             buy=register.buy,
             sell=register.sell,
         )
-        # H' registered once would have to be registered anew, entry by entry.
-        fixed = replace(settings, balance=Balance.NONE)
         metric = Metric(active=1.0 / inverse_penalty_p, reactive=reactive)
         rule = StopRule(
             limits=register.limits,
@@ -135,7 +117,9 @@ class Session:
             settings=settings,
             turnover_min=self.public.turnover_min * register.unit,
         )
-        if start is None:
+        start, balance = None, Balance.BY_DAY
+        if not asks_tariff:
+            balance = Balance.NONE
             blank = np.zeros((len(members), register.interval_count))
             start = ExchangeState(
                 target_p=self.fallback_p[members],
@@ -143,9 +127,10 @@ class Session:
                 price_p=blank + register.buy,
                 price_q=blank,
             )
-        coordinator = Coordinator(terms, register.limits, metric, fixed)
+        coordinator = Coordinator(
+            terms, register.limits, metric, replace(settings, balance=balance)
+        )
         self.loop = Loop(coordinator, rule, self.fallback_p, self.fallback_q, opening=start)
-        self.loop.iteration = iteration
 
     def absorb(self, taken: AnswersReceived) -> None:
         """Take what a step came to and decide what the next one is."""
@@ -167,15 +152,14 @@ class Session:
         count = self.public.register.interval_count
         demand_p = np.zeros((len(self.members), count))
         demand_q = np.zeros_like(demand_p)
-        self.last_near = {}
+        self.answers = {}
         for place, site in enumerate(self.members):
-            masked = floats_of(taken.variables[site], len(self.rows[site].near))
+            masked = floats_of(taken.variables[site], len(self.bids[site].near))
             invariant(masked is not None, "what was taken was read before")
-            self.last_near[site] = np.asarray(masked)
-            found = self.rows[site].rows.recover(self.last_near[site])
-            demand_p[place] = found[:count]
+            self.answers[site] = np.asarray(masked)
+            demand_p[place], reactive = self.bids[site].demands(self.answers[site])
             uncontrolled = self.fallback_q[self.indices[place]]
-            demand_q[place] = found[count:] if len(found) > count else uncontrolled
+            demand_q[place] = uncontrolled if reactive is None else reactive
         return demand_p, demand_q
 
     def _take(self, taken: AnswersReceived, demand_p: Floats, demand_q: Floats) -> None:
@@ -187,7 +171,7 @@ class Session:
         self.primal = float(off.max(initial=0.0))
         self.report = StepReport(
             taken.step,
-            NEAR,
+            taken.kind,
             tuple(self.members),
             octets_of(demand_p),
             octets_of(demand_q),
@@ -216,33 +200,24 @@ class Session:
 
     def _without(self, excluded: tuple[str, ...]) -> None:
         """Go on without sites: they count at their forecast, the others where they stood."""
-        before, offer = self.members, self.offer
+        before = self.indices
         self.excluded |= set(excluded)
-        places = [before.index(name) for name in self.members]
-        self.status = ""
-        if not places:
-            self.status = "nobody"
-            return
-        start = ExchangeState(
-            target_p=offer.target_p[places],
-            target_q=offer.target_q[places],
-            price_p=offer.price_p[places],
-            price_q=offer.price_q[places],
-        )
-        self.begin(start, self.iterations)
+        self.status = "" if self.members else "nobody"
+        if self.members:
+            fallen = sorted(set(before) - set(self.indices))
+            self.loop = self.loop.without(fallen, self.fallback_p, self.fallback_q)
 
-    def linear(self, name: str) -> Floats:
-        """Return the c' of a site that follows from the present offer."""
-        place, row = self.members.index(name), self.rows[name]
-        register, index = self.public.register, self.indices[place]
-        offer, is_near = self.offer, self.kind == NEAR
-        pull = 1.0 if is_near else 0.0
-        inverse_penalty_p, inverse_penalty_q = (
-            register.inverse_penalty_p[index],
-            register.inverse_penalty_q[index],
-        )
-        move = [offer.price_p[place] - pull * offer.target_p[place] / inverse_penalty_p]
-        if inverse_penalty_q > 0.0:
-            move.append(offer.price_q[place] - pull * offer.target_q[place] / inverse_penalty_q)
-        own = row.near if is_near else row.cheapest
-        return np.asarray(own + row.rows.matrix.T @ np.concatenate(move))
+    def _prices(self, site: str) -> SitePrices:
+        return SitePrices.of(self.loop.offer, self.members.index(site))
+
+    def linear(self, site: str) -> Floats:
+        """Return the c' of a member that follows from the present offer."""
+        return self.bids[site].linear(self.kind, self._prices(site))
+
+    def asked(self, step: int, site: str) -> tuple[Offered, Tasked]:
+        """Return what a member is offered now, and its task for workers and validators."""
+        own, linear = self._prices(site), octets_of(self.linear(site))
+        prices = octets_of(own.price_p), octets_of(own.price_q)
+        targets = octets_of(own.target_p), octets_of(own.target_q)
+        offered = Offered(step, self.kind, site, *prices, *targets, linear, own.power)
+        return offered, self.bids[site].book.tasked(step, self.kind, linear, own.power)

@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from veilgrid.coordination.accelerate import IntervalBalance
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.ledger.day_client import (
@@ -36,6 +37,7 @@ from veilgrid.masked.mask import MaskedProblem, MaskOptions, linear_digest
 from veilgrid.masked.mask_site import site_form
 from veilgrid.masked.message import (
     NEAR,
+    TARIFF,
     BidDigests,
     Closed,
     Costs,
@@ -72,13 +74,9 @@ class Stretched:
         return hashlib.shake_256(head).digest(count)
 
 
-def edge_kernel(
-    site: Site, penalty_p: float, penalty_q: float, seed: bytes
-) -> tuple[EdgeDevice, Floats]:
-    """Mask a site's problem; return its edge device and c' without penalty of the devices."""
-    form = site_form(site, penalty_p, penalty_q)
-    edge = EdgeDevice(form, MaskOptions(), Stretched(seed))
-    return edge, edge.key.linear(form.problem.linear, form.cheapest)
+def edge_kernel(site: Site, penalty_p: float, penalty_q: float, seed: bytes) -> EdgeDevice:
+    """Mask a site's problem."""
+    return EdgeDevice(site_form(site, penalty_p, penalty_q), MaskOptions(), Stretched(seed))
 
 
 def is_bid_sound(site: Site) -> bool:
@@ -105,7 +103,6 @@ class _Device:
     site: Site
     cost_alone: float
     edge: EdgeDevice | None = None
-    cheapest_linear: Floats | None = None
     declared: Declared | None = None
     announced: dict[int, bytes] = field(default_factory=dict)
     kinds: dict[int, str] = field(default_factory=dict)
@@ -167,8 +164,8 @@ class EdgeDevices:
             case TimerFired(name) if name == AGAIN:
                 self._served.clear()
                 return [*self.ledger.again(), *self._fetch()]
-            case Computed(("edge", name), (edge, linear)):
-                self._declare(str(name), edge, linear)
+            case Computed(("edge", name), edge):
+                self._declare(str(name), edge)
             case Received(sender, Offered() as offered) if sender == operator:
                 return self._on_offer(offered)
             case Received(sender, FetchProblem(name, digest)):
@@ -206,26 +203,18 @@ class EdgeDevices:
                 )
         return effects
 
-    def _declare(self, name: str, edge: EdgeDevice, linear: Floats) -> None:
+    def _declare(self, name: str, edge: EdgeDevice) -> None:
         device = self.devices[name]
-        device.edge, device.cheapest_linear = edge, linear
-        rows = edge.rows()
-        book = BidDigests(
-            name,
-            edge.near.digest,
-            edge.cheapest.digest,
-            linear_digest(edge.near.digest, edge.near.linear),
-            rows.digest,
-        )
+        device.edge, rows = edge, edge.rows()
         uncontrolled = device.site.uncontrolled
         device.declared = Declared(
-            book,
+            edge.bid(),
             octets_of(device.site.demand_p(uncontrolled)),
             octets_of(device.site.demand_q(uncontrolled)),
             octets_of(rows.matrix),
             octets_of(rows.offset),
             octets_of(edge.near.linear),
-            octets_of(linear),
+            octets_of(edge.cheapest.linear),
         )
 
     def _serve(self, asker: NodeId, name: str, digest: bytes) -> list[Effect]:
@@ -254,18 +243,13 @@ class EdgeDevices:
         device, view = self.devices.get(offered.site), self.ledger.view
         if device is None or device.edge is None or offered.step < view.iteration:
             return []
-        due = self._due(device, offered)
-        said = None if due is None else floats_of(offered.linear, len(due))
-        if due is None or said is None:
+        due = _problem_due(device.edge, offered)
+        said = None if due is None else floats_of(offered.linear, len(due.linear))
+        if due is None or said is None or not agrees(said, due.linear):
             return []
-        if not agrees(said, due):
+        digest = self._announced(offered, linear_digest(due.digest, said))
+        if digest is None:
             return []
-        edge = device.edge
-        base = edge.near if offered.kind == NEAR else edge.cheapest
-        announced = self._announced(offered, linear_digest(base.digest, said))
-        if announced is None:
-            return []
-        digest = announced
         device.kinds = {s: k for s, k in device.kinds.items() if s > offered.step - 8}
         if device.announced.get(offered.step) == digest:
             return []
@@ -277,17 +261,6 @@ class EdgeDevices:
     def _announced(self, offered: Offered, digest: bytes) -> bytes | None:  # noqa: ARG002
         """Return what it announces; a dishonest or silent site overrides this."""
         return digest
-
-    def _due(self, device: _Device, offered: Offered) -> Floats | None:
-        edge, count = device.edge, device.site.interval_count
-        parts = (offered.price_p, offered.price_q, offered.target_p, offered.target_q)
-        own = [floats_of(part, count) for part in parts]
-        if edge is None or any(part is None for part in own):
-            return None
-        price_p, price_q, target_p, target_q = own
-        if offered.kind == NEAR:
-            return edge.near_task(SitePrices(price_p, price_q, target_p, target_q)).linear  # type: ignore[arg-type]
-        return edge.cheapest_task(price_p, price_q).linear  # type: ignore[arg-type]
 
     def _on_solved(self, solved: Solved) -> None:
         device = self.devices.get(solved.site)
@@ -310,7 +283,7 @@ class EdgeDevices:
         for name, task in view.tasks.items():
             device_ = self.devices.get(name)
             if device_ is not None and task.accepted:
-                if device_.kinds.get(view.iteration) == NEAR:
+                if device_.kinds.get(view.iteration) in (TARIFF, NEAR):
                     device_.settled = (view.iteration, task.solution)
                 self._recover(name)
         if view.last is not None:  # Settled one step before: a restart has forgotten its kind.
@@ -329,7 +302,7 @@ class EdgeDevices:
         return effects
 
     def _recover(self, name: str) -> None:
-        """Recover the set-points of the newest accepted solution near a target."""
+        """Recover the set-points of the newest accepted answer; a check of the plan is none."""
         device = self.devices[name]
         if device.edge is None or device.settled in (None, device.recovered):
             return
@@ -338,7 +311,7 @@ class EdgeDevices:
         if solved is None or solved.claim.solution != digest:
             return
         solution = solution_of(solved)
-        if solution is not None and hashed(solved) == digest:
+        if solution is not None and solved.digest == digest:
             device.setpoints = device.edge.setpoints(solution)
             device.recovered = device.settled
 
@@ -370,7 +343,12 @@ class EdgeDevices:
         return [Send(NodeId(self.agreement.operator), costs)]
 
 
-def hashed(solved: Solved) -> bytes:
-    """Return the digest of a solution as workers claim it."""
-    octets = solved.variables + solved.multipliers
-    return hashlib.sha256(b"masked solution 1 " + octets).digest()
+def _problem_due(edge: EdgeDevice, offered: Offered) -> MaskedProblem | None:
+    """Return the problem that an edge device makes of an offer, None if that is malformed."""
+    parts = (offered.price_p, offered.price_q, offered.target_p, offered.target_q)
+    read = [floats_of(part, edge.form.site.interval_count) for part in parts]
+    own = [part for part in read if part is not None]
+    if len(own) < len(parts) or abs(offered.power) > IntervalBalance.POWER_MAX:
+        return None
+    price_p, price_q, target_p, target_q = own
+    return edge.task(offered.kind, SitePrices(price_p, price_q, target_p, target_q, offered.power))

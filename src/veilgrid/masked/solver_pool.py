@@ -7,6 +7,7 @@ its site, the validators judge what comes back, and a worker that was refused ge
 import hashlib
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from itertools import cycle
 
 import msgspec
 import numpy as np
@@ -32,6 +33,8 @@ from veilgrid.masked.traffic import Traffic
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer
 
+_NO_WORKER = "no worker is left that delivers acceptable solutions"
+
 
 def _digest(said: bytes) -> bytes:
     """Return what a worker names its solution by, whatever a cheat put there."""
@@ -53,7 +56,10 @@ class SolverPool:
     misconduct
         Which workers cheat.
     day
-        Whose tasks, claims and verdicts a ledger records; ``None`` = votes are only counted.
+        Whose sites have the tasks.
+    is_recorded
+        Whether a ledger records tasks, claims and verdicts, draws workers and settles. Without one
+        a day of small problems takes half the time; studies need none.
     """
 
     def __init__(
@@ -63,10 +69,12 @@ class SolverPool:
         randomness: Randomness,
         pool: ThreadPoolExecutor,
         misconduct: Misconduct,
-        day: Day | None = None,
+        day: Day,
+        *,
+        is_recorded: bool,
     ) -> None:
         self._pool, self._misconduct = pool, misconduct
-        self._day, self._randomness = day, randomness
+        self._day, self._randomness, self._is_recorded = day, randomness, is_recorded
         self.chain: InMemoryLedger | None = None
         self._open_step: bytes | None = None
         self.residuals = (np.inf, np.inf)
@@ -78,172 +86,109 @@ class SolverPool:
         }
         self.traffic = Traffic(len(self.council.names))
         self.refused: list[tuple[SolveTask, str, str]] = []
-        self.barred: set[str] = set()
         self.assigned: dict[int, str] = {}
-        self._names: dict[int, str] = {}
-        self._weight: dict[int, float] = {}
-        self._beacon = b""
+        self._names = [str(site.name) for site in day.sites]
 
     @property
     def readers(self) -> int:
         """How many read what lies beside the ledger: one worker and all validators."""
         return 1 + len(self.council.names)
 
-    def assign(self, names: Mapping[int, str], problems: Mapping[int, MaskedProblem]) -> None:
-        """Give each site a worker for the day, by work to do; ties by a beacon of all bids.
+    def open(self, bids: Mapping[int, bytes]) -> None:
+        """Open the day on its ledger, once; sites without tasks bid what they declare.
 
         Parameters
         ----------
-        names, problems
-            Of the sites, by index.
+        bids
+            Digests, by index of the sites that have tasks.
         """
-        self._names = dict(names)
-        if self._day is not None and self.chain is None:
-            self.chain = self._opened(self._day, names, problems)
-        self._weight = {i: float(p.matrix.size + p.quadratic.size) for i, p in problems.items()}
-        self._beacon = hashlib.sha256(b"".join(p.digest for p in problems.values())).digest()
-        self.assigned = self._shared()
-
-    def _shared(self) -> dict[int, str]:
-        names = [name for name in self.workers if name not in self.barred]
-        if not names:
-            raise RunAborted("no worker is left that delivers acceptable solutions")
-        first = int.from_bytes(self._beacon[:8], "big") % len(names)
-        load = dict.fromkeys(names[first:] + names[:first], 0.0)
-        chosen = {}
-        for index in sorted(self._weight, key=lambda i: -self._weight[i]):
-            name = min(load, key=lambda worker: load[worker])
-            chosen[index] = name
-            load[name] += self._weight[index]
-        return chosen
+        if not self._is_recorded or self.chain is not None:
+            return
+        named = {}
+        for index, site in enumerate(self._day.sites):
+            declared = b"declared 1 " + site.load_p.tobytes() + site.load_q.tobytes()
+            named[self._names[index]] = bids.get(index) or hashlib.sha256(declared).digest()
+        rigid = [name for index, name in enumerate(self._names) if index not in bids]
+        signers = {name: worker.signer for name, worker in self.workers.items()}
+        self.chain = InMemoryLedger(
+            self._day.name, named, rigid, signers, self.council.names, self._randomness
+        )
 
     def settle(
         self, kind: str, iteration: int, problems: Mapping[int, MaskedProblem]
     ) -> dict[int, SettledTask]:
         """Get an accepted solution for each site's problem; replace workers that fail."""
         if self.chain is not None:
-            return self._settle_recorded(self.chain, kind, iteration, problems)
+            self._announce(self.chain, problems)
         done: dict[int, SettledTask] = {}
-        open_tasks = dict(problems)
-        while open_tasks:
-            mine: dict[str, list[int]] = {}
-            for index in open_tasks:
-                mine.setdefault(self.assigned[index], []).append(index)
+        while left := [index for index in problems if index not in done]:
+            if self.chain is None:
+                self._share(problems)
             jobs = [
-                self._pool.submit(self._work, kind, iteration, name, sites, open_tasks)
-                for name, sites in mine.items()
-            ]
-            for job in jobs:
-                for index, record in job.result():
-                    self._count(open_tasks[index], record)
-                    if self.council.outcome(record.verdicts):
-                        done[index] = record
-                    else:
-                        self._refuse(index, record)
-            for _ in range(3):  # tasks, claims, verdicts
-                self.traffic.batch()
-            open_tasks = {i: p for i, p in open_tasks.items() if i not in done}
-        return done
-
-    def _opened(
-        self, day: Day, names: Mapping[int, str], problems: Mapping[int, MaskedProblem]
-    ) -> InMemoryLedger:
-        """Open the day on a ledger; sites without tasks bind themselves to what they declare."""
-        bids = {}
-        for index, site in enumerate(day.sites):
-            declared = hashlib.sha256(
-                b"declared 1 " + site.load_p.tobytes() + site.load_q.tobytes()
-            )
-            own = problems[index].digest if index in problems else declared.digest()
-            bids[names.get(index, str(site.name))] = own
-        rigid = [str(site.name) for i, site in enumerate(day.sites) if i not in problems]
-        signers = {name: worker.signer for name, worker in self.workers.items()}
-        return InMemoryLedger(day.name, bids, rigid, signers, self.council.names, self._randomness)
-
-    def _settle_recorded(
-        self,
-        chain: InMemoryLedger,
-        kind: str,
-        iteration: int,
-        problems: Mapping[int, MaskedProblem],
-    ) -> dict[int, SettledTask]:
-        """Do the same on the ledger: it draws workers, and its quorum accepts or replaces."""
-        self.finish(is_last=False)
-        day, names = chain.day, {i: client_of(self._names[i]) for i in problems}
-        data = {i: linear_digest(p.digest, p.linear) for i, p in problems.items()}
-        drawn = chain.write({names[i]: [Announce(day, chain.step, data[i])] for i in problems})
-        for index, name in names.items():
-            self._draw(index, drawn[name][0])
-        done: dict[int, SettledTask] = {}
-        said: dict[int, bytes] = {}
-        while left := [i for i in problems if i not in done]:
-            mine: dict[str, list[int]] = {}
-            for index in left:
-                mine.setdefault(self.assigned[index], []).append(index)
-            jobs = [
-                self._pool.submit(self._work, kind, iteration, name, sites, problems)
-                for name, sites in mine.items()
+                self._pool.submit(self._work, kind, iteration, worker, left, problems)
+                for worker in self.workers
             ]
             found = {index: record for job in jobs for index, record in job.result()}
-            said = {i: _digest(record.submission.claim.solution) for i, record in found.items()}
-            chain.write(
-                {
-                    worker: [Solve(day, chain.step, names[i], data[i], said[i]) for i in sites]
-                    for worker, sites in mine.items()
-                }
-            )
-            for index, result in self._voted(chain, names, found, said).items():
-                self._count(problems[index], found[index])
-                if result.is_accepted:
-                    done[index] = found[index]
-                    continue
-                task = found[index].task
-                self.refused.append((task, task.worker, found[index].verdicts[0].reason))
-                self.barred.add(task.worker)
-                self._draw(index, result)
+            if self.chain is not None:
+                self._record(self.chain, found)
+            for index, record in found.items():
+                self._count(problems[index], record)
+                if self.council.outcome(record.verdicts):
+                    done[index] = record
+                else:
+                    task = record.task
+                    self.refused.append((task, task.worker, record.verdicts[0].reason))
             for _ in range(3):  # tasks, claims, verdicts
                 self.traffic.batch()
-        self._open_step = digest_of_records([*data.values(), *said.values()])
+        self._open_step = digest_of_records(
+            [done[index].task.data + done[index].submission.claim.solution for index in problems]
+        )
         return done
+
+    def _share(self, problems: Mapping[int, MaskedProblem]) -> None:
+        """Deal sites out to workers that were never refused, the largest problems first."""
+        barred = {worker for _, worker, _ in self.refused}
+        names = [name for name in self.workers if name not in barred]
+        if not names:
+            raise RunAborted(_NO_WORKER)
+        by_size = sorted(problems, key=lambda index: -problems[index].matrix.size)
+        self.assigned = dict(zip(by_size, cycle(names)))
+
+    def _announce(self, chain: InMemoryLedger, problems: Mapping[int, MaskedProblem]) -> None:
+        """Begin a step on the ledger, which draws a worker for each task."""
+        self.finish(is_last=False)
+        names = {index: client_of(self._names[index]) for index in problems}
+        data = {i: linear_digest(p.digest, p.linear) for i, p in problems.items()}
+        drawn = chain.write({names[i]: [Announce(chain.day, chain.step, data[i])] for i in data})
+        for index, name in names.items():
+            self._draw(index, drawn[name][0])
 
     def _draw(self, index: int, result: Result) -> None:
         """Take the worker that the ledger drew."""
         workers = result.workers if isinstance(result, Assigned | Settled) else ()
         if not workers:
-            raise RunAborted("no worker is left that delivers acceptable solutions")
+            raise RunAborted(_NO_WORKER)
         self.assigned[index] = workers[0]
 
-    def _voted(
-        self,
-        chain: InMemoryLedger,
-        names: Mapping[int, str],
-        found: Mapping[int, SettledTask],
-        said: Mapping[int, bytes],
-    ) -> dict[int, Settled]:
-        """Record verdicts; return how the ledger settled each claim."""
+    def _record(self, chain: InMemoryLedger, found: Mapping[int, SettledTask]) -> None:
+        """Record claims and verdicts; for a refused claim the ledger draws another worker."""
+        claims: dict[str, list[Operation]] = {name: [] for name in self.workers}
         ballots: dict[str, list[Operation]] = {name: [] for name in chain.voters}
-        for index, record in found.items():
-            for given in record.verdicts:
-                ballots[given.validator].append(
-                    Verdict(
-                        chain.day,
-                        chain.step,
-                        names[index],
-                        record.task.worker,
-                        said[index],
-                        given.is_accepted,
-                    )
-                )
-        results = chain.write(ballots)
-        settled: dict[int, Settled] = {}
-        for place, index in enumerate(found):
-            for own in results.values():
-                result = own[place]
-                if isinstance(result, Settled):
-                    invariant(index not in settled, "a quorum settles a claim once")
-                    settled[index] = result
-        invariant(len(settled) == len(found), "a quorum voted on every claim")
-        return settled
+        for task, submission, verdicts in found.values():
+            where = chain.day, chain.step, client_of(task.site)
+            said = _digest(submission.claim.solution)
+            claims[task.worker].append(Solve(*where, task.data, said))
+            for vote in verdicts:
+                ballots[vote.validator].append(Verdict(*where, task.worker, said, vote.is_accepted))
+        chain.write(claims)
+        results = zip(*chain.write(ballots).values(), strict=True)
+        for (index, record), own in zip(found.items(), results, strict=True):
+            settled = [result for result in own if isinstance(result, Settled)]
+            is_accepted = self.council.outcome(record.verdicts)
+            is_same = [result.is_accepted for result in settled] == [is_accepted]
+            invariant(is_same, "the ledger settles a claim once, as its quorum voted")
+            if not is_accepted:
+                self._draw(index, settled[0])
 
     def finish(self, *, is_last: bool = True) -> None:
         """Record what the step under way came to; the last one ends the day's tasks."""
@@ -268,7 +213,7 @@ class SolverPool:
         """Let one worker solve its tasks, and the validators judge them."""
         found, own = [], self.workers[worker]
         tamper = self._misconduct.workers.get(worker)
-        for index in sites:
+        for index in (i for i in sites if self.assigned[i] == worker):
             problem = problems[index]
             task = assign(problem, self._names[index], iteration, kind, worker)
             submission = own.solve(task, problem)
@@ -277,14 +222,6 @@ class SolverPool:
             verdicts = self.council.verdicts(task, problem, submission, own.signer.verify_key)
             found.append((index, SettledTask(task, submission, tuple(verdicts))))
         return found
-
-    def _refuse(self, index: int, record: SettledTask) -> None:
-        """Bar a worker whose claim was refused and give its sites to others."""
-        reason = record.verdicts[0].reason
-        self.refused.append((record.task, record.task.worker, reason))
-        self.barred.add(record.task.worker)
-        self.assigned = self._shared()
-        invariant(self.assigned[index] not in self.barred, "a barred worker gets no task")
 
     def _count(self, problem: MaskedProblem, record: SettledTask) -> None:
         traffic, claim = self.traffic, len(msgspec.msgpack.encode(record.submission.claim))
@@ -299,8 +236,3 @@ class SolverPool:
         traffic.order(claim)
         for verdict in record.verdicts:
             traffic.order(len(msgspec.msgpack.encode(verdict)))
-
-    def forget(self, problem: bytes) -> None:
-        """Let all workers drop the factors of a problem that will not come again."""
-        for worker in self.workers.values():
-            worker.forget(problem)

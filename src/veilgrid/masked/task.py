@@ -7,7 +7,7 @@ Who may hand in what is in [privacy 3].
 """
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final, NamedTuple
@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 import msgspec
 import numpy as np
 
+from veilgrid.coordination.accelerate import BALANCE_FACTOR
 from veilgrid.masked.dense import (
     DUAL_MAX,
     GAP_MAX,
@@ -25,27 +26,15 @@ from veilgrid.masked.dense import (
 )
 from veilgrid.masked.mask import MaskedProblem, linear_digest
 from veilgrid.qp.problem import Floats
-from veilgrid.signature import Signer, Signs, verify
+from veilgrid.signature import Signs, verify
 
 CLAIM_DOMAIN: Final = "masked/1/solution"
-
-
-class RegisteredBid(msgspec.Struct, frozen=True, tag="Registration"):
-    """A bid by digest: the masked problem near a target, the one without penalty, recovery rows.
-
-    The first two include the c' of the devices alone, from which every later c' follows.
-    """
-
-    site: str
-    near: bytes
-    cheapest: bytes
-    rows: bytes
 
 
 class SolveTask(msgspec.Struct, frozen=True, tag="Task"):
     """One solve: whose, in which iteration, of which data, by which worker.
 
-    ``kind`` is ``near`` or ``cheapest``; ``data`` the digest of the problem with its c'.
+    ``kind`` is what the loop asks; ``data`` the digest of the problem with its c'.
     """
 
     site: str
@@ -114,9 +103,14 @@ def assign(problem: MaskedProblem, site: str, iteration: int, kind: str, worker:
     return SolveTask(site=site, iteration=iteration, kind=kind, data=data, worker=worker)
 
 
+def solution_digest(octets: bytes) -> bytes:
+    """Return what a claim names a solution by."""
+    return hashlib.sha256(b"masked solution 1 " + octets).digest()
+
+
 def claimed(task: SolveTask, solution: DenseSolution, worker: str, signer: Signs) -> WorkerSolution:
     """Sign a solution of a task."""
-    digest = hashlib.sha256(b"masked solution 1 " + solution.octets).digest()
+    digest = solution_digest(solution.octets)
     claim = Claim(task=task.digest, solution=digest, worker=worker)
     return WorkerSolution(
         replace_signature(claim, signer.sign(CLAIM_DOMAIN, claim.signed)), solution
@@ -134,25 +128,26 @@ class TaskSolver:
         Its key.
     """
 
-    def __init__(self, name: str, signer: Signer) -> None:
+    def __init__(self, name: str, signer: Signs) -> None:
         self.name, self.signer = name, signer
-        self._solvers: dict[bytes, DenseSolver] = {}
+        self._solvers: dict[str, dict[bytes, DenseSolver]] = {}
         self._last: dict[tuple[str, str], DenseSolver] = {}
 
     def solve(self, task: SolveTask, problem: MaskedProblem) -> WorkerSolution:
-        """Solve a task and claim it."""
-        solver = self._solvers.get(problem.digest)
+        """Solve a task and claim it; tasks of different sites may be solved side by side."""
+        solvers = self._solvers.setdefault(task.site, {})
+        solver = solvers.get(problem.digest)
         if solver is None:
-            solver = self._solvers[problem.digest] = DenseSolver(problem)
+            solver = solvers[problem.digest] = DenseSolver(problem)
             last = self._last.get((task.site, task.kind))
             if last is not None and last.active is not None and last.has_rows_of(problem):
                 solver.begin(last.active)
         self._last[task.site, task.kind] = solver
         return claimed(task, solver.solve(problem.linear), self.name, self.signer)
 
-    def forget(self, problem: bytes) -> None:
-        """Drop the factors of a problem that will not come again."""
-        self._solvers.pop(problem, None)
+    def forget(self) -> None:
+        """Drop the factors of problems that will not come again."""
+        self._solvers.clear()
 
 
 def refusal(
@@ -178,7 +173,7 @@ def refusal(
         return Refusal.UNSIGNED
     if claim.task != task.digest or linear_digest(problem.digest, problem.linear) != task.data:
         return Refusal.OTHER_TASK
-    if hashlib.sha256(b"masked solution 1 " + solution.octets).digest() != claim.solution:
+    if solution_digest(solution.octets) != claim.solution:
         return Refusal.OTHER_SOLUTION
     found = certificate(problem, solution)
     if not np.isfinite(found.primal):
@@ -249,3 +244,27 @@ def with_linear(problem: MaskedProblem, linear: Floats) -> MaskedProblem:
     for name in ("octets", "digest", "lengths"):
         after.__dict__[name] = getattr(problem, name)
     return after
+
+
+def stiffened(near: MaskedProblem, cheapest: MaskedProblem, power: int) -> MaskedProblem:
+    """Return ``near`` with the penalties in H' multiplied by ``BALANCE_FACTOR ** power``.
+
+    The two registered H' differ by the penalties alone, so nothing is registered anew [masked 5].
+    Entry by entry it is the same on every processor, and so is its digest.
+    """
+    penalties = near.quadratic - cheapest.quadratic
+    return replace(near, quadratic=cheapest.quadratic + BALANCE_FACTOR**power * penalties)
+
+
+def site_gap_of(sites: Iterable[tuple[MaskedProblem, Floats, Floats]]) -> float:
+    """Return what sites would save at the prices alone, currency [masked 3.3].
+
+    Of each: its problem without penalty, its masked solution in the plan, and the cheapest one.
+    """
+    return sum(
+        (
+            max(problem.objective(mine) - problem.objective(best), 0.0)
+            for problem, mine, best in sites
+        ),
+        0.0,
+    )

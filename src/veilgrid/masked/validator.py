@@ -34,9 +34,10 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.masked.mask import MaskedProblem
+from veilgrid.masked.mask import MaskedProblem, linear_digest
 from veilgrid.masked.message import (
     NEAR,
+    TARIFF,
     BidDigests,
     Closed,
     FetchBook,
@@ -50,8 +51,7 @@ from veilgrid.masked.message import (
     Tasked,
     floats_of,
 )
-from veilgrid.masked.site import hashed
-from veilgrid.masked.task import SolveTask, WorkerSolution, refusal
+from veilgrid.masked.task import SolveTask, WorkerSolution, refusal, site_gap_of
 from veilgrid.masked.worker import ProblemCache, solution_of
 from veilgrid.signature import Signs
 
@@ -101,7 +101,7 @@ class Validator(DayReplica):
         self._books: dict[str, BidDigests] = {}
         self._reports: dict[int, StepReport] = {}
         self._accepted: dict[tuple[int, str], Solved] = {}
-        self._warm: set[tuple[bytes, str]] = set()
+        self._warm: set[tuple[str, str, int, str]] = set()
         self._judging: set[tuple[Any, ...]] = set()
 
     # -- events ----------------------------------------------------------------------------------
@@ -156,7 +156,7 @@ class Validator(DayReplica):
                     self._accepted[step, site] = held
                     tasked = self.cache.tasks.get((step, site))
                     if tasked is not None:
-                        self._warm.add((tasked.base, task.accepted))
+                        self._warm.add((site, tasked.kind, tasked.power, task.accepted))
 
     # -- what arrives beside the ledger ----------------------------------------------------------
 
@@ -180,7 +180,7 @@ class Validator(DayReplica):
             self._solved[*key, sender] = solved
         if solved.step <= step and key not in self._accepted:
             due = self.view.solution(*key)
-            if due and hashed(solved) == due == solved.claim.solution:
+            if due and solved.digest == due == solved.claim.solution:
                 self._accepted[key] = solved
 
     def _fetch(self) -> list[Effect]:
@@ -246,7 +246,7 @@ class Validator(DayReplica):
     def _patience(self, step: int, site: str, worker: str) -> int:
         """Return how long to wait: longer for what is new to a worker, or queues there."""
         tasked = self.cache.tasks.get((step, site))
-        is_known = tasked is not None and (tasked.base, worker) in self._warm
+        is_known = tasked is not None and (site, tasked.kind, tasked.power, worker) in self._warm
         queue = sum(worker in task.workers for task in self.view.tasks.values())
         times = max(1, queue // QUEUE_USUAL) * (1 if is_known else COLD_FACTOR)
         return self.agreement.patience.worker_ns * times
@@ -261,7 +261,7 @@ class Validator(DayReplica):
         if not open_:
             return []
         problem = self.cache.problem(step, site)
-        if problem is None or self.cache.data_digest(step, site) != task.problem:
+        if problem is None or linear_digest(problem.digest, problem.linear) != task.problem:
             return []
         if not self._is_booked(step, site):
             return []
@@ -285,7 +285,7 @@ class Validator(DayReplica):
         tasked, book = self.cache.tasks[step, site], self._books.get(site)
         if book is None or book.digest != self.view.bids.get(site):
             return False
-        return tasked.base == (book.near if tasked.kind == NEAR else book.cheapest)
+        return tasked == book.tasked(step, tasked.kind, tasked.linear, tasked.power)
 
     def _judged(
         self, step: int, site: str, worker: str, digest: Any, *, is_accepted: bool
@@ -316,7 +316,6 @@ class Validator(DayReplica):
         is_there = (
             task is not None
             and bool(task.workers)
-            and self.cache.problem(step, rest) is not None
             and self.cache.data_digest(step, rest) == task.problem
             and self._is_booked(step, rest)
         )
@@ -382,26 +381,26 @@ class Validator(DayReplica):
         """Return what sites would save at the prices of the last step, from masked data."""
         if not report.is_last:
             return 0.0
-        site_gap = 0.0
+        sites = []
         for site in report.members:
             problem = self.cache.problem(report.step, site)
             pair = [self._accepted.get((step, site)) for step in (report.step - 1, report.step)]
-            if pair[0] is None or not self._is_near(report.step - 1, site, pair[0]):
+            if pair[0] is None or not self._is_answer(report.step - 1, site, pair[0]):
                 return None
             solutions = [solution_of(one) for one in pair if one is not None]
             if problem is None or len(solutions) != 2 or None in solutions:
                 return None
-            mine, best = (problem.objective(s.values) for s in solutions if s is not None)
-            site_gap += max(mine - best, 0.0)
-        return site_gap
+            mine, best = (one.values for one in solutions if one is not None)
+            sites.append((problem, mine, best))
+        return site_gap_of(sites)
 
-    def _is_near(self, step: int, site: str, solved: Solved) -> bool:
-        """Whether an accepted solution is of a step near targets, as its claim says."""
+    def _is_answer(self, step: int, site: str, solved: Solved) -> bool:
+        """Whether an accepted solution is one that plans are made of, as its claim says."""
         task = self.view.past[step][site]
-        named = SolveTask(
-            site=site, iteration=step, kind=NEAR, data=task.problem, worker=task.accepted
+        return any(
+            solved.claim.task == SolveTask(site, step, kind, task.problem, task.accepted).digest
+            for kind in (TARIFF, NEAR)
         )
-        return solved.claim.task == named.digest
 
     def _settles(self, proposal: ProposeSettlement, report: StepReport) -> bool:
         """Whether payments are prices times demands of the last step, the rest at the root."""
@@ -488,7 +487,7 @@ def recomputed_rent(
 
 
 def _residual_holds(public: PublicDay, report: StepReport, proposal: ProposeIteration) -> bool:
-    if report.kind != NEAR:
+    if report.kind not in (TARIFF, NEAR):
         return True
     shape = (len(report.members), public.register.interval_count)
     parts = [

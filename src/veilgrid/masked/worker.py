@@ -6,6 +6,7 @@ from typing import Any
 
 import numpy as np
 
+from veilgrid.coordination.accelerate import IntervalBalance
 from veilgrid.ledger.day_client import AGAIN, LedgerAgreement, LedgerClient, bus_of, send_all
 from veilgrid.ledger.day_view import TaskView
 from veilgrid.ledger.operation import Solve
@@ -22,7 +23,7 @@ from veilgrid.machine import (
     Send,
     TimerFired,
 )
-from veilgrid.masked.dense import DenseSolution, DenseSolver
+from veilgrid.masked.dense import DenseSolution
 from veilgrid.masked.mask import MaskedProblem, linear_digest
 from veilgrid.masked.message import (
     Closed,
@@ -34,7 +35,14 @@ from veilgrid.masked.message import (
     Tasked,
     floats_of,
 )
-from veilgrid.masked.task import SolveTask, claimed, with_linear
+from veilgrid.masked.task import (
+    SolveTask,
+    TaskSolver,
+    WorkerSolution,
+    assign,
+    stiffened,
+    with_linear,
+)
 from veilgrid.signature import Signs
 
 _STEPS_KEPT = 3
@@ -65,6 +73,9 @@ class ProblemCache:
 
     problems: dict[bytes, MaskedProblem] = field(default_factory=dict)
     tasks: dict[tuple[int, str], Tasked] = field(default_factory=dict)
+    _stiffened: dict[str, tuple[tuple[bytes, bytes, int], MaskedProblem]] = field(
+        default_factory=dict
+    )
     _count: int = 0
 
     def put(self, tasked: Tasked) -> bool:
@@ -87,7 +98,7 @@ class ProblemCache:
     @property
     def missing(self) -> dict[bytes, str]:
         """Digests of problems that tasks name and that are not here, with their sites."""
-        named = {tasked.base: tasked.site for tasked in self.tasks.values()}
+        named = {digest: one.site for one in self.tasks.values() for digest in one.problems}
         return {digest: site for digest, site in named.items() if digest not in self.problems}
 
     def overdue(self) -> dict[bytes, str]:
@@ -99,30 +110,32 @@ class ProblemCache:
         return {} if is_coming else self.missing
 
     def data_digest(self, step: int, site: str) -> bytes | None:
-        """Return the digest that the site must have announced, None if c' is not here."""
-        tasked = self.tasks.get((step, site))
-        if tasked is None or len(tasked.linear) % 8:
-            return None
-        return linear_digest(tasked.base, np.frombuffer(tasked.linear, dtype="<f8"))
+        """Return the digest that the site must have announced, None if a part is not here."""
+        problem = self.problem(step, site)
+        return None if problem is None else linear_digest(problem.digest, problem.linear)
 
     def problem(self, step: int, site: str) -> MaskedProblem | None:
         """Return the whole problem of a task, None if a part is not here."""
         tasked = self.tasks.get((step, site))
-        base = self.problems.get(tasked.base) if tasked else None
+        base = self._base(tasked) if tasked else None
         if tasked is None or base is None:
             return None
         linear = floats_of(tasked.linear, len(base.linear))
         return None if linear is None else with_linear(base, linear)
 
-
-def solve_kernel(solver: DenseSolver, problem: MaskedProblem) -> DenseSolution:
-    """Solve one task."""
-    return solver.solve(problem.linear)
-
-
-def prepared_solver(problem: MaskedProblem) -> DenseSolver:
-    """Prepare a solver for many c'."""
-    return DenseSolver(problem)
+    def _base(self, tasked: Tasked) -> MaskedProblem | None:
+        """Return H', G', h' under a task's penalties; of each site the last ones are kept."""
+        base, cheapest = self.problems.get(tasked.base), self.problems.get(tasked.cheapest)
+        if base is None or not tasked.power:
+            return base
+        if cheapest is None or cheapest.matrix.shape != base.matrix.shape:
+            return None
+        if abs(tasked.power) > IntervalBalance.POWER_MAX:
+            return None
+        key, held = (tasked.base, tasked.cheapest, tasked.power), self._stiffened.get(tasked.site)
+        if held is None or held[0] != key:
+            held = self._stiffened[tasked.site] = key, stiffened(base, cheapest, tasked.power)
+        return held[1]
 
 
 def solution_of(solved: Solved) -> DenseSolution | None:
@@ -149,11 +162,10 @@ class Worker:
     def __init__(
         self, me: NodeId, agreement: LedgerAgreement, signer: Signs, records: Sequence[Any] = ()
     ) -> None:
-        self.me, self.agreement, self._signer = me, agreement, signer
+        self.me, self.agreement, self._solver = me, agreement, TaskSolver(me, signer)
         self.ledger = LedgerClient(me, agreement, [me], signer, records)
         self.cache = ProblemCache()
-        self._solvers: dict[bytes, DenseSolver] = {}
-        self._busy: set[bytes] = set()
+        self._busy: set[str] = set()
         self._solved: dict[tuple[int, str], Solved] = {}
         self._submitted: dict[tuple[int, str], int] = {}
         self._is_closed = False
@@ -179,8 +191,8 @@ class Worker:
             case Received(sender, FetchSolved(step, site)):
                 held = self._solved.get((step, site))
                 return [Send(sender, held)] if held else []
-            case Computed(("solve", int() as step, str() as site), solution):
-                return self._on_solution(step, site, solution)
+            case Computed(SolveTask() as task, submission):
+                return self._on_solution(task, submission)
             case Received() | TimerFired():
                 return self.ledger.handle(event) or []
         return []
@@ -220,35 +232,21 @@ class Worker:
             if (step, site) in self._solved:
                 effects += self._submit(step, site, task)
                 continue
-            problem = self.cache.problem(step, site)
-            if problem is None or self.cache.data_digest(step, site) != task.problem:
+            problem = None if site in self._busy else self.cache.problem(step, site)
+            if problem is None:
                 continue
-            if problem.digest in self._busy:
-                continue
-            self._busy.add(problem.digest)
-            solver = self._solvers.get(problem.digest)
-            if solver is None:
-                solver = self._solvers[problem.digest] = prepared_solver(problem)
-            effects.append(Compute(("solve", step, site), solve_kernel, (solver, problem)))
+            named = assign(problem, site, step, self.cache.tasks[step, site].kind, self.me)
+            if named.data == task.problem:
+                self._busy.add(site)
+                effects.append(Compute(named, TaskSolver.solve, (self._solver, named, problem)))
         return effects
 
-    def _on_solution(self, step: int, site: str, solution: DenseSolution) -> list[Effect]:
-        tasked = self.cache.tasks.get((step, site))
-        data = self.cache.data_digest(step, site)
-        if tasked is None or data is None:
+    def _on_solution(self, task: SolveTask, submission: WorkerSolution) -> list[Effect]:
+        step, site = task.iteration, task.site
+        self._busy.discard(site)
+        if (step, site) not in self.cache.tasks:
             return []
-        self._busy.discard(tasked.base)
-        task = SolveTask(site=site, iteration=step, kind=tasked.kind, data=data, worker=self.me)
-        submission = claimed(task, solution, self.me, self._signer)
-        solved = self._told(
-            Solved(
-                site=site,
-                step=step,
-                claim=submission.claim,
-                variables=solution.y.astype("<i8").tobytes(),
-                multipliers=solution.multipliers.astype("<i8").tobytes(),
-            )
-        )
+        solved = Solved.of(site, step, self._told(task, submission))
         self._keep(solved)
         readers = [*self.agreement.validators, self.agreement.operator]
         return [
@@ -271,6 +269,6 @@ class Worker:
         own = (self.agreement.day, step, site, task.problem, solved.claim.solution)
         return self.ledger.clients.submit(self.me, Solve(*own))
 
-    def _told(self, solved: Solved) -> Solved:
+    def _told(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:  # noqa: ARG002
         """Return what it says; a dishonest worker overrides this."""
-        return solved
+        return submission

@@ -3,16 +3,15 @@
 from collections.abc import Mapping
 from typing import Any
 
-import msgspec
 import numpy as np
 
 from veilgrid.machine import Effect, Event, Send
 from veilgrid.masked.dense import DenseSolution
-from veilgrid.masked.message import Offered, Solved
+from veilgrid.masked.message import Offered
 from veilgrid.masked.site import EdgeDevices
-from veilgrid.masked.task import SolveTask, claimed, replace_signature
+from veilgrid.masked.task import SolveTask, WorkerSolution, claimed, replace_signature
 from veilgrid.masked.validator import Validator
-from veilgrid.masked.worker import Worker, solution_of
+from veilgrid.masked.worker import Worker
 
 
 class LyingWorker(Worker):
@@ -20,25 +19,11 @@ class LyingWorker(Worker):
 
     kind = "infeasible"
 
-    def _told(self, solved: Solved) -> Solved:
+    def _told(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:
+        claim, solution = submission
         if self.kind == "unsigned":
-            return msgspec.structs.replace(solved, claim=replace_signature(solved.claim, bytes(64)))
-        found = solution_of(solved)
-        tasked = self.cache.tasks[solved.step, solved.site]
-        data = self.cache.data_digest(solved.step, solved.site)
-        if found is None or data is None:
-            return solved
-        lie = self._lie(solved.site, found)
-        task = SolveTask(
-            site=solved.site, iteration=solved.step, kind=tasked.kind, data=data, worker=self.me
-        )
-        claim = claimed(task, lie, self.me, self._signer).claim
-        return msgspec.structs.replace(
-            solved,
-            claim=claim,
-            variables=lie.y.astype("<i8").tobytes(),
-            multipliers=lie.multipliers.astype("<i8").tobytes(),
-        )
+            return WorkerSolution(replace_signature(claim, bytes(64)), solution)
+        return claimed(task, self._lie(task.site, solution), self.me, self._solver.signer)
 
     def _lie(self, site: str, found: DenseSolution) -> DenseSolution:
         if self.kind == "stale":

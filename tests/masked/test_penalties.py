@@ -1,0 +1,58 @@
+"""Other penalties follow from the two registered problems, and from nothing else."""
+
+import pytest
+from msgspec.structs import replace
+
+from veilgrid.grid.folders import open_scenario
+from veilgrid.ledger.day_view import TaskView
+from veilgrid.machine import Compute, Received
+from veilgrid.masked.edge import EdgeDevice
+from veilgrid.masked.mask import MaskOptions
+from veilgrid.masked.mask_site import site_form
+from veilgrid.masked.message import NEAR, Solved, octets_of
+from veilgrid.masked.task import Claim, stiffened
+from veilgrid.masked.worker import ProblemCache
+from veilgrid.secret import SeededRandomness
+from veilgrid.study.simulated_day import agreement_for, day_builds
+from veilgrid.study.simulated_faults import Faults
+
+DAY = open_scenario("six-bus").day()
+
+
+def edge_of(index: int) -> EdgeDevice:
+    return EdgeDevice(site_form(DAY.sites[index], 3.0, 2.0), MaskOptions(), SeededRandomness(1))
+
+
+@pytest.mark.parametrize("power", [-2, 1, 2])
+def test_who_has_no_key_comes_to_the_problem_that_the_key_gives(power: int) -> None:
+    edge = edge_of(1)
+    masked = edge.key.quadratic(edge.form.scaled(4.0**power).problem.quadratic)
+    assert stiffened(edge.near, edge.cheapest, power).quadratic == pytest.approx(masked, abs=1e-9)
+
+
+def test_a_power_out_of_range_or_problems_of_two_shapes_make_no_task() -> None:
+    edge, other = edge_of(1), edge_of(3).cheapest
+    cache = ProblemCache({one.digest: one for one in (edge.near, edge.cheapest, other)})
+    sound = edge.bid().tasked(1, NEAR, octets_of(edge.near.linear), 2)
+    cache.put(sound)
+    cache.put(replace(sound, step=2, power=10**6))
+    cache.put(replace(sound, step=3, cheapest=other.digest))
+    assert [cache.problem(step, sound.site) is None for step in (1, 2, 3)] == [False, True, True]
+
+
+@pytest.mark.parametrize("is_as_bid", [True, False])
+def test_validators_judge_only_penalties_that_follow_from_the_bid(is_as_bid: bool) -> None:
+    """Else a site and the operator could change its costs after gate closure."""
+    edge, agreement = edge_of(1), agreement_for(DAY, Faults())
+    validator, book = day_builds(DAY, agreement, 1, Faults())["validator-1"]([]), edge.bid()
+    second = edge.cheapest if is_as_bid else stiffened(edge.near, edge.cheapest, -1)
+    cache, view = validator.cache, validator.view
+    cache.problems |= {one.digest: one for one in (edge.near, second)}
+    cache.put(replace(book.tasked(1, NEAR, octets_of(edge.near.linear), 1), cheapest=second.digest))
+    view.is_open, view.bids[book.site] = True, book.digest
+    announced = cache.data_digest(1, book.site)
+    view.tasks[book.site] = TaskView(announced, ("worker-1",), {"worker-1": b"y"})
+    validator.handle(Received(agreement.home(book.site), book))
+    solved = Solved(book.site, 1, Claim(b"", b"y", "worker-1"), b"", b"")
+    effects = validator.handle(Received("worker-1", solved))
+    assert any(isinstance(one, Compute) for one in effects) == is_as_bid
