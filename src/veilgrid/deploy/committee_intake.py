@@ -263,18 +263,19 @@ class Intake:
         if agreed is None or source not in agreed.rows:
             return _answered(_stranger(source))
         last = int(after) if after is not None and after.isdecimal() else 0
-        deadline = time.monotonic() + POLL_S
+        deadline, has_waited = time.monotonic() + POLL_S, False
         while True:
             if question in self._open:
                 opening, closes = self._open[question]
                 left = closes - time.monotonic()
-                if opening.number > last and left > 0:
+                # A busy coordinator comes late to who waited; a held reading counts all the same.
+                if opening.number > last and (left > 0 or (has_waited and agreed.file.hold_s)):
                     if not agreed.file.hold_s:
                         await asyncio.sleep(turn_s(agreed, source) - agreed.file.window_s + left)
                     return _json(self._offer(agreed, source, opening, closes), 200)
             try:
                 async with asyncio.timeout(deadline - time.monotonic()):
-                    await self._changed[question].wait()
+                    has_waited = await self._changed[question].wait()
             except TimeoutError:
                 return Response(status_code=204)
 
