@@ -11,7 +11,7 @@ from scipy import optimize
 
 from strategies import scenarios
 from veilgrid.coordination._neighbour_local import polygon, polygon_minimum
-from veilgrid.coordination._neighbour_message import unpacked
+from veilgrid.coordination.doubles import floats_of
 from veilgrid.coordination.neighbour import NeighbourSettings, plan_neighbour
 from veilgrid.coordination.outcome import Progress, RunStatus
 from veilgrid.coordination.reference import central
@@ -297,4 +297,4 @@ def test_polygon_minimum_is_the_minimum(seed: int, reach: float) -> None:
 
 @pytest.mark.parametrize("content", [b"", b"1234567", bytes(8 * 5), np.full(6, np.nan).tobytes()])
 def test_arrays_of_the_wrong_size_or_value_are_refused(content: bytes) -> None:
-    assert unpacked(content, 2, 3) is None
+    assert floats_of(content, 2, 3) is None

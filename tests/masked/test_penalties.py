@@ -3,13 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
+from veilgrid.coordination.doubles import octets_of
 from veilgrid.grid.folders import open_scenario
 from veilgrid.ledger.day_view import TaskView
 from veilgrid.machine import Compute, Received
 from veilgrid.masked.edge import EdgeDevice
 from veilgrid.masked.mask import MaskOptions
 from veilgrid.masked.mask_site import site_form
-from veilgrid.masked.message import NEAR, Solved, octets_of
+from veilgrid.masked.message import NEAR, Solved
 from veilgrid.masked.task import Claim, stiffened
 from veilgrid.masked.worker import ProblemCache
 from veilgrid.secret import SeededRandomness

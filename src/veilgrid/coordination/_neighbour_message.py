@@ -3,7 +3,7 @@
 import msgspec
 import numpy as np
 
-from veilgrid.grid.network import Floats
+from veilgrid.coordination.doubles import octets_of
 
 
 class Weights(msgspec.Struct, frozen=True, tag=True):
@@ -40,19 +40,6 @@ class SubtreeResiduals(msgspec.Struct, frozen=True, tag="Judged"):
 Message = Weights | Copies | SubtreeResiduals
 
 
-def packed(values: Floats) -> bytes:
-    """Array to bytes."""
-    return np.ascontiguousarray(values, dtype="<f8").tobytes()
-
-
-def unpacked(content: bytes, rows: int, count: int) -> Floats | None:
-    """Bytes to a finite (rows, count) array; ``None`` if they are no such array."""
-    if len(content) != 8 * rows * count:
-        return None
-    values = np.frombuffer(content, dtype="<f8").reshape(rows, count).astype(np.float64)
-    return values if bool(np.isfinite(values).all()) else None
-
-
 def edge_traffic(
     edge_count: int, interval_count: int, rows: list[tuple[int, int]], status: str
 ) -> tuple[int, int]:
@@ -61,7 +48,7 @@ def edge_traffic(
     ``rows`` holds, for each iteration, how many inner products go up and how many weights come
     down; the last iteration's weights are replaced by ``status``, empty = the run did not end.
     """
-    blank = packed(np.zeros((3, interval_count)))
+    blank = octets_of(np.zeros((3, interval_count)))
     messages = size = 0
     for iteration, (row, weights) in enumerate(rows, start=1):
         is_last = iteration == len(rows) and bool(status)

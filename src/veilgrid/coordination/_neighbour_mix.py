@@ -11,12 +11,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from veilgrid.coordination.accelerate import mixing_weights
+from veilgrid.coordination.accelerate import GROWTH_MAX, mixing_weights
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats
-
-GUARD = 2.0
-"""A mixed iterate whose residual is this many times the last one's is taken back."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -133,7 +130,7 @@ class Mixer:
             Inner products of the newest residual with the remembered ones, itself last.
         """
         size = float(row[-1])
-        if self._is_mixed and not size <= GUARD**2 * self._last:
+        if self._is_mixed and not size <= GROWTH_MAX**2 * self._last:
             self._gram = np.zeros((0, 0))
             self._last, self._is_mixed = np.inf, False
             return np.zeros(0)

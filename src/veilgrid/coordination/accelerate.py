@@ -21,6 +21,25 @@ BALANCE_FACTOR = 4.0
 STRETCH_MAX = 1024.0
 """Longest stride through a drift, in plain steps."""
 
+GROWTH_MAX = 2.0
+"""Growth of the residual that takes a mixing back."""
+
+DRIFT_MIN = 0.8
+"""Mixed over plain residual from which the map drifts."""
+
+REACH_MAX = 20.0
+"""Longest way of a mixture from the plain step, in plain steps; in a drift the mixture is nearly
+undetermined and would jump anywhere."""
+
+
+def guarded(length: float, drift: float, residual: float, stretch: float) -> tuple[float, float]:
+    """Return which share of the way to a mixture is gone, and the next stretch (1: no drift).
+
+    ``length`` is that of the way; ``drift`` and ``residual`` those of the mixed and the plain step.
+    """
+    reach = REACH_MAX * residual / length if length > REACH_MAX * residual else 1.0
+    return reach, 1.0 if drift <= DRIFT_MIN * residual else min(2.0 * stretch, STRETCH_MAX)
+
 
 def mixing_weights(gram: Floats, regularisation: float = 1e-10) -> Floats:
     """Return weights that sum to one and make the mixed residual small.
@@ -180,25 +199,10 @@ class GuardedAnderson:
         Past pairs to mix; 1 = plain iteration.
     interval : >= 1
         Steps from one mixing to the next.
-    growth_max : >= 1
-        Growth of the residual that takes a step back.
-    drift_min : in (0, 1]
-        Mixed over plain residual from which the map drifts.
-    reach_max : > 0
-        Longest way of a mixture from the plain step, in plain steps; in a drift the mixture is
-        nearly undetermined and would jump anywhere.
     """
 
-    def __init__(
-        self,
-        memory: int,
-        interval: int = 1,
-        growth_max: float = 2.0,
-        drift_min: float = 0.8,
-        reach_max: float = 20.0,
-    ) -> None:
+    def __init__(self, memory: int, interval: int = 1) -> None:
         self._mixer, self._memory, self._interval = Anderson(memory), memory, interval
-        self._growth_max, self._drift_min, self._reach_max = growth_max, drift_min, reach_max
         self._plain: Floats | None = None
         self._residual = np.inf
         self._stretch = 1.0
@@ -225,7 +229,7 @@ class GuardedAnderson:
             return point + step
         residual = _length(step)
         plain, self._plain = self._plain, None
-        if plain is not None and residual > self._growth_max * self._residual:
+        if plain is not None and residual > GROWTH_MAX * self._residual:
             self._mixer.forget()
             self._stretch = 1.0
             return plain
@@ -236,11 +240,9 @@ class GuardedAnderson:
             return image
         mixed, drift = self._mixer.mix()
         self._plain, self._residual = image, residual
-        length = _length(mixed - image)
-        if length > self._reach_max * residual:
-            mixed = image + (self._reach_max * residual / length) * (mixed - image)
-        if _length(drift) <= self._drift_min * residual:
-            self._stretch = 1.0
-            return mixed
-        self._stretch = min(2.0 * self._stretch, STRETCH_MAX)
-        return mixed + self._stretch * drift
+        reach, self._stretch = guarded(
+            _length(mixed - image), _length(drift), residual, self._stretch
+        )
+        if reach < 1.0:
+            mixed = image + reach * (mixed - image)
+        return mixed + self._stretch * drift if self.is_striding else mixed

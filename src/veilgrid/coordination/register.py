@@ -21,6 +21,7 @@ from veilgrid.coordination.alike import (
     power_of_two_above,
     shared_impedance,
 )
+from veilgrid.coordination.doubles import octets_of
 from veilgrid.errors import invariant
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
@@ -267,7 +268,7 @@ class Register:
         ]
         found = hashlib.sha256()
         for part in parts:
-            found.update(np.ascontiguousarray(part, dtype="<f8").tobytes())
+            found.update(octets_of(part))
         return found.digest()
 
     @cached_property

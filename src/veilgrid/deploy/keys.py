@@ -152,7 +152,7 @@ class KeyFolder:
         """
         chosen = self._chosen(nodes)
         elsewhere = self._asked()
-        advice = "let it leave and join again at a checkpoint"
+        advice = "a validator with another key needs a new deployment"
         findings = [
             Finding(one.node, "is a validator, which the ledger knows by its key", advice)
             for one in chosen

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from veilgrid.coordination.doubles import doubles_in, octets_of
 from veilgrid.coordination.outcome import (
     Coordination,
     Interrupted,
@@ -131,7 +132,7 @@ def sealed_specs(
             agreed,
             packed,
             {bus: pack_site(day.sites[bus]) for bus in buses},
-            {bus: alone[bus].astype("<f8").tobytes() for bus in buses},
+            {bus: octets_of(alone[bus]) for bus in buses},
             {bus: keys.site_seeds[bus].reveal_to(me) for bus in buses},
             {bus: keys.sites[bus].salt_key.reveal_to(me) for bus in buses},
             None if start is None else _part(start, buses),
@@ -165,7 +166,7 @@ def sealed_specs(
 def _part(last_states: SplittingStates, buses: list[int]) -> SplittingStates:
     """Return the part of some buses of where sites stood."""
     own = [bus for bus in last_states.own if bus in set(buses)]
-    values = np.frombuffer(last_states.values, "<f8").reshape(4, len(last_states.own), -1)
+    values = doubles_in(last_states.values).reshape(4, len(last_states.own), -1)
     places = [last_states.own.index(bus) for bus in own]
     return SplittingStates(own, np.ascontiguousarray(values[:, places]).tobytes())
 
@@ -173,15 +174,13 @@ def _part(last_states: SplittingStates, buses: list[int]) -> SplittingStates:
 def _joined(parts: list[SplittingStates]) -> SplittingStates:
     """Return where all sites stood, from what each process says."""
     pairs = [
-        (bus, np.frombuffer(part.values, "<f8").reshape(4, len(part.own), -1)[:, place])
+        (bus, doubles_in(part.values).reshape(4, len(part.own), -1)[:, place])
         for part in parts
         for place, bus in enumerate(part.own)
     ]
     pairs.sort(key=lambda pair: pair[0])
     values = np.stack([values for _, values in pairs], axis=1)
-    return SplittingStates(
-        [bus for bus, _ in pairs], np.ascontiguousarray(values, dtype="<f8").tobytes()
-    )
+    return SplittingStates([bus for bus, _ in pairs], octets_of(values))
 
 
 @dataclass

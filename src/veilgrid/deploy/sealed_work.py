@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-import numpy as np
 from nacl.signing import SigningKey, VerifyKey
 
+from veilgrid.coordination.doubles import doubles_in
 from veilgrid.deploy.attested import PolicyAssessor, quote_by
 from veilgrid.deploy.attested_day import attested
 from veilgrid.deploy.hosted import Part
@@ -144,9 +144,7 @@ def sealed(settings: Settings) -> Work:
         return [
             planned(
                 site,
-                np.frombuffer(found.setpoints[bus], "<f8")
-                if bus in found.setpoints
-                else site.uncontrolled,
+                doubles_in(found.setpoints[bus]) if bus in found.setpoints else site.uncontrolled,
                 known.registered.base_mva,
                 payment=found.payments.get(bus),
                 cost_alone=known.costs_alone[bus],

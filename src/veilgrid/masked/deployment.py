@@ -9,13 +9,13 @@ from typing import Any
 
 import msgspec
 
+from veilgrid.coordination.doubles import floats_of, octets_of
 from veilgrid.coordination.packing import pack_public, pack_site, unpack_public, unpack_site
 from veilgrid.coordination.public_day import PublicDay, costs_alone
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day_client import LedgerAgreement, Patience
 from veilgrid.machine import NodeId
-from veilgrid.masked.message import floats_of, octets_of
 from veilgrid.masked.operator import Fallback, Operator
 from veilgrid.masked.site import EdgeDevices
 from veilgrid.masked.validator import Validator

@@ -14,6 +14,7 @@ from functools import cached_property
 import numpy as np
 from scipy import linalg, sparse, special
 
+from veilgrid.coordination.doubles import octets_of
 from veilgrid.errors import invariant
 from veilgrid.qp.problem import Floats
 from veilgrid.secret import Randomness, Secret
@@ -120,7 +121,7 @@ class MaskedProblem:
     @cached_property
     def octets(self) -> bytes:
         """H', G', h' as they are stored beside the ledger, little-endian doubles."""
-        return b"".join(_octets(part) for part in (self.quadratic, self.matrix, self.bound))
+        return b"".join(octets_of(part) for part in (self.quadratic, self.matrix, self.bound))
 
     @cached_property
     def digest(self) -> bytes:
@@ -129,13 +130,9 @@ class MaskedProblem:
         return hashlib.sha256(b"masked problem 1 " + shape + self.octets).digest()
 
 
-def _octets(values: Floats) -> bytes:
-    return np.ascontiguousarray(values, dtype="<f8").tobytes()
-
-
 def linear_digest(problem: bytes, linear: Floats) -> bytes:
     """Return the digest of one iteration's task: the problem's digest and its c'."""
-    return hashlib.sha256(b"masked task 1 " + problem + _octets(linear)).digest()
+    return hashlib.sha256(b"masked task 1 " + problem + octets_of(linear)).digest()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -159,7 +156,7 @@ class RecoveryRows:
     def digest(self) -> bytes:
         """SHA-256, by which rows are registered."""
         return hashlib.sha256(
-            b"recovery rows 1 " + _octets(self.matrix) + _octets(self.offset)
+            b"recovery rows 1 " + octets_of(self.matrix) + octets_of(self.offset)
         ).digest()
 
 

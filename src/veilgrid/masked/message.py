@@ -7,10 +7,8 @@ the operator, as far as validators and sites can check them.
 from typing import Final
 
 import msgspec
-import numpy as np
 
 from veilgrid.coordination.loop import Ask
-from veilgrid.grid.network import Floats
 from veilgrid.ledger.day_message import MESSAGES as DAY_MESSAGES
 from veilgrid.ledger.day_message import ClientRecord
 from veilgrid.ledger.journalled import RECORDS as LEDGER_RECORDS
@@ -357,24 +355,3 @@ class Closed(msgspec.Struct, frozen=True, tag=True):
 
     iteration: int
     settlement: bytes
-
-
-def octets_of(values: Floats) -> bytes:
-    """Write an array as little-endian doubles."""
-    return np.ascontiguousarray(values, dtype="<f8").tobytes()
-
-
-def floats_of(octets: bytes, *shape: int) -> Floats | None:
-    """Read an array of this shape, None if it is none; -1 stands for one unknown length."""
-    if len(octets) % 8:
-        return None
-    flat = np.frombuffer(octets, dtype="<f8")
-    known = int(np.prod([length for length in shape if length >= 0]))
-    if -1 in shape:
-        if known == 0 or len(flat) % known:
-            return None
-    elif len(flat) != known:
-        return None
-    if not bool(np.isfinite(flat).all()):
-        return None
-    return flat.reshape(shape).copy()

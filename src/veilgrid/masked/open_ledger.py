@@ -20,6 +20,7 @@ import msgspec
 import numpy as np
 
 from veilgrid.coordination.certify import certify
+from veilgrid.coordination.doubles import doubles_in, octets_of
 from veilgrid.coordination.exchange import ExchangeState, Metric
 from veilgrid.coordination.loop import Ask, LocalSites
 from veilgrid.coordination.neighbour import NeighbourSettings, plan_neighbour
@@ -84,7 +85,7 @@ def bid_octets(site: Site) -> bytes:
         site.load_p,
         site.load_q,
     )
-    body = b"".join(np.ascontiguousarray(part, dtype="<f8").tobytes() for part in parts)
+    body = b"".join(octets_of(part) for part in parts)
     return str(site.name).encode() + b"\x00" + body
 
 
@@ -101,8 +102,8 @@ def signed_plan(day: Day, outcome: Coordination, worker: str, signer: Signer) ->
     plan = SignedPlan(
         bids=bids_digest(day),
         setpoints=tuple(np.rint(x / QUANTUM).astype("<i8").tobytes() for x in outcome.setpoints),
-        price_p=np.ascontiguousarray(outcome.price_p, dtype="<f8").tobytes(),
-        price_q=np.ascontiguousarray(outcome.price_q, dtype="<f8").tobytes(),
+        price_p=octets_of(outcome.price_p),
+        price_q=octets_of(outcome.price_q),
         worker=worker,
     )
     return msgspec.structs.replace(plan, signature=signer.sign(PLAN_DOMAIN, plan.signed))
@@ -117,8 +118,8 @@ def opened_plan(day: Day, plan: SignedPlan, outcome: Coordination) -> Coordinati
             np.clip(np.frombuffer(part, dtype="<i8") * QUANTUM, site.lower, site.upper)
             for site, part in zip(day.sites, plan.setpoints, strict=True)
         ],
-        price_p=np.frombuffer(plan.price_p, dtype="<f8").reshape(shape).copy(),
-        price_q=np.frombuffer(plan.price_q, dtype="<f8").reshape(shape).copy(),
+        price_p=doubles_in(plan.price_p).reshape(shape).copy(),
+        price_q=doubles_in(plan.price_q).reshape(shape).copy(),
     )
 
 
@@ -291,7 +292,7 @@ class RecordedSites(LocalSites):
             for site, x, demand in zip(self._bids, said.setpoints, said.demand_p, strict=True)
             if float(np.max(np.abs(site.demand_p(x) - demand))) > BALANCE_MAX
         ]
-        octets = [np.ascontiguousarray(x, dtype="<f8").tobytes() for x in said.setpoints]
+        octets = [octets_of(x) for x in said.setpoints]
         digest = digest_of_records([*octets, said.demand_p.tobytes(), said.demand_q.tobytes()])
         is_taken = self._chain.close_step(
             digest, entry.primal, entry.dual, is_last=is_last, is_accepted=not wrong

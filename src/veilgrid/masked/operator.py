@@ -6,6 +6,7 @@ from typing import Any
 
 import numpy as np
 
+from veilgrid.coordination.doubles import floats_of, octets_of
 from veilgrid.coordination.public_day import PublicDay
 from veilgrid.errors import invariant
 from veilgrid.grid.acflow import ac_flow
@@ -62,8 +63,6 @@ from veilgrid.masked.message import (
     Solved,
     StepEnded,
     Tasked,
-    floats_of,
-    octets_of,
 )
 from veilgrid.masked.session import Session
 from veilgrid.masked.task import site_gap_of

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 import numpy as np
 
+from veilgrid.coordination.doubles import floats_of, octets_of
 from veilgrid.coordination.exchange import (
     Balance,
     Coordinator,
@@ -30,8 +31,6 @@ from veilgrid.masked.message import (
     Offered,
     StepReport,
     Tasked,
-    floats_of,
-    octets_of,
 )
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 
 from veilgrid.coordination.accelerate import IntervalBalance
+from veilgrid.coordination.doubles import floats_of, octets_of
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.ledger.day_client import (
@@ -51,8 +52,6 @@ from veilgrid.masked.message import (
     Offered,
     ProblemData,
     Solved,
-    floats_of,
-    octets_of,
 )
 from veilgrid.masked.worker import solution_of
 from veilgrid.secret import Randomness

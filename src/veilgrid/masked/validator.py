@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from veilgrid.coordination.doubles import floats_of
 from veilgrid.coordination.network_step import NetworkStep
 from veilgrid.coordination.public_day import PublicDay
 from veilgrid.grid.lindistflow import flows
@@ -49,7 +50,6 @@ from veilgrid.masked.message import (
     Solved,
     StepReport,
     Tasked,
-    floats_of,
 )
 from veilgrid.masked.task import SolveTask, WorkerSolution, refusal, site_gap_of
 from veilgrid.masked.worker import ProblemCache, solution_of

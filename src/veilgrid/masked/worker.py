@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 
 from veilgrid.coordination.accelerate import IntervalBalance
+from veilgrid.coordination.doubles import floats_of
 from veilgrid.ledger.day_client import AGAIN, LedgerAgreement, LedgerClient, bus_of, send_all
 from veilgrid.ledger.day_view import TaskView
 from veilgrid.ledger.operation import Solve
@@ -33,7 +34,6 @@ from veilgrid.masked.message import (
     ProblemData,
     Solved,
     Tasked,
-    floats_of,
 )
 from veilgrid.masked.task import (
     SolveTask,

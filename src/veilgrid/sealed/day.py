@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from veilgrid.coordination.doubles import doubles_in
 from veilgrid.coordination.exchange import ExchangeSettings
 from veilgrid.coordination.outcome import (
     Coordination,
@@ -322,11 +323,11 @@ def coordination_of(
     price_p = np.zeros((len(day.sites), day.interval_count))
     price_q = np.zeros_like(price_p)
     for bus in found.price_p:
-        price_p[bus] = np.frombuffer(found.price_p[bus], "<f8")
-        price_q[bus] = np.frombuffer(found.price_q[bus], "<f8")
+        price_p[bus] = doubles_in(found.price_p[bus])
+        price_q[bus] = doubles_in(found.price_q[bus])
     setpoints = list(day.uncontrolled)
     for bus, x in found.setpoints.items():
-        setpoints[bus] = np.frombuffer(x, "<f8")
+        setpoints[bus] = doubles_in(x)
     status = RunStatus(public["status"])
     certificate = public["certificate"]
     outcome = Coordination(

@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
-import numpy as np
 
+from veilgrid.coordination.doubles import doubles_in
 from veilgrid.coordination.packing import unpack_public, unpack_site
 from veilgrid.machine import NodeId
 from veilgrid.sealed.keys import SiteKeys
@@ -155,7 +155,7 @@ def build_sites(
         arguments.agreed.agreement(),
         TaskSchedule.of(public),
         sites,
-        {bus: np.frombuffer(x, "<f8") for bus, x in arguments.plans_alone.items()},
+        {bus: doubles_in(x) for bus, x in arguments.plans_alone.items()},
         keys=keys,
         randomness=randomness,
         executor=ThreadPoolExecutor(2),

@@ -13,7 +13,7 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.coordination.accelerate import STRETCH_MAX, mixing_weights
+from veilgrid.coordination.accelerate import GROWTH_MAX, guarded, mixing_weights
 from veilgrid.grid.network import Floats
 
 BACK: Final = "back"
@@ -46,16 +46,8 @@ class Mixture:
 class MixingRule:
     """The public half: which products are asked for, and what follows from their sums."""
 
-    def __init__(
-        self,
-        memory: int,
-        interval: int,
-        growth_max: float = 2.0,
-        drift_min: float = 0.8,
-        reach_max: float = 20.0,
-    ) -> None:
+    def __init__(self, memory: int, interval: int) -> None:
         self._memory, self._interval = memory, interval
-        self._growth_max, self._drift_min, self._reach_max = growth_max, drift_min, reach_max
         self._past = 0
         self._step = 0
         self._has_plain = self._is_back = False
@@ -96,7 +88,7 @@ class MixingRule:
     def judge(self, square: float) -> None:
         """Learn how long the step after a mixing was: much longer takes the mixing back."""
         self._has_plain = False
-        self._is_back = math.sqrt(max(square, 0.0)) > self._growth_max * self._residual
+        self._is_back = math.sqrt(max(square, 0.0)) > GROWTH_MAX * self._residual
 
     @property
     def product_count(self) -> int:
@@ -120,13 +112,9 @@ class MixingRule:
         length = max(float(weights[:-1] @ apart @ weights[:-1]), 0.0) ** 0.5
         drift = max(float(weights @ gram @ weights), 0.0) ** 0.5
         self._has_plain, self._residual = True, residual
-        is_far = length > self._reach_max * residual
-        reach = self._reach_max * residual / length if is_far else 1.0
-        if drift <= self._drift_min * residual:
-            self._stretch = 1.0
-            return Mixture(MIX, tuple(weights.tolist()), reach, 0.0)
-        self._stretch = min(2.0 * self._stretch, STRETCH_MAX)
-        return Mixture(MIX, tuple(weights.tolist()), reach, self._stretch)
+        reach, self._stretch = guarded(length, drift, residual, self._stretch)
+        stride = self._stretch if self.is_striding else 0.0
+        return Mixture(MIX, tuple(weights.tolist()), reach, stride)
 
 
 def _symmetric(upper: list[float], size: int) -> Floats:

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 import numpy as np
 
+from veilgrid.coordination.doubles import octets_of
 from veilgrid.coordination.register import FACTOR_BITS, POWER_BITS, Integers
 from veilgrid.coordination.shape import Shape
 from veilgrid.coordination.site_step import SiteAnswer
@@ -75,10 +76,7 @@ STATES_KEPT_INTERVAL: Final = 4
 
 
 def _octets(own: list[int], arrays: Floats | list[Floats]) -> dict[int, bytes]:
-    return {
-        bus: np.ascontiguousarray(one, dtype="<f8").tobytes()
-        for bus, one in zip(own, arrays, strict=True)
-    }
+    return {bus: octets_of(one) for bus, one in zip(own, arrays, strict=True)}
 
 
 class SiteGroup:

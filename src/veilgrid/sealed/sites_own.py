@@ -11,6 +11,7 @@ from typing import Final
 import numpy as np
 
 from veilgrid.coordination.accelerate import IntervalBalance
+from veilgrid.coordination.doubles import doubles_in, octets_of
 from veilgrid.coordination.register import POWER_BITS, PRICE_HEARD, Integers, Register, power_steps
 from veilgrid.coordination.site_step import SiteSteps
 from veilgrid.grid.network import Floats
@@ -149,11 +150,11 @@ class OwnSites:
     def packed(self) -> bytes:
         """Return targets and prices as octets of float64: no penalty is in them."""
         values = np.concatenate([self.targets, np.stack([self.price_p, self.price_q])])
-        return np.ascontiguousarray(values, dtype="<f8").tobytes()
+        return octets_of(values)
 
     def restore(self, octets: bytes) -> bool:
         """Go on from what :meth:`packed` returned; return whether it is of these sites."""
-        values, shape = np.frombuffer(octets, "<f8"), (4, *self.price_p.shape)
+        values, shape = doubles_in(octets), (4, *self.price_p.shape)
         if values.size != np.prod(shape):
             return False
         targets, (price_p, price_q) = np.split(values.reshape(shape).copy(), 2)

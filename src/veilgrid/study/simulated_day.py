@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from veilgrid.coordination.doubles import floats_of
 from veilgrid.coordination.packing import unpack_public, unpack_site
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -24,7 +25,7 @@ from veilgrid.masked.deployment import (
     operator_arguments,
     validator_arguments,
 )
-from veilgrid.masked.message import MESSAGES, DayResult, MaskSeed, floats_of
+from veilgrid.masked.message import MESSAGES, DayResult, MaskSeed
 from veilgrid.masked.site import EdgeDevices
 from veilgrid.masked.worker import Worker
 from veilgrid.runtime.simulator.cast import Replaying, Twins
