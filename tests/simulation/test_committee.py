@@ -80,6 +80,7 @@ def twins(machine: Machine, member: CommitteeMember, rng: random.Random) -> Mach
         intake_ns=member._intake_ns,
         patience_ns=member._patience_ns,
         patience_count=member._patience_count,
+        mailbox_of=member._mailbox_of,
     )
     names = [*member.terms.parties, COORDINATOR]
     side = set(rng.sample(names, len(names) // 2)) | {COORDINATOR}
