@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import random
 import re
+import select
 import socket
 import ssl
 import struct
@@ -600,5 +601,19 @@ def test_a_peer_that_leaves_the_directory_is_cut_off(tmp_path: Path) -> None:
             one.say(B, 1)
             await refusal(one)
             assert other.received == []
+
+    real(main())
+
+
+def test_a_caller_that_is_accepted_as_the_endpoint_closes_is_hung_up_on(tmp_path: Path) -> None:
+    async def main() -> None:
+        node = Node(B, tmp_path, peers=[peer(A)])
+        with socket.create_connection(("127.0.0.1", node.endpoint.listen()), timeout=5) as caller:
+            select.select([node.endpoint._listener], [], [], 5)
+            node.endpoint._accept()
+            (accepted,) = node.endpoint._handshakes.values()
+            await node.endpoint.close()  # The handshake's task has not had a turn yet.
+            assert accepted.fileno() == -1
+            assert caller.recv(1) == b""
 
     real(main())

@@ -155,7 +155,7 @@ class Endpoint:
         self._links: dict[NodeId, Link] = {}
         self._diallers: dict[NodeId, _Dialler] = {}
         self._connections: set[Connection] = set()
-        self._handshakes: set[asyncio.Task[None]] = set()
+        self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
         self._accept_buckets: dict[str, Bucket] = {}
         self._listener: socket.socket | None = None
         self._dirty: set[Link] = set()
@@ -391,8 +391,12 @@ class Endpoint:
                 sock.close()
                 continue
             task = self.loop.create_task(self._welcome(sock))
-            self._handshakes.add(task)
-            task.add_done_callback(self._handshakes.discard)
+            self._handshakes[task] = sock
+            task.add_done_callback(self._end_handshake)
+
+    def _end_handshake(self, task: "asyncio.Task[None]") -> None:
+        """Close the socket of a task that was cancelled before it began; else TLS has taken it."""
+        self._handshakes.pop(task).close()
 
     def _may_come(self, address: str) -> bool:
         """Return whether ``address`` may connect once more now."""
