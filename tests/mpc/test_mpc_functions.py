@@ -279,3 +279,15 @@ def test_nothing_at_all_is_compared_and_divided_like_anything_else(n: int, degre
         return opened, signs
 
     assert on_shares(n, degree, function, [1]) == ([], [])
+
+
+@pytest.mark.parametrize("bits", [1, 2, 3, 4, 5, 7, 15, 22, 23, 30, 31, 46, 47, 62, 63, 78])
+def test_carries_cross_every_block_of_a_comparison_whatever_its_width(bits: int) -> None:
+    """Next to zero and to each power of two, a carry runs through all places above or below."""
+    powers = [2**place - off for place in range(bits) for off in (0, 1)]
+    values = [*powers, *(-one for one in powers), 2**bits - 1, 1 - 2**bits] * 8
+
+    def signs(mpc: Any, x: Shares) -> Any:
+        return (yield from mpc.open_negative(x))
+
+    assert on_shares(3, 1, signs, values, 2**bits - 1) == [int(one < 0) for one in values]

@@ -153,6 +153,34 @@ def save_carry(engine: Arithmetic, terms: list[Words]) -> Steps[tuple[Words, Wor
     return terms[0], terms[1]
 
 
+def carry_out(engine: Arithmetic, u: Words, v: Words) -> Steps[Words]:
+    """Return the carry out of the sum of two numbers: (plane, word, 3) twice gives (word, 3).
+
+    Within a block of planes the carry ripples, with two gates a plane where a tree takes three.
+    """
+    size = _block_size(len(u))
+    generate = yield from engine.both(u[::size], v[::size])
+    propagate = u[::size] ^ v[::size]
+    for place in range(1, size):
+        a, b = u[place::size], v[place::size]
+        count, carry = len(a), generate[: len(a)]
+        # Nobody asks what the lowest block propagates.
+        left = np.concatenate([a ^ carry, propagate[1:count]])
+        joined = yield from engine.both(left, np.concatenate([b ^ carry, a[1:] ^ b[1:]]))
+        generate = np.concatenate([joined[:count] ^ carry, generate[count:]])
+        propagate[1:count] = joined[count:]
+    return (yield from top_carry(engine, generate, propagate))
+
+
+def _block_size(planes: int) -> int:
+    """Return the most planes a block with which a carry takes no more rounds than by a tree."""
+
+    def rounds(size: int) -> int:
+        return size + ((planes - 1) // size).bit_length()
+
+    return max(size for size in (1, 2, 3) if size <= planes and rounds(size) <= rounds(1))
+
+
 def top_carry(engine: Arithmetic, generate: Words, propagate: Words) -> Steps[Words]:
     """Return the carry out of all planes: (plane, word, 3) twice gives (word, 3)."""
     while generate.shape[0] > 1:
@@ -225,10 +253,8 @@ def _top_bits(engine: Arithmetic, split: _Split, bits: int, dropped: int = 0) ->
     """
     terms = [planes[dropped:] for planes in _planes(engine, split, bits + 1)]
     u, v = yield from save_carry(engine, terms)
-    generate = yield from engine.both(u[:-1], v[:-1])
-    half = u ^ v
-    carry = yield from top_carry(engine, generate, half[:-1])
-    top: Words = half[-1] ^ carry
+    carry = yield from carry_out(engine, u[:-1], v[:-1])
+    top: Words = u[-1] ^ v[-1] ^ carry
     return top ^ _ones(engine, top)
 
 
