@@ -11,9 +11,12 @@ from test_mpc_party import Denying, Liar
 from veilgrid.machine import NodeId
 from veilgrid.mpc import client
 from veilgrid.mpc.bulk import bulk_intake
+from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field import PRIME_FIELD
 from veilgrid.mpc.message import Aborted, Finished
-from veilgrid.mpc.padded import open_padded, read_padded
+from veilgrid.mpc.padded import carried, open_padded, read_padded, taken_up
+from veilgrid.mpc.prss import derive_keys, keyring_of
+from veilgrid.mpc.workload import lockstep
 from veilgrid.secret import Secret, SeededRandomness
 
 
@@ -126,3 +129,26 @@ def test_a_wrong_product_of_one_vector_with_many_is_found() -> None:
     for name in (NodeId("p1"), NodeId("p3")):
         assert isinstance(decided[name], Aborted)
         assert decided[name].culprits == ["p2"]
+
+
+@pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])
+def test_what_is_carried_over_opens_again_under_the_same_keys_alone(n: int, degree: int) -> None:
+    """Any ``degree`` parties lack one key: with all others they read nothing."""
+    values, (sets, pairs) = [5, -7, 0], derive_keys(n, degree, b"attempt")
+
+    def computed(program: Any, keys: Any, session: bytes) -> Any:
+        rings = [keyring_of(me, n, degree, (keys, pairs), session) for me in range(1, n + 1)]
+        return lockstep([program(Engine(ring, lambda: bytes(32))) for ring in rings])[0]
+
+    def keep(mpc: Engine) -> Any:
+        return (yield from mpc.open_words(carried(mpc, mpc.constant(values).data, b"step 1")))
+
+    opened = computed(keep, sets, b"first").tobytes()
+
+    def read(keys: Any, purpose: bytes) -> Any:
+        return computed(lambda mpc: mpc.open_elements(taken_up(mpc, opened, purpose)), keys, b"2")
+
+    assert read(sets, b"step 1") == values
+    guesses = [read({**sets, lacking: bytes(32)}, b"step 1") for lacking in sets]
+    for guess in [*guesses, read(sets, b"step 2")]:
+        assert min(map(abs, guess)) > 2**90

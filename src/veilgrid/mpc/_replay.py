@@ -17,7 +17,7 @@ from veilgrid.mpc._state import Program
 from veilgrid.mpc.arithmetic import CheckFailed
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field import PRIME_FIELD, Field, Words
-from veilgrid.mpc.prss import Members, Stream, client_words
+from veilgrid.mpc.prss import Members, Stream, client_words, lasting_words
 
 
 class Replayed:
@@ -50,6 +50,9 @@ class Replayed:
 
     def octal_zero(self, count: int) -> Words:
         return np.zeros((count, 3), np.uint64)
+
+    def lasting_words(self, members: Members, count: int, purpose: bytes) -> Words:  # noqa: ARG002
+        return np.zeros(count, np.uint64)
 
     def client_words(
         self,
@@ -86,7 +89,7 @@ class SetSummand(Replayed):
         super().__init__(n, degree)
         self.sets, self.me = [members], members[0]
         self._stream = Stream(key, b"set" + bytes(members) + session)
-        self._seeds = seeds
+        self._key, self._seeds = key, seeds
 
     def known(self, field: Field, members: Members, vector: Words) -> Words:
         return vector if members == self.sets[0] else field.zeros(vector.shape[0])
@@ -105,6 +108,9 @@ class SetSummand(Replayed):
 
     def octal_random(self, count: int) -> Words:
         return self._stream.words(3 * count).reshape(count, 3)
+
+    def lasting_words(self, members: Members, count: int, purpose: bytes) -> Words:
+        return lasting_words(self._key, members, count, purpose)
 
     def client_words(
         self, client: str, members: Members, count: int, purpose: bytes = b""

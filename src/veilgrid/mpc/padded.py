@@ -77,19 +77,22 @@ def padded(
     return total
 
 
-def padded_by_all(
-    mpc: Engine, mailbox: Mailbox, clients: Sequence[str], data: Words, purpose: bytes
-) -> Words:
-    """Return shares (number, word) behind the pads of all clients together.
+def carried(mpc: Engine, data: Words, purpose: bytes) -> Words:
+    """Return shares (number, word) behind pads from the parties' own keys, which nobody knows.
 
-    Nobody can take them off alone; on shares, the same pads come off again.
+    What opens like this a later session under the same keys takes up with :func:`taken_up`. Pads
+    for one ``purpose`` must hide one thing only.
     """
-    for members, words in _pads(mpc, mailbox, clients, [len(data)] * len(clients), purpose):
-        joint = PRIME_FIELD.zeros(len(data))
-        for one in words:
-            joint = PRIME_FIELD.add(joint, one)
-        data = PRIME_FIELD.add(data, mpc.source.known(PRIME_FIELD, members, joint))
+    for members in mpc.source.sets:
+        pads = PRIME_FIELD.from_words(mpc.source.lasting_words(members, data.size, purpose))
+        data = PRIME_FIELD.add(data, mpc.source.known(PRIME_FIELD, members, pads))
     return data
+
+
+def taken_up(mpc: Engine, opened: bytes, purpose: bytes) -> Words:
+    """Return shares of what opened as :func:`carried`; nothing is said."""
+    public = mpc.source.constant(PRIME_FIELD.from_words(words_of(opened)))
+    return PRIME_FIELD.subtract(public, carried(mpc, PRIME_FIELD.zeros(len(public)), purpose))
 
 
 def _pads(

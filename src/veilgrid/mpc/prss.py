@@ -75,6 +75,11 @@ def client_words(seed: bytes, members: Members, count: int, purpose: bytes = b""
     return np.frombuffer(encryptor.update(bytes(8 * count)), "<u8").astype(np.uint64, copy=False)
 
 
+def lasting_words(key: bytes, members: Members, count: int, purpose: bytes) -> Words:
+    """Return the words that a set's key stands for under a purpose, whatever the session."""
+    return Stream(key, b"lasting" + bytes(members) + purpose).words(count)
+
+
 class Keyring:
     """The keys that one party holds in one session.
 
@@ -100,6 +105,7 @@ class Keyring:
             members: Stream(set_keys[members], b"set" + bytes(members) + session)
             for members in self.sets
         }
+        self._set_keys = dict(set_keys)
         self._pairs = {
             pair: Stream(key, b"pair" + bytes(pair) + session) for pair, key in pair_keys.items()
         }
@@ -133,6 +139,10 @@ class Keyring:
     def raw(self, members: Members, count: int) -> Words:
         """Return the next ``count`` words of the key of ``members``."""
         return self._sets[members].words(count)
+
+    def lasting_words(self, members: Members, count: int, purpose: bytes) -> Words:
+        """Return words of the key of ``members`` that are the same in all its sessions."""
+        return lasting_words(self._set_keys[members], members, count, purpose)
 
     def client_words(
         self, client: str, members: Members, count: int, purpose: bytes = b""

@@ -19,6 +19,7 @@ from veilgrid.coordination.shape import Shape
 from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate
 from veilgrid.mpc._round import together
 from veilgrid.mpc.field import PRIME_FIELD, Words, decode, encode, encode_words, octets_of
+from veilgrid.mpc.padded import carried, taken_up
 from veilgrid.sealed.first_state import FirstStates
 from veilgrid.sealed.shared_inputs import (
     AGENT,
@@ -216,7 +217,7 @@ def state_program(
     squares = _total(tails)
     buses = sorted(taken.vectors)
     shown = [] if squares is None else [squares.data]
-    shown.append(pads.kept(mpc, np.concatenate(step.duals)))
+    shown.append(carried(mpc, np.concatenate(step.duals), pads.purpose))
     opened, own = yield from pads.open(
         mpc, np.concatenate(shown), _by_bus(buses, _both(mpc, step, buses))
     )
@@ -260,19 +261,19 @@ class Priced:
     register, binding
         Under which it was made, and the active set that it ended with.
     kept
-        Its prices, opened behind the pads of all sites together.
-    pads
+        Its prices, opened behind pads that nobody knows.
+    session
         Of its task.
     """
 
     register: Register
     binding: Binding
     kept: bytes
-    pads: Pads
+    session: bytes
 
     def step(self, mpc: Engine) -> StepResult:
         """Return its prices on shares; nothing is said."""
-        active, duals = self.binding.active(), self.pads.taken_up(mpc, self.kept)
+        active, duals = self.binding.active(), taken_up(mpc, self.kept, self.session)
         numbers = [tuple(sorted(rows)) for rows in active.rows]
         ends = np.cumsum([1 + len(one) for one in numbers])[:-1]
         parts = [np.ascontiguousarray(part) for part in np.split(duals, ends)]
@@ -355,8 +356,8 @@ def _missed(mpc: Engine, register: Register, total: Shares, guessed: Words) -> S
     """Open what the exchange costs beyond a guess of its directions, price units."""
     exports = yield from below_zero(mpc, [total.data])
     exact = _exchange_cost(register, total, [AT_LOW if bit else AT_HIGH for bit in exports])
-    surplus = PRIME_FIELD.scale(encode([2**POWER_BITS]), PRIME_FIELD.subtract(exact, guessed))
-    return (yield from mpc.open_elements(surplus))[0] / 2.0**WIDE_BITS
+    missed = PRIME_FIELD.scale(encode([2**POWER_BITS]), PRIME_FIELD.subtract(exact, guessed))
+    return (yield from mpc.open_elements(missed))[0] / 2.0**WIDE_BITS
 
 
 def _owed_by_fixed(

@@ -102,7 +102,7 @@ class TaskSchedule:
         Cost, iterations and what opened of plans that the AC power flow refused.
     bindings, registers, state_tasks, kept
         By step of the network: its active set, the register it ran under, its task, and its prices
-        behind the pads of all sites together.
+        behind pads that nobody knows.
     """
 
     register: Register

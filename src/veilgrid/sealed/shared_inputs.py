@@ -12,7 +12,7 @@ from veilgrid.mpc import Engine, Mailbox, Shares, Steps
 from veilgrid.mpc.bounded import BoundedVector, out_of_range
 from veilgrid.mpc.field import PRIME_FIELD, Words, octets_of, words_of
 from veilgrid.mpc.intake import agree_on_submissions
-from veilgrid.mpc.padded import padded, padded_by_all
+from veilgrid.mpc.padded import padded
 
 BID: Final = "bid"
 """What a site's committed message is called."""
@@ -176,30 +176,13 @@ class Pads:
         """Return those of some buses to whose sites something can open."""
         return [bus for bus in buses if bus not in self.absent]
 
-    def kept(self, mpc: Engine, data: Words) -> Words:
-        """Return shares (number, word) behind the pads of all sites together.
-
-        What opens like this nobody can read, but a later task can go on with it on shares.
-        """
-        names = [name for name in sorted(self.bids.clients) if self._counts(name)]
-        return padded_by_all(mpc, self.bids, names, data, b"kept " + self.purpose)
-
-    def taken_up(self, mpc: Engine, opened: bytes) -> Words:
-        """Return shares of what opened behind the pads of all sites together."""
-        public = mpc.source.constant(PRIME_FIELD.from_words(words_of(opened)))
-        hidden = self.kept(mpc, PRIME_FIELD.zeros(len(public)))
-        return np.asarray(PRIME_FIELD.subtract(public, hidden))
-
-    def _counts(self, name: str) -> bool:
-        return bus_of(name) != AGENT and bus_of(name) not in self.absent
-
     def open(
         self, mpc: Engine, public: Words, own: Mapping[int, Words]
     ) -> Steps[tuple[Words, dict[int, bytes]]]:
         """Open some numbers to all, and in the same round to each bus's site its own.
 
         ``public`` and, by bus, ``own`` are shares (number, word). Returned are elements, and by
-        bus the octets that its site takes its pads off. What is for a :data:`Settlement agent` that
+        bus the octets that its site takes its pads off. What is for a settlement agent that
         takes no part opens to nobody.
         """
         is_paid = client_of(AGENT, BID) in self.bids.clients and AGENT not in self.absent

@@ -4,15 +4,21 @@ Entries of the dual keep their bounds, the substation's price follows the direct
 exchange, and no network row is exceeded. Everything is linear in shares: no message here.
 """
 
-from collections.abc import Iterable
+from bisect import bisect_right
 from dataclasses import dataclass, field
-from itertools import compress
+from itertools import accumulate, compress
 from typing import Final, Literal, NamedTuple
 
 import numpy as np
 
 from veilgrid.coordination.alike import SIDES, added
-from veilgrid.coordination.register import EXCESS_TOLERANCE, FACTOR_BITS, POWER_BITS, factors
+from veilgrid.coordination.register import (
+    EXCESS_TOLERANCE,
+    FACTOR_BITS,
+    POWER_BITS,
+    Integers,
+    factors,
+)
 from veilgrid.grid.lindistflow import POLYGON_SIDES
 from veilgrid.grid.network import Floats
 from veilgrid.mpc._prime import apply_matrix
@@ -35,31 +41,41 @@ EVERYTHING: Final = Looks()
 
 Moved = Literal["drop", "active", "reactive"]
 
+Numbers = list[int] | Integers
+
 Flagged = tuple[str, int, int, Words]
 """What is wrong, in which interval, with which row or branch, and by how much (shared)."""
 
 
 @dataclass
 class Checks:
-    """Comparisons to be made in one batch: who asks, and what is below zero if it is wrong."""
+    """Comparisons to be made in one batch: who asks, and what is below zero if it is wrong.
 
-    asked: list[tuple[str, int, int]] = field(default_factory=list)
+    Attributes
+    ----------
+    asked, values
+        Part by part: its kind with intervals and rows or branches, and its shares.
+    """
+
+    asked: list[tuple[str, Numbers, Numbers]] = field(default_factory=list)
     values: list[Words] = field(default_factory=list)
 
     def add(self, kind: str, interval: int, number: int, value: Words) -> None:
-        self.asked.append((kind, interval, number))
-        self.values.append(value.reshape(1, 2))
+        self.add_all(kind, [interval], [number], value.reshape(1, 2))
 
-    def add_all(self, kind: str, places: Iterable[tuple[int, int]], values: Words) -> None:
-        self.asked += [(kind, interval, number) for interval, number in places]
+    def add_all(self, kind: str, intervals: Numbers, numbers: Numbers, values: Words) -> None:
+        self.asked.append((kind, intervals, numbers))
         self.values.append(values)
 
     def chosen(self, bits: list[int]) -> "list[Flagged]":
         """Return those that came out below zero, with their shared values."""
-        if not any(bits):
-            return []
-        whole = np.concatenate(self.values)
-        return [(*self.asked[at], whole[[at]]) for at in compress(range(len(whole)), bits)]
+        starts = [0, *accumulate(map(len, self.values))]
+        found: list[Flagged] = []
+        for place in compress(range(len(bits)), bits):
+            part = bisect_right(starts, place) - 1
+            (kind, intervals, numbers), at = self.asked[part], place - starts[part]
+            found.append((kind, int(intervals[at]), int(numbers[at]), self.values[part][[at]]))
+        return found
 
 
 class Slacks:
@@ -217,8 +233,8 @@ class Slacks:
                 activity = PRIME_FIELD.subtract(PRIME_FIELD.zeros(len(buses)), activity)
             bounds = register.voltage_bounds(kind)[buses, times] - register.inner
             ceiling = public_words(bounds + EXCESS_TOLERANCE, POWER_BITS + FACTOR_BITS)
-            places = list(zip(times.tolist(), (kind * count + buses).tolist(), strict=True))
-            checks.add_all("row", places, PRIME_FIELD.subtract(ceiling, activity))
+            slack = PRIME_FIELD.subtract(ceiling, activity)
+            checks.add_all("row", times, kind * count + buses, slack)
 
     # -- ratings --------------------------------------------------------------------------------
 
@@ -261,7 +277,7 @@ class Slacks:
         flat = np.ascontiguousarray(flows[:, todo]).reshape(-1, 2)
         subtract, add = PRIME_FIELD.subtract, PRIME_FIELD.add
         slack = subtract(constant, flat) if sign > 0 else add(constant, flat)
-        checks.add_all("screen", [(t, bus) for bus in rated for t in todo], slack)
+        checks.add_all("screen", np.tile(todo, len(rated)), np.repeat(rated, len(todo)), slack)
 
     def side_checks(self, result: StepResult, places: list[tuple[int, int]]) -> Checks:
         """Compare all sides of some branches' polygons in some intervals."""

@@ -76,7 +76,7 @@ def program_of(
 
     def priced_in(step: int) -> Priced:
         """Return the network step of an iteration."""
-        own = Pads(bids, absent, session_of(schedule.state_tasks[step]))
+        own = session_of(schedule.state_tasks[step])
         return Priced(schedule.registers[step], schedule.bindings[step], schedule.kept[step], own)
 
     if task.kind == STATE:
