@@ -7,7 +7,7 @@ Each evaluation is exact: `central` plans what is bid, the site pays its margina
 its true costs. Devices do what was planned; hidden capacity lies idle. The load is what it truly
 is, whatever was bid, and the meter shows that: the difference from what was planned is settled
 either at the substation's tariff (bought at its price, sold at its lower one) or at the agreed
-price of the bus.
+price of the bus. With --make-whole, sites that would lose by what is bid are made whole besides.
 """
 
 import argparse
@@ -26,13 +26,15 @@ from veilgrid.coordination.certify import certify
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.coordination.public_day import SETTINGS
-from veilgrid.coordination.reference import central
+from veilgrid.coordination.reference import alone, central
 from veilgrid.errors import InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Floats
 from veilgrid.grid.scenario import Scenario
 from veilgrid.grid.site import Site, Span
+from veilgrid.plan.settlement import MICRO, settle
 
 FREE_OF_FUEL: Final = ("pv", "wind", "battery")
 """Kinds of devices whose costs an operator can know without asking."""
@@ -162,12 +164,15 @@ class Hunt:
 
     Attributes
     ----------
+    is_made_whole
+        Whether payments are those of the make-whole rule, not of marginal prices alone.
     count
         Of days that were planned so far, the truthful one left out.
     """
 
     study: Study
     bus: int
+    is_made_whole: bool = False
     count: int = 0
     tries: dict[frozenset[tuple[str, float]], Tried] = field(default_factory=dict)
 
@@ -175,6 +180,16 @@ class Hunt:
         self.truthful = central(self.study.day, self.study.limits)
         self.site = self.study.day.sites[self.bus]
         self.grow = FLAT * abs(self.study.truth.cost)
+        prices = (self.truthful.price_p, self.truthful.price_q)
+        moved = self._moved(self.study.day, self.truthful.setpoints, prices)
+        self.bill = float(self.study.truth.bears[self.bus]) + moved
+
+    def _moved(self, said: Day, setpoints: list[Floats], prices: tuple[Floats, Floats]) -> float:
+        """Return what the site pays more so that nobody loses, as far as bids tell."""
+        if not self.is_made_whole:
+            return 0.0
+        found = settle(said, setpoints, alone(said).setpoints, *prices, 0.0)
+        return found.accounts[self.bus].made_whole / MICRO
 
     def bound_times(self) -> list[int]:
         """Return intervals in which a limit moves the site's price."""
@@ -208,8 +223,8 @@ class Hunt:
             return nothing  # A device could not do what it has to.
         if outcome.status is not RunStatus.CONVERGED:
             return nothing
-        before = self.study.truth.bears[self.bus]
         prices = (outcome.price_p, outcome.price_q)
+        before = self.bill - self._moved(said, outcome.setpoints, prices)
         found = {r: settled(self.study.day, said, outcome.setpoints, prices, r) for r in RULES}
         excess = self.study.limits.excess(self.study.day.flows(outcome.setpoints))
         return Tried(
@@ -279,7 +294,7 @@ class Hunt:
         target = certify(said, self.study.limits, outcome.setpoints, *prices).target
         prices = (target.price_p, target.price_q)
         found = settled(self.study.day, said, outcome.setpoints, prices, rule)
-        return float(found.bears[self.bus])
+        return float(found.bears[self.bus]) + self._moved(said, outcome.setpoints, prices)
 
 
 def first_guesses(axes: Sequence[Axis]) -> list[tuple[float, ...]]:
@@ -301,8 +316,8 @@ def first_guesses(axes: Sequence[Axis]) -> list[tuple[float, ...]]:
 def settled(
     day: Day,
     said: Day,
-    setpoints: list["np.typing.NDArray[np.float64]"],
-    prices: tuple["np.typing.NDArray[np.float64]", "np.typing.NDArray[np.float64]"],
+    setpoints: list[Floats],
+    prices: tuple[Floats, Floats],
     rule: str,
 ) -> Reckoned:
     """Settle a plan of what was said, and the true demands' difference from it by a rule."""
@@ -365,12 +380,21 @@ def told(axes: Sequence[Axis], bid: Sequence[float]) -> str:
     return ", ".join(shown) or "the truth"
 
 
-def report(name: str, scenario: Scenario, bus_name: str, budget: int, *, is_exact: bool) -> None:
+def report(
+    name: str,
+    scenario: Scenario,
+    bus_name: str,
+    budget: int,
+    *,
+    is_exact: bool,
+    is_made_whole: bool = False,
+) -> None:
     """Print the best bids of one site."""
     day = scenario.day()
     bus = [str(site.name) for site in day.sites].index(bus_name)
     study = Study(day, Limits.of(day.network))
-    hunt, bill = Hunt(study, bus), float(study.truth.bears[bus])
+    hunt = Hunt(study, bus, is_made_whole)
+    bill = hunt.bill
     print(f"\n{name}, site {bus_name}: bears {bill:.2f} {day.currency} truthfully", end="")
     print(f", all {study.truth.cost:.2f}\n")
     print("| " + " | ".join(HEADER) + " |\n" + "|---" * len(HEADER) + "|")
@@ -403,24 +427,37 @@ def main() -> None:
     parser.add_argument("--tight", nargs="*", default=[], help="DAY:SITE, impedances times 3")
     parser.add_argument("--budget", type=int, default=300, help="evaluations a stage, at most")
     parser.add_argument("--exact", action="store_true", help="leave the settings of sealed out")
+    parser.add_argument("--make-whole", action="store_true", help="nobody pays more than alone")
+    parser.add_argument("--ratings", type=float, default=1.0, help="factor of all ratings")
     add_workers(parser)
     given = parser.parse_args()
+    if not given.days and not given.tight:
+        parser.error("name a day and a site, such as six-bus:farm")
     tasks = []
     for place, one in enumerate((*given.days, *given.tight)):
         name, _, bus = one.rpartition(":")
-        scenario = open_scenario(name)
+        scenario = rated(open_scenario(name), given.ratings)
         is_tight = place >= len(given.days)
         title = f"{scenario.name}, tight" if is_tight else scenario.name
         chosen = tightened(scenario) if is_tight else scenario
-        tasks.append((title, chosen, bus, given.budget, given.exact))
+        tasks.append((title, chosen, bus, given.budget, given.exact, given.make_whole))
     print_each(report_site, tasks, given)
 
 
-def report_site(task: tuple[str, Scenario, str, int, bool]) -> str:
+def rated(scenario: Scenario, factor: float) -> Scenario:
+    """Multiply the ratings of all branches that have one."""
+    branches = tuple(
+        one if one.rating_mva is None else replace(one, rating_mva=factor * one.rating_mva)
+        for one in scenario.network.branches
+    )
+    return replace(scenario, network=replace(scenario.network, branches=branches))
+
+
+def report_site(task: tuple[str, Scenario, str, int, bool, bool]) -> str:
     """Return the table of one site; nothing but data, so that it can be made anywhere."""
-    *about, is_exact = task
+    *about, is_exact, is_made_whole = task
     with redirect_stdout(StringIO()) as told:
-        report(*about, is_exact=is_exact)  # type: ignore[arg-type]
+        report(*about, is_exact=is_exact, is_made_whole=is_made_whole)  # type: ignore[arg-type]
     return told.getvalue()
 
 

@@ -155,6 +155,21 @@ def test_the_header_says_what_the_summary_says(record) -> None:
     assert "Payments sum to zero" in text
 
 
+def test_the_report_says_who_is_made_whole_and_what_false_bids_are_worth(record) -> None:
+    def text_with(*moved: float) -> str:
+        settlement = record.summary["settlement"]
+        sites = [{**settlement["sites"][0], "made_whole": amount} for amount in moved]
+        summary = {**record.summary, "settlement": {**settlement, "sites": sites}}
+        return " ".join(
+            " ".join(parse(render(summary, record.scenario, record.tables)).text).split()
+        )
+
+    assert "only for a site that moves its price" in text_with(0.0, 0.0)
+    text = text_with(-3.0, 1.0, -1.5)
+    assert "4.50 EUR to 2 sites" in text
+    assert "it can still pay" in text
+
+
 HOSTILE = [
     "<script>alert(1)</script>",
     "</script><img src=x onerror=alert(1)>",

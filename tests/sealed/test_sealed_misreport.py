@@ -9,6 +9,7 @@ from types import ModuleType
 import numpy as np
 import pytest
 
+from veilgrid.coordination.public_day import costs_alone
 from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.scenario import Scenario
@@ -117,6 +118,19 @@ def test_a_cap_on_asking_leaves_most_to_who_can_offer_less(
     assert found.gains["agreed"] > 0.2 * abs(hunt.study.truth.bears[2])
     full = next(one for name, one in stages.items() if "no less offered" in name)
     assert not full.axes
+
+
+def test_who_is_made_whole_gains_by_so_much_less_from_the_same_false_bid(
+    tool: ModuleType, searcher: ModuleType
+) -> None:
+    """Behind narrow branches the farm loses at marginal prices, unless it asks for more."""
+    scenario = searcher.rated(open_scenario("six-bus"), 0.35)
+    marginal, whole = (searcher.Hunt(study(tool, scenario), 2, one) for one in (False, True))
+    assert whole.bill == pytest.approx(costs_alone(scenario.day())[2], abs=0.01)
+    asks = tuple(searcher.asks(whole.site, whole.study.tariff))
+    gains = [hunt.tried(asks, (0.95, 0.5)).gains["agreed"] for hunt in (marginal, whole)]
+    assert gains[0] > gains[1] > 0.0
+    assert gains[0] - gains[1] == pytest.approx(marginal.bill - whole.bill, abs=0.01)
 
 
 def test_hidden_load_is_paid_by_the_meter(tool: ModuleType, searcher: ModuleType) -> None:

@@ -426,12 +426,31 @@ def settlement_checks(
                 verdict="good" if holds else "bad",
             )
         )
+    if summary.get("scheme") != "alone":
+        checks.append(_made_whole(entry, currency))
     for key, value in entry.items():
         amount = number(value)
         if amount is not None and key != "sum":
             label = SETTLEMENT_LINES.get(key, key.replace("_", " ").capitalize())
             checks.append(Fact(label=label, value=money(amount, currency)))
     return checks
+
+
+def _made_whole(settlement: Mapping[str, Any], currency: str) -> Fact:
+    """Say what is paid beyond marginal prices, and what a false bid is worth under this rule."""
+    moved = [-float(site.get("made_whole") or 0.0) for site in settlement.get("sites") or []]
+    received = [amount for amount in moved if amount >= HALF_A_CENT]
+    label = "Paid to sites that would lose"
+    if not received:
+        detail = "prices are marginal: a false bid can pay only for a site that moves its price"
+        return Fact(label, "nothing", detail)
+    count = "1 site" if len(received) == 1 else f"{len(received)} sites"
+    detail = (
+        "from the congestion rent, then from the others' gains. They get this without a false "
+        "bid, which therefore adds less; but it can still pay for a site that moves its price, "
+        "or that seems better off alone than it is"
+    )
+    return Fact(label, f"{money(math.fsum(received), currency)} to {count}", detail)
 
 
 def remarks(summary: Mapping[str, Any]) -> list[str]:
