@@ -17,6 +17,7 @@ from veilgrid.grid.device import (
     HeatPump,
     Photovoltaic,
 )
+from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Branch, Bus, BusId, Network
@@ -210,6 +211,12 @@ def test_a_home_that_chooses_before_it_bids_can_carry_out_any_plan_within_its_bi
     plan = central(replace(day, sites=tuple(bids)), Limits.of(day.network))
     for own, x in zip(day.sites, plan.setpoints, strict=True):
         assert violation(own, x) <= 1e-7
+
+
+def test_messages_are_counted_of_every_run_whose_iterations_are() -> None:
+    """The small day is coordinated again within its choices; each answer is a message at least."""
+    plan = plan_day(open_scenario("six-bus"), "exchange")
+    assert plan.outcome.message_count >= plan.outcome.iteration_count * len(plan.day.flexible)
 
 
 def test_alone_each_home_does_the_best_for_itself() -> None:

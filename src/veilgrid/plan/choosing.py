@@ -169,7 +169,13 @@ def _chosen_runs(
         if other.rank >= best.rank:
             break
         gain, history = best.cost - other.cost, kept.history + outcome.history
-        kept = replace(outcome, setpoints=other.setpoints, history=history)
+        kept = replace(
+            outcome,
+            setpoints=other.setpoints,
+            history=history,
+            message_count=kept.message_count + outcome.message_count,
+            byte_count=kept.byte_count + outcome.byte_count,
+        )
         is_enough = not best.is_exceeding and gain <= GAIN_MIN * turnover(day, best.cost)
         best = other
         if is_enough:
