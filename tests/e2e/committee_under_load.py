@@ -21,7 +21,7 @@ import urllib.request
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack
-from itertools import groupby
+from itertools import groupby, pairwise
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -36,10 +36,11 @@ TIERS = ("household", "household", "aggregator")
 PROCESSES = 8
 AHEAD = 700
 """More sources are started when all count but so many for each second of an interval."""
+MARKET_WINDOW_S = 45
 QUESTIONS = {
     "mean": f"function=trimmed-mean trim={TRIM}",
     "capacity": "function=capacity step=1",
-    "market": "function=market every=60 window=45 price-upper=200 price-step=1",
+    "market": f"function=market every=60 window={MARKET_WINDOW_S} price-upper=200 price-step=1",
 }
 
 
@@ -183,7 +184,7 @@ class Hosts:
                     continue
                 figure, line, last = json.loads(line)["figure"], "", time.monotonic()
                 parts = json.loads(self.told(21_000, "/health"))["round_s"]
-                yield figure | {"parts": parts.get(figure["question"], {})}
+                yield figure | {"parts": parts.get(figure["question"], {}), "seen_s": last}
         raise AssertionError((self.folder / "coordinator.log").read_text()[-3000:])
 
 
@@ -217,7 +218,9 @@ def run(hosts: Hosts) -> list[dict[str, Any]]:
     shares = (f"{who} {s / passed:.0%}" for who, s in (hosts.processor_s() - used).items())
     print("of a core:", ", ".join(shares))
     for name in asked.questions:
-        show(name, [one for one in seen[start:] if one["question"] == name], honest, passed)
+        own = [one for one in seen[start:] if one["question"] == name]
+        show(name, own, honest, passed)
+        check_waits(own, asked)
     print(
         "parties of its rounds:",
         [
@@ -247,6 +250,17 @@ def show(name: str, figures: list[dict[str, Any]], honest: int, seconds: float) 
         parts = ", ".join(f"{part} {median(one[part] for one in timed):.2f}" for part in timed[0])
         totals = [sum(one.values()) for one in timed]
         print(f"  median {median(totals):.2f} s ({parts}), longest {max(totals):.1f} s")
+
+
+def check_waits(figures: list[dict[str, Any]], asked: argparse.Namespace) -> None:
+    """A round ends within its window and four times the patience, also if a party has failed."""
+    waits = [later["seen_s"] - one["seen_s"] - one["every"] for one, later in pairwise(figures)]
+    deadline_s = asked.window + 4 * asked.patience
+    deadline_s += MARKET_WINDOW_S if figures and figures[0]["question"] == "market" else 0
+    print(
+        f"  a figure was {max(waits, default=0):.1f} s overdue at most; deadline {deadline_s:g} s"
+    )
+    assert max(waits, default=0) <= deadline_s
 
 
 # -- the oracle -----------------------------------------------------------------------------------
