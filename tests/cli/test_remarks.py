@@ -86,6 +86,17 @@ def test_a_remark_of_one_day_among_several_names_the_day(capsys, remarked, tmp_p
     assert err.count(WORD) == 1
 
 
+def test_days_are_not_rehearsed_where_no_gate_closes(remarked, tmp_path) -> None:
+    """One day would be planned, and the process would then stand without a word."""
+    folder = tmp_path / "grid"
+    made = CliRunner().invoke(cli, ["init", str(folder), "--scenario", str(remarked)])
+    assert made.exit_code == 0
+    for words in (["node", folder / "nodes" / "operator.toml"], ["up", remarked]):
+        command = [sys.executable, "-m", "veilgrid", *words, "--rehearse", "2"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+        assert (done.returncode, "--rehearse" in done.stderr) == (2, True)
+
+
 def test_who_sets_a_deployment_up_hears_remarks(remarked, tmp_path) -> None:
     words = ["init", str(tmp_path / "grid"), "--scenario", str(remarked), "--json"]
     done = CliRunner().invoke(cli, words)

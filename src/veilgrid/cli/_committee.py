@@ -260,18 +260,19 @@ def ask(
     """Ask the committee of DIR for a figure now, as one of its organisations.
 
     Sources that follow a meter send at once. If a round runs or is due soon, its figure is the
-    answer.
+    answer. The exit code is 1 if it is withheld.
 
     Example:
       veilgrid committee ask street
     """
     from veilgrid.deploy.committee_ask import ask as asked
-    from veilgrid.deploy.committee_figures import figure_in, figure_words
+    from veilgrid.deploy.committee_figures import figure_in, figure_words, why_withheld
     from veilgrid.deploy.host import nodes_here
     from veilgrid.deploy.settings import read_settings
 
     if not 0 < wait_s <= 86_400:
         raise InputError([Finding("--wait", f"is {wait_s:g}", "above 0, at most 86400")])
     line = asked(read_settings(nodes_here(folder)[0]), question, wait_s)
-    click.echo(line.decode() if as_json else figure_words(figure_in(line)))
-    return 0
+    figure = figure_in(line)
+    click.echo(line.decode() if as_json else figure_words(figure))
+    return 1 if why_withheld(figure) else 0

@@ -2,6 +2,7 @@
 
 import json
 import os
+from collections import Counter
 from pathlib import Path
 
 import click
@@ -254,7 +255,8 @@ def _summary(
 
 
 def _show(folder: Path, plan: scaffold.DeploymentPlan, processes: list[ProcessEntry]) -> None:
-    counts = ", ".join(f"{count} {role}" for role, count in plan.counts.items() if count)
+    roles = Counter(one.role for one in processes)
+    counts = ", ".join(f"{count} {role}" for role, count in roles.items())
     click.echo(f"{len(processes)} processes ({counts}) for {len(plan.buses)} sites")
     click.echo(f"certificates are valid for {plan.valid_days:g} days")
     if plan.is_software_accepted:

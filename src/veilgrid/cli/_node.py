@@ -22,7 +22,7 @@ _log = logging.getLogger("veilgrid.node")
 @click.option("--once", is_flag=True, help="End when the day has ended, as --json does.")
 @click.option("--linger", "linger_s", default=10.0, help="Serve others so long then. Default: 10.")
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for NODE.json, the result.")
-@click.option("--rehearse", default=0, help="Plan so many days at once, not at gate closure.")
+@click.option("--rehearse", default=0, help="Where gates close daily: plan so many days at once.")
 @click.option("--health", is_flag=True, help="Ask the process that runs how it is, and end.")
 @click.option("--seed", type=int, help="Accepted by every verb; real processes are not repeatable.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object when the day ended.")
@@ -56,6 +56,9 @@ def node(
     _log_to(sys.stderr if as_json else sys.stdout, settings.me.node)
     if settings.deployment.scheme == COMMITTEE:
         return _stand(settings, wait_s, out, has_end=once or as_json or rehearse > 0)
+    if rehearse and not settings.deployment.closes:
+        advice = "leave it out, or let `closes` in deployment.toml say when the gate closes"
+        raise InputError([Finding("--rehearse", "is for deployments that plan every day", advice)])
     from veilgrid.deploy.check import check_files
     from veilgrid.deploy.operation import EveryDay, OneDay, Options
     from veilgrid.deploy.status import Board, StatusServer

@@ -86,7 +86,7 @@ def _next_lines(summary: Summary, where: Path | None) -> list[str]:
     elif scheme == "alone":
         lines.append("next: --scheme exchange shows what planning together saves, and for whom")
     else:
-        lines.append("next: --scheme sealed plans so that nobody sees a site's data, in minutes")
+        lines.append("next: --scheme sealed plans so that nobody sees a site's data, more slowly")
     return lines
 
 
@@ -121,7 +121,7 @@ def show_comparison(comparison: Summary) -> None:
         table.add_column(title, justify="left" if title in ("scheme", "ended") else "right")
 
     def told(value: float | None, form: str, unit: str = "") -> str:
-        return "-" if value is None else format(value + 0.0, form) + unit
+        return "-" if value is None else format(value, f"z{form}") + unit
 
     for row in comparison["schemes"]:
         saved = None if row["cost"] is None else round(row["cost_alone"] - row["cost"], 2)

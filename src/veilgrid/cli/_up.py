@@ -38,7 +38,7 @@ _DAY_TIMEOUT_S = 1800.0
 @click.option("--parties", default=3, help="Of a sealed day, 3 to 7. Default: 3.")
 @click.option("--sites", "site_processes", default=3, help="Processes of edge devices. Default: 3.")
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for events and the result.")
-@click.option("--rehearse", default=0, help="Of a deployment: plan so many days at once.")
+@click.option("--rehearse", default=0, help="Where gates close daily: plan so many days at once.")
 @click.option("--once", is_flag=True, help="End when the day has ended, as --json does.")
 @click.option("--seed", type=int, help="Accepted by every verb; real processes are not repeatable.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object when all run.")
@@ -77,6 +77,9 @@ def up(
         given = ["--out", str(out or results_folder(Path(scenario))), *(["--once"] if once else [])]
         given += ["--rehearse", str(rehearse)] if rehearse else []
         return run_host(Path(scenario), given, lambda text: click.echo(text, err=True))
+    if rehearse:
+        advice = "leave it out, or name a folder of `veilgrid init --closes`"
+        raise InputError([Finding("--rehearse", "is for deployments that plan every day", advice)])
     opened = open_scenario(scenario)
     if scheme == "sealed":
         return up_sealed(opened, parties, site_processes, out, once=once, as_json=as_json)
