@@ -3,12 +3,12 @@
 from collections.abc import Mapping, Sequence
 
 from veilgrid.machine import NodeId
-from veilgrid.sealed.attack import DeviantParty
 from veilgrid.sealed.deployment import PartyArguments, build_party
 from veilgrid.sealed.message import Record
 from veilgrid.sealed.party import SealedParty
 from veilgrid.secret import Randomness
 from veilgrid.signature import Signs
+from veilgrid.study.sealed_liars import DeviantParty
 
 
 def build_liar(

@@ -8,10 +8,10 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.plan.day import plan_day
 from veilgrid.plan.day_plan import DayPlan
-from veilgrid.sealed.attack import play
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.attack import attack_plan
 from veilgrid.study.attack_setting import AttackOutcome
+from veilgrid.study.sealed_liars import play
 
 from .sealed_days import small
 

@@ -9,17 +9,11 @@ import pytest
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.mpc import circuit, prepared
 from veilgrid.mpc.field import PRIME_FIELD, decode, encode, octets_of, words_of
-from veilgrid.sealed.view import (
-    RecordedViews,
-    RecordingParty,
-    record,
-    tell_padded_apart,
-    tell_shares_apart,
-    tell_words_apart,
-)
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.audit_padded import attack_padded, known_pads, padded_elements
 from veilgrid.study.audit_sealed import SealedAudit, audit_sealed
+from veilgrid.study.audit_statistics import tell_padded_apart, tell_shares_apart, tell_words_apart
+from veilgrid.study.audit_views import RecordedViews, RecordingParty, record
 
 from .sealed_days import small
 

@@ -12,7 +12,6 @@ from veilgrid.coordination.public_day import PublicDay
 from veilgrid.grid.acflow import ac_flow
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits, flows
-from veilgrid.sealed.view import RecordedViews, record
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.audit import Audit
 from veilgrid.study.audit_opened import (
@@ -25,6 +24,7 @@ from veilgrid.study.audit_opened import (
 )
 from veilgrid.study.audit_score import Recovered, is_told_by_half
 from veilgrid.study.audit_truth import demands_of
+from veilgrid.study.audit_views import RecordedViews, record
 
 from .sealed_days import small
 from .test_sealed_narrowing import REFUSED, STEP

@@ -17,10 +17,10 @@ from veilgrid.mpc._round import Round
 from veilgrid.mpc.field import PRIME, PRIME_FIELD, words_of
 from veilgrid.mpc.message import DisputeFinding, Said, Sealed, SealingAccusation
 from veilgrid.sealed import day as sealed_day
-from veilgrid.sealed.attack import DeviantParty
 from veilgrid.sealed.day import SITES
 from veilgrid.sealed.message import Notice
 from veilgrid.sealed.party import SealedParty
+from veilgrid.study.sealed_liars import DeviantParty
 
 from .sealed_days import Ended, cast_for, run_cast, run_day, setpoints_of, small
 

@@ -8,9 +8,9 @@ import pytest
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.sealed import day as sealed_day
 from veilgrid.sealed import program, schedule
-from veilgrid.sealed.attack import play_lie
 from veilgrid.sealed.message import Notice
 from veilgrid.secret import SeededRandomness
+from veilgrid.study.sealed_liars import play_lie
 
 from .sealed_days import Change, LiarGroup, run_day, small
 from .test_sealed_liars import LIAR, Pretender

@@ -18,7 +18,6 @@ from veilgrid.mpc import Shares, Steps
 from veilgrid.mpc.plain import Plain
 from veilgrid.sealed.electrical import electrical_check
 from veilgrid.sealed.step import UNMET_BITS, excess_of
-from veilgrid.sealed.view import RecordedViews, record
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.audit_limits import (
     AMOUNTS,
@@ -29,6 +28,7 @@ from veilgrid.study.audit_limits import (
 from veilgrid.study.audit_opened import OTHERS, attack_equations
 from veilgrid.study.audit_padded import attack_padded
 from veilgrid.study.audit_truth import is_unmet, relieved, stand_of
+from veilgrid.study.audit_views import RecordedViews, record
 
 from .sealed_days import small
 

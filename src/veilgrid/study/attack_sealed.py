@@ -5,8 +5,8 @@ from typing import Any, Final
 from veilgrid.coordination.outcome import Coordination, RunStatus
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
-from veilgrid.sealed.attack import LIES, Attacked, default_bus, play, play_lie, silent_from
 from veilgrid.study.attack_setting import AttackOutcome, AttackResult, AttackSetting, without
+from veilgrid.study.sealed_liars import LIES, Attacked, default_bus, play, play_lie, silent_from
 
 DISHONEST: Final = "dishonest-site"
 

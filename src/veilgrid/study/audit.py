@@ -15,11 +15,11 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.plan.day_plan import DayPlan
-from veilgrid.sealed.view import FamilyResult
 from veilgrid.secret import Randomness
 from veilgrid.study.audit_masked import audit_masked
 from veilgrid.study.audit_score import Recovered, energy_of, nothing, powers_of, scored
 from veilgrid.study.audit_sealed import audit_sealed
+from veilgrid.study.audit_statistics import FamilyResult
 
 
 class Audit(NamedTuple):

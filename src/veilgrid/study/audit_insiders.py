@@ -23,15 +23,15 @@ from veilgrid.grid.network import Floats, Integers
 from veilgrid.machine import Effect
 from veilgrid.mpc.field import PRIME_FIELD, Words, decode, words_of
 from veilgrid.mpc.prss import Members, client_words
-from veilgrid.sealed.attack import Change, DeviantGroup
 from veilgrid.sealed.day import cast_of, step_in_memory
 from veilgrid.sealed.kinds import STATE
 from veilgrid.sealed.party import SealedParty
 from veilgrid.sealed.step_dual import FRESH_GRAIN
 from veilgrid.sealed.step_set import AT_LOW, FREE
-from veilgrid.sealed.view import RecordedViews
 from veilgrid.secret import Randomness
 from veilgrid.study.audit_score import Recovered, Target, beside
+from veilgrid.study.audit_views import RecordedViews
+from veilgrid.study.sealed_liars import Change, DeviantGroup
 
 CURIOUS: Final = "a curious site"
 LIAR: Final = "a site that lies once"

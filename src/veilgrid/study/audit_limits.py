@@ -14,7 +14,6 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits, flows
 from veilgrid.grid.network import Floats
 from veilgrid.sealed.step import UNMET_BITS
-from veilgrid.sealed.view import RecordedViews
 from veilgrid.study.audit_opened import (
     OTHERS,
     PUBLIC,
@@ -25,6 +24,7 @@ from veilgrid.study.audit_opened import (
 )
 from veilgrid.study.audit_score import Recovered
 from veilgrid.study.audit_truth import is_unmet
+from veilgrid.study.audit_views import RecordedViews
 
 AMOUNTS: Final = "who got the exact amounts, which stay shut"
 EXTREMES: Final = "who got the exact extremes, which stay shut"

@@ -17,9 +17,9 @@ from veilgrid.sealed.narrowing import narrowed
 from veilgrid.sealed.program import PRODUCT_BITS
 from veilgrid.sealed.shared_inputs import client_of
 from veilgrid.sealed.step_set import AT_HIGH, AT_LOW, FREE
-from veilgrid.sealed.view import RecordedViews
 from veilgrid.study.audit_score import Recovered, Target, beside, best, fitted, is_told_by_half
 from veilgrid.study.audit_truth import demands_of, is_unmet, stand_of, whole
+from veilgrid.study.audit_views import RecordedViews
 
 PUBLIC: Final = "ledger and public"
 OPERATOR: Final = "operator"

@@ -17,8 +17,8 @@ from veilgrid.mpc.prss import client_words
 from veilgrid.sealed.kinds import CERTIFICATE, RAY, STATE
 from veilgrid.sealed.kkt import COST_BITS
 from veilgrid.sealed.shared_inputs import AGENT, BID, client_of
-from veilgrid.sealed.view import RecordedViews
 from veilgrid.study.audit_score import Recovered, Target, beside, best, fitted, is_told_by_half
+from veilgrid.study.audit_views import RecordedViews
 
 FITTED_MIN: Final = 8
 """Numbers from which on something is fitted: a fit to fewer is luck."""

@@ -1,6 +1,6 @@
 """Attacks on what every role held of a sealed day, scored beside a guess without any view.
 
-The day runs with every message kept (:mod:`veilgrid.sealed.view`); the attackers are those
+The day runs with every message kept (:mod:`veilgrid.study.audit_views`); the attackers are those
 of the masked audit: reading numbers off, least squares, the slack identity, correlation,
 recognising a site, and whatever else a role's view suggests [sealed 8.2].
 """
@@ -26,14 +26,6 @@ from veilgrid.sealed.bid import bid_of, parts_of
 from veilgrid.sealed.keys import Keys
 from veilgrid.sealed.kinds import ANSWER, CERTIFICATE, INFEASIBILITY
 from veilgrid.sealed.shared_inputs import BID, client_of
-from veilgrid.sealed.view import (
-    FamilyResult,
-    RecordedViews,
-    record,
-    tell_padded_apart,
-    tell_shares_apart,
-    tell_words_apart,
-)
 from veilgrid.secret import Randomness
 from veilgrid.study.audit_insiders import attack_dispute, attack_stolen, attack_total
 from veilgrid.study.audit_limits import attack_limits
@@ -49,7 +41,14 @@ from veilgrid.study.audit_score import (
     is_told_by_half,
     powers_of,
 )
+from veilgrid.study.audit_statistics import (
+    FamilyResult,
+    tell_padded_apart,
+    tell_shares_apart,
+    tell_words_apart,
+)
 from veilgrid.study.audit_truth import is_unmet, last_task, relieved, stand_of
+from veilgrid.study.audit_views import RecordedViews, record
 
 OTHER_LOAD: Final = 0.5
 LOAD_UNMET: Final = 0.9

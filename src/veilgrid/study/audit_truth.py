@@ -21,8 +21,8 @@ from veilgrid.sealed.bid import parts_of
 from veilgrid.sealed.kinds import ANSWER, CERTIFICATE, INFEASIBILITY
 from veilgrid.sealed.program import AMOUNT_BITS
 from veilgrid.sealed.shared_inputs import client_of
-from veilgrid.sealed.view import RecordedViews
 from veilgrid.study.audit_padded import read_prices
+from veilgrid.study.audit_views import RecordedViews
 
 
 class Stand(NamedTuple):
