@@ -10,8 +10,10 @@ from nacl.public import PrivateKey
 from veilgrid.machine import START, Effect, Event, NodeId, Send, TimerFired
 from veilgrid.mpc import client, message
 from veilgrid.mpc.bulk import BulkMailbox, bulk_intake
+from veilgrid.mpc.field import PRIME_FIELD, decode, words_of
 from veilgrid.mpc.layout import Layout, Number
 from veilgrid.mpc.message import Finished
+from veilgrid.mpc.prss import client_words
 from veilgrid.runtime.simulator import NoSecretOnWire, World
 from veilgrid.secret import Secret, SeededRandomness
 
@@ -207,3 +209,48 @@ def test_no_frame_shows_an_input() -> None:
     world.run(100_000)
     assert checker.frame_count > 100
     assert all(machines[name].state.engine.product_count for name in names_of(3))
+
+
+def later_mailboxes(first: Round, session: bytes) -> list[client.LaterMailbox]:
+    enrolled = {"c0 again": client.Enrolled(first.signers["c0"].verify_key, 2)}
+    return [
+        client.LaterMailbox(one, session, enrolled, {"c0 again": "c0"}) for one in first.mailboxes
+    ]
+
+
+def test_later_messages_need_no_boxes_and_share_no_seed_with_any_other() -> None:
+    first, keys = Round(3, 1, 1), {"degree": 1, "randomness": SeededRandomness(1)}
+    signer, boxes = first.signers["c0"], [bytes(box.public_key) for box in first.boxes]
+    said, seeds = client.submit_with_seeds(
+        SESSION, "c0", first.bits(3), box_keys=boxes, signer=signer, **keys
+    )
+    first.accept(said)
+    seen = [first.mailboxes[0].received["c0"].seeds[1, 2]]
+    for session in (b"second", b"third"):
+        later = client.submit_later(session, "c0 again", [7, -9], first=seeds, signer=signer)
+        mailboxes = later_mailboxes(first, session)
+        assert [one.accept(later) for one in mailboxes] == ["", "", ""]
+        own = [one.received["c0 again"].seeds for one in mailboxes]
+        assert left_of(later, own[0] | own[1]) == [7, -9]
+        assert all(abs(value) > 2**90 for one in own for value in left_of(later, one))
+        seen.append(own[0][1, 2])
+    assert len(set(seen)) == 3
+    assert later_mailboxes(first, b"second")[0].accept(later) == "other session"
+
+
+def test_a_later_message_without_a_first_one_has_no_seeds() -> None:
+    first = Round(3, 1, 1)
+    made_up = client.Seeds(3, 1, Secret(bytes(48)))
+    later = client.submit_later(b"2", "c0 again", [1, 2], first=made_up, signer=first.signers["c0"])
+    mailbox = later_mailboxes(first, b"2")[0]
+    assert mailbox.accept(later) == ""
+    assert mailbox.received["c0 again"].seeds == {}
+
+
+def left_of(submission: message.Submission, seeds: dict[Any, bytes]) -> list[int]:
+    """Return what who has some seeds reads of a message."""
+    total = PRIME_FIELD.from_words(words_of(submission.correction))
+    for members, seed in seeds.items():
+        words = client_words(seed, members, total.size)
+        total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(words))
+    return decode(total)

@@ -216,7 +216,9 @@ def test_old_messages_and_journals_tell_nothing_to_who_steals_lasting_keys_later
     assert len(sent) > len(day.sites), (
         "bids, the settlement agent's message, states, answers and proofs"
     )
-    for one in sent.values():
+    first = [one for one in sent.values() if one.boxes]
+    assert len(first) == len(day.sites) + 1, "seeds of later messages follow from these"
+    for one in first:
         for box, sealed in zip(lasting, one.boxes, strict=True):
             with pytest.raises(CryptoError):
                 box.decrypt(sealed)

@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
 import pytest
 
 from veilgrid.grid.lindistflow import Limits
@@ -16,7 +17,8 @@ from veilgrid.machine import (
     Received,
     Send,
 )
-from veilgrid.mpc.message import Relay, Said
+from veilgrid.mpc.client import DOMAIN
+from veilgrid.mpc.message import Relay, Said, Submission
 from veilgrid.sealed.attempts import RETURNS_MAX
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 from veilgrid.sealed.message import (
@@ -368,3 +370,29 @@ def test_who_was_lost_before_it_bid_is_told_how_the_day_stands(*, is_over: bool)
     else:
         assert (found.public["status"], found.public["excluded"]) == ("converged", {})
     assert world.outcomes[AGENT_NODE][0].public["status"] == "converged"
+
+
+def test_a_party_that_comes_back_has_the_seeds_that_others_had_to_show_it() -> None:
+    """A site that seals nonsense for it would else end the day with the party's restart."""
+    world, gas = World(7), 3
+    group = world.machines[SITES]
+    honest_message = group._message
+
+    def message(session: bytes, bus: int, name: str, vector: Any) -> Submission:
+        said = honest_message(session, bus, name, vector)
+        if bus != gas or not said.boxes:
+            return said
+        boxes = [said.boxes[0], bytes(len(said.boxes[1])), said.boxes[2]]
+        plain = msgspec.structs.replace(said, boxes=boxes, signature=b"")
+        signature = group._keys[bus].signer.sign(DOMAIN, msgspec.msgpack.encode(plain))
+        return msgspec.structs.replace(plain, signature=signature)
+
+    group._message = message
+    world.run(until=1500)
+    world.restart(world.kill(VICTIM))
+    world.run()
+    found = world.outcomes[SITES][0]
+    assert isinstance(found, SiteOutcome), found
+    assert (found.public["status"], found.public["excluded"]) == ("converged", {})
+    (kept,) = (one for one in world.journals[VICTIM] if isinstance(one, BidsCommitted))
+    assert len(kept.shown) == 2

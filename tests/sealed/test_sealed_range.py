@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from veilgrid.coordination.public_day import PublicDay
-from veilgrid.coordination.register import POWER_BITS, PRICE_HEARD, STATE_MAX
+from veilgrid.coordination.register import POWER_BITS, PRICE_ACCEPTED_MAX, STATE_MAX
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.sealed import program, schedule
 from veilgrid.sealed.kinds import STATE
@@ -64,7 +64,7 @@ def test_an_impossible_price_leads_no_honest_site_to_numbers_that_cannot_be_shar
     states = mine.next_states(products, Mixture(MIX, (1.0,), 1.0, 1e6))
     sent = [abs(int(value)) for vector in [*answers.values(), *states.values()] for value in vector]
     assert max(sent) < 2**126
-    assert np.abs(mine.price_p).max() == PRICE_HEARD * mine.register.unit
+    assert np.abs(mine.price_p).max() == PRICE_ACCEPTED_MAX * mine.register.unit
 
 
 def giant(size: int) -> Change:

@@ -46,7 +46,7 @@ STATE_SPAN: Final = 2**36
 STATE_PRICE: Final = 3.0 * 2**10
 """Price units times its inverse penalty that a site may ask for, where that is more."""
 
-PRICE_HEARD: Final = 2.0**20
+PRICE_ACCEPTED_MAX: Final = 2.0**20
 """Price units, beyond anything that rows in force add up to; sites take larger ones for this."""
 
 EXCESS_TOLERANCE: Final = 1e-8

@@ -96,8 +96,8 @@ def _king_words(party: Side) -> dict[int, list[Words]]:
         if len(private) % 8 == 0
     }
     out: dict[int, list[Words]] = {}
-    for number, heading in enumerate(state.rounds):
-        if heading.incoming is None:
+    for number, record in enumerate(state.rounds):
+        if record.incoming is None:
             continue
         size = state.spoken[number].private_length
         if number == 0 or size == 0:
@@ -176,7 +176,7 @@ def claims_of(finding: DisputeFinding) -> Recomputed:
         return Recomputed(UNREADABLE, {})
 
 
-def heard_from(party: Side, step: int) -> set[int]:
+def senders_of_findings(party: Side, step: int) -> set[int]:
     """Return whose findings of a step are there; those of another round do not count."""
     findings = party.state.findings.get(step, {})
     if step != 1:

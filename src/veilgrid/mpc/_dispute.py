@@ -188,7 +188,7 @@ def resolve(party: Side, *, is_last: bool = False) -> list[Effect]:
         if body is None:
             return [*effects, *conclude(party, what)]
         effects += _find(party, 1, body)
-    absent = set(range(1, party.n + 1)) - _accusation.heard_from(party, 1)
+    absent = set(range(1, party.n + 1)) - _accusation.senders_of_findings(party, 1)
     if absent:
         return [*effects, *(accuse(party, what, absent, "silent") if is_last else [])]
     return [*effects, *conclude(party, what)]

@@ -22,10 +22,10 @@ def testify(party: Side) -> DisputeEvidence:
     """Return what this party heard: digests with signatures, and what it heard as a king."""
     digests, signatures = bytearray(), bytearray()
     private: list[tuple[int, int, bytes, bytes]] = []
-    for number, heading in enumerate(party.state.rounds):
+    for number, record in enumerate(party.state.rounds):
         for sender in range(1, party.n + 1):
-            said = heading.said.get(sender)
-            digests += heading.digests.get(sender, _NOTHING)
+            said = record.said.get(sender)
+            digests += record.digests.get(sender, _NOTHING)
             signatures += bytes(64) if said is None else said.signature
             # The private words of the first round are keys: those stay private.
             if said is not None and said.private and number > 0:

@@ -49,8 +49,8 @@ class PendingMessage:
 
 
 @dataclass(slots=True)
-class Heading:
-    """A round as it was heard.
+class RoundRecord:
+    """The messages of one round, as this party received them.
 
     Attributes
     ----------
@@ -84,8 +84,8 @@ class PartyState:
     heads: list[bytes] = field(default_factory=list)
     current: Round | None = None
     round: int = -1
-    rounds: list[Heading] = field(default_factory=list)
-    early: dict[int, Heading] = field(default_factory=dict)
+    rounds: list[RoundRecord] = field(default_factory=list)
+    early: dict[int, RoundRecord] = field(default_factory=dict)
     last_digest: bytes = b""
     outbox: dict[int, dict[int, Said]] = field(default_factory=dict)
     spoken: list[Round] = field(default_factory=list)

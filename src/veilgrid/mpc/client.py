@@ -5,6 +5,7 @@ that all may see, is its input; so a sharing is of the right degree whatever the
 """
 
 import hashlib
+import hmac
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -59,6 +60,12 @@ def commitment(session: bytes, client: str, members: Members, seed: bytes) -> by
         client.encode(),
     )
     return hashlib.sha256(head + bytes([len(members), *members]) + seed).digest()
+
+
+def session_seed(session: bytes, members: Members, master: bytes) -> bytes:
+    """Return the seed of a set in one session, from a seed that outlasts it."""
+    head = b"veilgrid mpc session seed %d:" % len(session)
+    return hmac.digest(master, head + session + bytes(members), "sha256")[:_SEED]
 
 
 def _payload(submission: Submission) -> bytes:
@@ -128,12 +135,24 @@ class Seeds:
 
     def words(self, count: int, purpose: bytes = b"") -> Words:
         """Return what all of them stand for together: ``count`` uniform elements a purpose."""
-        octets, total = self.octets.reveal_to("own pads"), PRIME_FIELD.zeros(count)
-        for number, members in enumerate(key_sets(self.n, self.degree)):
-            seed = octets[_SEED * number : _SEED * (number + 1)]
+        total = PRIME_FIELD.zeros(count)
+        for members, seed in self._by_set().items():
             words = client_words(seed, members, 2 * count, purpose)
             total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(words))
         return total
+
+    def _by_set(self) -> dict[Members, bytes]:
+        octets, sets = self.octets.reveal_to("own message"), key_sets(self.n, self.degree)
+        return {one: octets[_SEED * k : _SEED * (k + 1)] for k, one in enumerate(sets)}
+
+    def commitments(self, session: bytes, client: str) -> list[bytes]:
+        """Return the commitment to each seed, in the order of the sets."""
+        return [commitment(session, client, *pair) for pair in self._by_set().items()]
+
+    def of_session(self, session: bytes) -> "Seeds":
+        """Return the seeds that follow from these in a later session."""
+        later = b"".join(session_seed(session, *pair) for pair in self._by_set().items())
+        return Seeds(self.n, self.degree, Secret(later))
 
     def unpadded(self, octets: bytes, purpose: bytes) -> list[int]:
         """Return what opened to this client alone, from what opened to all behind its pads."""
@@ -155,30 +174,44 @@ def submit_with_seeds(
     sets, n = key_sets(len(box_keys), degree), len(box_keys)
     drawn = [randomness.octets(_SEED) for _ in sets]
     seeds = Seeds(n, degree, Secret(b"".join(drawn)))
-    elements = encode_words(bits) if isinstance(bits, np.ndarray) else encode(bits)
-    rest = PRIME_FIELD.subtract(elements, seeds.words(len(bits)))
     boxes = [
         SealedBox(PublicKey(key)).encrypt(
             b"".join(seed for members, seed in zip(sets, drawn, strict=True) if party in members)
         )
         for party, key in enumerate(box_keys, 1)
     ]
-    plain = Submission(
-        session,
-        client,
-        f"bits {len(bits)}",
-        bytes(octets_of(PRIME_FIELD.flat(PRIME_FIELD.from_words(PRIME_FIELD.flat(rest))))),
-        [
-            commitment(session, client, members, seed)
-            for members, seed in zip(sets, drawn, strict=True)
-        ],
-        boxes,
-        b"",
-    )
-    return (
-        msgspec.structs.replace(plain, signature=signer.sign(DOMAIN, _payload(plain))),
-        seeds,
-    )
+    return _message(session, client, bits, seeds, boxes, signer), seeds
+
+
+def submit_later(
+    session: bytes,
+    client: str,
+    bits: Sequence[int] | npt.NDArray[np.int64],
+    *,
+    first: Seeds,
+    signer: Signs,
+) -> Submission:
+    """Make a further message of a client, whose seeds follow from those of its ``first``.
+
+    Nothing has to be sealed then. Never two in one session: their difference would show.
+    """
+    return _message(session, client, bits, first.of_session(session), [], signer)
+
+
+def _message(
+    session: bytes,
+    client: str,
+    bits: Sequence[int] | npt.NDArray[np.int64],
+    seeds: Seeds,
+    boxes: list[bytes],
+    signer: Signs,
+) -> Submission:
+    elements = encode_words(bits) if isinstance(bits, np.ndarray) else encode(bits)
+    rest = PRIME_FIELD.subtract(elements, seeds.words(len(bits)))
+    correction = bytes(octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(rest))))
+    commitments = seeds.commitments(session, client)
+    plain = Submission(session, client, f"bits {len(bits)}", correction, commitments, boxes, b"")
+    return msgspec.structs.replace(plain, signature=signer.sign(DOMAIN, _payload(plain)))
 
 
 @dataclass(slots=True)
@@ -216,12 +249,12 @@ class Mailbox:
         degree: int,
         session: bytes,
         clients: Mapping[str, Enrolled],
-        box_key: Secret[bytes],
+        box_key: Secret[bytes] | None,
         lasting_key: Secret[bytes] | None = None,
     ) -> None:
         self.party, self.n, self.degree, self.session = party, n, degree, session
         self.clients = dict(clients)
-        keys = [box_key] if lasting_key is None else [box_key, lasting_key]
+        keys = [key for key in (box_key, lasting_key) if key is not None]
         self._boxes = [SealedBox(PrivateKey(key.reveal_to("decryption"))) for key in keys]
         self.received: dict[str, CheckedSubmission] = {}
 
@@ -265,28 +298,28 @@ class Mailbox:
 
     def _is_shaped(self, submission: Submission) -> bool:
         sets = key_sets(self.n, self.degree)
-        own = sum(1 in members for members in sets)
         return (
             len(submission.correction) == 16 * self.size(submission.client)
             and submission.form == self.label(submission.client)
             and [len(one) for one in submission.commitments] == [32] * len(sets)
-            and [len(box) for box in submission.boxes] == [_SEED * own + 48] * self.n
+            and [len(box) for box in submission.boxes] == self._box_lengths()
         )
 
+    def _box_lengths(self) -> list[int]:
+        own = sum(1 in members for members in key_sets(self.n, self.degree))
+        return [_SEED * own + 48] * self.n
+
     def _opened(self, submission: Submission) -> dict[Members, bytes]:
+        """Return the own seeds of a message that match their commitments."""
+        seeds = self._seeds_of(submission).items()
+        return {one: seed for one, seed in seeds if self.is_committed(submission, one, seed)}
+
+    def _seeds_of(self, submission: Submission) -> dict[Members, bytes]:
         octets = self._decrypted(submission.boxes[self.party - 1])
         own = [members for members in key_sets(self.n, self.degree) if self.party in members]
         if len(octets) != _SEED * len(own):
             return {}
-        seeds = {
-            members: octets[_SEED * place : _SEED * (place + 1)]
-            for place, members in enumerate(own)
-        }
-        return {
-            members: seed
-            for members, seed in seeds.items()
-            if self.is_committed(submission, members, seed)
-        }
+        return {one: octets[_SEED * k : _SEED * (k + 1)] for k, one in enumerate(own)}
 
     def _decrypted(self, box: bytes) -> bytes:
         """Open a box with the first key that fits; nothing is in it if none does."""
@@ -297,8 +330,48 @@ class Mailbox:
                 continue
         return b""
 
+    def shown_seeds(self) -> list[tuple[str, Members, bytes]]:
+        """Return the own seeds that could not be read, and that others have shown to all."""
+        shown = []
+        for name, one in sorted(self.received.items()):
+            readable = self._opened(one.submission)
+            shown += [(name, *pair) for pair in one.seeds.items() if pair[0] not in readable]
+        return shown
+
     def is_committed(self, submission: Submission, members: Members, seed: bytes) -> bool:
         """Return whether the client committed to this seed of this set."""
         place = key_sets(self.n, self.degree).index(members)
         right = commitment(submission.session, submission.client, members, seed)
         return submission.commitments[place] == right
+
+
+class LaterMailbox(Mailbox):
+    """One party's messages of :func:`submit_later` in one session.
+
+    Parameters
+    ----------
+    first
+        Has the first messages of the same clients.
+    session, clients
+        As of :class:`Mailbox`.
+    first_names
+        By client, under which name it sent its first message.
+    """
+
+    def __init__(
+        self,
+        first: Mailbox,
+        session: bytes,
+        clients: Mapping[str, Enrolled],
+        first_names: Mapping[str, str],
+    ) -> None:
+        super().__init__(first.party, first.n, first.degree, session, clients, None)
+        self._first, self._first_names = first, first_names
+
+    def _box_lengths(self) -> list[int]:
+        return []
+
+    def _seeds_of(self, submission: Submission) -> dict[Members, bytes]:
+        known = self._first.received.get(self._first_names[submission.client])
+        masters = {} if known is None else known.seeds
+        return {one: session_seed(self.session, one, seed) for one, seed in masters.items()}

@@ -20,7 +20,7 @@ from nacl.public import PrivateKey, PublicKey, SealedBox
 from veilgrid.errors import invariant
 from veilgrid.mpc._points import key_sets
 from veilgrid.mpc.bulk import BulkMailbox
-from veilgrid.mpc.client import CheckedSubmission, Enrolled, commitment, digest_of
+from veilgrid.mpc.client import CheckedSubmission, Enrolled, commitment, digest_of, session_seed
 from veilgrid.mpc.field import PRIME_FIELD, encode, octets_of
 from veilgrid.mpc.layout import Integers, Layout
 from veilgrid.mpc.message import Submission
@@ -152,12 +152,6 @@ def admit(
     return PartyKeys(Secret(masters), Secret(octets[-_CODE:]))
 
 
-def _seed(session: bytes, members: Members, master: bytes) -> bytes:
-    """Return the seed of a set in one session."""
-    head = b"veilgrid mpc session seed %d:" % len(session)
-    return hmac.digest(master, head + session + bytes(members), "sha256")[:_SEED]
-
-
 def _code(key: bytes, submission: Submission) -> bytes:
     """Return the authentication code of a message for one party."""
     digest = hashlib.blake2b(
@@ -187,7 +181,7 @@ def submit_keyed(session: bytes, client: str, bits: Sequence[int], keys: ClientK
         Of :func:`register`.
     """
     masters = keys.masters.reveal_to("session seeds")
-    seeds = {members: _seed(session, members, master) for members, master in masters.items()}
+    seeds = {members: session_seed(session, members, master) for members, master in masters.items()}
     rest = encode(bits)
     for members, seed in seeds.items():
         words = client_words(seed, members, 2 * len(bits))
@@ -290,7 +284,7 @@ class KeyedMailbox(BulkMailbox):
             members: seed
             for members, master in masters.items()
             if self.is_committed(
-                submission, members, seed := _seed(submission.session, members, master)
+                submission, members, seed := session_seed(submission.session, members, master)
             )
         }
         self.received[submission.client] = CheckedSubmission(

@@ -6,7 +6,7 @@ pad off. Any ``degree`` parties lack one of its seeds, so to them a pad is unifo
 verified like any output, and who bends it is named.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 
@@ -19,7 +19,6 @@ from veilgrid.mpc.client import Mailbox
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field import PRIME, PRIME_FIELD, Words, decode, octets_of, words_of
 from veilgrid.mpc.order import Mpc
-from veilgrid.mpc.prss import Members
 from veilgrid.secret import Secret
 
 _WIDTH = 16
@@ -70,10 +69,16 @@ def padded(
     if not clients:
         return PRIME_FIELD.zeros(0)
     total = np.concatenate([np.ascontiguousarray(data) for data in own])
-    for members, words in _pads(mpc, mailbox, clients, [len(data) for data in own], purpose):
-        total = PRIME_FIELD.add(
-            total, mpc.source.known(PRIME_FIELD, members, np.concatenate(words))
-        )
+    source = mpc.source
+    for client in clients:
+        source.learn(client, mailbox.received[client].seeds)
+    for members in source.sets:
+        words = [
+            source.client_words(client, members, data.size, purpose)
+            for client, data in zip(clients, own, strict=True)
+        ]
+        pads = PRIME_FIELD.from_words(np.concatenate(words))
+        total = PRIME_FIELD.add(total, source.known(PRIME_FIELD, members, pads))
     return total
 
 
@@ -93,22 +98,6 @@ def taken_up(mpc: Engine, opened: bytes, purpose: bytes) -> Words:
     """Return shares of what opened as :func:`carried`; nothing is said."""
     public = mpc.source.constant(PRIME_FIELD.from_words(words_of(opened)))
     return PRIME_FIELD.subtract(public, carried(mpc, PRIME_FIELD.zeros(len(public)), purpose))
-
-
-def _pads(
-    mpc: Engine, mailbox: Mailbox, clients: Sequence[str], counts: Sequence[int], purpose: bytes
-) -> Iterator[tuple[Members, list[Words]]]:
-    """Return, for each own set, what each client's seed for it stands for."""
-    for client in clients:
-        mpc.source.learn(client, mailbox.received[client].seeds)
-    for members in mpc.source.sets if clients else ():
-        yield (
-            members,
-            [
-                PRIME_FIELD.from_words(mpc.source.client_words(client, members, 2 * count, purpose))
-                for client, count in zip(clients, counts, strict=True)
-            ],
-        )
 
 
 def _octets(elements: Words) -> bytes:

@@ -29,7 +29,7 @@ from veilgrid.machine import (
 from veilgrid.mpc import _dispute, _relay
 from veilgrid.mpc._round import EMPTY, Incoming, Round, Steps, misshapen
 from veilgrid.mpc._setup import go_on, set_up
-from veilgrid.mpc._state import Heading, PartyState, Program
+from veilgrid.mpc._state import PartyState, Program, RoundRecord
 from veilgrid.mpc.arithmetic import CheckFailed
 from veilgrid.mpc.client import Mailbox
 from veilgrid.mpc.engine import Engine
@@ -208,13 +208,13 @@ class Party:
         state.heads.append(state.head)
         is_public = spoken.private is None
         state.spoken.append(state.current if is_public else replace(state.current, private=None))
-        heading = state.early.pop(state.round, Heading())
-        state.rounds.append(heading)
+        record = state.early.pop(state.round, RoundRecord())
+        state.rounds.append(record)
         digest = hashlib.sha256(shared).digest()
         signed = self.sign(statement(self.session, state.round, self.number, digest))
         everyone = Said(self.session, state.round, shared, signature=signed)
-        heading.said[self.number] = everyone
-        heading.digests[self.number] = digest
+        record.said[self.number] = everyone
+        record.digests[self.number] = digest
         sent: dict[int, Said] = {}
         for number in range(1, self.n + 1):
             if number != self.number:
@@ -265,10 +265,10 @@ class Party:
         if not 1 <= author <= self.n or not 0 <= said.round <= state.round + 1:
             return []
         if said.round <= state.round:
-            heading = state.rounds[said.round]
+            record = state.rounds[said.round]
         else:
-            heading = state.early.setdefault(said.round, Heading())
-        known = heading.said.get(author)
+            record = state.early.setdefault(said.round, RoundRecord())
+        known = record.said.get(author)
         if known is not None and known.shared != said.shared:
             is_double = author not in state.doubles and self.is_genuine(author, said)
             return _dispute.on_double(self, author, known, said) if is_double else []
@@ -278,9 +278,9 @@ class Party:
             return []
         if not self.is_genuine(author, said):
             return []
-        heading.said[author] = said
-        heading.digests[author] = state.last_digest
-        waiting = heading.wanted.pop(author, set()) - {author}
+        record.said[author] = said
+        record.digests[author] = state.last_digest
+        waiting = record.wanted.pop(author, set()) - {author}
         told = [Send(self.parties[one - 1], _relay.relay(author, said)) for one in waiting]
         return [*told, *self._listen()]
 
@@ -289,17 +289,17 @@ class Party:
         effects: list[Effect] = []
         state = self.state
         while not state.is_over and not state.is_disputing and self._is_complete():
-            heading = state.rounds[state.round]
-            wrong = misshapen(state.current, heading.said, self.number)
+            record = state.rounds[state.round]
+            wrong = misshapen(state.current, record.said, self.number)
             if wrong:
                 effects += _dispute.fail(self, "a message has the wrong length", wrong)
                 break
-            incoming = [self._words(heading, number) for number in range(1, self.n + 1)]
-            heading.incoming = [*incoming]
-            heading.incoming[self.number - 1] = Incoming(incoming[self.number - 1].shared, EMPTY)
+            incoming = [self._words(record, number) for number in range(1, self.n + 1)]
+            record.incoming = [*incoming]
+            record.incoming[self.number - 1] = Incoming(incoming[self.number - 1].shared, EMPTY)
             digest = hashlib.sha256(state.head)
             for number in range(1, self.n + 1):
-                digest.update(heading.digests[number])
+                digest.update(record.digests[number])
             state.head = digest.digest()
             effects += self._advance(incoming)
             effects += _dispute.join(self)
@@ -316,8 +316,8 @@ class Party:
             return True
         return all(one.private for number, one in said.items() if number != self.number)
 
-    def _words(self, heading: Heading, number: int) -> Incoming:
-        said, spoken = heading.said[number], self.state.current
+    def _words(self, record: RoundRecord, number: int) -> Incoming:
+        said, spoken = record.said[number], self.state.current
         # Keys in odd pieces are none: their receiver complains of them in the next round.
         private = words_of(said.private) if said.private and len(said.private) % 8 == 0 else EMPTY
         if number == self.number and spoken is not None and spoken.private is not None:

@@ -189,11 +189,14 @@ class BidsCommitted(msgspec.Struct, frozen=True, tag="Committed"):
         Of the task in which they did.
     result
         What opened.
+    shown
+        Client, set and seed where this party could not read its box, and another showed the seed.
     """
 
     session: bytes
     submissions: list[Submission]
     result: bytes
+    shown: list[tuple[str, tuple[int, ...], bytes]] = []
 
 
 class SplittingStates(msgspec.Struct, frozen=True, tag="Wished"):

@@ -21,6 +21,7 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.mpc import Aborted, Finished, Mailbox, Party
+from veilgrid.mpc.client import LaterMailbox
 from veilgrid.mpc.message import Message as Inner
 from veilgrid.mpc.message import Submission
 from veilgrid.sealed.attempts import (
@@ -50,7 +51,7 @@ from veilgrid.sealed.message import (
 )
 from veilgrid.sealed.program import Tolerances
 from veilgrid.sealed.schedule import TaskSchedule
-from veilgrid.sealed.shared_inputs import OWN, digests_that_count
+from veilgrid.sealed.shared_inputs import BID, OWN, bus_of, client_of, digests_that_count
 from veilgrid.sealed.stopping import at_fault, author_of, disputed, first_of, signed
 from veilgrid.sealed.tasks import clients_of, compared, program_of, public_numbers
 from veilgrid.secret import Randomness, Secret
@@ -137,11 +138,13 @@ class SealedParty:
                         self.schedule, self._mailboxes = copy.deepcopy(self._opening), {}
                     self._attempts.returned = list(returned)
                     self.agreement = replace(self.agreement, attempt=attempt)
-                case BidsCommitted(session, submissions, result):
+                case BidsCommitted(session, submissions, result, shown):
                     self.schedule = copy.deepcopy(self._opening)
                     mailbox = self._mailbox(session)
                     for submission in submissions:
                         mailbox.accept(submission)
+                    for name, members, seed in shown:
+                        mailbox.received[name].seeds[members] = seed
                     self._mailboxes[0], self._gate = mailbox, result
                     self.schedule.advance(msgspec.msgpack.decode(result))
 
@@ -239,16 +242,14 @@ class SealedParty:
 
     def _mailbox(self, session: bytes = b"") -> Mailbox:
         """Return an empty mailbox for the present task, or one of an earlier session."""
-        agreement = self.agreement
-        return Mailbox(
-            self._number,
-            len(agreement.parties),
-            agreement.degree,
-            session or agreement.session(self.schedule.task.number),
-            clients_of(self.schedule, agreement, self._shapes),
-            self._day_key,
-            self._box_key,
-        )
+        agreement, schedule = self.agreement, self.schedule
+        session = session or agreement.session(schedule.task.number)
+        clients = clients_of(schedule, agreement, self._shapes)
+        if schedule.task.kind != BIDS:
+            names = {name: client_of(bus_of(name), BID) for name in clients}
+            return LaterMailbox(self._mailboxes[schedule.bid_task], session, clients, names)
+        committee = self._number, len(agreement.parties), agreement.degree
+        return Mailbox(*committee, session, clients, self._day_key, self._box_key)
 
     def _on_submission(self, event: Event, submission: Submission) -> list[Effect]:
         task = self.schedule.task
@@ -346,7 +347,7 @@ class SealedParty:
         """Keep what sites committed to, for a later incarnation."""
         mailbox, self._gate = self._mailboxes[self.schedule.task.number], result
         sent = [mailbox.received[name].submission for name in sorted(mailbox.received)]
-        return [Persist(BidsCommitted(mailbox.session, sent, result))]
+        return [Persist(BidsCommitted(mailbox.session, sent, result, mailbox.shown_seeds()))]
 
     # -- losses [sealed 4.6] ---------------------------------------------------------------------
 

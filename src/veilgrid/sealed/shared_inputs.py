@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import accumulate, pairwise
 from typing import Any, Final
 
 import numpy as np
@@ -36,7 +37,8 @@ def take_in(mpc: Engine, mailbox: Mailbox, bound: int) -> Steps[AcceptedInputs]:
     names = sorted(mailbox.clients)
     flags: dict[str, str] = {}
     chosen = yield from agree_on_submissions(mpc, mailbox, names, flags)
-    vectors = {bus_of(name): vector(mpc, mailbox, name, bound) for name in names if name in chosen}
+    counted = [name for name in names if name in chosen]
+    vectors = dict(zip(map(bus_of, counted), _vectors(mpc, mailbox, counted, bound), strict=True))
     return AcceptedInputs(vectors, {bus_of(name): reason for name, reason in flags.items()})
 
 
@@ -44,15 +46,26 @@ def vector(
     mpc: Engine, mailbox: Mailbox, name: str, bound: int, count: int | None = None
 ) -> Shares:
     """Return shares of a client's vector, or of its first ``count`` elements."""
-    received = mailbox.received[name]
-    mpc.source.learn(name, received.seeds)
-    correction = words_of(received.submission.correction)[: None if count is None else 2 * count]
-    total = mpc.source.constant(PRIME_FIELD.from_words(correction))
-    for members in mpc.source.sets:
-        words = mpc.source.client_words(name, members, correction.size)
-        part = mpc.source.known(PRIME_FIELD, members, PRIME_FIELD.from_words(words))
-        total = PRIME_FIELD.add(total, part)
-    return mpc.wrap(total, bound)
+    return _vectors(mpc, mailbox, [name], bound, count)[0]
+
+
+def _vectors(
+    mpc: Engine, mailbox: Mailbox, names: Sequence[str], bound: int, count: int | None = None
+) -> list[Shares]:
+    """Return the same for several clients, with one pass over all their elements."""
+    if not names:
+        return []
+    source, end, parts = mpc.source, None if count is None else 2 * count, {}
+    for name in names:
+        source.learn(name, mailbox.received[name].seeds)
+        parts[name] = words_of(mailbox.received[name].submission.correction)[:end]
+    total = source.constant(PRIME_FIELD.from_words(np.concatenate(list(parts.values()))))
+    for members in source.sets:
+        words = [source.client_words(name, members, one.size) for name, one in parts.items()]
+        drawn = PRIME_FIELD.from_words(np.concatenate(words))
+        total = PRIME_FIELD.add(total, source.known(PRIME_FIELD, members, drawn))
+    ends = [0, *accumulate(one.size // 2 for one in parts.values())]
+    return [mpc.wrap(total[first:last], bound) for first, last in pairwise(ends)]
 
 
 def heads(vectors: Mapping[int, Shares], count: int) -> dict[int, Shares]:

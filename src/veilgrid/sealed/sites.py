@@ -35,7 +35,8 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.mpc.client import Seeds, digest_of, submit_with_seeds
+from veilgrid.mpc.client import Seeds, digest_of, submit_later, submit_with_seeds
+from veilgrid.mpc.message import Submission
 from veilgrid.sealed.believed import WORDS, WORDS_NS, Stops, agreed
 from veilgrid.sealed.bid import bid_of
 from veilgrid.sealed.day_keys import KEYS, KEYS_NS, DayKeys
@@ -125,6 +126,7 @@ class SiteGroup:
         self._randomness, self._executor = randomness, executor
         self._notices: dict[int, dict[NodeId, Notice]] = {}
         self._seeds: dict[int, Seeds] = {}
+        self._sessions: set[bytes] = set()
         self._payments: dict[int, float] = {}
         self._own_costs: dict[int, float] = {}
         self._is_over = False
@@ -268,22 +270,30 @@ class SiteGroup:
 
     def _submit(self, vectors: Mapping[int, Integers | list[int]], name: str) -> list[Effect]:
         """Share one vector a site with all parties, for the present task."""
-        agreement, session = self.agreement, self.agreement.session(self.schedule.task.number)
-        effects: list[Effect] = []
-        for bus, vector in vectors.items():
-            submission, seeds = submit_with_seeds(
-                session,
-                client_of(bus, name),
-                vector,
-                degree=agreement.degree,
-                box_keys=self._day_keys.keys,
-                signer=self._keys[bus].signer,
-                randomness=self._randomness,
-            )
-            if name == BID:
-                self.bid_digests[bus], self._seeds[bus] = digest_of(submission), seeds
-            effects += [Send(party, submission) for party in agreement.parties]
-        return effects
+        session = self.agreement.session(self.schedule.task.number)
+        invariant(session not in self._sessions, "a site sends once in a session")
+        self._sessions.add(session)
+        messages = [self._message(session, bus, name, one) for bus, one in vectors.items()]
+        return [Send(party, one) for one in messages for party in self.agreement.parties]
+
+    def _message(
+        self, session: bytes, bus: int, name: str, vector: Integers | list[int]
+    ) -> Submission:
+        """Seal fresh seeds for a bid; those of all later messages follow from them [sealed 4.2]."""
+        client, signer = client_of(bus, name), self._keys[bus].signer
+        if name != BID:
+            return submit_later(session, client, vector, first=self._seeds[bus], signer=signer)
+        submission, self._seeds[bus] = submit_with_seeds(
+            session,
+            client,
+            vector,
+            degree=self.agreement.degree,
+            box_keys=self._day_keys.keys,
+            signer=signer,
+            randomness=self._randomness,
+        )
+        self.bid_digests[bus] = digest_of(submission)
+        return submission
 
     # -- hearing --------------------------------------------------------------------------------
 
@@ -399,8 +409,8 @@ class SiteGroup:
             return []
         if task.kind == INFEASIBILITY:
             sites = [free_of_cost(site) for site in self._mine.members]
-            relief = (sites, self._mine.ray_p, self._mine.ray_q)
-            return [Compute((_CHEAPEST, self._job), cheapest, relief)]
+            asked = (sites, self._mine.ray_p, self._mine.ray_q)
+            return [Compute((_CHEAPEST, self._job), cheapest, asked)]
         if task.kind == CHALLENGE:
             asked = (self._mine.members, *self._moved_prices())
             return [Compute((_CHEAPEST, self._job), cheapest, asked)]
@@ -429,7 +439,7 @@ class SiteGroup:
             return self._on_answered(value)
         task = self.schedule.task
         if task.kind == INFEASIBILITY:
-            return self._submit(self._mine.reliefs(value), self._name())
+            return self._submit(self._mine.excess_proofs(value), self._name())
         if task.kind == CHALLENGE:
             return self._send_proofs(value, *self._moved_prices())
         self._cheapest = value

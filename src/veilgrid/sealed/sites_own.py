@@ -12,7 +12,13 @@ import numpy as np
 
 from veilgrid.coordination.accelerate import IntervalBalance
 from veilgrid.coordination.doubles import doubles_in, octets_of
-from veilgrid.coordination.register import POWER_BITS, PRICE_HEARD, Integers, Register, power_steps
+from veilgrid.coordination.register import (
+    POWER_BITS,
+    PRICE_ACCEPTED_MAX,
+    Integers,
+    Register,
+    power_steps,
+)
 from veilgrid.coordination.site_step import SiteSteps
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
@@ -135,7 +141,7 @@ class OwnSites:
 
         Impossible ones, which only a state out of range brings about, are cut off.
         """
-        most = PRICE_HEARD * self.register.unit
+        most = PRICE_ACCEPTED_MAX * self.register.unit
         prices = np.clip(prices, -most, most)
         place, times = self.own.index(bus), self.register.interval_count
         active, reactive = (self.ray_p, self.ray_q) if is_ray else (self.price_p, self.price_q)
@@ -265,8 +271,8 @@ class OwnSites:
             vectors[bus] = [round((now - least) / unit * 2.0**AMOUNT_BITS)]
         return vectors
 
-    def reliefs(self, found: Cheapest) -> Vectors:
-        """Return what proves each site's demands that relieve network rows most."""
+    def excess_proofs(self, found: Cheapest) -> Vectors:
+        """Return what proves each site's demands that reduce the weighted excess of rows most."""
         vectors: Vectors = {}
         for place, bus in enumerate(self.own):
             site, x = self.members[place], found.setpoints[place]
