@@ -22,7 +22,7 @@ from veilgrid.figures.conduct import CAPS_FROM, screened
 from veilgrid.figures.flags import ON_SHARES, OrderBook, capped_steps, flags_of
 from veilgrid.figures.market_orders import Orders, grid_of
 from veilgrid.figures.trading import Traded, trade
-from veilgrid.figures.usual import SAMPLE, drawn, influence_max, room_of, usual_of
+from veilgrid.figures.usual import SAMPLE, cap_of, drawn, influence_max, usual_of
 from veilgrid.mpc.bulk import plain_batch
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.plain import Plain
@@ -236,8 +236,8 @@ def test_room_is_two_middle_participants_to_a_class() -> None:
     found = usual_of(sizes, 0, 0)
     assert found.stands_out(40_000_000)
     assert not found.stands_out(1_000_000)
-    assert 2e6 / 2**0.13 <= found.room <= 2e6 * 2**0.13
-    assert found.room == room_of(sum(sizes), found.middle, len(sizes))
+    assert 2e6 / 2**0.13 <= found.cap <= 2e6 * 2**0.13
+    assert found.cap == cap_of(sum(sizes), found.middle, len(sizes))
     assert len(sizes) >= CAPS_FROM
 
 

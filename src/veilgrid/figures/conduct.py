@@ -17,11 +17,11 @@ from veilgrid.figures.usual import (
     DEVIATIONS,
     SCALE_BITS,
     SIDE_MIN,
+    cap_table,
     drawn,
     edges,
     influence_of,
     limit_table,
-    room_table,
     rounding,
 )
 from veilgrid.mpc._prime import running_sums, sums_by_index
@@ -151,7 +151,7 @@ def screened(mpc: Mpc, batch: BulkBatch, groups: Groups) -> Steps[Screened]:
             total = totals[chosen].sum().claim(amounts.bound * orders)
             sides.append(_Side(chosen, total, chosen[drawn(len(chosen), draw, int(buys))]))
     known = np.flatnonzero(groups.able >= 0)
-    (spoofs, over, rooms), (owners, washed) = yield from together(
+    (spoofs, over, caps), (owners, washed) = yield from together(
         _unusual(mpc, totals, groups.able, sides, known), _washes(mpc, batch, amounts, groups)
     )
     listed = np.concatenate([np.zeros(0, np.int64), *(side.groups for side in sides)])
@@ -167,19 +167,19 @@ def screened(mpc: Mpc, batch: BulkBatch, groups: Groups) -> Steps[Screened]:
             kinds[int(group)] = (*kinds.get(int(group), ()), str(name))
     caught = {int(one) for one in known[np.array(bits[len(listed) :][: len(known)]) == 1]}
     out = {int(one) for one in listed[np.array(bits[: len(listed)]) == 1]} - set(known.tolist())
-    capped = yield from _capped(mpc, batch, amounts, groups, caught, _loose(sides, rooms, out))
+    capped = yield from _capped(mpc, batch, amounts, groups, caught, _loose(sides, caps, out))
     return Screened(capped, totals, kinds, draw)
 
 
 def _loose(
-    sides: Sequence[_Side], rooms: Sequence[Shares], out: set[int]
+    sides: Sequence[_Side], caps: Sequence[Shares], out: set[int]
 ) -> list[tuple[_Side, Shares, list[int]]]:
     """Return sides that are large enough for caps, with who of them stands out without proof."""
     found = []
-    for side, room in zip(sides, rooms, strict=True):
+    for side, cap in zip(sides, caps, strict=True):
         mine = [int(group) for group in side.groups if int(group) in out]
         if mine and side.count >= CAPS_FROM:
-            found.append((side, room, mine))
+            found.append((side, cap, mine))
     return found
 
 
@@ -206,8 +206,8 @@ def _unusual(
     middles = yield from _middles(mpc, sides, counts)
     deviations = yield from _deviations(mpc, sides, counts, middles)
     limits = yield from _limits(mpc, sides, middles, deviations)
-    rooms = [
-        middle.weighted_sum(room_table(side.count))
+    caps = [
+        middle.weighted_sum(cap_table(side.count))
         for side, middle in zip(sides, middles, strict=True)
     ]
     excess = [
@@ -221,7 +221,7 @@ def _unusual(
         # Proof lets it be large, up to what is proved.
         both = yield from mpc.multiply(spoofs[proved], over[np.searchsorted(known, listed[proved])])
         spoofs = place_at(spoofs, proved, both.claim(1))
-    return spoofs, over, rooms
+    return spoofs, over, caps
 
 
 def _ladder(totals: Shares, side: _Side) -> Shares:
@@ -310,20 +310,20 @@ def _capped(
     """Let those who are flagged count up to their caps, in the order of their rows."""
     if not proved and not loose:
         return batch
-    rooms: dict[int, Shares] = {group: mpc.constant([int(groups.able[group])]) for group in proved}
+    caps: dict[int, Shares] = {group: mpc.constant([int(groups.able[group])]) for group in proved}
     for side, factor, mine in loose:
         shift, part = rounding(side.count)
-        room = yield from mpc.multiply(side.total, factor)
-        room = yield from mpc.truncate(room, SCALE_BITS + shift)
-        room = yield from mpc.truncate(room * part, _PART_BITS)
-        rooms |= dict.fromkeys(mine, room)
+        cap = yield from mpc.multiply(side.total, factor)
+        cap = yield from mpc.truncate(cap, SCALE_BITS + shift)
+        cap = yield from mpc.truncate(cap * part, _PART_BITS)
+        caps |= dict.fromkeys(mine, cap)
     rows, limits, before = [], [], []
-    for group in sorted(rooms):
+    for group in sorted(caps):
         own = groups.rows(group)
         sizes = amounts[own]
         sums = mpc.wrap(running_sums(sizes.data), amounts.bound * len(own))
         rows.append(own)
-        limits.append(rooms[group].repeat(len(own)))
+        limits.append(caps[group].repeat(len(own)))
         before.append(sums - sizes)
     chosen = np.concatenate(rows)
     counted = yield from clip(

@@ -142,15 +142,15 @@ def capped_steps(book: OrderBook, draw: int = 0) -> Integers:
     for is_buy in (True, False):
         found = usual(book, is_buy, draw)
         for group in groups.side(is_buy).tolist():
-            total, room = book.totals[group], int(groups.able[group])
-            if room < 0:
+            total, cap = book.totals[group], int(groups.able[group])
+            if cap < 0:
                 if found is None or found.count < CAPS_FROM or not found.stands_out(total):
                     continue
-                room = found.room
-            if total > room:
+                cap = found.cap
+            if total > cap:
                 rows = groups.rows(group)
                 before = np.cumsum(out[rows]) - out[rows]
-                out[rows] = np.clip(room - before, 0, out[rows])
+                out[rows] = np.clip(cap - before, 0, out[rows])
     return out
 
 

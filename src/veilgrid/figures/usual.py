@@ -86,7 +86,7 @@ def limit_table(count: int) -> tuple[tuple[int, ...], ...]:
 
 
 @cache
-def room_table(count: int) -> tuple[int, ...]:
+def cap_table(count: int) -> tuple[int, ...]:
     """Return how many means one who stands out counts for: [middle class]."""
     most = _influence(count)
     usual = (round(USUAL_MULTIPLE * edge(middle - 0.5)) for middle in range(CLASSES + 1))
@@ -99,10 +99,10 @@ def rounding(count: int) -> tuple[int, int]:
     return shift, (1 << (shift + _PART_BITS)) // count
 
 
-def room_of(total: int, middle: int, count: int) -> int:
+def cap_of(total: int, middle: int, count: int) -> int:
     """Return the steps that one who stands out counts for, as computed on shares."""
     shift, factor = rounding(count)
-    return ((total * room_table(count)[middle] >> (SCALE_BITS + shift)) * factor) >> _PART_BITS
+    return ((total * cap_table(count)[middle] >> (SCALE_BITS + shift)) * factor) >> _PART_BITS
 
 
 def drawn(count: int, draw: int, side: int) -> Integers:
@@ -138,9 +138,9 @@ class Usual:
         return size * self.count << SCALE_BITS > self.total * limit
 
     @property
-    def room(self) -> int:
+    def cap(self) -> int:
         """Steps that one who stands out counts for."""
-        return room_of(self.total, self.middle, self.count)
+        return cap_of(self.total, self.middle, self.count)
 
 
 def usual_of(sizes: Sequence[int], draw: int, side: int) -> Usual:
