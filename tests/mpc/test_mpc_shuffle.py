@@ -13,25 +13,26 @@ from test_mpc_party import Liar
 
 from veilgrid.machine import NodeId
 from veilgrid.mpc import Aborted, Engine, Shares, concatenate, order, shuffle
+from veilgrid.mpc.arithmetic import CheckFailed
 from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.workload import lockstep
 
 
-@pytest.mark.parametrize("count", [1, 32, 33, 1000, 1025])
-def test_switches_apply_the_very_permutations_that_sets_drew(
+@pytest.mark.parametrize("count", [1, 33, 1000, 5000])
+def test_a_shuffle_applies_the_very_permutations_that_sets_drew(
     count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    drawn, permuted = {}, shuffle._permuted
+    drawn, permuted = {}, Engine.permuted
 
     def noted(engine: Engine, members: Any, data: Any, sources: Any) -> Any:
         if engine.me in members:
-            drawn.setdefault(members, sources[0, :count])
+            drawn.setdefault(members, sources[:count])
         return permuted(engine, members, data, sources)
 
     def shuffled(mpc: Engine, x: Shares) -> Any:
         return (yield from mpc.open(concatenate((yield from shuffle.shuffle(mpc, [x, -x])))))
 
-    monkeypatch.setattr(shuffle, "_permuted", noted)
+    monkeypatch.setattr(Engine, "permuted", noted)
     found = on_shares(3, 1, shuffled, list(range(count)))
     right = drawn[1, 2][drawn[1, 3]][drawn[2, 3]]
     assert found == [*right, *-right]
@@ -73,7 +74,24 @@ def test_a_party_that_knows_all_keys_but_one_sees_every_order_alike(values: list
     assert chisquare(np.array(list(seen.values()))).pvalue > 1e-3
 
 
-@pytest.mark.parametrize("number", [2, 6, 10, 11, 15, 21, 26, 28])
+@pytest.mark.parametrize("liar", [1, 2, 3])
+def test_a_party_that_applies_another_permutation_is_found_out(liar: int) -> None:
+    """Every number is still there once, as far as its own share goes."""
+
+    class Swapping(Engine):
+        def permuted(self, members: Any, data: Any, sources: Any) -> Any:
+            return super().permuted(members, data, sources[::-1] if self.me == liar else sources)
+
+    def shuffled(mpc: Engine) -> Any:
+        return (yield from mpc.open((yield from shuffle.shuffle(mpc, [mpc.constant(range(9))]))[0]))
+
+    keys = derive_keys(3, 1, b"swapped")
+    engines = [Swapping(keyring_of(i, 3, 1, keys, b""), lambda: bytes(32)) for i in (1, 2, 3)]
+    with pytest.raises(CheckFailed):
+        lockstep([shuffled(one) for one in engines])
+
+
+@pytest.mark.parametrize("number", [2, 3, 4, 5, 9, 15, 18, 20, 21])
 def test_who_lies_in_a_shuffle_or_behind_it_is_named(number: int) -> None:
     values = [(7 * k) % 41 for k in range(64)]
     machines: Any = dict(parties_of(3, 1, lambda mpc: sorting(mpc, mpc.constant(values))))

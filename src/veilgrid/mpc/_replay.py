@@ -33,6 +33,10 @@ class Replayed:
     def known_octal(self, members: Members, planes: Words) -> Words:  # noqa: ARG002
         return np.zeros((*planes.shape, 3), np.uint64)
 
+    def known_elements(self, members: Members, elements: Words) -> Words:  # noqa: ARG002
+        """Return them as they are: only a source with the key of ``members`` has drawn any."""
+        return elements
+
     def constant(self, vector: Words) -> Words:
         return np.zeros_like(vector)
 

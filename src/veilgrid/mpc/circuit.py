@@ -21,7 +21,7 @@ from veilgrid.mpc._points import key_sets
 from veilgrid.mpc._round import Steps, together
 from veilgrid.mpc._shares import Shares
 from veilgrid.mpc.arithmetic import Arithmetic
-from veilgrid.mpc.field import PRIME, PRIME_FIELD, Words, encode
+from veilgrid.mpc.field import PRIME, PRIME_FIELD, Words, encode, encode_words
 
 MASK_BITS: Final = 119
 """Bits of each summand of a short mask: 35 of them and the number stay below 2**126."""
@@ -395,15 +395,12 @@ def twin_bits(engine: Arithmetic, planes: int, count: int) -> Steps[TwinBits]:
     octal = np.zeros((planes, width, 3), np.uint64)
     signs = []
     for members in _all_sets(engine):
-        bits = np.zeros((planes * count, 2), np.uint64)
-        if members in source.sets:
-            raw = source.raw(members, planes * width * 3).reshape(planes, width, 3)
-            for place in range(3):
-                # Multiplying by w moves a plane up; w**3 is w + 1.
-                shared = source.known_octal(members, raw[..., place].copy())
-                octal ^= _times_w(shared, place)
-            bits = np.concatenate([_binary.unpack(row, count) for row in raw[..., 0].copy()])
-        signs.append(_sign(engine, members, bits))
+        if members not in source.sets:
+            signs.append(PRIME_FIELD.zeros(planes * count))
+            continue
+        raw = source.raw(members, planes * width * 3).reshape(planes, width, 3)
+        octal ^= source.known_elements(members, raw)
+        signs.append(source.known(PRIME_FIELD, members, _signs(raw[..., 0], count)))
     while len(signs) > 1:
         pairs = len(signs) // 2
         left, right = np.concatenate(signs[:pairs]), np.concatenate(signs[pairs : 2 * pairs])
@@ -412,18 +409,11 @@ def twin_bits(engine: Arithmetic, planes: int, count: int) -> Steps[TwinBits]:
     return TwinBits(octal, signs[0])
 
 
-def _times_w(planes: Words, power: int) -> Words:
-    for _ in range(power):
-        a0, a1, a2 = planes[..., 0], planes[..., 1], planes[..., 2]
-        planes = np.stack([a2, a0 ^ a2, a1], axis=-1)
-    return planes
-
-
-def _sign(engine: Arithmetic, members: tuple[int, ...], bits: Words) -> Words:
-    """Return shares of 1 - 2 b for bits that ``members`` know."""
-    shared = engine.source.known(PRIME_FIELD, members, bits)
-    one = engine.source.constant(_repeated(1, bits.shape[0]))
-    return PRIME_FIELD.subtract(one, PRIME_FIELD.add(shared, shared))
+def _signs(planes: Words, count: int) -> Words:
+    """Return 1 - 2 b for the first ``count`` bits of each packed plane (plane, word)."""
+    octets = np.ascontiguousarray(planes, "<u8").view(np.uint8)
+    bits = np.unpackbits(octets, axis=1, count=count, bitorder="little")
+    return encode_words(1 - 2 * bits.astype(np.int64))
 
 
 def _repeated(value: int, count: int) -> Words:
@@ -444,9 +434,7 @@ def _opened_signs(engine: Arithmetic, planes: Words, count: int, twins: TwinBits
     invariant(planes.shape == twins.octal.shape, "one random bit hides one bit")
     flat = (planes ^ twins.octal).reshape(-1, 3)
     opened = yield from engine.reveal_octal(flat)
-    low = np.ascontiguousarray(opened[:, 0]).reshape(planes.shape[0], -1)
-    bits = np.concatenate([_binary.unpack(row, count) for row in low])
-    return PRIME_FIELD.subtract(_repeated(1, bits.shape[0]), PRIME_FIELD.add(bits, bits))
+    return _signs(opened[:, 0].reshape(planes.shape[:2]), count)
 
 
 def is_negative(engine: Arithmetic, x: Shares) -> Steps[Shares]:

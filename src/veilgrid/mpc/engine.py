@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import numpy as np
+import numpy.typing as npt
 
 from veilgrid.errors import invariant
 from veilgrid.mpc import _binary, circuit, prepared
@@ -18,7 +19,7 @@ from veilgrid.mpc._shares import Shares, check_bound
 from veilgrid.mpc.arithmetic import CheckFailed, ShareSource
 from veilgrid.mpc.field import BINARY_FIELD, PRIME_FIELD, Field, Words, decode, encode
 from veilgrid.mpc.shamir import open_shares
-from veilgrid.mpc.verify import verify_all
+from veilgrid.mpc.verify import ProductClaim, verify_all
 
 KING_WORDS: Final = 1 << 13
 """A vector of at least that many words is opened through kings: fewer octets, one round more."""
@@ -50,7 +51,7 @@ class Engine:
         self.source, self.me, self.n = source, source.me, source.n
         self.degree = source.degree
         self.digest = digest
-        self.products: list[tuple[Words, Words, Words]] = []
+        self.products: list[ProductClaim] = []
         self.gates: list[tuple[Words, Words, Words]] = []
         self.product_count = self.gate_count = 0
         self._pending = {"products": 0, "gates": 0}
@@ -120,6 +121,27 @@ class Engine:
         self.products.append((a, b, result))
         self.product_count += result.shape[0]
         yield from self._checked_in_time("products", a.shape[0])
+        return result
+
+    def permuted(
+        self, members: tuple[int, ...], data: Words, sources: npt.NDArray[np.intp]
+    ) -> Steps[Words]:
+        """Return shares of ``data[sources]``, a permutation that only ``members`` know [mpc 5.6].
+
+        Its matrix is never written down: the shares of others are zero, whatever they pass.
+        """
+        source = self.source
+
+        def transposed(weights: Words) -> Words:
+            back = np.empty_like(weights)
+            back[sources] = weights
+            return source.known(PRIME_FIELD, members, back)
+
+        local = source.known(PRIME_FIELD, members, data[sources])
+        result = yield from self.summed(PRIME_FIELD, local)
+        self.products.append((transposed, data, result))
+        self.product_count += len(result)
+        yield from self._checked_in_time("products", len(result))
         return result
 
     def inner_unchecked(self, field: Field, a: Words, b: Words, width: int) -> Steps[Words]:

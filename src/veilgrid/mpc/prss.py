@@ -132,6 +132,11 @@ class Keyring:
                     out[..., place] = planes
         return out
 
+    def known_elements(self, members: Members, elements: Words) -> Words:
+        """Return this party's share of bit-sliced elements of GF(8) that an own set knows."""
+        factor = np.array([octal_spike(self.n, members, self.me)], np.uint64)
+        return _binary.octal_combine(factor, elements.reshape(1, -1)).reshape(elements.shape)
+
     def constant(self, vector: Words) -> Words:
         """Return this party's share of something public."""
         return vector

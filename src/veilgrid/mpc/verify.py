@@ -5,6 +5,7 @@ claims into one about an inner product, which is folded until one product is lef
 blinded by a random pair, opened and compared.
 """
 
+from collections.abc import Callable
 from functools import cache
 from typing import Final
 
@@ -19,6 +20,9 @@ from veilgrid.mpc.prss import Stream
 from veilgrid.mpc.shamir import open_shares
 
 Claim = tuple[Words, Words, Words]
+ProductClaim = tuple[Words | Callable[[Words], Words], Words, Words]
+"""The first factor may be a shared matrix, given as what its transpose makes of public weights."""
+
 _Folded = tuple[Field, Claim]
 
 _LAST: Final = {"prime": 32, "binary": 511}
@@ -32,7 +36,7 @@ _CHEAP: Final = {"prime": 1 << 18, "binary": 1 << 22}
 
 
 def verify_all(
-    engine: Arithmetic, products: list[Claim], gates: list[Claim], *last: Steps[None]
+    engine: Arithmetic, products: list[ProductClaim], gates: list[Claim], *last: Steps[None]
 ) -> Steps[None]:
     """Check prime-field products and Boolean gates side by side; ``last`` goes with the end.
 
@@ -53,7 +57,10 @@ def verify_all(
 def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> Steps[_Folded]:
     """Make the first fold of the gates while they are bits, then go on as for products."""
     field, width = BINARY_FIELD, 8
-    x, y, z = (np.concatenate([claim[k] for claim in gates]) for k in range(3))
+    count = sum(len(claim[0]) for claim in gates)
+    # Gates of zeros, so that the next fold need not copy its long vectors to pad them.
+    rest = np.zeros((-count % _width(field, width * count), 3), np.uint64)
+    x, y, z = (np.concatenate([*(claim[k] for claim in gates), rest]) for k in range(3))
     gates.clear()
     basis = field.vector(octal_basis())
     alpha = field.from_words(stream.words(x.shape[0]))
@@ -74,7 +81,7 @@ def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> St
     return (yield from _folded(engine, field, a, b, c))
 
 
-def _combined(field: Field, claims: list[Claim], stream: Stream) -> Claim:
+def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim:
     """Weigh the claims with coefficients from the coin; a claim of a row keeps one weight.
 
     Claims about one vector and many others become one about it and their weighted sum.
@@ -84,6 +91,10 @@ def _combined(field: Field, claims: list[Claim], stream: Stream) -> Claim:
     for a, b, c in claims:
         weight = field.from_words(stream.words(c.shape[0] * field.words))
         total = field.add(total, field.inner(weight, c))
+        if callable(a):
+            left.append(a(weight))
+            right.append(b)
+            continue
         if len(b) > len(a):
             left.append(a)
             right.append(field.combine(weight, b.reshape(len(c), *a.shape)))
