@@ -12,7 +12,7 @@ DAYS ?= 300
 JOBS ?= 3
 COMETBFT ?= v0.38.27
 
-.PHONY: every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
+.PHONY: kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
 
 help:  ## list these targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -34,10 +34,15 @@ $(READY): $(INSTALLED)
 demo: $(INSTALLED)  ## set up, plan a bundled day so that nobody sees the data, write out/demo/report.html
 	$(BIN)/veilgrid run --scheme sealed --out out/demo
 
-test: check  ## set up, check, run every test, JOBS=3 files at a time
-	@$(BIN)/python -m compileall -q src tests
-	@$(BIN)/python -c 'from veilgrid.deploy.sealed_processes import compile_kernels as c; c(print)'
+test: $(READY)  ## set up, check, run every test, JOBS=3 files at a time
+	@$(MAKE) --no-print-directory -j2 check kernels
 	$(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile --no-loadscope-reorder --randomly-seed=1
+
+# Once, or each of the processes that tests start side by side would compile the same.
+kernels: $(READY)
+	@$(BIN)/python -m compileall -q src tests
+	@$(BIN)/python -c 'from veilgrid.figures.market_workload import warm_up_rounds as warm; warm()'
+	@$(BIN)/veilgrid run six-bus --json > /dev/null 2>&1
 
 check: $(READY)  ## formatting, lint, types, directions of imports
 	$(BIN)/ruff format --check --quiet .
