@@ -85,6 +85,8 @@ class Slacks:
         self.register, self.flow, self.total = duals.register, duals.flow, duals.total
         self._from = duals
         self._known: dict[float, Words] = {}
+        self._sides_of: StepResult | None = None
+        self._sides: dict[tuple[int, int], Words] = {}
 
     @property
     def _duals(self) -> list[Dual]:
@@ -183,9 +185,7 @@ class Slacks:
             if not dual.numbers:
                 continue
             matrix = np.array([self._response(what, number) for number in dual.numbers]).T
-            steps = factors(matrix * units[interval])
-            words = encode_words(steps.ravel()).reshape(*matrix.shape, 2)
-            moved = apply_matrix(words, np.ascontiguousarray(result.duals[interval][1:]))
+            moved = _times(matrix * units[interval], result.duals[interval][1:])
             out[:, interval] = PRIME_FIELD.subtract(np.ascontiguousarray(out[:, interval]), moved)
         return out
 
@@ -194,7 +194,7 @@ class Slacks:
         count = self.register.bus_count
         kind, bus = divmod(number, count)
         if kind >= 2:
-            return self._side_slack(result, kind - 2, bus, interval)
+            return self._side_slacks(result, bus, interval)[[kind - 2]]
         activity = drop[[bus], interval]
         if kind == 1:
             activity = PRIME_FIELD.subtract(PRIME_FIELD.zeros(1), activity)
@@ -283,29 +283,32 @@ class Slacks:
         """Compare all sides of some branches' polygons in some intervals."""
         checks, count = Checks(), self.register.bus_count
         for interval, bus in places:
-            for side in range(POLYGON_SIDES):
-                number = (2 + side) * count + bus
-                if number not in result.active.rows[interval]:
-                    slack = self._side_slack(result, side, bus, interval)
-                    checks.add("row", interval, number, slack)
+            numbers = (2 + np.arange(POLYGON_SIDES)) * count + bus
+            is_asked = [number not in result.active.rows[interval] for number in numbers.tolist()]
+            slacks = self._side_slacks(result, bus, interval)[is_asked]
+            checks.add_all("row", [interval] * len(slacks), numbers[is_asked], slacks)
         return checks
 
-    def _side_slack(self, result: StepResult, side: int, bus: int, interval: int) -> Words:
-        """Return what is left to one side of a rating's polygon, plus the tolerance."""
-        register = self.register
-        number = (2 + side) * register.bus_count + bus
-        cosine, sine = factors(np.array(SIDES[side])).tolist()
-        activity = PRIME_FIELD.add(
-            PRIME_FIELD.scale(encode([cosine]), self.flow.active[[bus], interval]),
-            PRIME_FIELD.scale(encode([sine]), self.flow.reactive[[bus], interval]),
-        )
-        dual, (row_p, row_q, _, scale) = self._from.ready[interval].dual, register.row(number)
-        moved = added(dual.active * (row_p * scale * register.inverse_penalty_p))
-        moved = moved + added(dual.reactive * (row_q * scale * register.inverse_penalty_q))
-        weights = encode_words(factors(moved * register.unit * register.softness[interval]))
-        correction = PRIME_FIELD.inner(result.duals[interval], weights)
-        bound = self._bounds([number], [interval])
-        return np.asarray(PRIME_FIELD.add(PRIME_FIELD.subtract(bound, activity), correction))
+    def _side_slacks(self, result: StepResult, bus: int, interval: int) -> Words:
+        """Return what is left to each side of a rating's polygon, plus the tolerance."""
+        if self._sides_of is not result:
+            self._sides_of, self._sides = result, {}
+        if (bus, interval) not in self._sides:
+            self._sides[bus, interval] = self._polygon(result.duals[interval], bus, interval)
+        return self._sides[bus, interval]
+
+    def _polygon(self, duals: Words, bus: int, interval: int) -> Words:
+        register, dual = self.register, self._from.ready[interval].dual
+        numbers = [(2 + side) * register.bus_count + bus for side in range(POLYGON_SIDES)]
+        flow = np.array([self.flow.active[bus, interval], self.flow.reactive[bus, interval]])
+        activity = _times(np.array(SIDES), flow)
+        rows = [register.row(number) for number in numbers]
+        active, reactive = (np.array([[row[k] * row[3]] for row in rows]) for k in (0, 1))
+        moved = added(dual.active * (active * register.inverse_penalty_p))
+        moved = moved + added(dual.reactive * (reactive * register.inverse_penalty_q))
+        correction = _times(moved * register.unit * register.softness[interval], duals)
+        bounds = self._bounds(numbers, [interval] * POLYGON_SIDES)
+        return PRIME_FIELD.add(PRIME_FIELD.subtract(bounds, activity), correction)
 
     def _scaled(self, data: Words) -> Words:
         return np.asarray(PRIME_FIELD.scale(encode([2**FACTOR_BITS]), data))
@@ -315,3 +318,9 @@ class Slacks:
         if value not in self._known:
             self._known[value] = public_words(np.array([value]), POWER_BITS + FACTOR_BITS)
         return self._known[value]
+
+
+def _times(matrix: Floats, shares: Words) -> Words:
+    """Multiply shares by a public matrix, whose factors add 30 binary places."""
+    words = encode_words(factors(matrix).ravel()).reshape(*matrix.shape, 2)
+    return apply_matrix(words, np.ascontiguousarray(shares))
