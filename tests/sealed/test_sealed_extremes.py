@@ -61,6 +61,20 @@ def test_claims_move_the_distance_from_limits_within_public_bounds_only() -> Non
     assert now.register.inner == schedule.INNER_MIN_PU
 
 
+def test_a_gap_that_stays_too_wide_brings_limits_nearer_once() -> None:
+    """24 January with a tighter voltage limit: the distance alone costs 2.7 times the tolerance."""
+    now = TaskSchedule.of(PublicDay.of(DAY, LIMITS))
+    first_at = {}
+    for iteration in range(1, schedule.STALLED_FROM):
+        # Within the tolerance once, too late for a first look back.
+        gap = 0.0 if iteration == schedule.DEAR_FROM - 2 else 1e9
+        now.history.append(schedule.Seen(iteration, 0.0, gap, 1.0, 1))
+        now._come_nearer(now.history[-1])
+        first_at.setdefault(now.register.inner, iteration)
+    nearer = schedule.NEARER * schedule.INNER_PU
+    assert first_at == {schedule.INNER_PU: 1, nearer: schedule.DEAR_FROM - 2 + schedule.DEAR_FOR}
+
+
 def test_a_residual_claimed_too_small_does_not_keep_site_gaps_from_being_asked_for() -> None:
     """Once a day is watched the residual decides nothing: it is claimed as well."""
     now = TaskSchedule.of(PublicDay.of(DAY, LIMITS))

@@ -64,6 +64,10 @@ NEARER: Final = 0.125
 
 INNER_MIN_PU: Final = INNER_PU * NEARER**2
 
+DEAR_FROM: Final = 64
+DEAR_FOR: Final = 12
+"""From this iteration on, a gap that was too wide for so many is laid to that distance, too."""
+
 STALLED_FROM: Final = 120
 """Iteration from which on a day that has not ended is watched [sealed 6.4]."""
 
@@ -427,9 +431,18 @@ class TaskSchedule:
             self._resume(iteration)
 
     def _come_nearer(self, seen: Seen) -> None:
-        """Keep less from limits if nobody moves any more: the gap is what the distance costs."""
+        """Keep less from limits where the gap that is left is what the distance costs.
+
+        That is so if nobody moves any more. It is likely if the gap stays: where the distance can
+        hardly be kept, prices climb for it through hundreds of iterations.
+        """
         is_apart = seen.residual < INNER_PU and seen.gap > self._allowed
-        if is_apart and self.register.inner > INNER_MIN_PU:
+        is_dear = (
+            seen.iteration >= DEAR_FROM
+            and self.register.inner == INNER_PU
+            and all(one.gap > self._allowed for one in self.history[-DEAR_FOR:])
+        )
+        if (is_apart or is_dear) and self.register.inner > INNER_MIN_PU:
             self.register = self.register.tightened(NEARER * self.register.inner)
             self.rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
 
