@@ -8,6 +8,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from statistics import median
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -19,11 +20,15 @@ from veilgrid.study.bench_dispatch import copies
 FACTORS: Final = (1, 10, 100)
 """Times the usual size."""
 
-USUAL: Final = {"plan": 60, "aggregate": 1_000, "capacity": 1_000, "market": 1_000}
+USUAL: Final = {"plan": 60, "aggregate": 10_000, "capacity": 10_000, "market": 1_000}
 """Sites of a feeder, sources, devices and orders."""
 
 GOAL: Final = 1.1
 """Largest exponent of growth: 1 is in proportion."""
+
+SHORT_S: Final = 4.0
+REPEATS: Final = 5
+"""A short command runs so often: it differs from the start by less than two of its runs do."""
 
 
 class Usage(NamedTuple):
@@ -52,12 +57,13 @@ def bench_growth(
     with tempfile.TemporaryDirectory(prefix="veilgrid-growth-") as folder:
         home = Path(folder)
         for kind in kinds:
-            # The first may compile kernels, and a start that was held up bends every exponent.
-            start = min(_measured(_command(kind, _least(kind), home)) for _ in range(3))
+            least = _command(kind, _least(kind), home)
+            _measured(least)  # It may compile kernels.
+            start = _typical(least)
             before: tuple[int, Usage] | None = None
             for factor in factors:
                 size = USUAL[kind] * factor
-                cost = _measured(_command(kind, size, home))
+                cost = _typical(_command(kind, size, home))
                 row = {
                     "what": f"{kind}, {size:,}",
                     "kind": kind,
@@ -79,7 +85,7 @@ def bench_growth(
 
 def _exponent(small: float, large: float, start: float, times: float) -> float | None:
     """Return the exponent of growth; None where the smaller one is hardly more than the start."""
-    if small - start < 0.1 * start:
+    if small - start < 0.3 * start:  # Starts differ by a fifth.
         return None
     return math.log((large - start) / (small - start), times)
 
@@ -119,6 +125,14 @@ def _lines(kind: str, size: int) -> Iterator[str]:
         listed = zip(is_buy.tolist(), prices.tolist(), amounts.tolist(), strict=True)
         for row, (buys, price, amount) in enumerate(listed):
             yield f"p{row},{'buy' if buys else 'sell'},{price},{amount}"
+
+
+def _typical(arguments: Sequence[str]) -> Usage:
+    """Return what a command takes; of a short one the median of several runs."""
+    runs = [_measured(arguments)]
+    if runs[0].seconds < SHORT_S:
+        runs += [_measured(arguments) for _ in range(REPEATS - 1)]
+    return Usage(median(run.seconds for run in runs), median(run.megabytes for run in runs))
 
 
 def _measured(arguments: Sequence[str]) -> Usage:
