@@ -85,7 +85,7 @@ def bench_growth(
 
 def _exponent(small: float, large: float, start: float, times: float) -> float | None:
     """Return the exponent of growth; None where the smaller one is hardly more than the start."""
-    if small - start < 0.3 * start:  # Starts differ by a fifth.
+    if small - start < 0.1 * start:
         return None
     return math.log((large - start) / (small - start), times)
 
