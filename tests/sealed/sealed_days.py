@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from types import MappingProxyType
 from typing import Any
 
 import numpy as np
@@ -30,9 +31,9 @@ from veilgrid.machine import (
 )
 from veilgrid.sealed.day import SITES, Cast, cast_of
 from veilgrid.sealed.message import Collected, DayEnded, Stopped
-from veilgrid.sealed.sites import SiteGroup
 from veilgrid.sealed.sites_kept import SiteOutcome
 from veilgrid.secret import SeededRandomness
+from veilgrid.study.sealed_liars import Change, DeviantGroup
 
 
 def small(intervals: int = 4, *, rating: float = np.inf, low: float | None = None) -> Scenario:
@@ -114,25 +115,10 @@ def small(intervals: int = 4, *, rating: float = np.inf, low: float | None = Non
     )
 
 
-Change = Callable[[str, int, list[int]], list[int] | None]
-"""What a liar makes of its numbers for a task kind in an iteration; None = silence."""
-
-
-class LiarGroup(SiteGroup):
+class LiarGroup(DeviantGroup):
     """Sites of which some send other numbers than they should."""
 
-    lies: dict[int, Change]
-
-    def _submit(self, vectors: Any, name: str) -> list[Effect]:
-        task, changed = self.schedule.task, dict(vectors)
-        for bus, change in self.lies.items():
-            if bus in changed:
-                own = change(task.kind, task.iteration, [int(value) for value in changed[bus]])
-                if own is None:
-                    del changed[bus]
-                else:
-                    changed[bus] = own
-        return super()._submit(changed, name)
+    pretended = MappingProxyType({})
 
 
 @dataclass
