@@ -10,17 +10,22 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
+import dask
 import distributed
 import numpy as np
 import pandas as pd
+import psutil
 
 from veilgrid.grid.folders import bundled_scenarios
 
 COMMAND = (sys.executable, "-m", "veilgrid", "run", "--json", "--each")
 TABLES = ("days", "buses", "branches", "devices", "substation", "settlement")
+QUIET = {"distributed.worker.profile.enabled": False, "distributed.admin.tick.interval": "1s"}
+"""Dask looks at itself a hundred times a second, on the two cores that the workers need."""
 
 
 def write_feeders(folder: Path, feeders: int, days: int) -> list[str]:
@@ -55,9 +60,12 @@ def planned(feeders: Sequence[str], out: Path, *options: str) -> float:
 
 def on_cluster(feeders: Sequence[str], out: Path, kill_after_s: float, *options: str) -> float:
     """Do the same on two workers, one of which is killed on the way."""
-    with distributed.LocalCluster(
-        n_workers=2, threads_per_worker=1, dashboard_address=None, host="127.0.0.1"
-    ) as cluster:
+    with (
+        dask.config.set(QUIET),
+        distributed.LocalCluster(
+            n_workers=2, threads_per_worker=1, dashboard_address=None, host="127.0.0.1"
+        ) as cluster,
+    ):
         lost = cluster.workers[0].process.process.pid
         began = time.monotonic()
         told = (*COMMAND, *feeders, "--out", str(out), "--cluster", cluster.scheduler_address)
@@ -81,6 +89,17 @@ def check_alike(one: Path, other: Path) -> int:
     return len(pd.read_parquet(one / "days.parquet"))
 
 
+@contextmanager
+def accounted(what: str) -> Iterator[None]:
+    """Print where the machine's processor time went: a ratio means little on a host that is busy."""
+    before = psutil.cpu_times()._asdict()
+    yield
+    used = {kind: now - before[kind] for kind, now in psutil.cpu_times()._asdict().items()}
+    busy, stolen = used["user"] + used["nice"] + used["system"], used.get("steal", 0.0)
+    print(f"{what}: processors worked {busy:.0f} s, idled {used['idle']:.0f} s", end=", ")
+    print(f"and a virtual machine's host withheld them for {stolen:.0f} s")
+
+
 def main() -> None:
     """Print both times, and fail where results differ."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -91,8 +110,10 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         home = Path(name)
         feeders = write_feeders(home / "feeders", asked.feeders, asked.days)
-        alone = planned(feeders, home / "alone", "--scheme", asked.scheme)
-        together = on_cluster(feeders, home / "cluster", alone / 5, "--scheme", asked.scheme)
+        with accounted("one process"):
+            alone = planned(feeders, home / "alone", "--scheme", asked.scheme)
+        with accounted("cluster"):
+            together = on_cluster(feeders, home / "cluster", alone / 5, "--scheme", asked.scheme)
         count = check_alike(home / "alone", home / "cluster")
     print(f"{count} days: {alone:.1f} s one after the other, {together:.1f} s on a cluster")
     print(f"of two workers, one of them killed on the way: {alone / together:.2f} times as fast")
