@@ -9,7 +9,6 @@ its version and the kind of statement, for example ``ledger/1/prepare``.
 """
 
 import hashlib
-from functools import lru_cache
 from typing import Final, Protocol
 
 from veilgrid.errors import SetupError, invariant
@@ -18,6 +17,10 @@ from veilgrid.secret import Secret
 _PREFIX: Final = b"veilgrid signature 1\x00"
 SIGNATURE_LENGTH: Final = 64
 KEY_LENGTH: Final = 32
+
+_REMEMBERED: Final = 1 << 13
+_right: set[bytes] = set()
+"""Keys with what this process signed or found signed by them: its machines hear each other."""
 
 
 class Signs(Protocol):
@@ -65,7 +68,10 @@ class Signer:
 
     def sign(self, domain: str, payload: bytes) -> bytes:
         """Return the signature of ``payload`` in ``domain``, 64 octets."""
-        return self._key.reveal_to("signing").sign(canonical(domain, payload)).signature
+        key = self._key.reveal_to("signing")
+        signed = key.sign(canonical(domain, payload))
+        _remember(signed, bytes(key.verify_key))
+        return signed.signature
 
 
 def verify(verify_key: bytes, domain: str, payload: bytes, signature: bytes) -> bool:
@@ -75,9 +81,10 @@ def verify(verify_key: bytes, domain: str, payload: bytes, signature: bytes) -> 
     return _opens(signature + canonical(domain, payload), verify_key)
 
 
-@lru_cache(maxsize=1 << 12)
 def _opens(signed: bytes, verify_key: bytes) -> bool:
-    """Check signed octets; machines in one process hear the same words, which are checked once."""
+    """Check signed octets, unless they are known to be right."""
+    if verify_key + signed in _right:
+        return True
     from nacl.bindings import crypto_sign_open
     from nacl.exceptions import CryptoError
 
@@ -85,4 +92,11 @@ def _opens(signed: bytes, verify_key: bytes) -> bool:
         crypto_sign_open(signed, verify_key)
     except (CryptoError, ValueError):
         return False
+    _remember(signed, verify_key)
     return True
+
+
+def _remember(signed: bytes, verify_key: bytes) -> None:
+    if len(_right) >= _REMEMBERED:
+        _right.clear()
+    _right.add(verify_key + signed)
