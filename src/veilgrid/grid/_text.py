@@ -3,6 +3,7 @@
 import codecs
 import re
 import unicodedata
+from functools import lru_cache
 from typing import Final
 
 from veilgrid.grid._notes import Notes, shown
@@ -99,6 +100,7 @@ def plain(text: str) -> str:
     return " ".join(text.split())
 
 
+@lru_cache(maxsize=1 << 12)  # Headers are looked at once for each separator and file.
 def folded(text: str) -> str:
     """Return what a name has in common with its other spellings: letters and digits, one case.
 

@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from decimal import Decimal
+from functools import lru_cache
 from typing import Final
 
 _SIZES: Final[Mapping[str, tuple[str, str]]] = {
@@ -120,6 +121,7 @@ def factor(found: Unit, wanted: Unit, hours: float = 0.0) -> Decimal | None:
     return None
 
 
+@lru_cache(maxsize=1 << 12)
 def stem_and_unit(name: str) -> tuple[str, Unit | None]:
     """Split a name from the unit behind it, in brackets or not: ``Capacity (kW)``, ``p_max_mw``."""
     bracketed = re.fullmatch(r"(.*\S)\s*[\[(（]([^\])）]*)[\])）]", name)
