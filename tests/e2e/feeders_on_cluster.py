@@ -91,7 +91,7 @@ def check_alike(one: Path, other: Path) -> int:
 
 @contextmanager
 def accounted(what: str) -> Iterator[None]:
-    """Print where the machine's processor time went: a ratio means little on a host that is busy."""
+    """Print where the machine's processor time went: a ratio means little on a busy host."""
     before = psutil.cpu_times()._asdict()
     yield
     used = {kind: now - before[kind] for kind, now in psutil.cpu_times()._asdict().items()}

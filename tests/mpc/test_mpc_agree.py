@@ -12,7 +12,7 @@ from veilgrid.mpc._round import Round, together
 from veilgrid.mpc.field import BINARY_FIELD, PRIME_FIELD
 from veilgrid.mpc.message import Aborted, Finished
 from veilgrid.mpc.party import Party
-from veilgrid.mpc.verify import _LAST, _whole, _width
+from veilgrid.mpc.verify import _OPENED, _width
 
 SQUARES = [25, 9]
 FOUND = [[5, -3], [0, 1], SQUARES, [625, 81]]
@@ -113,14 +113,12 @@ def test_who_shows_different_shares_after_the_comparison_is_named(n: int, degree
 @pytest.mark.parametrize("field", [PRIME_FIELD, BINARY_FIELD], ids=lambda field: field.name)
 def test_the_folds_of_a_check_keep_their_error_bound(field: Any) -> None:
     """[mpc 6.4] counts twice the width less one for each fold; gates begin with one of eight."""
-    last = _LAST[field.name]
-    lengths = [*range(last, 4000), *range(4000, 4_300_000, 9973)]
+    lengths = [*range(1, 5000), *range(5000, 4_300_000, 9973)]
     worst = 0
     for length in lengths:
         degrees, left = 2 * (8 - 1), length
-        while left > last:
-            width = _width(field, left)
+        while (width := _width(field, left)) * _OPENED[field.name] < left:
             assert 2 <= width <= 64
             degrees, left = degrees + 2 * (width - 1), -(-left // width)
-        worst = max(worst, degrees + 2 * _whole(left + 1))
-    assert 100 < worst < 2**11
+        worst = max(worst, degrees + 2 * width)  # The last fold has a random block more.
+    assert 100 < worst < 2**9

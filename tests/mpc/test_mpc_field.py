@@ -127,6 +127,16 @@ def test_portable_carryless_product_needs_no_special_instruction(a: int, b: int)
     assert int(low) | int(high) << 64 == carryless(a, b)
 
 
+def test_portable_inner_products_of_sums_need_no_special_instruction() -> None:
+    """Processors without the instruction must compute the same."""
+    a, b = np.random.default_rng(1).integers(0, 2**64, (2, 3, 7), np.uint64)
+    expected = 0
+    for x, y in zip((a[0, 1:] ^ a[2, 1:]).tolist(), (b[0, 1:] ^ b[2, 1:]).tolist(), strict=True):
+        expected ^= carryless(x, y)
+    low, high = _jit.crossed_portable(a, b, 1, 15, 3)
+    assert int(low) | int(high) << 64 == expected
+
+
 def test_binary_modulus_is_irreducible() -> None:
     """In a ring with zero divisors a wrong gate could pass the check."""
     power = 2

@@ -91,7 +91,7 @@ def test_a_party_that_applies_another_permutation_is_found_out(liar: int) -> Non
         lockstep([shuffled(one) for one in engines])
 
 
-@pytest.mark.parametrize("number", [2, 3, 4, 5, 9, 15, 18, 20, 21])
+@pytest.mark.parametrize("number", [2, 3, 4, 5, 9, 15, 17, 18, 19])
 def test_who_lies_in_a_shuffle_or_behind_it_is_named(number: int) -> None:
     values = [(7 * k) % 41 for k in range(64)]
     machines: Any = dict(parties_of(3, 1, lambda mpc: sorting(mpc, mpc.constant(values))))

@@ -76,13 +76,18 @@ def test_a_party_lost_at_gate_closure_twice_begun_does_not_take_up_the_first() -
         kept = [world.journals.get(name, []) for name in parties]
         return [sum(isinstance(one, BidsCommitted) for one in records) for records in kept]
 
-    while not closings()[0]:
+    def step_with(last: NodeId) -> None:
+        """Let a party hear only when nobody else has anything to hear."""
+        world.queue = deque(sorted(world.queue, key=lambda one: one[0] == last))
         assert world.step()
+
+    while not closings()[0]:
+        step_with(VICTIM)
     assert closings()[1] == 0
     world.restart(world.kill(VICTIM))
     first = closings()
     while closings() == first:
-        assert world.step()
+        step_with(parties[0])
     assert closings()[0] == first[0]
     victim = world.kill(parties[0])
     while world.queue and closings()[1:] != [one + 1 for one in first[1:]]:

@@ -1,4 +1,4 @@
-"""All payments open to the settlement agent as well, and to nobody else [sealed 4.9]."""
+"""All payments open to the settlement agent as well, and to nobody else [sealed 4.10]."""
 
 from typing import Any
 

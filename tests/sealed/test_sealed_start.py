@@ -1,4 +1,4 @@
-"""A sealed day that begins where another, or a refused plan of its own, ended [sealed 4.8]."""
+"""A sealed day that begins where another, or a refused plan of its own, ended [sealed 4.9]."""
 
 from dataclasses import replace
 

@@ -66,6 +66,10 @@ class Stores(NamedTuple):
     produce_quadratic: Floats
 
 
+_inner = njit(no_cpython_wrapper=True, no_cfunc_wrapper=True)
+"""Compiles what only kernels may call: a way in from Python would take as long as the function."""
+
+
 @njit(cache=True, nogil=True)  # type: ignore[untyped-decorator]
 def answer_stores(
     own: Stores, price: Floats, penalty: Floats, target: Floats
@@ -111,7 +115,7 @@ def answer_stores(
     return power, value, is_found
 
 
-@njit(cache=True, nogil=True)  # type: ignore[untyped-decorator]
+@_inner  # type: ignore[untyped-decorator]
 def _supply(
     own: Stores,
     i: int,
@@ -160,7 +164,7 @@ def _supply(
     return 2 * used
 
 
-@njit(cache=True, nogil=True)  # type: ignore[untyped-decorator]
+@_inner  # type: ignore[untyped-decorator]
 def _points(own: Stores, i: int, t: int, supply: Floats, points: Floats) -> int:
     """Write what an interval stores, by the worth of energy; return how many points, 0 = nothing.
 
@@ -189,7 +193,7 @@ def _points(own: Stores, i: int, t: int, supply: Floats, points: Floats) -> int:
     return size
 
 
-@njit(cache=True, nogil=True)  # type: ignore[untyped-decorator]
+@_inner  # type: ignore[untyped-decorator]
 def _between(supply: Floats, k: int, power: float) -> float:
     """Return the worth of power at which the corners before and at k leave it."""
     if k == 0 or supply[k, 1] == supply[k - 1, 1]:
@@ -198,7 +202,7 @@ def _between(supply: Floats, k: int, power: float) -> float:
     return float(supply[k - 1, 0] + min(part, 1.0) * (supply[k, 0] - supply[k - 1, 0]))
 
 
-@njit(cache=True, nogil=True)  # type: ignore[untyped-decorator]
+@_inner  # type: ignore[untyped-decorator]
 def _add(own: Stores, i: int, t: int, power: float, value: float, points: Floats, size: int) -> int:
     """Add the point where power is worth ``value``; two where the store changes its direction."""
     for is_charging in (False, True):
@@ -223,7 +227,7 @@ def _add(own: Stores, i: int, t: int, power: float, value: float, points: Floats
     return size
 
 
-@njit(cache=True, nogil=True)  # type: ignore[untyped-decorator]
+@_inner  # type: ignore[untyped-decorator]
 def _sum(line: Floats, points: Floats, merged: Floats) -> int:
     """Add two functions of the worth of energy, constant beyond their ends."""
     i = j = size = 0
@@ -250,7 +254,7 @@ def _sum(line: Floats, points: Floats, merged: Floats) -> int:
     return size
 
 
-@njit(cache=True, nogil=True)  # type: ignore[untyped-decorator]
+@_inner  # type: ignore[untyped-decorator]
 def _cut(merged: Floats, floor: float, ceiling: float, line: Floats, cuts: Floats) -> int:
     """Cut a function at the bounds of energy, and note the worths where that begins.
 
@@ -280,7 +284,7 @@ def _cut(merged: Floats, floor: float, ceiling: float, line: Floats, cuts: Float
     return size
 
 
-@njit(cache=True, nogil=True)  # type: ignore[untyped-decorator]
+@_inner  # type: ignore[untyped-decorator]
 def _read(points: Floats, worth: float) -> tuple[float, float]:
     """Return net charging power and the worth of power, where energy has this worth."""
     k = 0

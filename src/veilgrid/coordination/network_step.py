@@ -286,6 +286,10 @@ def _gram(matrix: Matrix, weights: Floats) -> Floats:
     return np.asarray(product if isinstance(product, np.ndarray) else product.toarray())
 
 
+_inner = njit(no_cpython_wrapper=True, no_cfunc_wrapper=True)
+"""Compiles what only kernels may call: a way in from Python would take as long as the function."""
+
+
 @njit(cache=True)  # type: ignore[untyped-decorator]
 def box_dual(gram: Floats, push: Floats, low: Floats, high: Floats, start: Floats) -> Floats:
     """Minimise ``m'Gm/2 - push.m`` over ``low <= m <= high`` by an active-set method.
@@ -320,7 +324,7 @@ def box_dual(gram: Floats, push: Floats, low: Floats, high: Floats, start: Float
     return value
 
 
-@njit(cache=True)  # type: ignore[untyped-decorator]
+@_inner  # type: ignore[untyped-decorator]
 def _advance(
     gram: Floats,
     push: Floats,
@@ -360,7 +364,7 @@ def _advance(
     return True
 
 
-@njit(cache=True)  # type: ignore[untyped-decorator]
+@_inner  # type: ignore[untyped-decorator]
 def _solved(matrix: Floats, right: Floats, least: float) -> Floats:
     """Solve a positive definite system by Cholesky, both arguments overwritten.
 
@@ -384,7 +388,7 @@ def _solved(matrix: Floats, right: Floats, least: float) -> Floats:
     return right
 
 
-@njit(cache=True)  # type: ignore[untyped-decorator]
+@_inner  # type: ignore[untyped-decorator]
 def _worst_fixed(
     gram: Floats, push: Floats, low: Floats, high: Floats, value: Floats, is_free: Mask
 ) -> int:

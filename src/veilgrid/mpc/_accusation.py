@@ -31,6 +31,7 @@ from veilgrid.mpc._state import Side
 from veilgrid.mpc.field import BINARY_FIELD, PRIME_FIELD, Field, Words, octets_of, words_of
 from veilgrid.mpc.message import DisputeFinding
 from veilgrid.mpc.prss import Members
+from veilgrid.mpc.verify import both_sides
 
 _OPENED: Final = {
     "masked": PRIME_FIELD,
@@ -208,8 +209,13 @@ def _relevant(party: Side, group: int, words: Words) -> Words:
         if is_set or section.label.startswith("check"):
             start = section.starts[party.number - 1]
             part = words[start : start + section.sizes[party.number - 1]]
-            kept.append(part if is_set else part[-len(part) // 3 :])
+            kept.append(part if is_set else part[-_element(section) :])
     return np.concatenate(kept)
+
+
+def _element(section: _Section) -> int:
+    """Return how many words the last element of a check has: what is claimed of its vectors."""
+    return 0 if section.field is None else section.field.words
 
 
 # -- who it was ---------------------------------------------------------------------------------
@@ -307,15 +313,15 @@ def _wrong_products(party: Side, record: Transcript, true: Mapping[int, Words]) 
         if field is None or not section.label.startswith("check"):
             continue
         size, words = section.sizes[party.number - 1], field.words
-        e = _number(field, true[PUBLIC][at + 2 * words : at + 3 * words])
+        e = _number(field, true[PUBLIC][at + size - words : at + size])
         for number in range(1, party.n + 1):
             share = _share(party, field, true, at, size, number)
-            x, y, z = (_number(field, share[k * words : (k + 1) * words]) for k in range(3))
+            product, z = both_sides(field, field.from_words(share))
             told = replay(party.program, Summands(party.n, party.degree, number), record)
-            w = _number(field, _cut(section, told, party.number)[2 * words :])
+            w = _number(field, _cut(section, told, party.number)[-words:])
             mask = field.minus(e, z)
             weight = weights(field, party.n)[number - 1]
-            right = field.times(weight, field.plus(field.times(x, y), mask))
+            right = field.times(weight, field.plus(product, mask))
             right = field.plus(right, _zeros(party, section, true, number))
             if right != w:
                 named.add(number)
@@ -329,7 +335,7 @@ def _zeros(party: Side, section: _Section, true: Mapping[int, Words], number: in
     if field is None:
         return total
     checks = [one for one in _sections(party) if one.label.startswith("check")]
-    at = sum(one.sizes[0] // 3 for one in checks[: checks.index(section)])
+    at = sum(_element(one) for one in checks[: checks.index(section)])
     groups = groups_of(party.n, party.degree)
     for group in range(_set_count(party), len(groups)):
         pair: Members = groups[group]

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from veilgrid.mpc._jit import carryless, compiled
+from veilgrid.mpc._jit import carryless, compiled, crossed
 
 Words = npt.NDArray[np.uint64]
 
@@ -121,66 +121,31 @@ def _form(factors: Words, pairs: Words) -> Any:
 
 
 @compiled
-def _curve_of_few(a: Words, b: Words, beyond: Words) -> Words:
-    """Return what :func:`curve` does, where blocks are many and short."""
-    width, row_count = a.shape[0], beyond.shape[0]
-    out = np.zeros(width - 1 + row_count, np.uint64)
-    for i in range(a.shape[1]):
-        for k in range(width - 1):
-            out[k] ^= product(a[k, i], b[k, i])
-        for row in range(row_count):
-            a_low, a_high = np.uint64(0), np.uint64(0)
-            b_low, b_high = np.uint64(0), np.uint64(0)
-            for k in range(width):
-                left, right = carryless(beyond[row, k], a[k, i]), carryless(beyond[row, k], b[k, i])
-                a_low ^= left[0]
-                a_high ^= left[1]
-                b_low ^= right[0]
-                b_high ^= right[1]
-            out[width - 1 + row] ^= product(reduced(a_low, a_high), reduced(b_low, b_high))
-    return out
-
-
-@compiled
 def curve(a: Words, b: Words, beyond: Words) -> Words:
     """Return the inner product of two vectors of blocks at one point after the other.
 
     First block by block, without the last; then the blocks that each row of ``beyond`` combines:
-    (block, element) twice, (row, block) gives (block - 1 + row,). All follow from the inner
-    products of sums of two blocks, so that nothing is combined element by element.
+    (block, element) twice, both contiguous, and (row, block) give (block - 1 + row,). All follow
+    from the inner products of sums of two blocks, so that nothing is combined element by element.
     """
     width, size, row_count = a.shape[0], a.shape[1], beyond.shape[0]
-    if 8 * size < width:
-        return _curve_of_few(a, b, beyond)
-    sums = np.zeros((width, width, 2), np.uint64)
+    pairs, own = np.zeros((width, width), np.uint64), rows(a, b)
     for tile in range(0, size, _TILE):
-        # Unsigned, so that no index is looked at for whether it counts from the end.
-        start, stop = np.uint64(tile), np.uint64(min(tile + _TILE, size))
+        count = min(_TILE, size - tile)
+        last = tile + count - 1
         for k in range(width):
-            for m in range(k, width):
-                low, high = np.uint64(0), np.uint64(0)
-                if m == k:
-                    for i in range(start, stop):
-                        wide = carryless(a[k, i], b[k, i])
-                        low ^= wide[0]
-                        high ^= wide[1]
-                else:
-                    for i in range(start, stop):
-                        wide = carryless(a[k, i] ^ a[m, i], b[k, i] ^ b[m, i])
-                        low ^= wide[0]
-                        high ^= wide[1]
-                sums[k, m, 0] ^= low
-                sums[k, m, 1] ^= high
-    own = np.empty(width, np.uint64)
-    for k in range(width):
-        own[k] = reduced(sums[k, k, 0], sums[k, k, 1])
-    pairs = np.empty((width, width), np.uint64)
+            for m in range(k + 1, width):
+                low, high = crossed(a, b, k * size + tile, m * size + tile, count // 2)
+                pairs[k, m] ^= reduced(low, high)
+                if count % 2:
+                    pairs[k, m] ^= product(a[k, last] ^ a[m, last], b[k, last] ^ b[m, last])
+    out = np.empty(width - 1 + row_count, np.uint64)
     for k in range(width):
         pairs[k, k] = own[k]
         for m in range(k + 1, width):
-            pairs[k, m] = reduced(sums[k, m, 0], sums[k, m, 1]) ^ own[k] ^ own[m]
-    out = np.empty(width - 1 + row_count, np.uint64)
-    out[: width - 1] = own[: width - 1]
+            pairs[k, m] ^= own[k] ^ own[m]
+    for k in range(width - 1):  # To assign a slice, numba compiles an error message for seconds.
+        out[k] = own[k]
     for row in range(row_count):
         out[width - 1 + row] = _form(beyond[row], pairs)
     return out
@@ -277,15 +242,6 @@ def slice_bits(values: Words, first: int, count: int) -> Words:
             transpose(square)
             for position in range(max(first, 64 * half), min(first + count, 64 * half + 64)):
                 out[position - first, word] = square[position - 64 * half]
-    return out
-
-
-@compiled
-def unpack(plane: Words, count: int) -> Words:
-    """Return the first ``count`` bits of a packed plane as elements of two words."""
-    out = np.zeros((count, 2), np.uint64)
-    for i in range(count):
-        out[i, 0] = (plane[i // 64] >> np.uint64(i % 64)) & _ONE
     return out
 
 

@@ -23,15 +23,15 @@ _LOWEST = np.uint64(0x0101010101010101)
 
 
 @compiled
-def tables(factors: Words, basis: Words) -> Words:
-    """Return for each plane and octet the sum of factors of set bits: (plane=3, 256)."""
-    out = np.zeros((3, 256), np.uint64)
-    for plane in range(3):
-        for bit in range(8):
-            value = product(factors[bit], basis[plane])
-            for octet in range(256):
-                if (octet >> bit) & 1:
-                    out[plane, octet] ^= value
+def tables(factors: Words, scales: Words, basis: Words) -> Words:
+    """Return for each scale, plane and octet the sum of factors of set bits: (scale, 3, 256)."""
+    out = np.zeros((len(scales), 3, 256), np.uint64)
+    for s in range(len(scales)):
+        for plane in range(3):
+            for bit in range(8):
+                value = product(product(factors[bit], basis[plane]), scales[s])
+                for below in range(1 << bit):
+                    out[s, plane, (1 << bit) + below] = out[s, plane, below] ^ value
     return out
 
 
@@ -95,30 +95,33 @@ def at_points(sums: Words, delta: Words, rows: Words) -> Words:
 
 
 @compiled
-def _look(planes: Words, i: int, shift: Any, table: Words) -> Any:
+def _look(planes: Words, i: int, s: int, table: Words, scale: int) -> Any:
+    shift = np.uint64(8 * s)
     return (
-        table[0, (planes[i, 0] >> shift) & _OCTET]
-        ^ table[1, (planes[i, 1] >> shift) & _OCTET]
-        ^ table[2, (planes[i, 2] >> shift) & _OCTET]
+        table[scale, 0, (planes[i, 0] >> shift) & _OCTET]
+        ^ table[scale, 1, (planes[i, 1] >> shift) & _OCTET]
+        ^ table[scale, 2, (planes[i, 2] >> shift) & _OCTET]
     )
 
 
 @compiled
-def weighted(x: Words, alpha: Words, beta: Words, table: Words) -> Words:
-    """Return the combination of blocks times the weights of word and octet: (8 word,)."""
+def weighted(x: Words, alpha: Words, table: Words) -> Words:
+    """Return the combination of blocks times the weights of word and octet: (8 word,).
+
+    Those of octets are the scales of the table.
+    """
     out = np.empty(8 * x.shape[0], np.uint64)
     for i in range(x.shape[0]):
         for s in range(8):
-            weight = product(alpha[i], beta[s])
-            out[8 * i + s] = product(_look(x, i, np.uint64(8 * s), table), weight)
+            out[8 * i + s] = product(_look(x, i, s, table, s), alpha[i])
     return out
 
 
 @compiled
 def spread(y: Words, table: Words) -> Words:
-    """Return the combination of blocks: (8 word,)."""
+    """Return the combination of blocks, from a table of one scale: (8 word,)."""
     out = np.empty(8 * y.shape[0], np.uint64)
     for i in range(y.shape[0]):
         for s in range(8):
-            out[8 * i + s] = _look(y, i, np.uint64(8 * s), table)
+            out[8 * i + s] = _look(y, i, s, table, 0)
     return out

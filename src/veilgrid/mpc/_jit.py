@@ -6,6 +6,7 @@ from typing import Any, TypeVar, cast
 import llvmlite.binding  # type: ignore[import-untyped]
 from llvmlite import ir
 from numba import njit, types
+from numba.core import cgutils
 from numba.extending import intrinsic
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -16,31 +17,56 @@ HAS_CARRYLESS = bool(llvmlite.binding.get_host_cpu_features().get("pclmul", Fals
 ROW_WORDS = 28
 """Words that :func:`add_row` takes at once."""
 
+_WORD = ir.IntType(64)
+_LANES = ir.VectorType(_WORD, 2)
+_PAIR = types.UniTuple(types.uint64, 2)
+
 
 def compiled(function: F) -> F:
     """Compile a kernel on first use and keep it on disk; it runs without the interpreter lock."""
-    return cast(F, njit(cache=True, nogil=True)(function))
+    return cast(F, njit(cache=True, nogil=True, no_cfunc_wrapper=True)(function))
+
+
+def _lanes_product(builder: Any, a: Any, b: Any, lane: int) -> Any:
+    """Multiply one word each of two pairs of words over GF(2), in one instruction."""
+    octet, name = ir.IntType(8), "llvm.x86.pclmulqdq"
+    kind = ir.FunctionType(_LANES, [_LANES, _LANES, octet])
+    function = builder.module.globals.get(name) or ir.Function(builder.module, kind, name=name)
+    return builder.call(function, [a, b, octet(0x11 * lane)])
+
+
+def _pair(context: Any, builder: Any, lanes: Any) -> Any:
+    words = [builder.extract_element(lanes, ir.IntType(32)(lane)) for lane in (0, 1)]
+    return context.make_tuple(builder, _PAIR, words)
 
 
 @intrinsic  # type: ignore[untyped-decorator]
 def _carryless_native(typing_context: Any, a: Any, b: Any) -> Any:  # noqa: ARG001
-    pair = types.UniTuple(types.uint64, 2)
+    def generate(context: Any, builder: Any, _: Any, words: Any) -> Any:
+        factors = [builder.insert_element(_LANES([0, 0]), one, ir.IntType(32)(0)) for one in words]
+        return _pair(context, builder, _lanes_product(builder, factors[0], factors[1], 0))
 
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        word, octet, index = ir.IntType(64), ir.IntType(8), ir.IntType(32)
-        lanes = ir.VectorType(word, 2)
-        zero = ir.Constant(lanes, [0, 0])
-        first, second = ir.Constant(index, 0), ir.Constant(index, 1)
-        name = "llvm.x86.pclmulqdq"
-        kind = ir.FunctionType(lanes, [lanes, lanes, octet])
-        function = builder.module.globals.get(name) or ir.Function(builder.module, kind, name=name)
-        factors = [builder.insert_element(zero, factor, first) for factor in arguments]
-        product = builder.call(function, [*factors, ir.Constant(octet, 0)])
-        low = builder.extract_element(product, first)
-        high = builder.extract_element(product, second)
-        return context.make_tuple(builder, signature.return_type, (low, high))
+    return _PAIR(types.uint64, types.uint64), generate
 
-    return pair(types.uint64, types.uint64), generate
+
+@intrinsic  # type: ignore[untyped-decorator]
+def _crossed_native(typing_context: Any, a: Any, b: Any, at: Any, to: Any, count: Any) -> Any:  # noqa: ARG001
+    def generate(context: Any, builder: Any, signature: Any, given: Any) -> Any:
+        total = cgutils.alloca_once_value(builder, _LANES([0, 0]))
+        with cgutils.for_range(builder, given[4]) as loop:
+            sums = []
+            for k in (0, 1):
+                data = context.make_array(signature.args[k])(context, builder, given[k]).data
+                starts = (builder.gep(data, [first]) for first in given[2:4])
+                pairs = (builder.bitcast(start, _LANES.as_pointer()) for start in starts)
+                loaded = (builder.load(builder.gep(one, [loop.index]), align=8) for one in pairs)
+                sums.append(builder.xor(*loaded))
+            both = builder.xor(*(_lanes_product(builder, sums[0], sums[1], k) for k in (0, 1)))
+            builder.store(builder.xor(builder.load(total), both), total)
+        return _pair(context, builder, builder.load(total))
+
+    is_contiguous = a.layout == b.layout == "C"
+    return (_PAIR(a, b, types.int64, types.int64, types.int64), generate) if is_contiguous else None
 
 
 @intrinsic  # type: ignore[untyped-decorator]
@@ -52,9 +78,8 @@ def add_row(typing_context: Any, table: Any, index: Any, row: Any) -> Any:  # no
             context.make_array(signature.args[k])(context, builder, arguments[k]).data
             for k in (0, 2)
         )
-        word = ir.IntType(64)
-        target = builder.gep(start, [builder.mul(arguments[1], ir.Constant(word, ROW_WORDS))])
-        vector = ir.VectorType(word, ROW_WORDS).as_pointer()
+        target = builder.gep(start, [builder.mul(arguments[1], _WORD(ROW_WORDS))])
+        vector = ir.VectorType(_WORD, ROW_WORDS).as_pointer()
         both = [builder.bitcast(one, vector) for one in (target, source)]
         builder.store(builder.xor(*(builder.load(one, align=8) for one in both)), both[0], align=8)
 
@@ -75,5 +100,20 @@ def carryless_portable(a: Any, b: Any) -> Any:
     return low, high
 
 
+@compiled
+def crossed_portable(a: Any, b: Any, at: int, to: int, count: int) -> Any:
+    """Return what :data:`crossed` does, word by word."""
+    low, high = types.uint64(0), types.uint64(0)
+    left, right = a.reshape(-1), b.reshape(-1)
+    for i in range(2 * count):
+        wide = carryless_portable(left[at + i] ^ left[to + i], right[at + i] ^ right[to + i])
+        low, high = low ^ wide[0], high ^ wide[1]
+    return low, high
+
+
 carryless: Any = _carryless_native if HAS_CARRYLESS else carryless_portable
 """Product of two 64-bit polynomials over GF(2): low word, high word."""
+
+crossed: Any = _crossed_native if HAS_CARRYLESS else crossed_portable
+"""Inner product over GF(2) of two contiguous arrays, where each is taken as the sum of its runs
+that begin at two flat places and are ``count`` pairs of words long: low word, high word."""

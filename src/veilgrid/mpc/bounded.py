@@ -16,7 +16,7 @@ from veilgrid.errors import invariant
 from veilgrid.mpc._prime import row_sums, subset_sums
 from veilgrid.mpc._round import Steps
 from veilgrid.mpc._shares import Shares
-from veilgrid.mpc.circuit import is_negative_anyhow, open_negative_anyhow
+from veilgrid.mpc.circuit import is_negative_anyhow
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field import PRIME_FIELD, Words
 from veilgrid.mpc.prss import Stream
@@ -112,4 +112,5 @@ def not_negative(mpc: Engine, values: Shares, honest_max: int) -> Steps[list[boo
     Honest elements stay below ``honest_max`` in magnitude. What is larger than about
     ``2**125`` counts as negative.
     """
-    return [not bit for bit in (yield from open_negative_anyhow(mpc, values, honest_max))]
+    found = yield from mpc.signs_anyhow(values.claim(honest_max))
+    return [not bit for bit in (yield from mpc.open_signs(found))[0]]

@@ -124,8 +124,10 @@ def _all_sets(engine: Arithmetic) -> list[tuple[int, ...]]:
     return list(key_sets(engine.n, engine.degree))
 
 
-def _planes(engine: Arithmetic, split: _Split, count: int, padding: int = 0) -> list[Words]:
-    """Return shares of the low bits of each summand, for all sets: (plane, word, 3) each."""
+def _planes(
+    engine: Arithmetic, split: _Split, count: int, padding: int = 0, first: int = 0
+) -> list[Words]:
+    """Return shares of some bits of each summand, for all sets: (plane, word, 3) each."""
     width = (split.count + 63) // 64
     nothing = np.zeros((count + padding, width), np.uint64)
     out = []
@@ -133,7 +135,7 @@ def _planes(engine: Arithmetic, split: _Split, count: int, padding: int = 0) -> 
         planes = nothing
         if members in split.summands:
             planes = nothing.copy()
-            planes[:count] = _binary.slice_bits(split.summands[members], 0, count)
+            planes[:count] = _binary.slice_bits(split.summands[members], first, count)
         out.append(engine.source.known_octal(members, planes))
     return out
 
@@ -239,11 +241,21 @@ def _ones(engine: Arithmetic, like: Words) -> Words:
     return engine.source.constant(ones)
 
 
-def negative_bits(engine: Arithmetic, x: Shares) -> Steps[Words]:
-    """Return bit-sliced shares (word, 3) of whether each element is below zero [mpc 5.3]."""
-    bits = magnitude_bits(x)
-    split = yield from _split(engine, x, 2**bits)
-    return (yield from _top_bits(engine, split, bits + spare_bits(engine)))
+def negative_bits(engine: Arithmetic, x: Shares, dropped: int = 0, added: int = 0) -> Steps[Words]:
+    """Return bit-sliced shares (word, 3) of whether each element is below zero [mpc 5.3].
+
+    Without the lowest ``dropped`` bits every summand is rounded down: elements count as smaller by
+    less than :func:`lost_max`, and as larger by what is ``added``.
+    """
+    bits, spare = magnitude_bits(x.claim(x.bound + lost_max(engine, dropped))), spare_bits(engine)
+    invariant(0 <= dropped < bits, "some bits are left to compare")
+    split = yield from _split(engine, x, 2**bits + added)
+    return (yield from _top_bits(engine, split, bits + spare, dropped + spare if dropped else 0))
+
+
+def lost_max(engine: Arithmetic, dropped: int) -> int:
+    """Return how much a sum may lose where the lowest bits of its summands are dropped."""
+    return len(_all_sets(engine)) << dropped if dropped else 0
 
 
 def _top_bits(engine: Arithmetic, split: _Split, bits: int, dropped: int = 0) -> Steps[Words]:
@@ -251,29 +263,58 @@ def _top_bits(engine: Arithmetic, split: _Split, bits: int, dropped: int = 0) ->
 
     The lowest ``dropped`` bits of the summands are left out, and what they would carry.
     """
-    terms = [planes[dropped:] for planes in _planes(engine, split, bits + 1)]
-    u, v = yield from save_carry(engine, terms)
+    u, v = yield from save_carry(engine, _planes(engine, split, bits + 1 - dropped, first=dropped))
     carry = yield from carry_out(engine, u[:-1], v[:-1])
     top: Words = u[-1] ^ v[-1] ^ carry
     return top ^ _ones(engine, top)
 
 
-def open_negative(engine: Arithmetic, x: Shares, dropped: int) -> Steps[list[int]]:
-    """Open which elements are below zero, after everything was verified [mpc 5.3].
+@dataclass(frozen=True, slots=True)
+class Signs:
+    """Which elements are below zero, before that opens.
 
-    The bits open as they are, in GF(8). Without the lowest ``dropped`` bits of its summands an
-    element comes out right unless it is that close to zero, times half the number of summands.
+    Attributes
+    ----------
+    hidden : (word, 3)
+        Bit-sliced shares.
+    known : (element,)
+        Which count as below zero whatever opens; public.
     """
-    # Dropping bits rounds every summand down: what is lost on average is given back.
-    half = len(_all_sets(engine)) * 2**dropped // 2 if dropped else 0
-    bits = magnitude_bits(engine.wrap(x.data, x.bound + half))
-    invariant(0 <= dropped < bits, "some bits are left to compare")
-    split = yield from _split(engine, x, 2**bits + half)
-    spare = spare_bits(engine)
-    top = yield from _top_bits(engine, split, bits + spare, dropped + spare if dropped else 0)
-    yield from engine.agree()
-    opened = yield from engine.reveal_octal(top)
-    return list(_binary.unpack(opened[:, 0].copy(), len(x))[:, 0].tolist())
+
+    hidden: Words
+    known: npt.NDArray[np.bool_]
+
+    @classmethod
+    def public(cls, known: npt.ArrayLike) -> "Signs":
+        """Return signs of which nothing is hidden."""
+        return cls(np.zeros((0, 3), np.uint64), np.asarray(known, bool))
+
+
+def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[Signs]:
+    """Find which elements are below zero, for :func:`open_signs` [mpc 5.3].
+
+    Without the lowest ``dropped`` bits of its summands an element comes out right unless it is
+    that close to zero, times half the number of summands.
+    """
+    if not len(x):
+        return Signs.public([])
+    top = yield from negative_bits(engine, x, dropped, lost_max(engine, dropped) // 2)
+    return Signs(top, np.zeros(len(x), bool))
+
+
+def open_signs(engine: Arithmetic, found: Sequence[Signs]) -> Steps[list[list[int]]]:
+    """Open signs as they are, in GF(8), after everything was verified: one check for them all."""
+    hidden = np.concatenate([one.hidden for one in found])
+    if len(hidden):
+        yield from engine.agree()
+        hidden = yield from engine.reveal_octal(hidden)
+    octets = np.ascontiguousarray(hidden[:, 0], "<u8").view(np.uint8)
+    bits, at, out = np.unpackbits(octets, bitorder="little"), 0, []
+    for one in found:
+        opened = bits[at : at + len(one.known)] if len(one.hidden) else 0
+        out.append((one.known.astype(np.uint8) | opened).tolist())
+        at += 64 * len(one.hidden)
+    return out
 
 
 def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
@@ -323,34 +364,35 @@ def is_negative_anyhow(
         Public: whether the masked number is one that an honest element could give. Where it is,
         the element is below ``2**125`` in magnitude and the shared bit is right.
     """
-    invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
-    sets = len(_all_sets(engine))
-    bits = MASK_BITS + sets.bit_length()
-    (split, twins) = yield from together(
-        _split_short(engine, x.claim(honest_max), 2**bits, 0), twin_bits(engine, 1, len(x))
+    found, twins = yield from together(
+        signs_anyhow(engine, x, honest_max, 0), twin_bits(engine, 1, len(x))
     )
-    low, high = 2**bits - honest_max, 2**bits + sets * 2**MASK_BITS + honest_max
-    inside = [low <= value < high for value in PRIME_FIELD.numbers(split.opened)]
-    top = yield from _top_bits(engine, split, bits)
-    return inside, (yield from numbers_of(engine, top[np.newaxis], len(x), twins))
+    negative = yield from numbers_of(engine, found.hidden[np.newaxis], len(x), twins)
+    return (~found.known).tolist(), negative
 
 
-def open_negative_anyhow(engine: Arithmetic, x: Shares, honest_max: int) -> Steps[list[bool]]:
-    """Open which elements are below zero, right also for elements of any size.
+def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -> Steps[Signs]:
+    """Find which elements are below zero as :func:`signs` does, right for elements of any size.
 
-    As :func:`is_negative_anyhow`; what is larger than about ``2**125`` counts as below zero.
+    What is larger than about ``2**125`` counts as below zero: see :func:`is_negative_anyhow`.
     """
     invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
+    if not len(x):
+        return Signs.public([])
     sets = len(_all_sets(engine))
     bits = MASK_BITS + sets.bit_length()
-    split = yield from _split_short(engine, x.claim(honest_max), 2**bits, 0)
-    low, high = 2**bits - honest_max, 2**bits + sets * 2**MASK_BITS + honest_max
-    inside = [low <= value < high for value in PRIME_FIELD.numbers(split.opened)]
-    top = yield from _top_bits(engine, split, bits)
-    yield from engine.agree()
-    opened = yield from engine.reveal_octal(top)
-    below = _binary.unpack(opened[:, 0].copy(), len(x))[:, 0].tolist()
-    return [bool(bit) or not fits for bit, fits in zip(below, inside, strict=True)]
+    offset = 2**bits + lost_max(engine, dropped) // 2
+    split = yield from _split_short(engine, x.claim(honest_max), offset, 0)
+    low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
+    outside = _is_below(split.opened, low) | ~_is_below(split.opened, high)
+    return Signs((yield from _top_bits(engine, split, bits, dropped)), outside)
+
+
+def _is_below(elements: Words, limit: int) -> npt.NDArray[np.bool_]:
+    """Return which public elements are smaller than a number."""
+    low, high = PRIME_FIELD.from_words(elements).T
+    above, below = np.uint64(limit >> 64), np.uint64(limit & (2**64 - 1))
+    return np.asarray((high < above) | ((high == above) & (low < below)))
 
 
 def zero_bits(engine: Arithmetic, x: Shares) -> Steps[Words]:
@@ -437,9 +479,11 @@ def _opened_signs(engine: Arithmetic, planes: Words, count: int, twins: TwinBits
     return _signs(opened[:, 0].reshape(planes.shape[:2]), count)
 
 
-def is_negative(engine: Arithmetic, x: Shares) -> Steps[Shares]:
-    """Return 1 where an element is below zero, else 0."""
-    bits, twins = yield from together(negative_bits(engine, x), twin_bits(engine, 1, len(x)))
+def is_negative(engine: Arithmetic, x: Shares, dropped: int = 0) -> Steps[Shares]:
+    """Return 1 where an element is below zero, perhaps also below :func:`lost_max`; else 0."""
+    bits, twins = yield from together(
+        negative_bits(engine, x, dropped), twin_bits(engine, 1, len(x))
+    )
     return (yield from numbers_of(engine, bits[np.newaxis], len(x), twins))
 
 

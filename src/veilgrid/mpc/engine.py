@@ -254,9 +254,9 @@ class Engine:
 
     # -- bits -----------------------------------------------------------------------------------
 
-    def is_negative(self, x: Shares) -> Steps[Shares]:
-        """Return 1 where an element is below zero, else 0."""
-        return (yield from circuit.is_negative(self, x))
+    def is_negative(self, x: Shares, dropped: int = 0) -> Steps[Shares]:
+        """Return 1 where an element is below zero; without ``dropped`` bits also just above."""
+        return (yield from circuit.is_negative(self, x, dropped))
 
     def where_negative(
         self, x: Shares, values: Shares, masks: "prepared.Masks | None" = None
@@ -291,7 +291,19 @@ class Engine:
 
     def open_negative(self, x: Shares, dropped: int = 0) -> Steps[list[int]]:
         """Open which elements are below zero; near zero only without ``dropped`` low bits."""
-        return (yield from circuit.open_negative(self, x, dropped))
+        return (yield from self.open_signs((yield from self.signs(x, dropped))))[0]
+
+    def signs(self, x: Shares, dropped: int = 0) -> Steps[circuit.Signs]:
+        """Find the same, to be opened together with others."""
+        return (yield from circuit.signs(self, x, dropped))
+
+    def signs_anyhow(self, x: Shares, dropped: int = 0) -> Steps[circuit.Signs]:
+        """Find the same of elements that only honest clients keep within their bound."""
+        return (yield from circuit.signs_anyhow(self, x, x.bound, dropped))
+
+    def open_signs(self, *found: circuit.Signs) -> Steps[list[list[int]]]:
+        """Open which elements are below zero, for several vectors after one check."""
+        return (yield from circuit.open_signs(self, found))
 
     def decompose(self, x: Shares, bits: int) -> Steps[list[Shares]]:
         """Return the low bits of non-negative elements, lowest first."""

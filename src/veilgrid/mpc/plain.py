@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from veilgrid.errors import invariant
 from veilgrid.mpc._round import Steps
 from veilgrid.mpc._shares import Shares, check_bound
-from veilgrid.mpc.circuit import magnitude_bits
+from veilgrid.mpc.circuit import Signs, magnitude_bits
 from veilgrid.mpc.field import Words, decode, encode
 
 
@@ -56,7 +56,7 @@ class Plain:
         """Return the inner product of ``a`` with each part of ``b`` that is as long."""
         return (yield from self.inner(a.tile(len(b) // len(a)), b, len(a)))
 
-    def is_negative(self, x: Shares) -> Steps[Shares]:
+    def is_negative(self, x: Shares, dropped: int = 0) -> Steps[Shares]:  # noqa: ARG002
         """Return 1 where an element is below zero, else 0."""
         yield from ()
         magnitude_bits(x)
@@ -94,6 +94,17 @@ class Plain:
         yield from ()
         magnitude_bits(x)
         return [int(value < 0) for value in decode(x.data)]
+
+    def signs(self, x: Shares, dropped: int = 0) -> Steps[Signs]:
+        """Return which elements are below zero, for :meth:`open_signs`."""
+        return Signs.public((yield from self.open_negative(x, dropped)))
+
+    signs_anyhow = signs
+
+    def open_signs(self, *found: Signs) -> Steps[list[list[int]]]:
+        """Return which elements are below zero, for several vectors."""
+        yield from ()
+        return [one.known.astype(int).tolist() for one in found]
 
     def truncate(self, x: Shares, shift: int) -> Steps[Shares]:
         """Divide by two to the ``shift`` and round down."""

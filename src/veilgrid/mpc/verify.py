@@ -1,8 +1,8 @@
 """One check for all multiplications of a phase [mpc 6].
 
 Operands x, y and results z are claimed to satisfy x y = z. A random linear combination turns all
-claims into one about an inner product, which is folded until one product is left; that one is
-blinded by a random pair, opened and compared.
+claims into one about an inner product, which is folded until its vectors are short; these are
+blinded by random ones, opened and multiplied.
 """
 
 from collections.abc import Callable
@@ -25,12 +25,11 @@ ProductClaim = tuple[Words | Callable[[Words], Words], Words, Words]
 
 _Folded = tuple[Field, Claim]
 
-_LAST: Final = {"prime": 32, "binary": 511}
-"""Vectors this short are not folded any more but multiplied out."""
+_OPENED: Final = {"prime": 128, "binary": 1024}
+"""Vectors this short are not folded any more but opened."""
 
 _WIDE: Final = 64
 _NARROW: Final = 4
-_FEW: Final = 33
 _CHEAP: Final = {"prime": 1 << 18, "binary": 1 << 22}
 """So many products, a few milliseconds, cost no more than the two rounds of another fold."""
 
@@ -60,13 +59,16 @@ def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> St
     count = sum(len(claim[0]) for claim in gates)
     # Gates of zeros, so that the next fold need not copy its long vectors to pad them.
     rest = np.zeros((-count % _width(field, width * count), 3), np.uint64)
-    x, y, z = (np.concatenate([*(claim[k] for claim in gates), rest]) for k in range(3))
+    # A check is when a party needs most memory: each array goes as soon as it has been used.
+    columns = list(zip(*gates, strict=True))
     gates.clear()
+    x, y, z = (np.concatenate([*columns.pop(0), rest]) for _ in range(3))
     basis = field.vector(octal_basis())
     alpha = field.from_words(stream.words(x.shape[0]))
     beta = field.from_words(stream.words(8).copy())
     delta = field.from_words(stream.words(8).copy())
     sums = _gates.gram(x, y, z, alpha, beta, basis)
+    del z
     claimed, local = field.multiply(sums[-1], delta), field.multiply(sums[0], delta)
     beyond = _gates.at_points(sums, delta, _beyond(field, width))
     values = yield from engine.summed(field, np.concatenate([local[: width - 1], beyond]))
@@ -75,10 +77,14 @@ def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> St
     at = yield from _challenge(engine, field)
     near, far = in_a_row(field, width, at), in_a_row(field, 2 * width - 1, at)
     curve = np.concatenate([first, last, rest])
-    a = _gates.weighted(x, alpha, beta, _gates.tables(field.multiply(near, delta), basis))
-    b = _gates.spread(y, _gates.tables(near, basis))
+    a = _gates.weighted(x, alpha, _gates.tables(field.multiply(near, delta), beta, basis))
+    del x
+    b = _gates.spread(y, _gates.tables(near, constants(field, (1,)), basis))
+    del y
     c = field.combine(far, curve[:, np.newaxis])
-    return (yield from _folded(engine, field, a, b, c))
+    steps = _folded(engine, field, a, b, c)
+    del a, b
+    return (yield from steps)
 
 
 def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim:
@@ -109,39 +115,43 @@ def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim
 
 
 def _folded(engine: Arithmetic, field: Field, a: Words, b: Words, c: Words) -> Steps[_Folded]:
-    """Reduce one inner-product claim to one about a blinded product [mpc 6.2]."""
-    while a.shape[0] > _LAST[field.name]:
-        width = _width(field, a.shape[0])
+    """Reduce one inner-product claim to one about short vectors that may open [mpc 6.2]."""
+    while (width := _width(field, len(a))) * _OPENED[field.name] < len(a):
         a, b, c = yield from _fold(
             engine, field, _blocks(field, a, width), _blocks(field, b, width), c
         )
-    blind_a, blind_b = engine.source.random(field, 1), engine.source.random(field, 1)
-    # In few lengths, because the factors of each are worked out once.
-    rest = field.zeros(_whole(a.shape[0] + 1) - a.shape[0] - 1)
-    left = np.concatenate([blind_a, a, rest])[:, np.newaxis]
-    right = np.concatenate([blind_b, b, rest])[:, np.newaxis]
+    left, right = (_blinded(engine, field, _blocks(field, one, width)) for one in (a, b))
     return field, (yield from _fold(engine, field, left, right, c, is_blinded=True))
 
 
+def _blinded(engine: Arithmetic, field: Field, blocks: Words) -> Words:
+    """Put a block that nobody knows in front: every point between the blocks is uniform then."""
+    return np.concatenate([engine.source.random(field, blocks.shape[1])[np.newaxis], blocks])
+
+
 def _compared(engine: Arithmetic, field: Field, claim: Claim) -> Steps[None]:
-    """Open a blinded product and its factors."""
+    """Open two blinded vectors and what is claimed to be their inner product."""
     incoming = yield Round(field.flat(np.concatenate(claim)), label=f"check {field.name}")
     opened = open_shares(field, field.read_all([one.shared for one in incoming]), engine.degree)
     if not opened.is_consistent or opened.values is None:
         raise CheckFailed("shares of a check contradict each other", opened.cheaters)
-    x, y, z = field.numbers(opened.values)
-    if field.times(x, y) != z:
+    product, claimed = both_sides(field, opened.values)
+    if product != claimed:
         raise CheckFailed("a multiplication was wrong")
 
 
-def _whole(length: int) -> int:
-    """Return a length as it is while short, or else the next power of two."""
-    return length if length <= _FEW else 1 << (length - 1).bit_length()
+def both_sides(field: Field, claim: Words) -> tuple[int, int]:
+    """Return the inner product of the two vectors that a check ends with, and its last element."""
+    size = len(claim) // 2
+    product = field.inner(claim[:size], claim[size : 2 * size])
+    return field.numbers(product)[0], field.numbers(claim[-1:])[0]
 
 
 def _width(field: Field, length: int) -> int:
     """Return into how many blocks to cut: for the fewest folds that are cheap enough."""
-    folds, last = 1, _LAST[field.name]
+    if length <= _NARROW * _OPENED[field.name]:
+        return min(length, _NARROW)
+    folds, last = 1, _OPENED[field.name]
     while True:
         width = next((one for one in range(2, _WIDE + 1) if last * one**folds >= length), _WIDE + 1)
         is_cheap = length * (width - 1) <= _CHEAP[field.name] and width <= _WIDE

@@ -31,7 +31,8 @@ class Workload(msgspec.Struct, frozen=True):
     Attributes
     ----------
     kind
-        ``comparisons``, ``multiplications``, ``sort`` or ``weighted-sum``.
+        ``comparisons``, ``multiplications``, ``sort`` or ``weighted-sum``; or without any
+        arithmetic ``rounds`` of one word or ``megabytes``, one a round to each party.
     count
         How many of them, or how many numbers.
     degree
@@ -57,6 +58,8 @@ def expected(workload: Workload) -> list[str]:
             return [str(int(value)) for value in (x < y)]
         case "multiplications":
             return [str(sum(a * b for a, b in zip(x.tolist(), y.tolist(), strict=True)))]
+        case "rounds" | "megabytes":
+            return []
         case "sort":
             return [str(value) for value in sorted(x.tolist())]
         case _:
@@ -82,25 +85,34 @@ def shares_of_words(values: Words, party: int, degree: int) -> Words:
 def _comparisons(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
     below = yield from mpc.is_negative(x - y)
     opened = yield from mpc.open(below)
-    return [str(value) for value in opened]
+    return list(map(str, opened))
 
 
 def _multiplications(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
     products = yield from mpc.multiply(x, y)
     opened = yield from mpc.open(products.sum())
-    return [str(value) for value in opened]
+    return list(map(str, opened))
 
 
 def _sort(mpc: Engine, x: Shares, _: Shares) -> Steps[list[str]]:
     ordered = yield from sort(mpc, x)
     opened = yield from mpc.open(ordered)
-    return [str(value) for value in opened]
+    return list(map(str, opened))
 
 
 def _weighted_sum(mpc: Engine, x: Shares, _: Shares) -> Steps[list[str]]:
     weights = np.arange(len(x), dtype=np.int64) % 1000 + 1
     opened = yield from mpc.open(x.weighted_sum(weights))
-    return [str(value) for value in opened]
+    return list(map(str, opened))
+
+
+def _saying(words: int) -> Callable[[Engine, Shares, Shares], Steps[list[str]]]:
+    def steps(_: Engine, x: Shares, __: Shares) -> Steps[list[str]]:
+        for _round in range(len(x)):
+            yield Round(np.zeros(words, np.uint64))
+        return []
+
+    return steps
 
 
 KINDS: Final[Mapping[str, Callable[[Engine, Shares, Shares], Steps[list[str]]]]] = {
@@ -108,6 +120,8 @@ KINDS: Final[Mapping[str, Callable[[Engine, Shares, Shares], Steps[list[str]]]]]
     "multiplications": _multiplications,
     "sort": _sort,
     "weighted-sum": _weighted_sum,
+    "rounds": _saying(1),
+    "megabytes": _saying(10**6 // 8),
 }
 
 

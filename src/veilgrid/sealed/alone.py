@@ -18,6 +18,7 @@ from veilgrid.sealed.kkt import (
     PRODUCT_GROUP,
     PRODUCT_MAX,
     AssumedRange,
+    Slack,
     active_demands,
     counted,
     gathered,
@@ -58,8 +59,8 @@ def check_alone(mpc: Mpc, register: Register, committed: Stack) -> Steps[Alone]:
     activity = gathered(products[: len(rows)], rows, len(stack.owner_of_row))
     bent = mpc.wrap(products[len(rows) :], COMPARED_BOUND)
     narrow = concatenate([x - bids["lower"], bids["upper"] - x]).claim(NARROW)
-    wide, owners = row_slacks(mpc, stack, activity)
-    checked = counted(mpc, stack, narrow, wide, [*[stack.owner_of_variable] * 2, *owners])
+    bounds = Slack(narrow, [stack.owner_of_variable] * 2)
+    checked = counted(mpc, stack, bounds, row_slacks(mpc, stack, activity))
     demand = active_demands(stack)
     failed, own, sold = yield from together(
         checked, own_costs(mpc, stack, bent), mpc.where_negative(demand, demand)

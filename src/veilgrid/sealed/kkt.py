@@ -24,6 +24,9 @@ PRIMAL_MAX: Final = 2.0**-23
 DUAL_MAX: Final = 2.0**-30
 """Price units; by so much a reduced cost may differ from its proof."""
 
+FINE_BITS: Final = 12
+"""Places of these tolerances that are compared: with seven parties, at least 98 % of them count."""
+
 COST_BITS: Final = 2 * POWER_BITS
 """Binary places of amounts in price units."""
 
@@ -105,10 +108,7 @@ def _windows(stack: Stack, products: Products, price_p: Shares) -> list[AssumedR
     times = owners_of([shape.interval_count for shape in stack.shapes])
     moving = np.unique(stack.times("reactive_rows"))
     curved = stack.columns("curved")
-    error = PRIME_FIELD.subtract(
-        _reduced(stack, products, price_p),
-        _wide((stack.proofs["above"] - stack.proofs["below"]).data),
-    )
+    error = _errors(stack, products, price_p)
     wide = [
         (products.activity, rows),
         (np.ascontiguousarray(products.moved_q[moving]), times[moving]),
@@ -193,13 +193,6 @@ def product_of(mpc: Mpc, left: Shares, right: Shares) -> Steps[Shares]:
     return (yield from mpc.multiply(left, right))
 
 
-def _signs(mpc: Mpc, values: Shares) -> Steps[Shares]:
-    """Return 1 where an element is below zero, if there is any."""
-    if not len(values):
-        return values
-    return (yield from mpc.is_negative(values))
-
-
 def gathered(values: Words, index: Integers, count: int) -> Words:
     """Add values up by index."""
     return sums_by_index(np.ascontiguousarray(values), np.ascontiguousarray(index), count)
@@ -263,40 +256,56 @@ def _site_checks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) ->
     if len(ranged):
         narrow += [proofs["row_above"][ranged], proofs["row_below"][ranged]]
         narrow_owners += [stack.owner_of_row[ranged]] * 2
-    wide, wide_owners = _wide_checks(mpc, stack, products, price_p)
-    small = concatenate(narrow).claim(NARROW)
-    return (yield from counted(mpc, stack, small, wide, [*narrow_owners, *wide_owners]))
+    bounds = Slack(concatenate(narrow).claim(NARROW), narrow_owners)
+    rows = row_slacks(mpc, stack, products.activity)
+    return (
+        yield from counted(mpc, stack, bounds, rows, _dual_slacks(mpc, stack, products, price_p))
+    )
 
 
-def counted(
-    mpc: Mpc, stack: Stack, narrow: Shares, wide: Shares, owners: Sequence[Integers]
-) -> Steps[list[int]]:
-    """Open how many of its numbers are below zero, for each site."""
-    bits = concatenate([*(yield from together(_signs(mpc, narrow), _signs(mpc, wide)))])
-    counts = gathered(bits.data, np.concatenate(owners), len(stack.shapes))
+class Slack(NamedTuple):
+    """What may not be below zero, whose it is, and how many low bits are too small to matter."""
+
+    values: Shares
+    owners: Sequence[Integers]
+    dropped: int = 0
+
+
+def counted(mpc: Mpc, stack: Stack, *slacks: Slack) -> Steps[list[int]]:
+    """Open how many of its numbers are below zero, for each site; dropped bits let none pass."""
+    bits = concatenate([*(yield from together(*(_signs(mpc, one) for one in slacks)))])
+    owners = np.concatenate([part for one in slacks for part in one.owners])
+    counts = gathered(bits.data, owners, len(stack.shapes))
     return (yield from mpc.open(mpc.wrap(counts, len(bits))))
 
 
-def _wide_checks(
-    mpc: Mpc, stack: Stack, products: Products, price_p: Shares
-) -> tuple[Shares, list[Integers]]:
-    """Collect own rows and reduced costs at scale 2**62."""
-    proofs, add, subtract = stack.proofs, PRIME_FIELD.add, PRIME_FIELD.subtract
-    slacks, owners = row_slacks(mpc, stack, products.activity)
-    error = subtract(
-        _reduced(stack, products, price_p), _wide((proofs["above"] - proofs["below"]).data)
-    )
-    tolerance = mpc.constant([rounded_steps(DUAL_MAX, POWER_BITS + FACTOR_BITS)]).data
-    tolerance = np.repeat(tolerance, len(error), axis=0)
-    parts = [slacks.data, add(tolerance, error), subtract(tolerance, error)]
-    owners += [stack.owner_of_variable] * 2
-    return mpc.wrap(np.concatenate(parts), COMPARED_BOUND), owners
+def _signs(mpc: Mpc, slack: Slack) -> Steps[Shares]:
+    """Return 1 where an element is below zero, if there is any."""
+    if not len(slack.values):
+        return slack.values
+    return (yield from mpc.is_negative(slack.values, slack.dropped))
 
 
-def row_slacks(mpc: Mpc, stack: Stack, activity: Words) -> tuple[Shares, list[Integers]]:
-    """Return by how much the sites' own rows keep their bounds, scale 2**62, and whose they are."""
-    add, subtract = PRIME_FIELD.add, PRIME_FIELD.subtract
-    allowed = mpc.constant([rounded_steps(PRIMAL_MAX, POWER_BITS + FACTOR_BITS)]).data
+def _dual_slacks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) -> Slack:
+    """Return by how much reduced costs are within :data:`DUAL_MAX` of their proofs, scale 2**62.
+
+    Larger errors than are compared rightly here do not pass :func:`beyond`.
+    """
+    error = mpc.wrap(_errors(stack, products, price_p), 2 * GROUP_MAX * ERROR_MAX)
+    tolerance = rounded_steps(DUAL_MAX, POWER_BITS + FACTOR_BITS)
+    both = concatenate([tolerance + error, tolerance - error])
+    return Slack(both, [stack.owner_of_variable] * 2, tolerance.bit_length() - FINE_BITS)
+
+
+def _errors(stack: Stack, products: Products, price_p: Shares) -> Words:
+    """Return reduced costs less their proofs, scale 2**62."""
+    proved = _wide((stack.proofs["above"] - stack.proofs["below"]).data)
+    return PRIME_FIELD.subtract(_reduced(stack, products, price_p), proved)
+
+
+def row_slacks(mpc: Mpc, stack: Stack, activity: Words) -> Slack:
+    """Return by how much the sites' own rows keep their bounds, scale 2**62."""
+    subtract = PRIME_FIELD.subtract
     parts, owners = [activity[:0]], []
     for has, bound, sign in (("has_lower", "row_lower", 1), ("has_upper", "row_upper", -1)):
         present = np.flatnonzero(np.concatenate([getattr(s, has) for s in stack.shapes]))
@@ -304,10 +313,11 @@ def row_slacks(mpc: Mpc, stack: Stack, activity: Words) -> tuple[Shares, list[In
             continue
         value = np.ascontiguousarray(activity[present])
         limit = _wide(stack.bids[bound][present].data)
-        slack = subtract(value, limit) if sign > 0 else subtract(limit, value)
-        parts.append(add(slack, np.repeat(allowed, len(present), axis=0)))
+        parts.append(subtract(value, limit) if sign > 0 else subtract(limit, value))
         owners.append(stack.owner_of_row[present])
-    return mpc.wrap(np.concatenate(parts), COMPARED_BOUND), owners
+    allowed = rounded_steps(PRIMAL_MAX, POWER_BITS + FACTOR_BITS)
+    slacks = mpc.wrap(np.concatenate(parts), COMPARED_BOUND) + allowed
+    return Slack(slacks, owners, allowed.bit_length() - FINE_BITS)
 
 
 def _wide(data: Words) -> Words:

@@ -69,6 +69,9 @@ TURNOVERS_MAX: Final = 256.0
 at most. Costs are secret, so a dear device that has to run must not widen what all others may miss.
 """
 
+SUSPICIOUS_GAP: Final = -0.05
+"""Claimed gap, relative to the cost, below which a day is suspect of being infeasible."""
+
 
 class Tolerances(msgspec.Struct, frozen=True):
     """When a day's coordination stops; public.
@@ -98,6 +101,10 @@ class Tolerances(msgspec.Struct, frozen=True):
         """Return how large the gap of a plan of this cost may be, price units."""
         size = min(max(abs(cost), self.turnover_min), TURNOVERS_MAX * self.turnover_min)
         return self.gap_max * size
+
+    def is_suspicious(self, cost: float, gap: float) -> bool:
+        """Whether prices prove a bound so far above the cost that limits may not be kept at all."""
+        return gap < SUSPICIOUS_GAP * max(abs(cost), self.turnover_min)
 
 
 class Binding(msgspec.Struct, frozen=True):
@@ -310,11 +317,14 @@ def answer_program(
     priced: Priced,
     fixed_sites: Mapping[int, Shares],
     limits: Tolerances,
+    *,
+    is_patient: bool = False,
 ) -> Steps[dict[str, Any]]:
     """Open cost and claimed gap of the sites' answers, and sums of products over all sites.
 
     Each vector holds demands, own cost, payment at the last prices, and products. Where the gap
-    is small enough, exceeded network rows open too.
+    is small enough, exceeded network rows open too; if ``is_patient``, only once the square of the
+    residual, the first of the products, is as small.
     """
     taken = yield from take_in(mpc, mailbox, AMOUNT_MAX)
     if taken.flags:
@@ -336,7 +346,8 @@ def answer_program(
         "fits": False,
     }
     allowed = limits.allowed(cost)
-    if gap <= allowed:
+    is_early = is_patient and sum(result["products"][:1]) > allowed
+    if gap <= allowed and (not is_early or limits.is_suspicious(cost, gap)):
         plan = (mpc, register, *_network(mpc, register, everyone), limits.excess_max)
         # Ratings take two thirds of all comparisons: while none binds, they are looked at last.
         is_rated = any(row >= 2 * register.bus_count for _, row, _ in priced.binding.rows)

@@ -48,12 +48,13 @@ FRESH_STEPS: Final = 3
 SUSPICION: Final = (4, 8, 16, 32, 64, 128)
 """Iterations from which a bound far above the cost makes the day suspect of being infeasible."""
 
-SUSPICIOUS_GAP: Final = -0.05
-"""Claimed gap, relative to the cost, below which a day is suspect."""
-
 VOLTAGES_INTERVAL: Final = 4
 RATINGS_INTERVAL: Final = 12
 """Network steps from one that looks for exceeded rows to the next."""
+
+QUIET_AFTER: Final = 8
+RARER: Final = 4
+"""Once no row has come into play for so many steps, looks are so many times as rare."""
 
 INNER_PU: Final = 5e-6
 """Per-unit, kept from limits while answers still disagree. It begins alike on every day: what would
@@ -136,6 +137,7 @@ class TaskSchedule:
         self.register = self._opening = self.register.tightened(INNER_PU)
         self._passes, self._residual = 0, math.inf
         self._changed_at: dict[int, int] = {}
+        self._joined_at = 0
         self._suspected = 0
         self._retry = Retry()
         self._claimed, self._fits = (0.0, 0.0), False
@@ -172,10 +174,20 @@ class TaskSchedule:
         New rows turn up early; plans are checked against all before they are accepted.
         """
         iteration = self.task.iteration
+        rarer = RARER if iteration > self._joined_at + QUIET_AFTER else 1
         return Looks(
-            voltages=iteration <= 2 or iteration % VOLTAGES_INTERVAL == 1,
-            ratings=iteration % RATINGS_INTERVAL == 1,
+            voltages=iteration <= 2 or iteration % (rarer * VOLTAGES_INTERVAL) == 1,
+            ratings=iteration % (rarer * RATINGS_INTERVAL) == 1,
         )
+
+    @property
+    def is_patient(self) -> bool:
+        """Whether answers are compared with limits only once they have settled.
+
+        Later they are in any case: who reports large steps must not keep a day from its end.
+        """
+        last = min(DEAR_FROM, self.settings.iteration_count_max)
+        return 1 < self.task.iteration < last and not self.is_watched
 
     def fresh(self, step: int) -> frozenset[int]:
         """Return the intervals in which other bounds hold than a few network steps before."""
@@ -348,6 +360,7 @@ class TaskSchedule:
         self.is_watched, self._residual = False, math.inf
         self.bindings.clear()
         self._changed_at.clear()
+        self._joined_at = 0
         self.registers.clear()
         self.state_tasks.clear()
         self.kept.clear()
@@ -361,6 +374,8 @@ class TaskSchedule:
         former, found = self.binding, msgspec.convert(result["binding"], Binding)
         changed = changes(former.active(), found.active())
         self._changed_at |= dict.fromkeys(changed, iteration)
+        if len(found.rows) > len(self.bindings.get(iteration - 1, former).rows):
+            self._joined_at = iteration
         self.bindings[iteration] = found
         self.hint = None
         self.registers[iteration], self.kept[iteration] = self.register, result["kept"]
@@ -449,9 +464,11 @@ class TaskSchedule:
     @property
     def _allowed(self) -> float:
         """By how much the plan that is claimed may cost more than the cheapest, price units."""
-        settings = self.settings
-        limits = Tolerances(settings.gap_max, settings.excess_max, self.turnover_min)
-        return limits.allowed(self._claimed[0])
+        return self._tolerances.allowed(self._claimed[0])
+
+    @property
+    def _tolerances(self) -> Tolerances:
+        return Tolerances(self.settings.gap_max, self.settings.excess_max, self.turnover_min)
 
     def _bring_in(self, exceeded: list[list[int]]) -> None:
         """Let the next steps look at exceeded rows that none so far knew."""
@@ -464,7 +481,7 @@ class TaskSchedule:
     def _is_suspect(self, iteration: int, cost: float, gap: float) -> bool:
         """Whether prices rise as if limits could not be met."""
         due = [number for number in SUSPICION if number <= iteration]
-        is_far = gap < SUSPICIOUS_GAP * max(abs(cost), self.turnover_min)
+        is_far = self._tolerances.is_suspicious(cost, gap)
         if not is_far or len(due) <= self._suspected or not self.binding.active().binding():
             return False
         self._suspected = len(due)

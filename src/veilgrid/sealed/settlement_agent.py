@@ -1,4 +1,4 @@
-"""Who is owed and owes all payments of a sealed day: it hears them, and nothing else [sealed 4.9].
+"""Who is owed and owes all payments of a sealed day: it hears them, and nothing else [sealed 4.10].
 
 It takes part in gate closure with seeds that stand for no bid. At the end all payments open behind
 its pads, in the round in which each opens behind its site's.

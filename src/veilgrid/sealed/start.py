@@ -1,4 +1,4 @@
-"""Where the sites of a sealed day stood at its end, for the next day to begin from [sealed 4.8]."""
+"""Where the sites of a sealed day stood at its end, for the next day to begin from [sealed 4.9]."""
 
 from dataclasses import dataclass, field
 

@@ -2,9 +2,9 @@
 
 A comparison looks at the low bits of a number. A state that is far too large can make a network
 step settle on prices that no dual has, below or above all tariffs, and what opens under such prices
-spells out others' demands. So no step ends on prices that are not possible: every state is compared
-with its bound then, and who exceeds it is named before anything else opens. Both are right for
-numbers of any size.
+spells out others' demands. So no step ends on prices that are too large to be compared: every state
+is compared with its bound then, and who exceeds it is named before anything else opens. Both are
+right for numbers of any size.
 """
 
 from collections.abc import Mapping
@@ -15,17 +15,24 @@ import numpy as np
 from veilgrid.coordination.register import FACTOR_BITS, POWER_BITS, STATE_MAX, Register
 from veilgrid.mpc import Engine, Mpc, Shares, Steps
 from veilgrid.mpc.bounded import not_negative
+from veilgrid.mpc.circuit import Signs
 from veilgrid.mpc.field import PRIME_FIELD, Words, encode_words
 from veilgrid.sealed.step_dual import COMPARED_BOUND, Duals, public_words
 
-ROUNDING: Final = 2.0**-30
-"""Price units; by so much a dual that a step settled on may leave its bounds."""
+BEYOND: Final = 64.0
+"""Price units; a dual that leaves its bounds by no more is compared with them rightly."""
+
+_DROPPED: Final = 61
+"""Places of numbers of scale 2**62 that this takes no look at: far less than :data:`BEYOND`."""
 
 
-def bounds_kept(mpc: Mpc, work: Duals, found: Words) -> Steps[bool]:
-    """Open whether the free entries of a network step's dual, at scale 2**62, keep their bounds."""
-    if not len(found) or not isinstance(mpc, Engine):
-        return True
+def far_beyond(mpc: Mpc, work: Duals, found: Words) -> Steps[Signs]:
+    """Find which free entries of a network step's dual, at scale 2**62, are far from their bounds.
+
+    Whether the others keep them, the step's own comparisons tell.
+    """
+    if not len(found):
+        return Signs.public([])
     register, duals = work.register, [ready.dual for ready in work.ready]
     low, high = (
         np.concatenate([side[list(dual.free)] for dual, side in zip(duals, sides, strict=True)])
@@ -33,11 +40,10 @@ def bounds_kept(mpc: Mpc, work: Duals, found: Words) -> Steps[bool]:
     )
     bits, subtract = POWER_BITS + FACTOR_BITS, PRIME_FIELD.subtract
     slack = [
-        subtract(found, public_words(low / register.unit - ROUNDING, bits)),
-        subtract(public_words(high / register.unit + ROUNDING, bits), found),
+        subtract(found, public_words(low / register.unit - BEYOND, bits)),
+        subtract(public_words(high / register.unit + BEYOND, bits), found),
     ]
-    whole = mpc.wrap(np.concatenate(slack), 1)
-    return all((yield from not_negative(mpc, whole, COMPARED_BOUND)))
+    return (yield from mpc.signs_anyhow(mpc.wrap(np.concatenate(slack), COMPARED_BOUND), _DROPPED))
 
 
 def too_far(mpc: Engine, register: Register, states: Mapping[int, Shares]) -> Steps[list[int]]:

@@ -17,11 +17,12 @@ import numpy as np
 from veilgrid.coordination.register import EXCESS_TOLERANCE, FACTOR_BITS, POWER_BITS, Register
 from veilgrid.mpc import Engine, Mpc, Shares, Steps, concatenate
 from veilgrid.mpc._round import together
+from veilgrid.mpc.circuit import Signs
 from veilgrid.mpc.field import PRIME_FIELD, Words
-from veilgrid.sealed.state_range import bounds_kept
+from veilgrid.sealed.state_range import far_beyond
 from veilgrid.sealed.step_dual import COMPARED_BOUND, Duals, StepResult, public_of
 from veilgrid.sealed.step_set import AT_HIGH, ActiveSet, Key, changed, changes
-from veilgrid.sealed.step_slack import EVERYTHING, Flagged, Looks, Slacks
+from veilgrid.sealed.step_slack import EVERYTHING, Checks, Flagged, Looks, Slacks
 
 PASSES_MAX: Final = 60
 PASSES_AT_ONCE: Final = 12
@@ -29,6 +30,15 @@ PASSES_AT_ONCE: Final = 12
 
 DROPPED_BITS: Final = 24
 """Of numbers of scale 2**62, when their signs are asked for: far below the tolerance of rows."""
+
+LOOKED_BOUND: Final = 2**72 - 2**50
+"""Of what is left to rows that are not in play: 1,024 per-unit; the AC check passes far less."""
+
+LOOKED_DROPPED: Final = 38
+"""Places of these that a step leaves out: what it misses by so little, a look at answers finds."""
+
+CHECKED_DROPPED: Final = 32
+"""The same for plans: less than what the certificate lets pass beyond the coordination."""
 
 UNMET_BITS: Final = 10
 """Binary places of amounts that open where no plan keeps the limits, per-unit."""
@@ -87,16 +97,19 @@ def network_step(
             yield from mpc.same(public_of(register, current))
         rough = work.rough(current)
         near = yield from work.near(current, count, rough)
-        checks = slacks.checks(near, todo, looks, rough)
-        exact, wrong, are_kept = yield from together(
+        own, others = slacks.in_play(near, todo, rough), slacks.not_in_play(near, todo, looks)
+        exact, *signs = yield from together(
             work.exact(current, count, rough, coarse(current), former),
-            below_zero(mpc, checks.values, DROPPED_BITS),
-            bounds_kept(mpc, work, rough),
+            _signs(mpc, own, COMPARED_BOUND, DROPPED_BITS),
+            _signs(mpc, others, LOOKED_BOUND, LOOKED_DROPPED),
+            far_beyond(mpc, work, rough),
         )
         result: StepResult = exact
-        flagged = yield from _looked_into(mpc, slacks, near, checks.chosen(wrong))
+        wrong, exceeding, beyond = yield from mpc.open_signs(*signs)
+        flagged = own.chosen(wrong) + others.chosen(exceeding)
+        flagged = yield from _looked_into(mpc, slacks, near, flagged)
         if not flagged:
-            return replace(result, is_possible=are_kept)
+            return replace(result, is_possible=not any(beyond))
         todo = sorted({interval for _, interval, *_ in flagged})
         exceeded = _worth_adding(flagged)
         worst = yield from _worst(mpc, exceeded)
@@ -111,6 +124,12 @@ def network_step(
         current.price[interval], current.rows[interval] = sound.get(interval, (AT_HIGH, {}))
     yield from mpc.same(public_of(register, current))
     return (yield from work.exact(current, PASSES_MAX + 1, work.rough(current), coarse(current)))
+
+
+def _signs(mpc: Mpc, checks: Checks, bound: int, dropped: int) -> Steps[Signs]:
+    if not checks.values:
+        return Signs.public([])
+    return (yield from mpc.signs(mpc.wrap(np.concatenate(checks.values), bound), dropped))
 
 
 def _looked_into(
@@ -229,7 +248,8 @@ def limit_checks(
     nothing = ActiveSet([AT_HIGH] * register.interval_count, [{} for _ in register.buy])
     work = Duals(mpc, plain, demand_p, demand_q)
     slacks, result = Slacks(work), work.unpriced(nothing)
-    checks = slacks.checks(result, list(range(register.interval_count)), looks)
-    wrong = checks.chosen((yield from below_zero(mpc, checks.values, DROPPED_BITS)))
-    flagged = yield from _looked_into(mpc, slacks, result, wrong)
+    checks = slacks.not_in_play(result, list(range(register.interval_count)), looks)
+    signs = yield from _signs(mpc, checks, LOOKED_BOUND, CHECKED_DROPPED)
+    (wrong,) = yield from mpc.open_signs(signs)
+    flagged = yield from _looked_into(mpc, slacks, result, checks.chosen(wrong))
     return [(number, interval) for _, interval, number, _ in flagged]

@@ -29,6 +29,9 @@ from veilgrid.sealed.step_set import AT_HIGH, AT_LOW, FREE
 BOX_SHARE: Final = 0.7
 """A branch whose active and reactive flow are below this share of its rating is within it."""
 
+BOX_MAX: Final = 128.0
+"""Per-unit; larger boxes count as this, so that what is left to them is compared on few bits."""
+
 
 class Looks(NamedTuple):
     """Which rows are looked at although they are not in play yet."""
@@ -92,23 +95,17 @@ class Slacks:
     def _duals(self) -> list[Dual]:
         return [ready.dual for ready in self._from.ready]
 
-    def checks(
-        self, result: StepResult, todo: list[int], looks: Looks, rough: Words | None = None
-    ) -> Checks:
-        """Collect what is below zero where an entry leaves its bounds or a row is exceeded.
+    def in_play(self, result: StepResult, todo: list[int], rough: Words) -> Checks:
+        """Collect what is below zero where an entry of the dual, or its row, leaves its bounds.
 
         Only the intervals in ``todo`` are looked at; the others have not changed since they held.
-        Without the ``rough`` free entries of the dual, only rows are.
+        ``rough`` are the free entries.
         """
         checks = Checks()
-        drop = self._corrected_drop(result)
         starts = np.cumsum([0] + [len(dual.free) for dual in self._duals]).tolist()
-        for interval in todo if rough is not None else ():
+        for interval in todo:
             dual = self._from.ready[interval].dual
-            free = {
-                place: rough[[starts[interval] + k]]  # type: ignore[index]
-                for k, place in enumerate(dual.free)
-            }
+            free = {place: rough[k : k + 1] for k, place in enumerate(dual.free, starts[interval])}
             self._price_checks(checks, result, interval, free)
             for place, number in enumerate(dual.numbers, 1):
                 status = result.active.rows[interval][number]
@@ -118,12 +115,17 @@ class Slacks:
                     over = PRIME_FIELD.subtract(ceiling, free[place])
                     checks.add("strong", interval, number, over)
                 else:
-                    slack = self._slack(result, drop, number, interval)
+                    slack = self._slack(result, number, interval)
                     if status == AT_HIGH:
                         slack = PRIME_FIELD.subtract(PRIME_FIELD.zeros(1), slack)
                     checks.add("row", interval, number, slack)
-        if looks.voltages:
-            self._voltage_checks(checks, result, drop, todo)
+        return checks
+
+    def not_in_play(self, result: StepResult, todo: list[int], looks: Looks) -> Checks:
+        """Collect what is below zero where another row is exceeded, or a rating may be."""
+        checks = Checks()
+        if looks.voltages and not self.register.limits.are_absent:
+            self._voltage_checks(checks, result, todo)
         if looks.ratings:
             self._screens(checks, result, todo)
         return checks
@@ -147,14 +149,15 @@ class Slacks:
 
     def slacks(self, result: StepResult, places: list[tuple[int, int]]) -> list[Words]:
         """Return what is left to some rows (row, interval)."""
-        drop = self._corrected_drop(result)
-        return [self._slack(result, drop, number, interval) for number, interval in places]
+        return [self._slack(result, number, interval) for number, interval in places]
 
-    def _corrected_drop(self, result: StepResult) -> Words:
-        """Return the drops (bus, interval) that the targets cause, scale 2**62."""
-        if self.register.limits.are_absent:
-            return self.flow.drop
-        return self._corrected(result, self.flow.drop, "drop")
+    def _drop(self, result: StepResult, bus: int, interval: int) -> Words:
+        """Return the drop that the targets cause at one bus, scale 2**62."""
+        numbers = (None, *result.numbers[interval])
+        responses = np.array([[self._response("drop", number)[bus] for number in numbers]])
+        unit = self.register.unit * self.register.softness[interval]
+        moved = _times(responses * unit, result.duals[interval])
+        return PRIME_FIELD.subtract(self.flow.drop[[bus], interval], moved)
 
     def _response(self, moved: Moved, number: int | None) -> Floats:
         """Return how drops, or flows of rated branches, follow a row's shadow price or the price.
@@ -189,13 +192,13 @@ class Slacks:
             out[:, interval] = PRIME_FIELD.subtract(np.ascontiguousarray(out[:, interval]), moved)
         return out
 
-    def _slack(self, result: StepResult, drop: Words, number: int, interval: int) -> Words:
+    def _slack(self, result: StepResult, number: int, interval: int) -> Words:
         """Return how much of a row is left, plus the tolerance, scale 2**62."""
         count = self.register.bus_count
         kind, bus = divmod(number, count)
         if kind >= 2:
             return self._side_slacks(result, bus, interval)[[kind - 2]]
-        activity = drop[[bus], interval]
+        activity = self._drop(result, bus, interval)
         if kind == 1:
             activity = PRIME_FIELD.subtract(PRIME_FIELD.zeros(1), activity)
         return PRIME_FIELD.subtract(self._bounds([number], [interval]), activity)
@@ -211,11 +214,9 @@ class Slacks:
         ]
         return public_words(np.array(values), POWER_BITS + FACTOR_BITS)
 
-    def _voltage_checks(
-        self, checks: Checks, result: StepResult, drop: Words, todo: list[int]
-    ) -> None:
+    def _voltage_checks(self, checks: Checks, result: StepResult, todo: list[int]) -> None:
         """Check every voltage row that is not in play."""
-        register = self.register
+        register, drop = self.register, self._corrected(result, self.flow.drop, "drop")
         limits, count = register.limits, register.bus_count
         for kind, limit in enumerate((limits.squared_min, limits.squared_max)):
             if limit is None:
@@ -250,7 +251,7 @@ class Slacks:
             wide = wide.reshape(len(rated), -1, 2)
             flows = self._corrected(result, wide, "reactive" if is_reactive else "active")
             charge = register.charging_flow[limits.rated] if is_reactive else np.zeros(len(rated))
-            inside = BOX_SHARE * self._ratings(todo) - register.inner
+            inside = np.minimum(BOX_SHARE * self._ratings(todo), BOX_MAX) - register.inner
             for sign in (1.0, -1.0):
                 self._screen(
                     checks, rated, flows, inside + sign * charge[:, np.newaxis], sign, todo

@@ -112,7 +112,10 @@ def program_of(
         return lambda mpc: challenge_program(mpc, shapes, bids, mailbox, asked)
     priced = priced_in(schedule.priced_by)
     if task.kind == ANSWER:
-        return lambda mpc: answer_program(mpc, register, mailbox, priced, fixed_sites(mpc), limits)
+        is_patient = schedule.is_patient
+        return lambda mpc: answer_program(
+            mpc, register, mailbox, priced, fixed_sites(mpc), limits, is_patient=is_patient
+        )
     if task.kind == RAY:
         members = schedule.members
         return lambda mpc: ray_program(mpc, priced, members, pads)
