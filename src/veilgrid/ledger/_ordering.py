@@ -23,7 +23,7 @@ from veilgrid.ledger.message import (
     is_bounded,
 )
 from veilgrid.ledger.window import Slot, contradiction, vote_statement
-from veilgrid.machine import Decide, Effect, NodeId, Persist, Send
+from veilgrid.machine import Decide, Effect, NodeId, Persist, Send, SetTimer
 
 
 class Ordering(Stability):
@@ -49,9 +49,20 @@ class Ordering(Stability):
         if not self._is_active:
             return []
         if self.primary == self.me:
-            return self._resume()
+            return self._await_more() if self.settings.batch_delay_ns else self._resume()
         forward = [Send(self.primary, request)] if sender == client else []
         return [*forward, *self._watch()]
+
+    def _await_more(self) -> list[Effect]:
+        """Wait for further requests before the next batch is proposed [ledger 3.5]."""
+        if self._is_gathering:
+            return []
+        self._is_gathering = True
+        return [SetTimer("batch", self.settings.batch_delay_ns), *self._watch()]
+
+    def _on_gathered(self) -> list[Effect]:
+        self._is_gathering = False
+        return self._resume()
 
     def _request_holds(self, request: Request) -> bool:
         if not is_bounded(request):

@@ -60,6 +60,7 @@ class ReplicaState(ABC):
         self._pool: dict[tuple[str, int], Request] = {}
         self._assigned: dict[str, int] = {}
         self._next = 1
+        self._is_gathering = False
         self._watched: tuple[str, int] | None = None
         self._is_armed = False
         self._written: set[bytes] = set()

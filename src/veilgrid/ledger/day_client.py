@@ -27,6 +27,7 @@ from veilgrid.signature import Signs
 SECOND_NS: Final = 1_000_000_000
 AGAIN: Final = "again"
 """Name of the timer at which everybody asks again for what it misses."""
+_GATHERED: Final = "operations"
 _OPERATIONS_MAX: Final = 200
 
 
@@ -43,6 +44,9 @@ class Patience(msgspec.Struct, frozen=True):
         The operator waits so long for bids, and for costs at the end.
     client_ns, view_ns, status_ns
         See the ledger's client and replica.
+    batch_ns
+        Clients wait so long for further operations, and the primary for further requests
+        [ledger 3.5].
     """
 
     again_ns: int = 2 * SECOND_NS
@@ -52,6 +56,7 @@ class Patience(msgspec.Struct, frozen=True):
     client_ns: int = 3 * SECOND_NS
     view_ns: int = 3 * SECOND_NS
     status_ns: int = SECOND_NS
+    batch_ns: int = 0
 
 
 class LedgerAgreement(msgspec.Struct, frozen=True):
@@ -142,6 +147,7 @@ class Clients:
         genesis, patience = agreement.genesis, agreement.patience
         self._clients: dict[str, Client] = {}
         self._waiting: dict[str, list[bytes]] = {}
+        self._delay_ns, self._is_gathering = patience.batch_ns, False
         for name in names:
             own = [r.record for r in records if isinstance(r, ClientRecord) and r.client == name]
             self._clients[name] = Client(
@@ -165,7 +171,10 @@ class Clients:
     def submit(self, name: str, *operations: Operation) -> list[Effect]:
         """Submit as one client, together with what else waits."""
         self._waiting[name] += [encode(operation) for operation in operations]
-        return self._flush(name)
+        if not self._delay_ns:
+            return self._flush(name)
+        was_gathering, self._is_gathering = self._is_gathering, True
+        return [] if was_gathering else [SetTimer(_GATHERED, self._delay_ns)]
 
     def checkpoint(self, name: str) -> list[Effect]:
         """Ask, as one client, that what is recorded so far is certified."""
@@ -175,13 +184,17 @@ class Clients:
     def handle(self, event: Received | TimerFired) -> list[Effect] | None:
         """Take an event of the clients; None if it is none."""
         match event:
+            case TimerFired(name) if name == _GATHERED:
+                self._is_gathering = False
+                return [effect for own in self._clients for effect in self._flush(own)]
             case TimerFired(name) if name.startswith(TIMER + " "):
                 own = name.removeprefix(TIMER + " ")
                 if own not in self._clients:
                     return []
                 return self._own(own, self._clients[own].handle(TimerFired(TIMER)))
             case Received(_, Reply(client=own)) if own in self._clients:
-                return [*self._own(own, self._clients[own].handle(event)), *self._flush(own)]
+                effects = self._own(own, self._clients[own].handle(event))
+                return effects if self._is_gathering else [*effects, *self._flush(own)]
             case Received(_, Reply()):
                 return []
         return None

@@ -5,7 +5,7 @@ What validators judge besides, each way of planning a day adds for itself.
 
 import hashlib
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -14,7 +14,16 @@ from veilgrid.ledger.day_client import AGAIN, Clients, LedgerAgreement, bus_of
 from veilgrid.ledger.day_message import ClientRecord, FetchRecords
 from veilgrid.ledger.day_view import DayView, bulletins
 from veilgrid.ledger.executor import Executor
-from veilgrid.ledger.message import CaughtUp, Confirmed, Notary, Request, keys_of
+from veilgrid.ledger.message import (
+    CaughtUp,
+    Commit,
+    Confirmed,
+    Notary,
+    Prepare,
+    PrePrepare,
+    Request,
+    keys_of,
+)
 from veilgrid.ledger.operation import Absent, RevealBeacon, SealBeacon, seal_of
 from veilgrid.ledger.replica import Replica
 from veilgrid.ledger.service import Record
@@ -34,6 +43,7 @@ from veilgrid.machine import (
 from veilgrid.signature import Signs
 
 _record = msgspec.msgpack.Decoder(Record).decode
+_VOTES: Final = (PrePrepare, Prepare, Commit)
 
 
 def folded(day: str, records: Sequence[bytes]) -> DayView:
@@ -75,7 +85,11 @@ class DayReplica:
         genesis, patience = agreement.genesis, agreement.patience
         own = [record for record in records if not isinstance(record, ClientRecord)]
         given = me, genesis, signer, application_of(agreement), own
-        settings = ReplicaSettings(view_timeout_ns=patience.view_ns, status_ns=patience.status_ns)
+        settings = ReplicaSettings(
+            batch_delay_ns=patience.batch_ns,
+            view_timeout_ns=patience.view_ns,
+            status_ns=patience.status_ns,
+        )
         self.replica: Replica | Executor = (
             Executor(*given, patience.status_ns)
             if agreement.has_engine
@@ -90,7 +104,12 @@ class DayReplica:
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
-        effects = self._take(event)
+        if isinstance(event, Received) and isinstance(event.message, _VOTES):
+            effects = self._replicated(event)
+            if self._position == len(self.replica.service.records):
+                return effects  # Most events are these, and change nothing that it acts on.
+        else:
+            effects = self._take(event)
         effects += self._follow()
         return [*effects, *self._act()]
 

@@ -104,6 +104,8 @@ class Replica(CatchingUp):
                 return self._received(sender, message)
             case TimerFired("view"):
                 return self._on_view_timeout()
+            case TimerFired("batch"):
+                return self._on_gathered()
             case TimerFired("status"):
                 return self._on_tick()
             case TimerFired(name) if name == START:

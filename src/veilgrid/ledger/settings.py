@@ -18,6 +18,8 @@ class ReplicaSettings:
         Sequences between the watermarks.
     pipeline
         Batches that a primary has under way at a time.
+    batch_delay_ns
+        A primary waits so long after a request for others to propose with it.
     view_timeout_ns
         A request that waits longer starts a view change; doubles with each.
     status_ns
@@ -27,5 +29,6 @@ class ReplicaSettings:
     interval: int = 64
     window_length: int = 128
     pipeline: int = 4
+    batch_delay_ns: int = 0
     view_timeout_ns: int = 1000 * MILLISECOND_NS
     status_ns: int = 200 * MILLISECOND_NS

@@ -3,7 +3,8 @@
 import heapq
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import Executor
 from typing import Any
 
 import msgspec
@@ -41,6 +42,9 @@ class InMemory:
         Called after each event.
     keep
         Called with each record, before any later effect. Without it nothing outlives this process.
+    pool
+        Computations then wait until no message is left, and are done in it side by side. Their
+        values arrive in the order in which they were asked for.
 
     Attributes
     ----------
@@ -57,9 +61,12 @@ class InMemory:
         *,
         watch: Callable[[], None] | None = None,
         keep: Callable[[NodeId, Any], None] | None = None,
+        pool: Executor | None = None,
     ) -> None:
         self._machines, self._codecs = machines, codecs or {}
-        self._watch, self._keep = watch, keep
+        self._watch, self._keep, self._pool = watch, keep, pool
+        self._jobs: list[tuple[NodeId, Compute]] = []
+        self._measured: tuple[Any, int] = (None, 1)
         self.outcomes: dict[NodeId, list[Any]] = {node: [] for node in machines}
         self.seconds = dict.fromkeys(machines, 0.0)
         self.sent = dict.fromkeys(machines, 0)
@@ -87,14 +94,53 @@ class InMemory:
             After ``step_max`` events.
         """
         for _ in range(step_max):
-            if not self._queue and (not is_open() or not self._fire()):
+            if not self._queue and not self._compute() and (not is_open() or not self._fire()):
                 return
-            node, event = self._queue.popleft()
-            for effect in self._machines[node].handle(event):
-                self._carry_out(node, effect)
-            if self._watch is not None:
-                self._watch()
+            self._step()
         raise RunAborted(f"no end after {step_max} steps")
+
+    def run_until(self, is_reached: Callable[[], bool], step_max: int) -> None:
+        """Step, timers too, until a state is reached; what is left to do waits for the next call.
+
+        Raises
+        ------
+        RunAborted
+            It is not reached in ``step_max`` events, or nothing is left to do.
+        """
+        for _ in range(step_max):
+            if is_reached():
+                return
+            if not (self._queue or self._compute() or self._fire()):
+                raise RunAborted("everybody waits for somebody else")
+            self._step()
+        raise RunAborted(f"no end after {step_max} steps")
+
+    def keep_only(self, nodes: Collection[NodeId]) -> None:
+        """Go on with these machines alone, and without a pool."""
+        self._machines = {node: self._machines[node] for node in nodes}
+        self._queue = deque(one for one in self._queue if one[0] in nodes)
+        self._current = {key: number for key, number in self._current.items() if key[0] in nodes}
+        jobs, self._jobs, self._pool = self._jobs, [], None
+        for node, job in jobs:
+            if node in nodes:
+                self._carry_out(node, job)
+
+    def _step(self) -> None:
+        node, event = self._queue.popleft()
+        for effect in self._machines[node].handle(event):
+            self._carry_out(node, effect)
+        if self._watch is not None:
+            self._watch()
+
+    def _compute(self) -> bool:
+        """Do the computations that wait; return whether there were any."""
+        if self._pool is None or not self._jobs:
+            return False
+        jobs, self._jobs = self._jobs, []
+        values = self._pool.map(lambda one: one[1].kernel(*one[1].arguments), jobs)
+        for (node, asked), value in zip(jobs, values, strict=True):
+            self._queue.append((node, Computed(asked.job, value)))
+        return True
 
     def _fire(self) -> bool:
         while self._timers:
@@ -115,6 +161,8 @@ class InMemory:
                 self._number += 1
                 self._current[node, name] = self._number
                 heapq.heappush(self._timers, (self._now_ns + delay_ns, self._number, node, name))
+            case Compute() if self._pool is not None:
+                self._jobs.append((node, effect))
             case Compute(job, kernel, arguments):
                 self._queue.append((node, Computed(job, kernel(*arguments))))
             case Decide(outcome):
@@ -127,7 +175,9 @@ class InMemory:
     def _passed(self, node: NodeId, to: NodeId, message: Any) -> Any:
         codec = self._codecs.get(node)
         if codec is None:
-            octets = len(msgspec.msgpack.encode(message))
+            if message is not self._measured[0]:  # A broadcast is measured once.
+                self._measured = message, len(msgspec.msgpack.encode(message))
+            octets = self._measured[1]
         else:
             body = codec.encode(message)
             octets, message = len(body) + HEADER_LENGTH, self._codecs[to].decode(body)
