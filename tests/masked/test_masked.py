@@ -2,6 +2,7 @@
 
 import hashlib
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 
 import msgspec
@@ -11,19 +12,20 @@ from scipy import sparse
 
 from veilgrid.coordination.certify import certify, turnover
 from veilgrid.coordination.exchange import ExchangeSettings, Metric
-from veilgrid.coordination.outcome import RunStatus
+from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
 from veilgrid.coordination.reference import central
 from veilgrid.errors import RunAborted
 from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.scenario import Scenario
-from veilgrid.masked.day import MaskedSettings, plan_masked
+from veilgrid.masked.day import Watched, plan_masked
 from veilgrid.masked.dense import DenseSolution, DenseSolver, quantised
+from veilgrid.masked.deployment import MaskedCast
+from veilgrid.masked.in_memory import MaskedSettings
 from veilgrid.masked.leak import slacks
-from veilgrid.masked.mask import EVERY_OPTION, MaskOptions
+from veilgrid.masked.mask import EVERY_OPTION
 from veilgrid.masked.mask_site import site_form
 from veilgrid.masked.open_ledger import LedgerRun, plan_refusal, signed_plan
-from veilgrid.masked.record import Misconduct, Watched
 from veilgrid.masked.task import (
     CLAIM_DOMAIN,
     Council,
@@ -42,10 +44,14 @@ from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import SolveSettings, solve
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
+from veilgrid.study.simulated_cast import cast_of
+from veilgrid.study.simulated_faults import Liar
 
 YINGKOU = Path(__file__).parents[3] / "shared" / "scenarios"
 SIX = open_scenario("six-bus")
 EXCHANGE = ExchangeSettings()
+SHORT = MaskedSettings(exchange=ExchangeSettings(iteration_count_max=3))
+LIAR = f"site:{SIX.day().sites[3].name}"
 
 
 def yingkou(day: str) -> Scenario:
@@ -65,20 +71,32 @@ def watched_run(scenario: Scenario, settings: MaskedSettings | None = None, **mo
     return day, limits, outcome, kept
 
 
+def liars(kind: str, *nodes: str, since: int = 1) -> MaskedCast:
+    return cast_of([Liar(node=node, kind=kind, since=since) for node in nodes])
+
+
+@cache
+def six_bus(kind: str = "", node: str = "", since: int = 1):
+    """Run six-bus beside one liar or none, once for all tests that look at it."""
+    return watched_run(SIX, cast=liars(kind, node, since=since))
+
+
 def gap_to_central(day, limits, outcome) -> float:
     optimum = day.cost(central(day, limits).setpoints)
     return (day.cost(outcome.coordination.setpoints) - optimum) / turnover(day, optimum)
 
 
-@pytest.mark.parametrize(
-    "options", [MaskOptions(), EVERY_OPTION, MaskOptions(is_fresh_each_iteration=True)]
-)
-def test_a_masked_day_ends_at_the_optimum_whatever_the_options(options: MaskOptions) -> None:
-    day, limits, outcome, _ = watched_run(SIX, MaskedSettings(options=options))
+@pytest.mark.parametrize("has_options", [False, True])
+def test_a_masked_day_ends_at_the_optimum_whatever_the_options(has_options: bool) -> None:
+    run = watched_run(SIX, MaskedSettings(options=EVERY_OPTION)) if has_options else six_bus()
+    day, limits, outcome, kept = run
+    rows = [len(own[0].problems[0].bound) for own in (kept, six_bus()[3])]
+    assert (rows[0] > rows[1]) == has_options  # decoys
     plan = outcome.coordination
     assert plan.status is RunStatus.CONVERGED
     assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
-    assert outcome.refused == outcome.excluded == outcome.named == ()
+    assert not outcome.refused
+    assert not outcome.excluded
     found = certify(day, limits, plan.setpoints, plan.price_p, plan.price_q).certificate
     assert found.is_accepted, found
     assert plan.iteration_count <= 150
@@ -121,7 +139,7 @@ def plain_answers(day, limits, kept: list[Watched], settings: ExchangeSettings):
                     scale * float(metric.reactive[place]),
                 )
                 plain = form.problem
-                if entry.kind == "cheapest":
+                if entry.kind == "tariff":
                     plain = replace(plain, quadratic=form.cheapest)
                 program = QuadraticProgram(
                     quadratic=sparse.csc_matrix(plain.quadratic),
@@ -158,9 +176,9 @@ def assert_as_plain(
 
 def test_masked_iterates_are_those_of_plain_subproblems() -> None:
     """If they drifted apart, masking would cost more than the optimum: six-bus binds limits."""
-    day, limits, _, kept = watched_run(SIX)
+    day, limits, _, kept = six_bus()
     assert len(kept) > 10
-    assert {entry.kind for entry in kept} == {"cheapest", "near"}
+    assert {entry.kind for entry in kept} == {"tariff", "near"}
     assert_as_plain(day, limits, kept)
 
 
@@ -198,7 +216,7 @@ def test_a_yingkou_day_is_planned_masked_within_its_goals(name: str) -> None:
     assert_as_plain(day, limits, kept[:2])
     for place, _ in enumerate(day.flexible):
         last = kept[-1]
-        y = last.records[place].submission.solution.values
+        y = last.answers[place].values
         shown = slacks(last.problems[place], y)
         site = day.sites[day.flexible[place]]
         x = last.solutions[place][: len(site.linear)]
@@ -208,47 +226,93 @@ def test_a_yingkou_day_is_planned_masked_within_its_goals(name: str) -> None:
 
 def test_a_worker_that_cheats_is_barred_and_replaced() -> None:
     """The day ends as if it had never worked; only its claims are lost."""
-
-    def lie(_task, _problem, submission: WorkerSolution) -> WorkerSolution:
-        moved = DenseSolution(
-            y=submission.solution.y + 10**6, multipliers=submission.solution.multipliers
-        )
-        return WorkerSolution(submission.claim, moved)
-
-    day, limits, outcome, _ = watched_run(SIX, misconduct=Misconduct(workers={"worker-0": lie}))
-    assert {worker for _, worker, _ in outcome.refused} == {"worker-0"}
+    day, limits, outcome, _ = six_bus("infeasible", "worker-1")
+    assert outcome.refused == {"worker-1"}
     assert outcome.coordination.status is RunStatus.CONVERGED
     assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
     with pytest.raises(RunAborted, match="no worker"):
-        watched_run(SIX, misconduct=Misconduct(workers={"worker-0": lie, "worker-1": lie}))
+        watched_run(SIX, cast=liars("infeasible", "worker-1", "worker-2"))
 
 
 def test_a_silent_site_is_excluded_and_the_others_go_on() -> None:
-    day, limits, outcome, _ = watched_run(SIX, misconduct=Misconduct(refusing={3: 3}))
+    day, limits, outcome, _ = six_bus("silent", LIAR, 3)
     plan = outcome.coordination
     assert plan.status is RunStatus.CONVERGED
     assert outcome.excluded == (3,)
     assert plan.setpoints[3] == pytest.approx(day.sites[3].uncontrolled)
     assert limits.excess(day.flows(plan.setpoints)).max() <= 1e-6
     assert gap_to_central(day, limits, outcome) > 1e-3  # its devices are missed
+    assert plan.history[-1].cost == pytest.approx(day.cost(plan.setpoints), rel=1e-7)
 
 
-def test_a_falsified_linear_cost_is_named_and_not_used() -> None:
+def test_a_falsified_linear_cost_is_never_solved_and_its_site_excluded() -> None:
     """Bids are registered: what an owner sends later has to follow from them and the offer."""
+    day, _, outcome, kept = watched_run(SIX, SHORT, cast=liars("falsifying", LIAR))
+    assert outcome.excluded == (3,)
+    assert {len(entry.answers) for entry in kept} == {len(day.flexible) - 1}
+    assert outcome.coordination.setpoints[3] == pytest.approx(day.sites[3].uncontrolled)
 
-    def falsify(_edge, offer):
-        return offer._replace(target_p=offer.target_p + 1e-3)
 
-    day, limits, outcome, _ = watched_run(SIX, misconduct=Misconduct(falsifying={3: falsify}))
-    assert outcome.named == (str(day.sites[3].name),)
-    assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
+def test_the_operator_knows_what_each_plan_costs_from_masked_data() -> None:
+    """Its gap is relative to that, as the certificate's is."""
+    day, _, outcome, kept = six_bus()
+    for entry, seen in zip(outcome.coordination.history, kept, strict=True):
+        plan = list(day.load_only)
+        for index, x in zip(day.flexible, seen.solutions, strict=True):
+            plan[index] = x[: len(plan[index])]
+        assert entry.cost == pytest.approx(day.cost(plan), rel=1e-7)
+
+
+def test_a_day_begins_where_an_earlier_plan_ended() -> None:
+    day, limits, cold, _ = six_bus()
+    _, _, warm, _ = watched_run(SIX, start=cold.coordination.warm)
+    assert warm.coordination.status is RunStatus.CONVERGED
+    assert warm.coordination.iteration_count < cold.coordination.iteration_count
+    assert abs(gap_to_central(day, limits, warm)) <= 2e-4
+
+
+def test_a_day_that_is_cut_short_has_the_set_points_of_its_last_iteration() -> None:
+    def stop(entry: Progress) -> None:
+        if entry.iteration == 3:
+            raise Interrupted
+
+    day, _, outcome, _ = watched_run(SIX, progress=stop)
+    plan = outcome.coordination
+    assert (plan.status, plan.iteration_count) == (RunStatus.ABORTED, 3)
+    assert day.cost(plan.setpoints) == pytest.approx(plan.history[-1].cost, rel=1e-7)
+
+
+def test_a_step_that_validators_refuse_ends_the_day(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("veilgrid.masked.operator.residual_of", lambda _: 0)
+    with pytest.raises(RunAborted, match="refused step") as caught:
+        watched_run(SIX)
+    assert caught.value.culprit == "operator"
+
+
+def without_choice():
+    """Return six-bus with all devices fixed at the optimum, and its limits."""
+    day, limits = SIX.day(), Limits.of(SIX.network)
+    best = zip(day.sites, central(day, limits).setpoints, strict=True)
+    fixed = tuple(replace(site, lower=x, upper=x, uncontrolled=x) for site, x in best)
+    return replace(day, sites=fixed), limits
+
+
+def test_a_day_is_planned_where_no_site_has_a_choice_or_none_is_left() -> None:
+    day, limits = without_choice()
+    plan = plan_masked(day, limits, SeededRandomness(1)).coordination
+    assert plan.status is RunStatus.CONVERGED
+    assert day.cost(plan.setpoints) == pytest.approx(day.cost(day.uncontrolled))
+    free = replace(SIX.day().sites[3], uncontrolled=day.uncontrolled[3])
+    one = replace(day, sites=(*day.sites[:3], free, *day.sites[4:]))
+    found = plan_masked(one, limits, SeededRandomness(1), cast=liars("silent", LIAR))
+    assert (found.coordination.status, found.excluded) == (RunStatus.CONVERGED, (3,))
 
 
 def test_traffic_grows_with_each_iteration_and_says_what_is_sent() -> None:
-    _, _, outcome, kept = watched_run(SIX)
+    _, _, outcome, kept = six_bus()
     plan = outcome.coordination
     problems = sum(8 * (p.quadratic.size + p.matrix.size) for p in kept[0].problems)
-    assert plan.byte_count > 5 * problems  # the store, a worker and four validators read them
+    assert plan.byte_count > 5 * problems  # workers and four validators read them
     assert plan.message_count > 20 * len(kept)
 
 
@@ -256,7 +320,7 @@ class Court:
     """One honest task with its solution, and everything that a dishonest worker could hand in."""
 
     def __init__(self) -> None:
-        _, _, _, self.kept = watched_run(SIX)
+        _, _, _, self.kept = six_bus()
         self.honest = TaskSolver("worker-0", Signer(Secret(b"\x01" * 32)))
         self.thief = TaskSolver("worker-1", Signer(Secret(b"\x02" * 32)))
         last = self.kept[-1]
@@ -301,16 +365,16 @@ def wrong_claim(court: Court, draw: np.random.Generator, kind: str, place: int) 
         )
         return court.signed(place, y + normal * over, force)
     if kind == "suboptimal":
-        inner = court.kept[int(draw.integers(3))].records[place].submission.solution.values
+        inner = court.kept[int(draw.integers(3))].answers[place].values
         share = draw.uniform(0.05, 1.0)
         return court.signed(place, (1.0 - share) * y + share * inner, force)
     if kind == "stale":
         then = court.kept[int(draw.integers(3))]
-        old = then.records[place].submission
+        old = then.answers[place]
         if draw.uniform() < 0.5:
             task = assign(then.problems[place], f"site-{place}", then.iteration, "near", "worker-0")
-            return claimed(task, old.solution, "worker-0", court.honest.signer)
-        return court.signed(place, old.solution.values, old.solution.multipliers * 1e-9)
+            return claimed(task, old, "worker-0", court.honest.signer)
+        return court.signed(place, old.values, old.multipliers * 1e-9)
     if kind == "unsigned":
         flipped = bytearray(right.claim.signature)
         flipped[int(draw.integers(64))] ^= 1 << int(draw.integers(8))

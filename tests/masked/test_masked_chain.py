@@ -7,10 +7,10 @@ import msgspec
 import numpy as np
 import pytest
 
-from masked.test_masked import SIX
-from masked.test_masked_neighbour import SHORT, lie
+from masked.test_masked import LIAR, SIX, six_bus, watched_run, without_choice
+from masked.test_masked import SHORT as FEW
+from masked.test_masked_neighbour import SHORT
 from veilgrid.coordination.exchange import Metric
-from veilgrid.coordination.neighbour import EdgeSettings, NeighbourSettings
 from veilgrid.coordination.outcome import Progress, RunStatus
 from veilgrid.coordination.reference import central
 from veilgrid.coordination.site_step import SiteAnswer
@@ -18,28 +18,27 @@ from veilgrid.errors import RunAborted
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day_client import client_of
 from veilgrid.ledger.export import ExportFile, check_export
-from veilgrid.ledger.in_memory import InMemoryLedger
 from veilgrid.ledger.operation import (
     Absent,
     Approve,
     Operation,
     ProposeIteration,
     ProposeSettlement,
+    Refused,
     Result,
     Settled,
     Solve,
     Verdict,
 )
 from veilgrid.ledger.service import SYSTEM, Record
-from veilgrid.masked.day import MaskedSettings, plan_masked
+from veilgrid.masked._published_pool import Misconduct
+from veilgrid.masked.day import plan_masked
+from veilgrid.masked.message import AgreedPayments
 from veilgrid.masked.open_ledger import LedgerRun, RecordedSites, plain_chain
 from veilgrid.masked.published import plan_masked_published
-from veilgrid.masked.record import HONEST, Misconduct
 from veilgrid.masked.task import Council
 from veilgrid.plan.day import plan_day
 from veilgrid.secret import SeededRandomness
-
-RECORDED = MaskedSettings(is_recorded=True)
 
 
 def entries(export: bytes) -> list[tuple[str, Operation, Result]]:
@@ -55,10 +54,8 @@ def entries(export: bytes) -> list[tuple[str, Operation, Result]]:
     return found
 
 
-def recorded(misconduct=HONEST):
-    day, limits = SIX.day(), Limits.of(SIX.network)
-    found = plan_masked(day, limits, SeededRandomness(7), RECORDED, misconduct=misconduct)
-    assert isinstance(found.coordination.record, InMemoryLedger)
+def recorded(*liar):
+    day, _, found, _ = six_bus(*liar)
     return day, found, entries(found.coordination.record.export())
 
 
@@ -83,26 +80,39 @@ def test_payments_on_the_ledger_are_those_of_the_settlement(planned) -> None:
         assert paid[client_of(account.site)] == account.payment
 
 
-@pytest.fixture(scope="module")
-def honest():
-    return recorded()
+def test_validators_approve_no_payments_but_those_that_they_were_told() -> None:
+    played = plan_masked(*without_choice(), SeededRandomness(1)).coordination.record
+    view, memory = played.operator.ledger.view, played._memory
+    first, second, *others = played.agreement.clients
+    nothing = tuple((site, 0) for site in others)
+    for name in played.agreement.validators:
+        memory.tell(name, AgreedPayments(((first, 1), (second, -1), *nothing)))
+    memory.tell("operator", AgreedPayments(((first, -1), (second, 1), *nothing)))
+    memory.run_until(lambda: view.refusals > 0, 10_000)
+    assert view.settlement is None
 
 
-def test_recording_does_not_change_the_plan(honest) -> None:
-    day, limits = SIX.day(), Limits.of(SIX.network)
-    plain = plan_masked(day, limits, SeededRandomness(7)).coordination
-    _, found, _ = honest
-    assert found.coordination.status is RunStatus.CONVERGED
-    assert day.cost(found.coordination.setpoints) == pytest.approx(
-        day.cost(plain.setpoints), rel=2e-4
-    )
+def test_a_plan_that_validators_have_not_approved_is_recorded_and_not_settled() -> None:
+    day, _, found, _ = watched_run(SIX, FEW)
+    assert found.coordination.status is RunStatus.ITERATION_LIMIT
+    found.coordination.record.settle({str(site.name): 0 for site in day.sites})
+    export = found.coordination.record.export()
+    assert check_export(export, "ledger.json").problems == ()
+    kinds = [type(op) for _, op, _ in entries(export)]
+    assert (kinds.count(ProposeIteration), kinds.count(ProposeSettlement)) == (3, 0)
 
 
-def test_each_solution_is_by_the_drawn_worker_and_carries_a_quorum(honest) -> None:
-    day, found, told = honest
+def test_a_step_takes_one_batch_for_each_of_its_five_parts() -> None:
+    """Announcements, solutions, verdicts, proposal, approvals: each batch costs signatures."""
+    played = six_bus()[2].coordination.record
+    assert played.validator.replica.service.sequence <= 5 * played.operator.session.taken + 12
+
+
+def test_each_solution_is_by_the_drawn_worker_and_carries_a_quorum() -> None:
+    day, found, told = recorded()
     solves = [op for _, op, _ in told if isinstance(op, Solve)]
     accepted = [r for _, op, r in told if isinstance(op, Verdict) and isinstance(r, Settled)]
-    votes = [op for _, op, _ in told if isinstance(op, Verdict)]
+    votes = [op for _, op, r in told if isinstance(op, Verdict) and not isinstance(r, Refused)]
     assert len(solves) == len(accepted) > found.coordination.iteration_count * len(day.flexible)
     assert all(result.is_accepted for result in accepted)
     assert len(votes) == 3 * len(solves)
@@ -113,36 +123,27 @@ def test_each_solution_is_by_the_drawn_worker_and_carries_a_quorum(honest) -> No
 
 
 def test_a_cheating_worker_is_replaced_by_the_ledger() -> None:
-    _, found, told = recorded(Misconduct(workers={"worker-0": lie}))
-    assert {worker for _, worker, _ in found.refused} == {"worker-0"}
+    _, found, told = recorded("infeasible", "worker-1")
     ends = [r for _, op, r in told if isinstance(op, Verdict) and isinstance(r, Settled)]
     wrong = [result for result in ends if not result.is_accepted]
     assert wrong
-    assert {result.subject for result in wrong} == {"worker-0"}
-    assert all(result.workers == ("worker-1",) for result in wrong)
+    assert {result.subject for result in wrong} == {"worker-1"}
+    assert all(result.workers == ("worker-2",) for result in wrong)
     assert found.coordination.status is RunStatus.CONVERGED
-    with pytest.raises(RunAborted, match="no worker"):
-        recorded(Misconduct(workers={"worker-0": lie, "worker-1": lie}))
 
 
 def test_a_silent_site_is_recorded_as_absent() -> None:
-    day, found, told = recorded(Misconduct(refusing={3: 3}))
+    day, found, told = recorded("silent", LIAR, 3)
     assert found.excluded == (3,)
     absent = [op for _, op, _ in told if isinstance(op, Absent)]
     assert {op.who for op in absent} == {client_of(str(day.sites[3].name))}
 
 
-@pytest.mark.parametrize("coordination", [NeighbourSettings(), SHORT], ids=["sweep", "published"])
-def test_days_among_neighbours_are_recorded_too(coordination) -> None:
+def test_days_in_the_published_form_are_recorded_too() -> None:
     day, limits = SIX.day(), Limits.of(SIX.network)
-    misconduct, draw = Misconduct(refusing={3: 3}), SeededRandomness(1)
-    if isinstance(coordination, EdgeSettings):
-        found = plan_masked_published(
-            day, limits, draw, coordination, RECORDED, misconduct=misconduct
-        )
-    else:
-        settings = MaskedSettings(exchange=coordination, is_recorded=True)
-        found = plan_masked(day, limits, draw, settings, misconduct=misconduct)
+    few, misconduct = replace(SHORT, iteration_count_max=3), Misconduct(refusing={3: 3})
+    found = plan_masked_published(day, limits, SeededRandomness(1), few, misconduct=misconduct)
+    assert found.excluded == (3,)
     chain = found.coordination.record
     chain.settle({str(site.name): 0 for site in day.sites})
     assert check_export(chain.export(), "ledger.json").problems == ()

@@ -2,12 +2,13 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import cache
 
 import numpy as np
 import pytest
 from scipy import sparse
 
-from masked.test_masked import SIX, gap_to_central, plain_answers, yingkou
+from masked.test_masked import LIAR, SIX, gap_to_central, liars, plain_answers, yingkou
 from veilgrid.coordination import _neighbour_site, site_step
 from veilgrid.coordination._neighbour_local import Targets
 from veilgrid.coordination.exchange import Balance, ExchangeState, Metric
@@ -17,25 +18,29 @@ from veilgrid.coordination.outcome import RunStatus
 from veilgrid.coordination.site_step import SiteAnswer
 from veilgrid.errors import InputError, RunAborted
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.masked.day import MaskedSettings, plan_masked
+from veilgrid.ledger.export import check_export
+from veilgrid.masked._published_pool import Misconduct
+from veilgrid.masked.day import Watched, plan_masked
 from veilgrid.masked.dense import DenseSolution
+from veilgrid.masked.in_memory import MaskedSettings
 from veilgrid.masked.leak import slacks
 from veilgrid.masked.mask import EVERY_OPTION, MaskOptions
 from veilgrid.masked.published import EdgeWatched, plan_masked_published
-from veilgrid.masked.record import HONEST, Misconduct, Watched
 from veilgrid.masked.task import WorkerSolution
 from veilgrid.plan import schemes
 from veilgrid.plan.day import plan_day
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import RepeatedSolver, SolveSettings, solve
 from veilgrid.secret import SeededRandomness
+from veilgrid.study.simulated_cast import cast_of
+from veilgrid.study.simulated_faults import Liar
 
 PLAIN = MaskOptions()
 SHORT = EdgeSettings(iteration_count_max=12, local_tolerance=1e-12)
 """The released settings need thousands of iterations; each one is a test by itself."""
 
 
-def planned(scenario, coordination, options=PLAIN, misconduct=HONEST):
+def planned(scenario, coordination, options=PLAIN, **more):
     day, limits = scenario.day(), Limits.of(scenario.network)
     seen: list[Watched] = []
     edges: list[EdgeWatched] = []
@@ -43,12 +48,17 @@ def planned(scenario, coordination, options=PLAIN, misconduct=HONEST):
     if isinstance(coordination, EdgeSettings):
         settings = MaskedSettings(options=options)
         outcome = plan_masked_published(
-            day, limits, draw, coordination, settings, misconduct=misconduct, watch=edges.append
+            day, limits, draw, coordination, settings, watch=edges.append, **more
         )
     else:
         settings = MaskedSettings(exchange=coordination, options=options)
-        outcome = plan_masked(day, limits, draw, settings, misconduct=misconduct, watch=seen.append)
+        outcome = plan_masked(day, limits, draw, settings, watch=seen.append, **more)
     return day, limits, outcome, seen, edges
+
+
+@cache
+def published(options: MaskOptions):
+    return planned(SIX, SHORT, options)
 
 
 @pytest.fixture(scope="module")
@@ -62,9 +72,10 @@ def test_a_day_swept_masked_ends_at_the_optimum(swept) -> None:
     assert plan.status is RunStatus.CONVERGED
     assert plan.iteration_count <= 150
     assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
-    assert outcome.refused == outcome.excluded == outcome.named == ()
+    assert not outcome.refused
+    assert not outcome.excluded
     assert [entry.iteration for entry in plan.history] == list(range(1, plan.iteration_count + 1))
-    assert {entry.kind for entry in seen} == {"cheapest", "near"}
+    assert {entry.kind for entry in seen} == {"tariff", "near"}
 
 
 def test_swept_iterates_are_those_of_plain_subproblems(swept) -> None:
@@ -115,7 +126,7 @@ def test_the_published_form_has_the_iterates_of_unmasked_neighbours(
 ) -> None:
     """Copies, averages, residuals: were one off, so would be all after it."""
     monkeypatch.setattr(_neighbour_site, "BACKEND", "clarabel")  # the exacter oracle
-    day, limits, outcome, _, _ = planned(SIX, SHORT, options)
+    day, limits, outcome, _, _ = published(options)
     plain = plan_neighbour(day, limits, SHORT)
     ours = [(entry.primal, entry.cost) for entry in outcome.coordination.history]
     theirs = [(entry.primal, entry.cost) for entry in plain.history]
@@ -130,7 +141,7 @@ def test_the_published_form_has_the_iterates_of_unmasked_neighbours(
 
 def test_a_masked_local_problem_is_the_local_problem() -> None:
     """An independent solver gets the same copies from the unmasked standard form."""
-    _, _, _, _, edges = planned(SIX, SHORT)
+    _, _, _, _, edges = published(PLAIN)
     seen = edges[-1]
     for k, bus in enumerate(seen.buses):
         form = seen.forms[k]
@@ -152,28 +163,26 @@ def test_a_masked_local_problem_is_the_local_problem() -> None:
         )
 
 
-def lie(_task, _problem, submission: WorkerSolution) -> WorkerSolution:
+def lie(submission: WorkerSolution) -> WorkerSolution:
     moved = DenseSolution(
         y=submission.solution.y + 10**6, multipliers=submission.solution.multipliers
     )
     return WorkerSolution(submission.claim, moved)
 
 
-@pytest.mark.parametrize("coordination", [NeighbourSettings(), SHORT], ids=["sweep", "published"])
-def test_a_worker_that_cheats_is_barred_here_too(coordination) -> None:
-    _, _, outcome, _, _ = planned(
-        SIX, coordination, misconduct=Misconduct(workers={"worker-0": lie})
-    )
-    assert {worker for _, worker, _ in outcome.refused} == {"worker-0"}
-    both = Misconduct(workers={"worker-0": lie, "worker-1": lie})
+def test_a_worker_that_cheats_is_barred_in_the_published_form_too() -> None:
+    few = replace(SHORT, iteration_count_max=2)
+    _, _, outcome, _, _ = planned(SIX, few, misconduct=Misconduct(workers={"worker-1": lie}))
+    assert outcome.refused == {"worker-1"}
+    both = Misconduct(workers={"worker-1": lie, "worker-2": lie})
     with pytest.raises(RunAborted, match="no worker"):
-        planned(SIX, coordination, misconduct=both)
+        planned(SIX, few, misconduct=both)
 
 
 def test_a_silent_site_is_excluded_and_the_others_begin_anew() -> None:
     """Plain neighbours are stalled for good by one who is silent."""
-    misconduct = Misconduct(refusing={3: 3})
-    day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), misconduct=misconduct)
+    cast = liars("silent", LIAR, since=3)
+    day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), cast=cast)
     plan = outcome.coordination
     assert plan.status is RunStatus.CONVERGED
     assert outcome.excluded == (3,)
@@ -181,16 +190,14 @@ def test_a_silent_site_is_excluded_and_the_others_begin_anew() -> None:
     assert limits.excess(day.flows(plan.setpoints)).max() <= 1e-6
     numbers = [entry.iteration for entry in plan.history]
     assert numbers == sorted(set(numbers))
+    plan.record.settle({str(site.name): 0 for site in day.sites})
+    assert check_export(plan.record.export(), "ledger.json").problems == ()
 
 
-def test_a_falsified_linear_cost_is_named_by_the_parent() -> None:
-    def falsify(_edge, offer):
-        return offer._replace(target_p=offer.target_p + 1e-3)
-
-    misconduct = Misconduct(falsifying={3: falsify})
-    day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), misconduct=misconduct)
-    assert outcome.named == (str(day.sites[3].name),)
-    assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
+def test_among_neighbours_who_cheats_is_treated_as_under_a_coordinator() -> None:
+    cast = cast_of([Liar(node=LIAR, kind="falsifying"), Liar(node="worker-1", kind="infeasible")])
+    _, _, outcome, _, _ = planned(SIX, NeighbourSettings(iteration_count_max=3), cast=cast)
+    assert (outcome.excluded, outcome.refused) == ((3,), {"worker-1"})
 
 
 def test_the_operator_runs_each_coordination(monkeypatch: pytest.MonkeyPatch) -> None:

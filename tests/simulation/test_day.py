@@ -65,9 +65,7 @@ def test_machines_take_the_iterations_of_a_day_in_one_process() -> None:
     moved = [one.dual for one in steps if isinstance(one, StepEnded) and one.kind != CHEAPEST]
     assert plan.warm.powers.any()
     assert result.status == "converged"
-    # The operator does not know what devices cost, so its gap is relative to less: it may go on.
-    expected = [entry.dual for entry in plan.history]
-    assert moved[: len(expected)] == pytest.approx(expected, rel=1e-3)
+    assert moved == pytest.approx([entry.dual for entry in plan.history], rel=1e-3)
 
 
 def test_a_day_that_the_tariff_solves_is_settled_after_its_first_answers() -> None:

@@ -4,14 +4,16 @@ The roles and the order of a day are in [masked 9.1, 9.2]; what starts again goe
 [masked 9.5].
 """
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
 
 import msgspec
 
 from veilgrid.coordination.doubles import floats_of, octets_of
 from veilgrid.coordination.packing import pack_public, pack_site, unpack_public, unpack_site
 from veilgrid.coordination.public_day import PublicDay, costs_alone
+from veilgrid.coordination.register import Register
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day_client import LedgerAgreement, Patience
@@ -22,6 +24,20 @@ from veilgrid.masked.validator import Validator
 from veilgrid.masked.worker import Worker
 from veilgrid.secret import Randomness
 from veilgrid.signature import Signs
+
+
+@dataclass(frozen=True, kw_only=True)
+class MaskedCast:
+    """What makes the machine of each role, with the arguments of its class."""
+
+    operator: Callable[..., Operator] = Operator
+    validator: Callable[..., Validator] = Validator
+    worker: Callable[..., Worker] = Worker
+    sites: Callable[..., EdgeDevices] = EdgeDevices
+
+
+HONEST: Final = MaskedCast()
+"""Nobody departs from the protocol."""
 
 
 class ValidatorArguments(msgspec.Struct, frozen=True):
@@ -107,21 +123,26 @@ def group_arguments(
     """Write what one process of sites is told."""
     register, alone = PublicDay.of(day, limits).register, costs_alone(day)
     own = [index for index, bus in enumerate(agreement.buses) if agreement.groups[bus] == group]
-    penalties = {}
-    for index in own:
-        if index in agreement.flexible:
-            inverse_penalty_p, inverse_penalty_q = (
-                float(register.inverse_penalty_p[index]),
-                float(register.inverse_penalty_q[index]),
-            )
-            reactive = 1.0 / inverse_penalty_q if inverse_penalty_q > 0.0 else 0.0
-            penalties[agreement.buses[index]] = (1.0 / inverse_penalty_p, reactive)
     return GroupArguments(
         agreement,
         {agreement.buses[index]: pack_site(day.sites[index]) for index in own},
         {agreement.buses[index]: float(alone[index]) for index in own},
-        penalties,
+        penalties_of(register, agreement, own),
     )
+
+
+def penalties_of(
+    register: Register, agreement: LedgerAgreement, indices: Iterable[int]
+) -> dict[str, tuple[float, float]]:
+    """Return the penalties of active and reactive demand of these sites, if they have a choice."""
+    penalties = {}
+    for index in indices:
+        if index in agreement.flexible:
+            active = float(register.inverse_penalty_p[index])
+            reactive = float(register.inverse_penalty_q[index])
+            both = 1.0 / active, 1.0 / reactive if reactive > 0.0 else 0.0
+            penalties[agreement.buses[index]] = both
+    return penalties
 
 
 # -- factories of processes -----------------------------------------------------------------------

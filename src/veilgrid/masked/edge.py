@@ -5,7 +5,6 @@ offer changes c', another scale of the penalties changes H' and c', G' and h' st
 the recovery rows computes c' anew and so checks what an edge device hands in.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -59,10 +58,6 @@ class SitePrices(NamedTuple):
         return BALANCE_FACTOR**self.power
 
 
-Falsify = Callable[["EdgeDevice", SitePrices], SitePrices]
-"""What a dishonest edge device makes of an offer before it masks it."""
-
-
 @dataclass
 class EdgeDevice:
     """A site's edge device: holds bid and key, makes tasks' data, recovers.
@@ -84,15 +79,7 @@ class EdgeDevice:
     _scaled: dict[int, tuple[SiteForm, MaskedProblem]] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
-        self.remask()
-
-    @property
-    def name(self) -> str:
-        """Of the site."""
-        return str(self.form.site.name)
-
-    def remask(self) -> None:
-        """Draw a fresh key and mask the bid with it."""
+        """Draw a key and mask the bid with it."""
         self.key = draw_mask(self.form.problem, self.randomness, self.options)
         self.near = self.key.masked()
         self.cheapest = replace(
@@ -101,6 +88,17 @@ class EdgeDevice:
             linear=self.key.linear(self.form.problem.linear, self.form.cheapest),
         )
         self._scaled = {0: (self.form, self.near)}
+
+    @property
+    def name(self) -> str:
+        """Of the site."""
+        return str(self.form.site.name)
+
+    @property
+    def cost_at_zero(self) -> float:
+        """What the devices cost less the masked cost without penalty, currency."""
+        origin = self.key.recover(np.zeros(self.key.width))
+        return self.form.site.cost(origin[: self.form.own_count])
 
     def bid(self) -> BidDigests:
         """Return what is recorded of the bid: digests only."""
@@ -150,13 +148,6 @@ class RegisteredBid(NamedTuple):
     cheapest: Floats
     rows: RecoveryRows
     inverse_penalty: Floats
-
-    @classmethod
-    def of(cls, edge: EdgeDevice) -> "RegisteredBid":
-        """Take what an edge device in this process registers."""
-        penalty = np.array([edge.form.penalty_p, edge.form.penalty_q])
-        inverse = 1.0 / penalty[penalty > 0.0]
-        return cls(edge.bid(), edge.near.linear, edge.cheapest.linear, edge.rows(), inverse)
 
     def linear(self, kind: str, offer: SitePrices) -> Floats:
         """Return the c' that follows from the registered one and an offer."""

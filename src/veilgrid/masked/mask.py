@@ -67,15 +67,12 @@ class MaskOptions:
         Redundant rows that are mixed in, as a share of the true ones.
     condition : >= 1
         Condition number of ``R``.
-    is_fresh_each_iteration
-        Draw a new mask for each iteration instead of one a day; a worker can then keep no factor.
     """
 
     has_row_scaling: bool = False
     has_permutation: bool = False
     decoy_share: float = 0.0
     condition: float = CONDITION
-    is_fresh_each_iteration: bool = False
 
     @property
     def is_plain(self) -> bool:
@@ -83,6 +80,7 @@ class MaskOptions:
         return not (self.has_row_scaling or self.has_permutation or self.decoy_share > 0.0)
 
 
+NO_OPTION = MaskOptions()
 EVERY_OPTION = MaskOptions(has_row_scaling=True, has_permutation=True, decoy_share=0.4)
 
 

@@ -62,6 +62,9 @@ class Declared(msgspec.Struct, frozen=True, tag=True):
     rows, offset : (coupling, masked) and (coupling,) doubles
     near, cheapest : (masked,) doubles
         c' of the devices alone, under both quadratic costs.
+    costs : currency
+        Of its devices when they are uncontrolled, and at the masked solution zero, from which
+        masked costs count. Journals of earlier versions lack them.
     """
 
     book: BidDigests
@@ -71,6 +74,7 @@ class Declared(msgspec.Struct, frozen=True, tag=True):
     offset: bytes = b""
     near: bytes = b""
     cheapest: bytes = b""
+    costs: tuple[float, float] | None = None
 
 
 class FetchDeclared(msgspec.Struct, frozen=True, tag=True):
@@ -247,6 +251,19 @@ MESSAGES = DAY_MESSAGES | BESIDE
 """The union that crosses the wire of a day."""
 
 
+# -- what an owner tells its own machine; it crosses no wire --------------------------------------
+
+
+class AgreedPayments(msgspec.Struct, frozen=True, tag=True):
+    """The day is settled by these payments, micro-units by ledger name [masked 9.7]."""
+
+    payments: tuple[tuple[str, int], ...]
+
+
+class AskCheckpoint(msgspec.Struct, frozen=True, tag=True):
+    """The operator is to have what is recorded so far certified."""
+
+
 # -- records --------------------------------------------------------------------------------------
 
 
@@ -285,6 +302,8 @@ class AnswersReceived(msgspec.Struct, frozen=True, tag="Taken"):
         Of the cheapest answers: what they would save, currency.
     excluded
         Sites excluded during the step: the answers are not used.
+    own_cost
+        What the devices of all sites cost under these answers, currency; 0 where it is not known.
     """
 
     step: int
@@ -292,6 +311,7 @@ class AnswersReceived(msgspec.Struct, frozen=True, tag="Taken"):
     variables: dict[str, bytes] = {}
     site_gap: float = msgspec.field(default=0.0, name="regret")
     excluded: tuple[str, ...] = ()
+    own_cost: float = 0.0
 
 
 RECORDS = (

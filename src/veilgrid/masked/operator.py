@@ -2,11 +2,12 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 
 from veilgrid.coordination.doubles import floats_of, octets_of
+from veilgrid.coordination.exchange import ExchangeState
 from veilgrid.coordination.public_day import PublicDay
 from veilgrid.errors import invariant
 from veilgrid.grid.acflow import ac_flow
@@ -39,14 +40,16 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.masked.edge import RegisteredBid
+from veilgrid.masked.edge import RegisteredBid, SitePrices
 from veilgrid.masked.mask import QUANTUM, RecoveryRows, linear_digest
 from veilgrid.masked.message import (
     CHEAPEST,
     NEAR,
     TARIFF,
     VOID,
+    AgreedPayments,
     AnswersReceived,
+    AskCheckpoint,
     Begun,
     Costs,
     DayResult,
@@ -69,6 +72,9 @@ from veilgrid.masked.task import site_gap_of
 from veilgrid.masked.validator import payments_of
 from veilgrid.masked.worker import ProblemCache
 from veilgrid.signature import Signs
+
+_COST_MAX: Final = 1e100
+"""Currency; declared costs up to it can be added up."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,6 +104,10 @@ class Operator:
         Network, tariff, penalties.
     fallback
         The register's forecasts.
+    start
+        Where an earlier plan ended; the same after a restart.
+    awaits_payments
+        Whether its owner says what is paid; else it is prices times net demands.
     """
 
     def __init__(
@@ -108,7 +118,12 @@ class Operator:
         fallback: Fallback,
         signer: Signs,
         records: Sequence[Any] = (),
+        *,
+        start: ExchangeState | None = None,
+        awaits_payments: bool = False,
     ) -> None:
+        self._start, self._awaits_payments = start, awaits_payments
+        self._payments: tuple[tuple[str, int], ...] | None = None
         self.me, self.agreement, self.public, self.fallback = me, agreement, public, fallback
         self.ledger = LedgerClient(me, agreement, [me], signer, records)
         self._known: dict[str, Declared] = {}
@@ -120,7 +135,6 @@ class Operator:
         self.cache = ProblemCache()
         self.session: Session | None = None
         self._is_late = False
-        self._is_over = False
         for record in records:
             self._recover(record)
 
@@ -136,7 +150,7 @@ class Operator:
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         effects = self._take(event)
-        return [*effects, *self._act()] if not self._is_over else effects
+        return [*effects, *self._act()]
 
     # -- events ----------------------------------------------------------------------------------
 
@@ -147,10 +161,8 @@ class Operator:
                 return [*self.ledger.start(), bids]
             case TimerFired(name) if name == AGAIN:
                 return [*self.ledger.again(), *self._fetch()]
-            case TimerFired("bids"):
-                self._is_late = self._is_late or self.session is None
-            case TimerFired("costs"):
-                self._is_late = True
+            case TimerFired("bids" | "costs" as name):
+                self._is_late = self._is_late or name == "costs" or self.session is None
             case Received(sender, Declared() as declared):
                 return self._on_declared(sender, declared)
             case Received(sender, Solved() as solved) if solved.digest == solved.claim.solution:
@@ -165,8 +177,16 @@ class Operator:
             case Received(sender, Costs(site=site) as costs) if sender == self._home(site):
                 if np.isfinite(costs.own) and np.isfinite(costs.alone):
                     self._costs[site] = costs
+            case Received(sender, AgreedPayments() | AskCheckpoint() as told) if sender == self.me:
+                return self._on_owner(told)
             case Received() | TimerFired():
                 return self.ledger.handle(event) or []
+        return []
+
+    def _on_owner(self, told: AgreedPayments | AskCheckpoint) -> list[Effect]:
+        if isinstance(told, AskCheckpoint):
+            return self.ledger.clients.checkpoint(self.me)
+        self._payments = told.payments
         return []
 
     def _home(self, site: str) -> str:
@@ -183,6 +203,8 @@ class Operator:
         """Whether a declaration is well-formed, and what its book says."""
         count = self.public.register.interval_count
         if any(floats_of(one, count) is None for one in (declared.demand_p, declared.demand_q)):
+            return False
+        if not all(abs(cost) <= _COST_MAX for cost in declared.costs or ()):
             return False
         return declared.book.site not in self.agreement.members or self._bid(declared) is not None
 
@@ -299,11 +321,13 @@ class Operator:
                 invariant(values is not None, "declarations were read before")
                 held[index] = values
         self.session = Session(self.public, self.agreement, bids, demand_p, demand_q, excluded)
-        self.session.begin(asks_tariff=begun.asks_tariff)
+        self.session.begin(asks_tariff=begun.asks_tariff, last=self._start)
 
     def _coordinate(self) -> list[Effect]:
         session, view = self._running(), self.ledger.view
         step = view.iteration
+        if view.refusals:
+            return self._give_up("refused")
         if session.taken >= step:  # Taken, not approved yet.
             return self._propose()
         effects: list[Effect] = []
@@ -311,12 +335,12 @@ class Operator:
             report = session.report
             kind = report.kind if report else NEAR
             effects.append(Decide(StepEnded(step - 1, kind, session.primal, session.dual)))
-        if session.status or view.refusals:
-            return [*effects, *self._give_up(session.status or "refused")]
+        if session.status:
+            return [*effects, *self._give_up(session.status)]
         if self._sent_step != step:
             effects += self._send_step(step)
         members = [m for m in session.members if m not in view.excluded]
-        if not members:
+        if self.agreement.members and not members:
             return [*effects, *self._give_up("nobody")]
         if all(self._answer(step, site) is not None for site in members):
             effects += self._take_step(step)
@@ -332,7 +356,7 @@ class Operator:
         self._sent_step, self._sent = step, {}
         self._solved = {k: s for k, s in self._solved.items() if k[0] >= step}
         for site in session.members:
-            offered, tasked = self._sent[site] = session.asked(step, site)
+            offered, tasked = self._sent[site] = session.asked(step, site, self._prices(site))
             effects.append(Send(self.agreement.home(site), offered))
             effects += send_all([*self.agreement.validators, *self.agreement.workers], tasked)
         absent = [s for s in self.agreement.members if s in session.excluded]
@@ -341,6 +365,10 @@ class Operator:
                 tasked = Tasked(step, NEAR, site, b"", b"")
                 effects += send_all(self.agreement.validators, tasked)
         return effects
+
+    def _prices(self, site: str) -> SitePrices:
+        """Return what it offers a member; an operator in league with one overrides this."""
+        return self._running().prices(site)
 
     def _tell_task(self, to: NodeId, step: int, site: str) -> list[Effect]:
         """Tell the c' of a task again, also of a last step that was taken before a restart."""
@@ -352,7 +380,7 @@ class Operator:
             return []
         if site not in session.members:
             return []
-        return [Send(to, session.asked(step, site)[1])]
+        return [Send(to, session.asked(step, site, self._prices(site))[1])]
 
     def _answer(self, step: int, site: str) -> Floats | None:
         """Return the accepted masked solution of a site, None before it is here."""
@@ -370,18 +398,33 @@ class Operator:
         fallen = tuple(sorted(set(view.excluded) & set(session.members)))
         if fallen:
             taken = AnswersReceived(step, VOID, excluded=fallen)
+        elif self._missing():
+            return self._fetch_problems() if self._once("problems", step) else []
         else:
             values = {site: self._answer(step, site) for site in session.members}
             known = {site: y for site, y in values.items() if y is not None}
             if session.kind != CHEAPEST:
                 octets = {site: octets_of(known[site]) for site in session.members}
-                taken = AnswersReceived(step, session.kind, octets)
-            elif self._missing():
-                return self._fetch_problems()
+                taken = AnswersReceived(step, session.kind, octets, own_cost=self._own_cost(known))
             else:
                 taken = self._cheapest_taken(step, known)
         session.absorb(taken)
         return [Persist(taken), *self._propose()]
+
+    def _own_cost(self, values: dict[str, Floats]) -> float:
+        """Sum up what the devices of all sites cost, from masked costs [masked 3.3]."""
+        session, total = self._running(), 0.0
+        for site, declared in sorted(self._known.items()):
+            if declared.costs is None:
+                return 0.0
+            uncontrolled, at_zero = declared.costs
+            if site in values:
+                bid = session.bids[site]
+                problem = replace(self.cache.problems[bid.book.cheapest], linear=bid.cheapest)
+                total += at_zero + problem.objective(values[site])
+            else:
+                total += uncontrolled
+        return total
 
     def _cheapest_taken(self, step: int, values: dict[str, Floats]) -> AnswersReceived:
         """Sum up what sites would save at the prices alone, from masked costs."""
@@ -420,13 +463,13 @@ class Operator:
             invariant(report is not None, "a void step has its report")
         if not self._once("propose", step, len(view.excluded)):
             return effects
-        primal = session.primal if report.kind in (TARIFF, NEAR) else 0.0  # type: ignore[union-attr]
+        is_answered = report.kind in (TARIFF, NEAR)  # type: ignore[union-attr]
         proposal = ProposeIteration(
             self.agreement.day,
             step,
             report.digest,  # type: ignore[union-attr]
-            residual_of(primal),
-            0,
+            residual_of(session.primal if is_answered else 0.0),
+            residual_of(session.dual if is_answered else 0.0),
             report.is_last,  # type: ignore[union-attr]
         )
         effects += send_all(self.agreement.validators, report)
@@ -438,12 +481,14 @@ class Operator:
         view, report = self.ledger.view, self._running().report
         if view.refusals or report is None:
             return self._give_up("refused")
+        if self._awaits_payments and self._payments is None:
+            return []
         if view.proposal is not None or not self._once("settle", len(view.excluded)):
             return []
         due = payments_of(self.public, report)
         invariant(due is not None, "the last report is sound")
         names = (client_of(bus) for bus in self.agreement.buses)
-        payments = tuple(zip(names, due or (), strict=True))
+        payments = self._payments or tuple(zip(names, due or (), strict=True))
         return self.ledger.clients.submit(self.me, ProposeSettlement(self.agreement.day, payments))
 
     def _close(self) -> list[Effect]:

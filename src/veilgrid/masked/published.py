@@ -1,4 +1,4 @@
-"""Scheme ``masked`` in the published form: neighbours agree others solve [masked 3.2].
+"""Scheme ``masked`` in the published form: neighbours agree, others solve [masked 3.2].
 
 The two ends of each edge average their copies; each site's whole local problem, copies and all, is
 masked, and averages and multipliers are moved by the edge devices.
@@ -22,19 +22,18 @@ from veilgrid.errors import invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.masked.day import MaskedSettings
+from veilgrid.masked._published_pool import Misconduct, SettledTask, SolverPool
+from veilgrid.masked.day import MaskedOutcome
+from veilgrid.masked.in_memory import SETTINGS, MaskedSettings
 from veilgrid.masked.mask import Mask, MaskedProblem, MaskOptions, draw_mask
 from veilgrid.masked.mask_junction import JunctionForm, junction_form
-from veilgrid.masked.record import HONEST, MaskedOutcome, Misconduct, SettledTask
-from veilgrid.masked.solver_pool import SolverPool
 from veilgrid.masked.task import with_linear
 from veilgrid.secret import Randomness
 
 PUBLISHED = EdgeSettings(growth=1.15, memory=30)
 """The published form with the levers of [coordination 11.2] that bring it to its end."""
 
-
-SETTINGS = MaskedSettings()
+HONEST = Misconduct()
 
 
 class EdgeWatched(NamedTuple):
@@ -117,7 +116,7 @@ class _EdgeSites:
             bus: with_linear(self._masked[bus], self._keys[bus].linear(form.linear(own[bus])))
             for bus, form in self._forms.items()
         }
-        records = self.pool.settle("near", self._course.iteration, problems)
+        records = self.pool.settle(self._course.iteration, problems)
         sites, count = len(self._buses) + len(self._plain), self._count
         answer = LocalSolution(
             np.zeros((sites, 3, count)),
@@ -186,7 +185,7 @@ def plan_masked_published(
         Called with each iteration's data.
     """
     if len(day.sites) == 1:
-        return MaskedOutcome(central(day, limits), (), ())
+        return MaskedOutcome(central(day, limits))
     course = _Progress(misconduct)
 
     def noted(entry: Progress) -> None:
@@ -202,13 +201,7 @@ def plan_masked_published(
         threadpool_limits(1, user_api="blas"),
     ):
         pool = SolverPool(
-            settings.worker_count,
-            settings.fault_max,
-            randomness,
-            threads,
-            misconduct,
-            day,
-            is_recorded=settings.is_recorded,
+            settings.worker_count, settings.fault_max, randomness, threads, misconduct, day
         )
 
         def local_of(agreement: EdgeAgreement) -> _EdgeSites:
@@ -231,7 +224,7 @@ def plan_masked_published(
         message_count=found.message_count + pool.traffic.messages,
         byte_count=found.byte_count + pool.traffic.octets,
     )
-    return MaskedOutcome(outcome, tuple(pool.refused), tuple(course.excluded))
+    return MaskedOutcome(outcome, frozenset(pool.refused), tuple(course.excluded))
 
 
 def _explained(day: Day, limits: Limits, outcome: Coordination) -> Coordination:

@@ -4,6 +4,7 @@ After a restart the operator replays what its journal holds and stands where it 
 """
 
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 import numpy as np
 
@@ -17,7 +18,7 @@ from veilgrid.coordination.exchange import (
     StopRule,
 )
 from veilgrid.coordination.loop import Ask, Loop
-from veilgrid.coordination.outcome import RunStatus
+from veilgrid.coordination.outcome import Progress, RunStatus
 from veilgrid.coordination.public_day import PublicDay
 from veilgrid.coordination.site_step import SiteAnswer
 from veilgrid.errors import invariant
@@ -32,6 +33,18 @@ from veilgrid.masked.message import (
     StepReport,
     Tasked,
 )
+
+WHOLE_COST_MAX: Final = 4.0
+"""Gaps are relative to the whole cost, but to no more than so many times that of the exchange."""
+
+
+class _CheckedStopRule(StopRule):
+    """Stop where validators, who know only the cost of the exchange, will agree [masked 3.3]."""
+
+    def scale(self, demand_p: Floats, own_cost: float) -> float:
+        """Return what gaps are measured against, currency."""
+        whole, exchange = super().scale(demand_p, own_cost), super().scale(demand_p, 0.0)
+        return min(whole, WHOLE_COST_MAX * exchange)
 
 
 @dataclass(slots=True)
@@ -48,6 +61,10 @@ class Session:
         Last step of the ledger whose answers were taken.
     answers
         Masked solutions that the plan is made of, by member.
+    answered
+        The offer that they answer.
+    history, checked
+        One entry an iteration; iterations whose plan was compared with the cheapest answers.
     """
 
     public: PublicDay
@@ -61,6 +78,9 @@ class Session:
     taken: int = 0
     report: StepReport | None = None
     answers: dict[str, Floats] = field(default_factory=dict)
+    history: list[Progress] = field(default_factory=list)
+    checked: list[int] = field(default_factory=list)
+    answered: ExchangeState = field(init=False)
     loop: Loop = field(init=False)
 
     @property
@@ -88,8 +108,11 @@ class Session:
         """Movement of targets in the last step, currency per per-unit."""
         return self.loop.dual
 
-    def begin(self, *, asks_tariff: bool) -> None:
-        """Start with the cheapest answers to the tariff, or as earlier versions did."""
+    def begin(self, *, asks_tariff: bool, last: ExchangeState | None = None) -> None:
+        """Start with the cheapest answers to the tariff, or as earlier versions did.
+
+        ``last`` is where an earlier plan ended; it is taken up after the first answers.
+        """
         register, settings = self.public.register, self.public.settings
         members = self.indices
         inverse_penalty_p, inverse_penalty_q = (
@@ -109,7 +132,7 @@ class Session:
             sell=register.sell,
         )
         metric = Metric(active=1.0 / inverse_penalty_p, reactive=reactive)
-        rule = StopRule(
+        rule = _CheckedStopRule(
             limits=register.limits,
             buy=register.buy,
             sell=register.sell,
@@ -129,7 +152,8 @@ class Session:
         coordinator = Coordinator(
             terms, register.limits, metric, replace(settings, balance=balance)
         )
-        self.loop = Loop(coordinator, rule, self.fallback_p, self.fallback_q, opening=start)
+        known = self.fallback_p, self.fallback_q
+        self.loop = Loop(coordinator, rule, *known, opening=start, last=last)
 
     def absorb(self, taken: AnswersReceived) -> None:
         """Take what a step came to and decide what the next one is."""
@@ -139,6 +163,7 @@ class Session:
             self.report = StepReport(taken.step, VOID, tuple(self.members))
             return
         if taken.kind == CHEAPEST:
+            self.checked.append(self.iterations)
             self.loop.check(taken.site_gap)
             self.report = self._checked(taken.step)
         else:
@@ -151,20 +176,22 @@ class Session:
         count = self.public.register.interval_count
         demand_p = np.zeros((len(self.members), count))
         demand_q = np.zeros_like(demand_p)
-        self.answers = {}
+        self.answers, indices = {}, self.indices
         for place, site in enumerate(self.members):
             masked = floats_of(taken.variables[site], len(self.bids[site].near))
             invariant(masked is not None, "what was taken was read before")
             self.answers[site] = np.asarray(masked)
             demand_p[place], reactive = self.bids[site].demands(self.answers[site])
-            uncontrolled = self.fallback_q[self.indices[place]]
+            uncontrolled = self.fallback_q[indices[place]]
             demand_q[place] = uncontrolled if reactive is None else reactive
         return demand_p, demand_q
 
     def _take(self, taken: AnswersReceived, demand_p: Floats, demand_q: Floats) -> None:
-        members = self.indices
-        self.loop.take(SiteAnswer([], demand_p, demand_q))
-        target = self.loop.result
+        members, loop, self.answered = self.indices, self.loop, self.loop.offer
+        loop.take(SiteAnswer([], demand_p, demand_q), taken.own_cost)
+        cost = taken.own_cost + loop.rule.exchange_cost(loop.demand[0])
+        self.history.append(Progress(loop.iteration, loop.primal, loop.dual, cost))
+        target = loop.result
         target_p, target_q = target.target_p[members], target.target_q[members]
         off = np.abs(np.concatenate([demand_p - target_p, demand_q - target_q]))
         self.primal = float(off.max(initial=0.0))
@@ -206,16 +233,17 @@ class Session:
             fallen = sorted(set(before) - set(self.indices))
             self.loop = self.loop.without(fallen, self.fallback_p, self.fallback_q)
 
-    def _prices(self, site: str) -> SitePrices:
+    def prices(self, site: str) -> SitePrices:
+        """Return a member's part of the present offer."""
         return SitePrices.of(self.loop.offer, self.members.index(site))
 
     def linear(self, site: str) -> Floats:
         """Return the c' of a member that follows from the present offer."""
-        return self.bids[site].linear(self.kind, self._prices(site))
+        return self.bids[site].linear(self.kind, self.prices(site))
 
-    def asked(self, step: int, site: str) -> tuple[Offered, Tasked]:
-        """Return what a member is offered now, and its task for workers and validators."""
-        own, linear = self._prices(site), octets_of(self.linear(site))
+    def asked(self, step: int, site: str, own: SitePrices) -> tuple[Offered, Tasked]:
+        """Return the message that offers a member prices, and its task for everybody else."""
+        linear = octets_of(self.bids[site].linear(self.kind, own))
         prices = octets_of(own.price_p), octets_of(own.price_q)
         targets = octets_of(own.target_p), octets_of(own.target_q)
         offered = Offered(step, self.kind, site, *prices, *targets, linear, own.power)

@@ -34,7 +34,7 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.masked.edge import EdgeDevice, SitePrices, agrees
-from veilgrid.masked.mask import MaskedProblem, MaskOptions, linear_digest
+from veilgrid.masked.mask import NO_OPTION, MaskedProblem, MaskOptions, linear_digest
 from veilgrid.masked.mask_site import site_form
 from veilgrid.masked.message import (
     NEAR,
@@ -73,9 +73,11 @@ class Stretched:
         return hashlib.shake_256(head).digest(count)
 
 
-def edge_kernel(site: Site, penalty_p: float, penalty_q: float, seed: bytes) -> EdgeDevice:
+def edge_kernel(
+    site: Site, penalty_p: float, penalty_q: float, seed: bytes, options: MaskOptions
+) -> EdgeDevice:
     """Mask a site's problem."""
-    return EdgeDevice(site_form(site, penalty_p, penalty_q), MaskOptions(), Stretched(seed))
+    return EdgeDevice(site_form(site, penalty_p, penalty_q), options, Stretched(seed))
 
 
 def is_bid_sound(site: Site) -> bool:
@@ -100,7 +102,7 @@ class _Device:
     """One edge device: bid, mask, last solutions."""
 
     site: Site
-    cost_alone: float
+    cost_alone: float | None
     edge: EdgeDevice | None = None
     declared: Declared | None = None
     announced: dict[int, bytes] = field(default_factory=dict)
@@ -117,9 +119,12 @@ class EdgeDevices:
     Parameters
     ----------
     sites, costs_alone
-        By bus name: each owner's bid, and what the site would pay alone, currency.
+        By bus name: each owner's bid, and what the site would pay alone, currency. Where that
+        is not given, the operator is told no costs at the end.
     penalties
         By bus name: of active and reactive demand, from the public register.
+    options
+        Of the masks; the same after a restart.
     """
 
     def __init__(
@@ -132,10 +137,12 @@ class EdgeDevices:
         penalties: Mapping[str, tuple[float, float]],
         randomness: Randomness,
         records: Sequence[Any] = (),
+        *,
+        options: MaskOptions = NO_OPTION,
     ) -> None:
-        self.me, self.agreement = me, agreement
+        self.me, self.agreement, self._options = me, agreement, options
         self.devices = {
-            client_of(bus): _Device(site, costs_alone[bus]) for bus, site in sites.items()
+            client_of(bus): _Device(site, costs_alone.get(bus)) for bus, site in sites.items()
         }
         self.ledger = LedgerClient(me, agreement, self.devices, signer, records)
         self._penalties = penalties
@@ -192,13 +199,14 @@ class EdgeDevices:
                 continue
             if name in self._seeds:
                 arguments = (device.site, *self._penalties[bus_of(name)], self._seeds[name])
-                effects.append(Compute(("edge", name), edge_kernel, arguments))
+                effects.append(Compute(("edge", name), edge_kernel, (*arguments, self._options)))
             else:
                 demand = device.site.uncontrolled
                 device.declared = Declared(
                     BidDigests(name),
                     octets_of(device.site.demand_p(demand)),
                     octets_of(device.site.demand_q(demand)),
+                    costs=(device.site.cost(demand), 0.0),
                 )
         return effects
 
@@ -214,6 +222,7 @@ class EdgeDevices:
             octets_of(rows.offset),
             octets_of(edge.near.linear),
             octets_of(edge.cheapest.linear),
+            (device.site.cost(uncontrolled), edge.cost_at_zero),
         )
 
     def _serve(self, asker: NodeId, name: str, digest: bytes) -> list[Effect]:
@@ -328,15 +337,24 @@ class EdgeDevices:
             ),
         ]
 
-    def _costs(self, name: str) -> list[Effect]:
-        """Say what the devices cost in the plan; excluded sites do what they do uncontrolled."""
-        device, view = self.devices.get(name), self.ledger.view
-        if device is None or view.settlement is None:
-            return []
+    def setpoints(self, name: str) -> Floats | None:
+        """Return what a site does; without choice or part in the day, what it does uncontrolled.
+
+        None while its newest accepted answer is not here.
+        """
+        device = self.devices[name]
+        if name in self.ledger.view.excluded or name not in self._seeds:
+            return device.site.uncontrolled
         self._recover(name)
-        is_fixed = name in view.excluded or name not in self._seeds
-        setpoints = device.site.uncontrolled if is_fixed else device.setpoints
-        if setpoints is None or (not is_fixed and device.settled != device.recovered):
+        return device.setpoints if device.settled == device.recovered else None
+
+    def _costs(self, name: str) -> list[Effect]:
+        """Say what the devices cost in the plan."""
+        device, view = self.devices.get(name), self.ledger.view
+        if device is None or device.cost_alone is None or view.settlement is None:
+            return []
+        setpoints = self.setpoints(name)
+        if setpoints is None:
             return []
         costs = Costs(name, device.site.cost(setpoints), device.cost_alone)
         return [Send(NodeId(self.agreement.operator), costs)]

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 import msgspec
 import numpy as np
@@ -145,10 +146,6 @@ class TaskSolver:
         self._last[task.site, task.kind] = solver
         return claimed(task, solver.solve(problem.linear), self.name, self.signer)
 
-    def forget(self) -> None:
-        """Drop the factors of problems that will not come again."""
-        self._solvers.clear()
-
 
 def refusal(
     task: SolveTask, problem: MaskedProblem, submission: WorkerSolution, verify_key: bytes
@@ -246,14 +243,24 @@ def with_linear(problem: MaskedProblem, linear: Floats) -> MaskedProblem:
     return after
 
 
+_STIFFENED: Final = WeakValueDictionary[tuple[bytes, bytes, int], MaskedProblem]()
+"""What somebody in this process holds already, by what it follows from."""
+
+
 def stiffened(near: MaskedProblem, cheapest: MaskedProblem, power: int) -> MaskedProblem:
-    """Return ``near`` with the penalties in H' multiplied by ``BALANCE_FACTOR ** power``.
+    """Return H', G', h' of ``near``, its penalties multiplied by ``BALANCE_FACTOR ** power``.
 
     The two registered H' differ by the penalties alone, so nothing is registered anew [masked 5].
     Entry by entry it is the same on every processor, and so is its digest.
     """
-    penalties = near.quadratic - cheapest.quadratic
-    return replace(near, quadratic=cheapest.quadratic + BALANCE_FACTOR**power * penalties)
+    key = near.digest, cheapest.digest, power
+    found = _STIFFENED.get(key)
+    if found is None:
+        penalties = near.quadratic - cheapest.quadratic
+        quadratic = cheapest.quadratic + BALANCE_FACTOR**power * penalties
+        found = replace(near, quadratic=quadratic, linear=np.zeros_like(near.linear))
+        _STIFFENED[key] = found
+    return found
 
 
 def site_gap_of(sites: Iterable[tuple[MaskedProblem, Floats, Floats]]) -> float:

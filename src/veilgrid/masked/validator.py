@@ -1,6 +1,6 @@
 """A validator of a masked day: a replica that recomputes outside ``apply`` [masked 9.4]."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -35,10 +35,12 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
+from veilgrid.masked.dense import DenseSolution
 from veilgrid.masked.mask import MaskedProblem, linear_digest
 from veilgrid.masked.message import (
     NEAR,
     TARIFF,
+    AgreedPayments,
     BidDigests,
     Closed,
     FetchBook,
@@ -51,7 +53,7 @@ from veilgrid.masked.message import (
     StepReport,
     Tasked,
 )
-from veilgrid.masked.task import SolveTask, WorkerSolution, refusal, site_gap_of
+from veilgrid.masked.task import Claim, SolveTask, WorkerSolution, refusal, site_gap_of
 from veilgrid.masked.worker import ProblemCache, solution_of
 from veilgrid.signature import Signs
 
@@ -64,14 +66,24 @@ QUEUE_USUAL: Final = 16
 """So many tasks of one step a worker should do in the usual time."""
 COLD_FACTOR: Final = 4
 """So many times longer a worker may take for a problem that it has not solved before."""
+_JUDGED: Final[dict[tuple[SolveTask, bytes, Claim, int, bytes, bytes], bool]] = {}
+"""Recent verdicts by all that they follow from: validators in one process judge the same."""
+_JUDGED_MAX: Final = 1 << 12
 
 
 def judge_kernel(task: SolveTask, problem: MaskedProblem, solved: Solved, key: bytes) -> bool:
     """Recompute a claim's certificate from masked data; return whether it holds."""
-    solution = solution_of(solved)
-    if solution is None:
-        return False
-    return refusal(task, problem, WorkerSolution(solved.claim, solution), key) is None
+    data = linear_digest(problem.digest, problem.linear)
+    given = task, data, solved.claim, len(solved.variables), solved.digest, key
+    holds = _JUDGED.get(given)
+    if holds is None:
+        found = solution_of(solved)
+        said = None if found is None else WorkerSolution(solved.claim, found)
+        holds = said is not None and refusal(task, problem, said, key) is None
+        if len(_JUDGED) >= _JUDGED_MAX:
+            _JUDGED.clear()
+        _JUDGED[given] = holds
+    return holds
 
 
 class Validator(DayReplica):
@@ -103,6 +115,14 @@ class Validator(DayReplica):
         self._accepted: dict[tuple[int, str], Solved] = {}
         self._warm: set[tuple[str, str, int, str]] = set()
         self._judging: set[tuple[Any, ...]] = set()
+        self._payments: dict[str, int] | None = None
+        self._touched: set[str] = set()
+        """Sites of whose tasks something became known since it last acted."""
+
+    def accepted(self, step: int, site: str) -> DenseSolution | None:
+        """Return the solution of a recent task that a quorum accepted, None if it is not here."""
+        held = self._accepted.get((step, site))
+        return None if held is None else solution_of(held)
 
     # -- events ----------------------------------------------------------------------------------
 
@@ -124,13 +144,17 @@ class Validator(DayReplica):
                 self._reports = {s: r for s, r in self._reports.items() if s > report.step - 3}
             case Received(_, ProblemData() as data):
                 self.cache.keep(data, frozenset(self.cache.missing))
+                self._touched.update(self.view.tasks)
             case Received(sender, Solved() as solved):
                 self._on_solved(sender, solved)
             case Received(sender, BidDigests(site=site) as book) if sender == self._home(site):
                 self._books.setdefault(site, book)
+                self._touched.add(site)
             case Received(sender, FetchSolved(step, site)):
                 held = self._accepted.get((step, site))
                 return [Send(sender, held)] if held and sender != self.me else []
+            case Received(sender, AgreedPayments(payments)) if sender == self.me:
+                self._payments = dict(payments)
             case _:
                 return super()._take(event)
         return []
@@ -138,7 +162,8 @@ class Validator(DayReplica):
     def _on_folded(self, before: int) -> None:
         if self.view.iteration != before:
             self._turned(before)
-        self._keep_accepted()
+        self._touched.update(self.view.tasks)
+        self._keep_accepted(self.view.tasks)
 
     def _turned(self, step: int) -> None:
         """Forget what concerned an earlier step, but the solutions of the last ones."""
@@ -147,9 +172,9 @@ class Validator(DayReplica):
         self._done = {key for key in self._done if key[0] == "once" or key[1] > step}
         self._judging = {key for key in self._judging if key[0] > step}
 
-    def _keep_accepted(self) -> None:
+    def _keep_accepted(self, tasks: Mapping[str, TaskView]) -> None:
         step = self.view.iteration
-        for site, task in self.view.tasks.items():
+        for site, task in tasks.items():
             if task.accepted and (step, site) not in self._accepted:
                 held = self._solved.get((step, site, task.accepted))
                 if held is not None and held.claim.solution == task.solution:
@@ -166,11 +191,12 @@ class Validator(DayReplica):
             return []
         if not self.cache.put(tasked):
             return []
+        self._touched.add(tasked.site)
         timer = f"absent {tasked.step} {tasked.site}"
         fetch = [
-            Send(self.agreement.home(site), FetchProblem(site, digest))
-            for digest, site in self.cache.missing.items()
-            if site == tasked.site and self._home(site) != site
+            Send(self.agreement.home(tasked.site), FetchProblem(tasked.site, digest))
+            for digest in self.cache.lacked(tasked)
+            if self._home(tasked.site) != tasked.site
         ]
         return [SetTimer(timer, self.agreement.patience.site_ns), *fetch]
 
@@ -178,6 +204,7 @@ class Validator(DayReplica):
         step, key = self.view.iteration, (solved.step, solved.site)
         if sender in self.agreement.workers and step <= solved.step <= step + 1:
             self._solved[*key, sender] = solved
+            self._touched.add(solved.site)
         if solved.step <= step and key not in self._accepted:
             due = self.view.solution(*key)
             if due and solved.digest == due == solved.claim.solution:
@@ -229,9 +256,11 @@ class Validator(DayReplica):
         view, effects = self.view, super()._act()
         if not view.is_open:
             return effects
-        self._keep_accepted()
         step = view.iteration
-        for site, task in view.tasks.items():
+        tasks = {site: view.tasks[site] for site in sorted(self._touched) if site in view.tasks}
+        self._touched.clear()
+        self._keep_accepted(tasks)
+        for site, task in tasks.items():
             for worker in task.workers:
                 if self._once("late", step, site, worker, task.attempt):
                     patience = self._patience(step, site, worker)
@@ -403,7 +432,9 @@ class Validator(DayReplica):
         )
 
     def _settles(self, proposal: ProposeSettlement, report: StepReport) -> bool:
-        """Whether payments are prices times demands of the last step, the rest at the root."""
+        """Whether payments are those that its owner agreed to, or else prices times demands."""
+        if self._payments is not None:
+            return dict(proposal.payments) == self._payments
         due = payments_of(self.public, report)
         if due is None:
             return False

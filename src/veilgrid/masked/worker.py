@@ -1,13 +1,14 @@
 """A worker of a masked day on the ledger: solves what is assigned to it, signs [masked 9.4]."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
+from weakref import WeakValueDictionary
 
 import numpy as np
 
 from veilgrid.coordination.accelerate import IntervalBalance
-from veilgrid.coordination.doubles import floats_of
+from veilgrid.coordination.doubles import doubles_in, floats_of
 from veilgrid.ledger.day_client import AGAIN, LedgerAgreement, LedgerClient, bus_of, send_all
 from veilgrid.ledger.day_view import TaskView
 from veilgrid.ledger.operation import Solve
@@ -46,16 +47,26 @@ from veilgrid.masked.task import (
 from veilgrid.signature import Signs
 
 _STEPS_KEPT = 3
+_READ: Final = WeakValueDictionary[ProblemData, MaskedProblem]()
+"""Problems that somebody in this process holds, by the message that they were read from."""
 
 
 def problem_of(data: ProblemData) -> MaskedProblem | None:
     """Read H', G', h', None unless they have the digest that they come under."""
+    found = _READ.get(data) or _read(data)
+    if found is not None:
+        _READ[data] = found
+    return found
+
+
+def _read(data: ProblemData) -> MaskedProblem | None:
+    """Read them in place: they have megabytes, and nobody changes them."""
     rows, width = data.rows, data.width
     sizes = (width * width, rows * width, rows)
     if rows < 0 or width < 1 or len(data.octets) != 8 * sum(sizes):
         return None
-    flat = floats_of(data.octets, sum(sizes))
-    if flat is None:
+    flat = doubles_in(data.octets)
+    if not np.isfinite(flat).all():
         return None
     quadratic, matrix, bound = np.split(flat, np.cumsum(sizes)[:-1])
     found = MaskedProblem(
@@ -64,6 +75,7 @@ def problem_of(data: ProblemData) -> MaskedProblem | None:
         matrix=matrix.reshape(rows, width),
         bound=bound,
     )
+    found.__dict__["octets"] = data.octets
     return found if found.digest == data.digest else None
 
 
@@ -85,7 +97,8 @@ class ProblemCache:
             return False
         self.tasks[key] = tasked
         oldest = tasked.step - _STEPS_KEPT
-        self.tasks = {k: t for k, t in self.tasks.items() if k[0] > oldest}
+        if next(iter(self.tasks))[0] <= oldest:
+            self.tasks = {k: t for k, t in self.tasks.items() if k[0] > oldest}
         return True
 
     def keep(self, data: ProblemData, wanted: frozenset[bytes]) -> None:
@@ -100,6 +113,10 @@ class ProblemCache:
         """Digests of problems that tasks name and that are not here, with their sites."""
         named = {digest: one.site for one in self.tasks.values() for digest in one.problems}
         return {digest: site for digest, site in named.items() if digest not in self.problems}
+
+    def lacked(self, tasked: Tasked) -> list[bytes]:
+        """Return the digests of the problems that one task names and that are not here."""
+        return [digest for digest in tasked.problems if digest not in self.problems]
 
     def overdue(self) -> dict[bytes, str]:
         """Return the missing problems, unless some have come since the last call.
@@ -185,7 +202,8 @@ class Worker:
             case TimerFired(name) if name == AGAIN:
                 return [*self.ledger.again(), *self._fetch()]
             case Received(sender, Tasked() as tasked) if sender == self.agreement.operator:
-                return self._fetch_problems(tasked.site) if self.cache.put(tasked) else []
+                lacked = self.cache.lacked(tasked) if self.cache.put(tasked) else []
+                return self._fetch_problems(dict.fromkeys(lacked, tasked.site))
             case Received(_, ProblemData() as data):
                 self.cache.keep(data, frozenset(self.cache.missing))
             case Received(sender, FetchSolved(step, site)):
@@ -201,7 +219,7 @@ class Worker:
         """Ask sites for problems, and the operator for tasks, that are missing."""
         view, cache = self.ledger.view, self.cache
         return [
-            *self._fetch_problems(),
+            *self._fetch_problems(cache.overdue()),
             *(
                 Send(NodeId(self.agreement.operator), FetchTask(view.iteration, site))
                 for site, task in view.tasks.items()
@@ -209,12 +227,12 @@ class Worker:
             ),
         ]
 
-    def _fetch_problems(self, only: str = "") -> list[Effect]:
-        """Ask for the problems that are overdue, or for those of one site."""
+    def _fetch_problems(self, wanted: Mapping[bytes, str]) -> list[Effect]:
+        """Ask sites for problems, by digest."""
         return [
             Send(self.agreement.home(site), FetchProblem(site, digest))
-            for digest, site in (self.cache.missing if only else self.cache.overdue()).items()
-            if site in self.ledger.view.sites and only in ("", site)
+            for digest, site in wanted.items()
+            if site in self.ledger.view.sites
         ]
 
     def _act(self) -> list[Effect]:

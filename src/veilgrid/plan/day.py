@@ -19,6 +19,7 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Network
 from veilgrid.grid.scenario import Scenario
 from veilgrid.ledger.in_memory import InMemoryLedger
+from veilgrid.masked.in_memory import MaskedDay
 from veilgrid.plan.alone import alone_in_network
 from veilgrid.plan.choosing import Choosing, as_bid, coordinated
 from veilgrid.plan.day_plan import DayPlan, Replan
@@ -216,7 +217,7 @@ def _checked(plan: DayPlan, limits: Limits, check: ElectricalCheck, rule: Rule) 
             settlement = settle_told(day, *plans, *prices, outcome.payments, outcome.rent)
         outcome = replace(outcome, price_p=found.target.price_p, price_q=found.target.price_q)
     ledger, chain = b"", outcome.record
-    if isinstance(chain, InMemoryLedger):
+    if isinstance(chain, InMemoryLedger | MaskedDay):
         chain.settle({str(account.site): account.payment for account in settlement.accounts})
         ledger, outcome = chain.export(), replace(outcome, record=None)
     return replace(

@@ -14,7 +14,8 @@ from veilgrid.coordination.reference import alone, central
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.masked.day import MaskedSettings, plan_masked
+from veilgrid.masked.day import plan_masked
+from veilgrid.masked.in_memory import MaskedSettings
 from veilgrid.masked.open_ledger import LedgerRun, plan_neighbour_ledger
 from veilgrid.masked.published import PUBLISHED, plan_masked_published
 from veilgrid.sealed.day import Incarnation, plan_sealed
@@ -117,8 +118,7 @@ def _masked(
     randomness: Randomness | None = None,
 ) -> Coordination:
     draw = randomness or SystemRandomness()
-    settings = MaskedSettings(is_recorded=True)
-    return plan_masked(day, limits, draw, settings, start, progress).coordination
+    return plan_masked(day, limits, draw, start=start, progress=progress).coordination
 
 
 def _masked_neighbour(
@@ -129,7 +129,7 @@ def _masked_neighbour(
     randomness: Randomness | None = None,
 ) -> Coordination:
     draw = randomness or SystemRandomness()
-    settings = MaskedSettings(exchange=NeighbourSettings(), is_recorded=True)
+    settings = MaskedSettings(exchange=NeighbourSettings())
     return plan_masked(day, limits, draw, settings, start, progress).coordination
 
 
@@ -141,9 +141,7 @@ def _masked_published(
     randomness: Randomness | None = None,
 ) -> Coordination:
     draw = randomness or SystemRandomness()
-    settings = MaskedSettings(is_recorded=True)
-    found = plan_masked_published(day, limits, draw, PUBLISHED, settings, progress)
-    return found.coordination
+    return plan_masked_published(day, limits, draw, PUBLISHED, progress=progress).coordination
 
 
 def _neighbour_published(

@@ -22,15 +22,14 @@ from veilgrid.coordination.reference import alone, central
 from veilgrid.errors import Finding, InputError, RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
-from veilgrid.masked.day import plan_masked
-from veilgrid.masked.edge import EdgeDevice, SitePrices
+from veilgrid.ledger.day_client import client_of
+from veilgrid.masked.day import MaskedOutcome, plan_masked
 from veilgrid.masked.open_ledger import LedgerRun, bids_digest
-from veilgrid.masked.record import HONEST, Misconduct
 from veilgrid.plan.day import plan_day
 from veilgrid.plan.day_plan import DayPlan, plan_cost
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.plan.settlement import MICRO, settle_alone
-from veilgrid.secret import Randomness, SeededRandomness
+from veilgrid.secret import Randomness
 from veilgrid.study.attack_dispatcher import colluding_dispatcher
 from veilgrid.study.attack_sealed import (
     colluding_party,
@@ -39,6 +38,8 @@ from veilgrid.study.attack_sealed import (
     refusing_site,
 )
 from veilgrid.study.attack_setting import AttackOutcome, AttackResult, AttackSetting, without
+from veilgrid.study.simulated_cast import cast_of
+from veilgrid.study.simulated_faults import Liar
 
 LOAD_SHARE: Final = 0.05
 """By so much of its load a dishonest site claims to need less."""
@@ -209,7 +210,7 @@ def _dishonest_site(setting: AttackSetting) -> AttackResult:
     if setting.scheme in ("alone", "central", "ledger"):
         return _dishonest_bidder(setting, pretended)
     if setting.scheme == "masked":
-        return _dishonest_masked(setting, pretended)
+        return _dishonest_masked(setting)
     outcome = SCHEMES[setting.scheme](pretended, setting.limits, None, setting.progress)
     if not outcome.setpoints:
         return _stalled(setting, case, outcome)
@@ -272,48 +273,33 @@ def _recorded_excess(day: Day, pretended: Day, outcome: Coordination) -> Floats:
     return np.asarray(off.max(axis=1))
 
 
-def _dishonest_masked(setting: AttackSetting, pretended: Day) -> AttackResult:
-    """Let a site's owner falsify its iterates although bid and mask are registered."""
+def _masked_with(setting: AttackSetting, lie: str, since: int) -> MaskedOutcome:
+    """Plan a masked day whose attacker is a liar of simulated days from a step on."""
+    cast = cast_of([Liar(node=client_of(setting.name), kind=lie, since=since)])
+    day, limits = setting.day, setting.limits
+    return plan_masked(day, limits, setting.randomness, progress=setting.progress, cast=cast)
+
+
+def _dishonest_masked(setting: AttackSetting) -> AttackResult:
+    """Let a site announce another c' than follows from its registered bid and the offer."""
     case, day, index = "dishonest-site", setting.day, setting.site
     if index not in day.flexible:
         why = "a site without choice declares its registered load once; there is no iterate"
         return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
-
-    def falsify(edge: EdgeDevice, offer: SitePrices) -> SitePrices:
-        """Act as if the load were smaller: the pull on net demand shifts by the difference."""
-        less = day.sites[index].load_p - pretended.sites[index].load_p
-        # c' holds price - penalty * target: the same pull, with and without targets.
-        penalty = offer.scale * edge.form.penalty_p
-        return offer._replace(price_p=offer.price_p - penalty * less)
-
-    # Iterates end apart by the tolerance under other masks; the same masks part them by the lie.
-    seed = int.from_bytes(setting.randomness.octets(8), "big")
-    truthful, found = (
-        plan_masked(
-            day,
-            setting.limits,
-            SeededRandomness(seed),
-            progress=setting.progress,
-            misconduct=misconduct,
-        )
-        for misconduct in (HONEST, Misconduct(falsifying={index: falsify}))
-    )
-    plan = found.coordination
-    gain = setting.gain(plan) - setting.gain(truthful.coordination)
-    cost = day.cost(plan.setpoints)
-    is_named = setting.name in found.named
+    found = _masked_with(setting, "falsifying", 1)
+    plan, is_named = found.coordination, index in found.excluded
+    culprit = setting.name if is_named else None
+    why = "its c' does not follow from the registered one and the offer"
+    if plan.status is not RunStatus.CONVERGED:
+        outcome = AttackOutcome.CONTAINED if is_named else AttackOutcome.STALLED
+        why += f"; without its choice the day ended as {plan.status}"
+        return setting.left_alone(case, outcome, why, plan, culprit)
+    gain, cost = setting.gain(plan, without(day, found.excluded)), day.cost(plan.setpoints)
     if setting.is_gain(gain) and not is_named:
         why = "its falsified iterates were taken"
         return setting.result(case, AttackOutcome.SUCCEEDED, why, gain=gain, cost=cost)
-    why = "its c' does not follow from the registered one and the offer; the one that does is used"
-    return setting.result(
-        case,
-        AttackOutcome.PREVENTED,
-        why,
-        gain=gain,
-        cost=cost,
-        culprit=setting.name if is_named else None,
-    )
+    why += "; it is excluded and counts at its forecast"
+    return setting.result(case, AttackOutcome.PREVENTED, why, gain=gain, cost=cost, culprit=culprit)
 
 
 # (c) A site that refuses.
@@ -342,15 +328,8 @@ def _refusing_site(setting: AttackSetting) -> AttackResult:
         why = "its neighbours went on without it"
         return _contained(setting, cost, why)
     if setting.scheme == "masked":
-        found = plan_masked(
-            day,
-            setting.limits,
-            setting.randomness,
-            progress=setting.progress,
-            misconduct=Misconduct(
-                refusing={index: min(REFUSES_AT, max(1, setting.honest.outcome.iteration_count))}
-            ),
-        )
+        since = min(REFUSES_AT, max(1, setting.honest.outcome.iteration_count))
+        found = _masked_with(setting, "silent", since)
         plan, is_excluded = found.coordination, index in found.excluded
         if plan.status is not RunStatus.CONVERGED or not is_excluded:
             return _stalled(setting, case, plan)

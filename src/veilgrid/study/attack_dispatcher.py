@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -13,11 +14,14 @@ from veilgrid.coordination.outcome import Coordination, RunStatus
 from veilgrid.coordination.reference import central
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
-from veilgrid.masked.day import MaskedSettings, plan_masked
+from veilgrid.ledger.day_client import client_of
+from veilgrid.masked.day import plan_masked
+from veilgrid.masked.deployment import MaskedCast
+from veilgrid.masked.in_memory import MaskedSettings
 from veilgrid.masked.open_ledger import LedgerRun
-from veilgrid.masked.record import Misconduct
 from veilgrid.plan.settlement import MICRO, settle
 from veilgrid.study.attack_setting import AttackOutcome, AttackResult, AttackSetting
+from veilgrid.study.simulated_cast import FavouringOperator
 
 PREMIUMS: Final = (0.05, 0.1, 0.2, 0.4, 0.7, 1.0)
 """Premiums that a colluding dispatcher tries, in units of the highest tariff."""
@@ -152,16 +156,9 @@ def _favoured_masked(setting: AttackSetting) -> AttackResult:
     settings = MaskedSettings(exchange=ExchangeSettings(iteration_count_max=last))
     refused, gain, cost = 0, 0.0, setting.honest_cost
     for share in MASKED_PREMIUMS:
-        favouring = {index: share * highest}
-        found = plan_masked(
-            day,
-            limits,
-            setting.randomness,
-            settings,
-            progress=setting.progress,
-            misconduct=Misconduct(favouring=favouring),
-        )
-        plan = found.coordination
+        operator = partial(FavouringOperator, site=client_of(setting.name), premium=share * highest)
+        given = day, limits, setting.randomness, settings, None, setting.progress
+        plan = plan_masked(*given, cast=MaskedCast(operator=operator)).coordination
         if plan.status is not RunStatus.CONVERGED:
             refused += 1
             continue

@@ -4,7 +4,8 @@ The day is run, what each role held is kept and attacked with :mod:`veilgrid.mas
 result is scored against the truth.
 """
 
-from dataclasses import dataclass, field, replace
+from collections import deque
+from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
@@ -16,26 +17,15 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site, Span
 from veilgrid.masked import leak
-from veilgrid.masked.day import plan_masked
+from veilgrid.masked.day import Watched, plan_masked
 from veilgrid.masked.mask import EVERY_OPTION, Mask, MaskedProblem, draw_mask
 from veilgrid.masked.mask_site import SiteForm, site_form
-from veilgrid.masked.record import Watched
 from veilgrid.secret import Randomness
 from veilgrid.study.audit_public import audit_public
 from veilgrid.study.audit_score import EXACT, Recovered, energy_of, nothing, powers_of, scored
 
 PROBE_COUNT = 12
 """Linear programs per kind of attack: a sample keeps an audit short."""
-
-
-@dataclass
-class _Held:
-    """What the masked run left with workers, validators and the coordinator about one site."""
-
-    watched: list[Watched] = field(default_factory=list)
-
-    def keep(self, watched: Watched) -> None:
-        self.watched.append(watched)
 
 
 class _Evidence(NamedTuple):
@@ -59,10 +49,10 @@ def audit_masked(
             scored("net demand", "coordinator", load.copy(), load, "MW", how),
             nothing("load", "worker", load, "MW", "no problem of this site is solved"),
         ]
-    held = _Held()
-    outcome = plan_masked(day, limits, draw, watch=held.keep)
+    held = deque[Watched](maxlen=1)
+    outcome = plan_masked(day, limits, draw, watch=held.append)
     place = day.flexible.index(site)
-    last = held.watched[-1]
+    last = held[-1]
     form = _form_of(day, limits, site)
     evidence = _evidence(day, form, last, place, site)
     found = _slack_identities(day, limits, last)
@@ -83,7 +73,7 @@ def _form_of(day: Day, limits: Limits, site: int) -> SiteForm:
 
 
 def _evidence(day: Day, form: SiteForm, last: Watched, place: int, site: int) -> _Evidence:
-    y = last.records[place].submission.solution.values
+    y = last.answers[place].values
     problem = last.problems[place]
     x = last.solutions[place][: form.own_count]
     return _Evidence(form, problem, y, x, day.sites[site].demand_p(x))
@@ -94,7 +84,7 @@ def _slack_identities(day: Day, limits: Limits, last: Watched) -> list[Recovered
     worst, count, good = 0.0, 0, 0
     for place, site in enumerate(day.flexible):
         form = _form_of(day, limits, site)
-        y = last.records[place].submission.solution.values
+        y = last.answers[place].values
         shown = leak.slacks(last.problems[place], y)
         x = last.solutions[place]
         off = float(np.max(np.abs(shown - (form.problem.bound - form.problem.matrix @ x))))

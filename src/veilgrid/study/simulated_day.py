@@ -4,6 +4,7 @@ import hashlib
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -18,23 +19,21 @@ from veilgrid.ledger.journalled import Committed
 from veilgrid.ledger.message import Confirmed
 from veilgrid.machine import Machine, NodeId
 from veilgrid.masked.deployment import (
+    GroupArguments,
     agreement_of,
     build_operator,
-    build_validator,
     group_arguments,
     operator_arguments,
     validator_arguments,
 )
 from veilgrid.masked.message import MESSAGES, DayResult, MaskSeed
-from veilgrid.masked.site import EdgeDevices
-from veilgrid.masked.worker import Worker
 from veilgrid.runtime.simulator.cast import Replaying, Twins
 from veilgrid.runtime.simulator.checker import Checker, Durability, NoSecretOnWire, Violation
 from veilgrid.runtime.simulator.checker import SameOutcomes as Agreed
 from veilgrid.runtime.simulator.world import MILLISECOND_NS, Build, World
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
-from veilgrid.study.simulated_cast import LyingGroup, LyingWorker, SilentSince, WrongVerdicts
+from veilgrid.study.simulated_cast import SilentSince, cast_of
 from veilgrid.study.simulated_faults import Faults
 
 STEP_MAX: Final = 1_500_000
@@ -284,28 +283,31 @@ def day_builds(
     keys = {NodeId(name): key for name, key in agreement.keys.items()}
     lies = {liar.node: liar for liar in faults.liar}
     told = operator_arguments(day, limits, agreement)
-    public = validator_arguments(day, limits, agreement, tells_all=True)
+    public = validator_arguments(day, limits, agreement).public
     operator = NodeId(agreement.operator)
     builds: dict[NodeId, Build] = {
         operator: lambda records: build_operator(
             operator, told, records, _signer(agreement.operator), keys
         )
     }
-    for name in agreement.validators:
-        lie = lies.get(name)
+    cast = cast_of(faults.liar)
 
-        def validator(records: Sequence[Any], me: str = name, kind: str = "") -> Machine:
-            if kind == "wrong-verdicts":
-                shared = unpack_public(public.public)
-                return WrongVerdicts(NodeId(me), agreement, shared, _signer(me), records)
-            return build_validator(NodeId(me), public, records, _signer(me), keys)
+    def validator(me: NodeId, records: Sequence[Any]) -> Machine:
+        return cast.validator(me, agreement, unpack_public(public), _signer(me), records)
 
-        own = _with_kind(validator, name, lie.kind if lie else "")
-        builds[NodeId(name)] = _wrapped(own, name, agreement, seed, lies)
-    for name in agreement.workers:
-        builds[NodeId(name)] = _wrapped(_worker(name, agreement, lies), name, agreement, seed, lies)
-    for number, name in enumerate(dict.fromkeys(agreement.groups.values())):
-        builds[NodeId(name)] = _group(name, number, day, limits, agreement, seed, lies)
+    def worker(me: NodeId, records: Sequence[Any]) -> Machine:
+        return cast.worker(me, agreement, _signer(me), records)
+
+    def group(me: NodeId, number: int, own: GroupArguments, records: Sequence[Any]) -> Machine:
+        sites = {bus: unpack_site(octets) for bus, octets in own.sites.items()}
+        given = sites, own.costs_alone, own.penalties, SeededRandomness(1000 * seed + number)
+        return cast.sites(me, agreement, _signer(me), *given, records)
+
+    for names, make in ((agreement.validators, validator), (agreement.workers, worker)):
+        for me in map(NodeId, names):
+            builds[me] = _wrapped(partial(make, me), me, agreement, seed, lies)
+    for number, me in enumerate(map(NodeId, dict.fromkeys(agreement.groups.values()))):
+        builds[me] = partial(group, me, number, group_arguments(day, limits, agreement, me))
     return builds
 
 
@@ -317,55 +319,6 @@ def _attested(own: Build, name: str, agreement: LedgerAgreement, attest: Attest)
         if assessor is None:
             return Attested(own(records), NodeId(name), agreement, quote)
         return AttestingValidator(own(records), NodeId(name), agreement, quote, assessor)
-
-    return built
-
-
-def _with_kind(make: Callable[..., Machine], name: str, kind: str) -> Build:
-    return lambda records: make(records, name, kind)
-
-
-def _worker(name: str, agreement: LedgerAgreement, lies: dict[str, Any]) -> Build:
-    lie = lies.get(name)
-    honest = lie is None or lie.kind in ("silent", "replaying")
-
-    def built(records: Sequence[Any]) -> Machine:
-        if honest or lie is None:
-            return Worker(NodeId(name), agreement, _signer(name), records)
-        liar = LyingWorker(NodeId(name), agreement, _signer(name), records)
-        liar.kind = lie.kind
-        return liar
-
-    return built
-
-
-def _group(
-    name: str,
-    number: int,
-    day: Day,
-    limits: Limits,
-    agreement: LedgerAgreement,
-    seed: int,
-    lies: dict[str, Any],
-) -> Build:
-    told = group_arguments(day, limits, agreement, name)
-    own = {site: (lie.kind, lie.since) for site, lie in lies.items() if site.startswith("site:")}
-
-    def built(records: Sequence[Any]) -> Machine:
-        kind: type[EdgeDevices] = LyingGroup if own else EdgeDevices
-        group = kind(
-            NodeId(name),
-            agreement,
-            _signer(name),
-            {bus: unpack_site(octets) for bus, octets in told.sites.items()},
-            told.costs_alone,
-            told.penalties,
-            SeededRandomness(1000 * seed + number),
-            records,
-        )
-        if isinstance(group, LyingGroup):
-            group.lies = own
-        return group
 
     return built
 

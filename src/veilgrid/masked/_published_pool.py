@@ -1,18 +1,19 @@
-"""Workers and validators of masked days: problems in, accepted solutions out [masked 4].
+"""Workers and validators of the published form: problems in, accepted solutions out [masked 3.2].
 
-Who coordinates, and what the problems mean, does not matter here: a problem goes to the worker of
-its site, the validators judge what comes back, and a worker that was refused gets no further task.
+No operator computes c' there or states prices, so the machines of a masked day have nothing to
+check a step by. Tasks are solved and judged by their rules, and recorded in turn.
 """
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from itertools import cycle
+from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import msgspec
 import numpy as np
 
-from veilgrid.errors import RunAborted, invariant
+from veilgrid.errors import InvariantError, RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.ledger.day_client import client_of
 from veilgrid.ledger.in_memory import InMemoryLedger, digest_of_records
@@ -27,13 +28,37 @@ from veilgrid.ledger.operation import (
     is_digest,
 )
 from veilgrid.masked.mask import MaskedProblem, linear_digest
-from veilgrid.masked.record import Misconduct, SettledTask
-from veilgrid.masked.task import Council, SolveTask, TaskSolver, assign
+from veilgrid.masked.message import NEAR
+from veilgrid.masked.task import Council, SolveTask, TaskSolver, Vote, WorkerSolution, assign
 from veilgrid.masked.traffic import Traffic
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer
 
 _NO_WORKER = "no worker is left that delivers acceptable solutions"
+
+
+class SettledTask(NamedTuple):
+    """One settled task as the ledger has it."""
+
+    task: SolveTask
+    submission: WorkerSolution
+    verdicts: tuple[Vote, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Misconduct:
+    """Who departs from the published form; empty in any real run.
+
+    Attributes
+    ----------
+    workers
+        By name: what they make of their submissions.
+    refusing
+        By index of the site: from which iteration on its edge device stays silent.
+    """
+
+    workers: Mapping[str, Callable[[WorkerSolution], WorkerSolution]] = field(default_factory=dict)
+    refusing: Mapping[int, int] = field(default_factory=dict)
 
 
 def _digest(said: bytes) -> bytes:
@@ -57,9 +82,6 @@ class SolverPool:
         Which workers cheat.
     day
         Whose sites have the tasks.
-    is_recorded
-        Whether a ledger records tasks, claims and verdicts, draws workers and settles. Without one
-        a day of small problems takes half the time; studies need none.
     """
 
     def __init__(
@@ -70,11 +92,9 @@ class SolverPool:
         pool: ThreadPoolExecutor,
         misconduct: Misconduct,
         day: Day,
-        *,
-        is_recorded: bool,
     ) -> None:
         self._pool, self._misconduct = pool, misconduct
-        self._day, self._randomness, self._is_recorded = day, randomness, is_recorded
+        self._day, self._randomness = day, randomness
         self.chain: InMemoryLedger | None = None
         self._open_step: bytes | None = None
         self.residuals = (np.inf, np.inf)
@@ -82,10 +102,10 @@ class SolverPool:
         self.council = Council(fault_max=fault_max)
         self.workers = {
             name: TaskSolver(name, Signer(Secret(randomness.octets(32))))
-            for name in (f"worker-{k}" for k in range(worker_count))
+            for name in (f"worker-{k}" for k in range(1, worker_count + 1))
         }
         self.traffic = Traffic(len(self.council.names))
-        self.refused: list[tuple[SolveTask, str, str]] = []
+        self.refused: set[str] = set()
         self.assigned: dict[int, str] = {}
         self._names = [str(site.name) for site in day.sites]
 
@@ -102,7 +122,7 @@ class SolverPool:
         bids
             Digests, by index of the sites that have tasks.
         """
-        if not self._is_recorded or self.chain is not None:
+        if self.chain is not None:
             return
         named = {}
         for index, site in enumerate(self._day.sites):
@@ -115,44 +135,33 @@ class SolverPool:
         )
 
     def settle(
-        self, kind: str, iteration: int, problems: Mapping[int, MaskedProblem]
+        self, iteration: int, problems: Mapping[int, MaskedProblem]
     ) -> dict[int, SettledTask]:
         """Get an accepted solution for each site's problem; replace workers that fail."""
-        if self.chain is not None:
-            self._announce(self.chain, problems)
+        chain = self.chain
+        if chain is None:
+            raise InvariantError("violated: a day is opened before its tasks")
+        self._announce(chain, problems)
         done: dict[int, SettledTask] = {}
         while left := [index for index in problems if index not in done]:
-            if self.chain is None:
-                self._share(problems)
             jobs = [
-                self._pool.submit(self._work, kind, iteration, worker, left, problems)
+                self._pool.submit(self._work, iteration, worker, left, problems)
                 for worker in self.workers
             ]
             found = {index: record for job in jobs for index, record in job.result()}
-            if self.chain is not None:
-                self._record(self.chain, found)
+            self._record(chain, found)
             for index, record in found.items():
                 self._count(problems[index], record)
                 if self.council.outcome(record.verdicts):
                     done[index] = record
                 else:
-                    task = record.task
-                    self.refused.append((task, task.worker, record.verdicts[0].reason))
+                    self.refused.add(record.task.worker)
             for _ in range(3):  # tasks, claims, verdicts
                 self.traffic.batch()
         self._open_step = digest_of_records(
             [done[index].task.data + done[index].submission.claim.solution for index in problems]
         )
         return done
-
-    def _share(self, problems: Mapping[int, MaskedProblem]) -> None:
-        """Deal sites out to workers that were never refused, the largest problems first."""
-        barred = {worker for _, worker, _ in self.refused}
-        names = [name for name in self.workers if name not in barred]
-        if not names:
-            raise RunAborted(_NO_WORKER)
-        by_size = sorted(problems, key=lambda index: -problems[index].matrix.size)
-        self.assigned = dict(zip(by_size, cycle(names)))
 
     def _announce(self, chain: InMemoryLedger, problems: Mapping[int, MaskedProblem]) -> None:
         """Begin a step on the ledger, which draws a worker for each task."""
@@ -204,7 +213,6 @@ class SolverPool:
 
     def _work(
         self,
-        kind: str,
         iteration: int,
         worker: str,
         sites: list[int],
@@ -215,10 +223,10 @@ class SolverPool:
         tamper = self._misconduct.workers.get(worker)
         for index in (i for i in sites if self.assigned[i] == worker):
             problem = problems[index]
-            task = assign(problem, self._names[index], iteration, kind, worker)
+            task = assign(problem, self._names[index], iteration, NEAR, worker)
             submission = own.solve(task, problem)
             if tamper is not None:
-                submission = tamper(task, problem, submission)
+                submission = tamper(submission)
             verdicts = self.council.verdicts(task, problem, submission, own.signer.verify_key)
             found.append((index, SettledTask(task, submission, tuple(verdicts))))
         return found

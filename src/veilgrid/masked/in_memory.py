@@ -1,0 +1,226 @@
+"""The machines of a masked day in this process, played step by step [masked 9.7].
+
+They are those of a deployment. What is missing is the network between them: messages are handed
+over at once, and the clock moves only when everybody waits.
+"""
+
+from collections.abc import Iterator, Mapping
+from concurrent.futures import Executor
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from veilgrid.coordination.exchange import ExchangeSettings, ExchangeState
+from veilgrid.coordination.public_day import PublicDay
+from veilgrid.errors import RunAborted, invariant
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.ledger.day_client import Patience, client_of
+from veilgrid.ledger.export import Archive
+from veilgrid.ledger.operation import Refused, decode_result
+from veilgrid.ledger.service import Record
+from veilgrid.machine import Machine, NodeId
+from veilgrid.masked.deployment import MaskedCast, agreement_of, penalties_of
+from veilgrid.masked.mask import MaskOptions
+from veilgrid.masked.message import AgreedPayments, AskCheckpoint, DayResult
+from veilgrid.masked.operator import Fallback
+from veilgrid.masked.session import Session
+from veilgrid.masked.site import EdgeDevices
+from veilgrid.runtime.in_memory import InMemory
+from veilgrid.secret import Randomness, Secret
+from veilgrid.signature import Signer
+
+PATIENCE: Final = Patience(batch_ns=1)
+"""Any delay gathers all that can be said at a time into one batch."""
+
+_EVENTS_A_SITE_MAX: Final = 20_000
+"""In one step, and ten times as many besides; waiting for a silent site takes a few thousand."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class MaskedSettings:
+    """How a masked day runs.
+
+    Attributes
+    ----------
+    exchange
+        Of the coordination; :class:`NeighbourSettings` = neighbours do it among themselves: states
+        add up the tree, prices come down, and each parent holds the recovery rows of its children
+        [masked 3.1].
+    options
+        Of the masks.
+    worker_count : >= 1
+    fault_max : >= 0
+        f of ``3f + 1`` validators.
+    """
+
+    exchange: ExchangeSettings = field(default_factory=ExchangeSettings)
+    options: MaskOptions = field(default_factory=MaskOptions)
+    worker_count: int = 2
+    fault_max: int = 1
+
+
+SETTINGS: Final = MaskedSettings()
+"""Of the command line."""
+
+
+class MaskedDay:
+    """Operator, validators, workers and the edge devices of all sites, and their ledger.
+
+    Parameters
+    ----------
+    day, limits
+        What to plan and within which limits.
+    randomness
+        Of keys and masks.
+    start
+        Where an earlier plan ended.
+    pool
+        Masks are drawn, and tasks solved and judged, in it side by side.
+
+    Attributes
+    ----------
+    validator
+        The first one, whose records are exported.
+    """
+
+    def __init__(
+        self,
+        day: Day,
+        limits: Limits,
+        randomness: Randomness,
+        settings: MaskedSettings,
+        start: ExchangeState | None,
+        cast: MaskedCast,
+        pool: Executor,
+    ) -> None:
+        bare = agreement_of(
+            day,
+            validator_count=3 * settings.fault_max + 1,
+            worker_count=settings.worker_count,
+            group_count=1,
+            patience=PATIENCE,
+        )
+        names = (*bare.validators, *bare.followers)
+        signers = {name: Signer(Secret(randomness.octets(32))) for name in names}
+        keys = {name: signer.verify_key for name, signer in signers.items()}
+        self.agreement = agreement = msgspec.structs.replace(bare, keys=keys)
+        public = PublicDay.of(day, limits, settings.exchange)
+        demand_p, demand_q = day.demands(day.uncontrolled)
+        fallback = Fallback(demand_p=demand_p, demand_q=demand_q)
+        me, first, group = agreement.operator, agreement.validators[0], agreement.followers[-1]
+        self.operator = cast.operator(
+            me, agreement, public, fallback, signers[me], start=start, awaits_payments=True
+        )
+        validators = {
+            name: cast.validator(name, agreement, public, signers[name], tells_all=name == first)
+            for name in agreement.validators
+        }
+        workers = {name: cast.worker(name, agreement, signers[name]) for name in agreement.workers}
+        sites = dict(zip(agreement.buses, day.sites, strict=True))
+        penalties = penalties_of(public.register, agreement, day.flexible)
+        self._sites: EdgeDevices | None = cast.sites(
+            group,
+            agreement,
+            signers[group],
+            sites,
+            {},
+            penalties,
+            randomness,
+            options=settings.options,
+        )
+        machines: dict[str, Machine] = {
+            me: self.operator,
+            **validators,
+            **workers,
+            group: self._sites,
+        }
+        self._memory = InMemory({NodeId(name): one for name, one in machines.items()}, pool=pool)
+        self.validator, self._archive = validators[first], Archive(agreement.genesis)
+        self._events_max = _EVENTS_A_SITE_MAX * (10 + len(sites))
+
+    @property
+    def sites(self) -> EdgeDevices:
+        """The edge devices, until :meth:`end_steps`."""
+        invariant(self._sites is not None, "sites are there while steps are taken")
+        return self._sites  # type: ignore[return-value]
+
+    @property
+    def traffic(self) -> tuple[int, int]:
+        """Messages and octets that were sent so far."""
+        return sum(self._memory.frames.values()), sum(self._memory.sent.values())
+
+    def steps(self) -> Iterator[Session]:
+        """Play the day; yield the operator's session after each step that validators approved.
+
+        Raises
+        ------
+        RunAborted
+            The ledger refused the day, validators a step, or every worker was refused.
+        """
+        view, said = self.operator.ledger.view, self._memory.outcomes[self.operator.me]
+        self._open()
+
+        def is_stuck() -> bool:
+            return bool(view.dropped) and not all(task.workers for task in view.tasks.values())
+
+        while view.last is None:
+            self._memory.run_until(lambda: bool(said or view.last) or is_stuck(), self._events_max)
+            if view.refusals:
+                reason = f"validators refused step {view.iteration}"
+                raise RunAborted(reason, self.agreement.operator)
+            if is_stuck():
+                raise RunAborted("no worker is left that delivers acceptable solutions")
+            is_over = any(isinstance(outcome, DayResult) for outcome in said)
+            said.clear()
+            if self.operator.session is not None:
+                yield self.operator.session
+            if is_over:
+                return
+
+    def _open(self) -> None:
+        """Play until the ledger has answered the first operation, which opens the day."""
+        records = self.validator.replica.service.records
+        self._memory.run_until(lambda: bool(records), self._events_max)
+        result = decode_result(msgspec.msgpack.decode(records[0], type=Record).result)
+        if isinstance(result, Refused):
+            raise RunAborted(f"the ledger refused what operator wrote: {result.reason}")
+
+    def end_steps(self) -> None:
+        """Let sites and workers go, with their masks and factors; the ledger stays open."""
+        staying = (self.agreement.operator, *self.agreement.validators)
+        self._memory.keep_only([NodeId(name) for name in staying])
+        self._sites = None
+
+    def settle(self, payments: Mapping[str, int]) -> None:
+        """Record all payments, micro-units by site; the operator takes what is left.
+
+        A day whose plan validators have not approved is not settled on the ledger.
+        """
+        view, operator = self.operator.ledger.view, self.agreement.operator
+        if view.last is None:
+            return
+        named = [(client_of(site), amount) for site, amount in payments.items()]
+        agreed = AgreedPayments((*named, (operator, -sum(payments.values()))))
+        for name in (*self.agreement.validators, operator):
+            self._memory.tell(NodeId(name), agreed)
+        self._memory.run_until(lambda: view.is_closed, self._events_max)
+
+    def export(self) -> bytes:
+        """Return the certified records as a file that ``veilgrid verify`` checks."""
+        archive, outcomes = self._archive, self._memory.outcomes[self.validator.me]
+        executed = self.validator.replica.service.sequence
+
+        def is_certified() -> bool:
+            for outcome in outcomes:
+                archive.add(outcome)
+            outcomes.clear()
+            lineage = archive.lineage
+            return lineage is not None and lineage.stable.summary.sequence > executed
+
+        self._memory.tell(self.operator.me, AskCheckpoint())
+        self._memory.run_until(is_certified, self._events_max)
+        exported = archive.export()
+        invariant(exported is not None, "a validator has the records that it saw certified")
+        return exported or b""
