@@ -12,6 +12,7 @@ from scipy import sparse
 
 from veilgrid.coordination.certify import certify, turnover
 from veilgrid.coordination.exchange import ExchangeSettings, Metric
+from veilgrid.coordination.network_step import INNER_MAX
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
 from veilgrid.coordination.reference import central
 from veilgrid.errors import RunAborted
@@ -25,6 +26,7 @@ from veilgrid.masked.in_memory import MaskedSettings
 from veilgrid.masked.leak import slacks
 from veilgrid.masked.mask import EVERY_OPTION
 from veilgrid.masked.mask_site import site_form
+from veilgrid.masked.message import ProblemData, Solved
 from veilgrid.masked.open_ledger import LedgerRun, plan_refusal, signed_plan
 from veilgrid.masked.task import (
     CLAIM_DOMAIN,
@@ -40,6 +42,8 @@ from veilgrid.masked.task import (
     replace_signature,
     with_linear,
 )
+from veilgrid.masked.validator import GAP_ACCEPTED, judge_kernel, recomputed_rent
+from veilgrid.masked.worker import problem_of
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import SolveSettings, solve
 from veilgrid.secret import Secret, SeededRandomness
@@ -245,6 +249,14 @@ def test_a_silent_site_is_excluded_and_the_others_go_on() -> None:
     assert plan.history[-1].cost == pytest.approx(day.cost(plan.setpoints), rel=1e-7)
 
 
+def test_sites_that_fall_silent_together_are_all_excluded_at_once() -> None:
+    """The exclusion of one drops the ballots on the others."""
+    names = [f"site:{SIX.day().sites[index].name}" for index in (1, 2, 3)]
+    _, _, outcome, _ = watched_run(SIX, SHORT, cast=liars("silent", *names, since=2))
+    assert sorted(outcome.excluded) == [1, 2, 3]
+    assert outcome.coordination.record.operator.session.taken == 4  # one step is void
+
+
 def test_a_falsified_linear_cost_is_never_solved_and_its_site_excluded() -> None:
     """Bids are registered: what an owner sends later has to follow from them and the offer."""
     day, _, outcome, kept = watched_run(SIX, SHORT, cast=liars("falsifying", LIAR))
@@ -287,6 +299,25 @@ def test_a_step_that_validators_refuse_ends_the_day(monkeypatch: pytest.MonkeyPa
     with pytest.raises(RunAborted, match="refused step") as caught:
         watched_run(SIX)
     assert caught.value.culprit == "operator"
+
+
+def test_validators_recompute_prices_at_the_distance_kept_from_limits() -> None:
+    """At the limits themselves prices are others, and an honest last step would be refused."""
+    operator = six_bus()[2].coordination.record.operator
+    public, report, loop = operator.public, operator.session.report, operator.session.loop
+    price = loop.result.price_p, loop.result.price_q
+    target = loop.result.target_p, loop.result.target_q
+    assert report.inner > 0.0
+    assert recomputed_rent(public, price, target, report.inner) == pytest.approx(report.rent)
+    for other in (INNER_MAX, 2.0 * INNER_MAX, -report.inner, np.nan):
+        assert recomputed_rent(public, price, target, other) is None
+
+
+def test_declared_costs_loosen_the_gap_no_further_than_validators_accept() -> None:
+    """They are not bound by the bid."""
+    loop = six_bus()[2].coordination.record.operator.session.loop
+    allowed = loop.rule.settings.gap_max * loop.rule.scale(loop.demand[0], 1e30)
+    assert allowed < GAP_ACCEPTED * loop.rule.scale(loop.demand[0], 0.0)
 
 
 def without_choice():
@@ -418,6 +449,31 @@ def test_a_swapped_solution_behind_an_honest_claim_is_refused(court: Court) -> N
     good = court.right[0]
     other = DenseSolution(y=good.solution.y + 1, multipliers=good.solution.multipliers)
     assert court.judged(0, WorkerSolution(good.claim, other)) is Refusal.OTHER_SOLUTION
+
+
+def test_a_verdict_is_remembered_for_exactly_what_was_judged(court: Court) -> None:
+    """Validators in one process share it."""
+    task, problem, key = court.tasks[0], court.problems[0], court.honest.signer.verify_key
+    good = Solved.of(task.site, task.iteration, court.right[0])
+    assert judge_kernel(task, problem, good, key)
+    shifted = good.variables + good.multipliers[:8], good.multipliers[8:]
+    for given in (
+        (court.tasks[1], problem, good, key),
+        (task, with_linear(problem, 0.5 * problem.linear), good, key),
+        (task, problem, msgspec.structs.replace(good, variables=bytes(len(good.variables))), key),
+        (task, problem, Solved(good.site, good.step, good.claim, *shifted), key),
+        (task, problem, good, court.thief.signer.verify_key),
+    ):
+        assert not judge_kernel(*given)
+
+
+def test_a_problem_is_read_once_and_other_octets_do_not_pass_under_its_digest(court: Court) -> None:
+    problem = court.problems[0]
+    data = ProblemData(problem.digest, *problem.matrix.shape, problem.octets)
+    held = problem_of(data)
+    assert (held.matrix == problem.matrix).all()
+    assert problem_of(data) is held
+    assert problem_of(msgspec.structs.replace(data, octets=bytes(len(data.octets)))) is None
 
 
 def test_a_problem_other_than_the_assigned_one_is_refused(court: Court) -> None:

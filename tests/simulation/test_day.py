@@ -17,7 +17,7 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day_client import client_of
 from veilgrid.machine import NodeId
 from veilgrid.masked.day import plan_masked
-from veilgrid.masked.message import CHEAPEST, MESSAGES, MaskSeed, StepEnded
+from veilgrid.masked.message import CHEAPEST, MESSAGES, DayResult, MaskSeed, StepEnded
 from veilgrid.runtime.in_memory import InMemory
 from veilgrid.runtime.simulator import Violation
 from veilgrid.runtime.simulator.world import MILLISECOND_NS, World
@@ -55,13 +55,14 @@ def test_a_calm_day_costs_what_the_optimum_costs() -> None:
     assert sum(amount for _, amount in found.result.payments) == 0
 
 
-def test_machines_take_the_iterations_of_a_day_in_one_process() -> None:
-    """From the answers to the tariff on, and through a change of penalties."""
+def test_a_deployment_takes_the_iterations_of_run() -> None:
+    """What its processes are told is packed, and its sites are spread over several."""
     plan = plan_masked(DAY, Limits.of(DAY.network), SeededRandomness(1)).coordination
     builds = day_builds(DAY, agreement_for(DAY, Faults()), 1, Faults())
     memory = InMemory({name: build([]) for name, build in builds.items()})
-    memory.run()
-    *steps, result = memory.outcomes[NodeId("operator")]
+    said = memory.outcomes[NodeId("operator")]
+    memory.run_until(lambda: bool(said) and isinstance(said[-1], DayResult), STEP_MAX)
+    *steps, result = said
     moved = [one.dual for one in steps if isinstance(one, StepEnded) and one.kind != CHEAPEST]
     assert plan.warm.powers.any()
     assert result.status == "converged"

@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from typing import Any, Final
 
+import msgspec
+
 from veilgrid.deploy.attested_day import attested
 from veilgrid.deploy.hosted import Part
 from veilgrid.deploy.settings import Settings
@@ -13,6 +15,7 @@ from veilgrid.ledger.day_client import bus_of, client_of
 from veilgrid.machine import Machine, NodeId
 from veilgrid.masked import message
 from veilgrid.masked.deployment import (
+    PATIENCE,
     build_group,
     build_operator,
     build_validator,
@@ -32,6 +35,7 @@ def masked(settings: Settings, day: Day, base_mva: float) -> Work:
     buses, limits = [str(site.name) for site in day.sites], Limits.of(day.network)
     check(settings, buses, ROLES, is_flexible=bool(day.flexible))
     agreement = agreement_in(settings, day.name, buses, day.flexible)
+    agreement = msgspec.structs.replace(agreement, patience=PATIENCE)
     me, role, signer = settings.node, settings.me.role, settings.signer()
     held: list[Machine] = []
 

@@ -25,6 +25,9 @@ from veilgrid.masked.worker import Worker
 from veilgrid.secret import Randomness
 from veilgrid.signature import Signs
 
+PATIENCE: Final = Patience(batch_ns=2_000_000)
+"""Of masked days by processes: all sites speak at about the same time, and share batches."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class MaskedCast:
@@ -45,7 +48,6 @@ class ValidatorArguments(msgspec.Struct, frozen=True):
 
     agreement: LedgerAgreement
     public: bytes
-    tells_all: bool = False
 
 
 class OperatorArguments(msgspec.Struct, frozen=True):
@@ -93,7 +95,7 @@ def agreement_of(
         flexible=tuple(day.flexible),
         groups=groups_of(buses, min(group_count, len(buses))),
         keys=dict(keys or {}),
-        patience=patience or Patience(),
+        patience=patience or PATIENCE,
     )
 
 
@@ -110,11 +112,9 @@ def operator_arguments(day: Day, limits: Limits, agreement: LedgerAgreement) -> 
     )
 
 
-def validator_arguments(
-    day: Day, limits: Limits, agreement: LedgerAgreement, *, tells_all: bool = False
-) -> ValidatorArguments:
+def validator_arguments(day: Day, limits: Limits, agreement: LedgerAgreement) -> ValidatorArguments:
     """Write what a validator is told."""
-    return ValidatorArguments(agreement, pack_public(PublicDay.of(day, limits)), tells_all)
+    return ValidatorArguments(agreement, pack_public(PublicDay.of(day, limits)))
 
 
 def group_arguments(
@@ -166,7 +166,7 @@ def build_validator(
     """Make a validator."""
     agreement = with_keys(arguments.agreement, verify_keys)
     public = unpack_public(arguments.public)
-    return Validator(me, agreement, public, signer, records, tells_all=arguments.tells_all)
+    return Validator(me, agreement, public, signer, records, tells_all=False)
 
 
 def build_worker(

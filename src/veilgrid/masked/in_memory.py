@@ -31,7 +31,7 @@ from veilgrid.runtime.in_memory import InMemory
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer
 
-PATIENCE: Final = Patience(batch_ns=1)
+_PATIENCE: Final = Patience(batch_ns=1)
 """Any delay gathers all that can be said at a time into one batch."""
 
 _EVENTS_A_SITE_MAX: Final = 20_000
@@ -100,7 +100,7 @@ class MaskedDay:
             validator_count=3 * settings.fault_max + 1,
             worker_count=settings.worker_count,
             group_count=1,
-            patience=PATIENCE,
+            patience=_PATIENCE,
         )
         names = (*bare.validators, *bare.followers)
         signers = {name: Signer(Secret(randomness.octets(32))) for name in names}

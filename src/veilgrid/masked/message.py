@@ -186,8 +186,9 @@ class StepReport(msgspec.Struct, frozen=True, tag="Report"):
     demand_p, demand_q, target_p, target_q : (member, interval) doubles
     price_p, price_q, total_p, total_q : (bus, interval) doubles
         Of the last step: prices and net demands of all buses.
-    multiplier : (interval,), shadow_prices : (row, interval) doubles, rows
-        Of the last step: the energy price, and the shadow prices of the rows named.
+    inner : per-unit
+        Of the last step: the distance from limits with which the network step gives these prices.
+        It lets validators do that step anew, and is no part of what they approve.
     """
 
     step: int
@@ -203,11 +204,12 @@ class StepReport(msgspec.Struct, frozen=True, tag="Report"):
     total_q: bytes = b""
     rent: float = 0.0
     is_last: bool = False
+    inner: float | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def digest(self) -> bytes:
         """What the ledger holds of it."""
-        return digest_of("report", encode(self))
+        return digest_of("report", encode(msgspec.structs.replace(self, inner=msgspec.UNSET)))
 
 
 class FetchReport(msgspec.Struct, frozen=True, tag=True):

@@ -222,6 +222,7 @@ class Session:
             total_q=octets_of(demand[1]),
             rent=float(target.rent.sum()),
             is_last=True,
+            inner=float(self.loop.coordinator.network.inner),
         )
 
     def _without(self, excluded: tuple[str, ...]) -> None:

@@ -7,7 +7,7 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.coordination.doubles import floats_of
-from veilgrid.coordination.network_step import NetworkStep
+from veilgrid.coordination.network_step import INNER_MAX, NetworkStep
 from veilgrid.coordination.public_day import PublicDay
 from veilgrid.grid.lindistflow import flows
 from veilgrid.grid.network import Floats
@@ -118,6 +118,9 @@ class Validator(DayReplica):
         self._payments: dict[str, int] | None = None
         self._touched: set[str] = set()
         """Sites of whose tasks something became known since it last acted."""
+        self._absent: set[str] = set()
+        """Sites that it has said to miss in this step."""
+        self._excluded_count = 0
 
     def accepted(self, step: int, site: str) -> DenseSolution | None:
         """Return the solution of a recent task that a quorum accepted, None if it is not here."""
@@ -169,6 +172,7 @@ class Validator(DayReplica):
         """Forget what concerned an earlier step, but the solutions of the last ones."""
         self._accepted = {k: v for k, v in self._accepted.items() if k[0] >= step - 1}
         self._solved = {k: v for k, v in self._solved.items() if k[0] > step}
+        self._absent.clear()
         self._done = {key for key in self._done if key[0] == "once" or key[1] > step}
         self._judging = {key for key in self._judging if key[0] > step}
 
@@ -257,6 +261,9 @@ class Validator(DayReplica):
         if not view.is_open:
             return effects
         step = view.iteration
+        if len(view.excluded) != self._excluded_count:
+            self._excluded_count = len(view.excluded)
+            effects += self._vote_again(step)
         tasks = {site: view.tasks[site] for site in sorted(self._touched) if site in view.tasks}
         self._touched.clear()
         self._keep_accepted(tasks)
@@ -271,6 +278,16 @@ class Validator(DayReplica):
         if view.is_closed and self._once("once", "closed"):
             effects.append(Decide(Closed(view.iteration, self.agreement.day.encode())))
         return effects
+
+    def _vote_again(self, step: int) -> list[Effect]:
+        """Judge and miss anew: excluding a site drops all ballots that were open [masked 9.4].
+
+        Of the sites that it misses it names the first; a further exclusion would drop the rest.
+        """
+        self._judging.clear()
+        self._done = {key for key in self._done if key[0] != "late"}
+        self._absent -= set(self.view.excluded)
+        return self._on_patience(f"absent {step} {min(self._absent)}") if self._absent else []
 
     def _patience(self, step: int, site: str, worker: str) -> int:
         """Return how long to wait: longer for what is new to a worker, or queues there."""
@@ -348,9 +365,11 @@ class Validator(DayReplica):
             and self.cache.data_digest(step, rest) == task.problem
             and self._is_booked(step, rest)
         )
+        again = SetTimer(name, self.agreement.patience.site_ns)
         if is_there:
-            return [SetTimer(name, self.agreement.patience.site_ns)]
-        return self.clients.submit(self.me, Absent(day, rest))
+            return [again]
+        self._absent.add(rest)
+        return [*self.clients.submit(self.me, Absent(day, rest)), again]
 
     def _on_late(self, step: int, site: str, worker: str) -> list[Effect]:
         task, day = self.view.tasks.get(site), self.agreement.day
@@ -481,7 +500,7 @@ def report_kernel(
         excess = limits.excess(flows(limits.tree, demand_p, demand_q))
         if float(excess.max()) > EXCESS_ACCEPTED:
             return False
-    rent = recomputed_rent(public, (price_p, price_q), (target_p, target_q))
+    rent = recomputed_rent(public, (price_p, price_q), (target_p, target_q), report.inner or 0.0)
     exchange = demand_p.sum(axis=0)
     cost = float(np.maximum(register.buy * exchange, register.sell * exchange).sum())
     paid = float((price_p * demand_p).sum() + (price_q * demand_q).sum())
@@ -490,13 +509,16 @@ def report_kernel(
 
 
 def recomputed_rent(
-    public: PublicDay, price: tuple[Floats, Floats], target: tuple[Floats, Floats]
+    public: PublicDay, price: tuple[Floats, Floats], target: tuple[Floats, Floats], inner: float
 ) -> float | None:
     """Return the rent at stated prices, currency; None if this network cannot have them.
 
     The network step is done anew at the state that has these targets and prices. Its fixed point
-    is what the operator must have stated.
+    is what the operator must have stated. The rent counts the true limits, so what the ``inner``
+    distance from them costs is part of the gap.
     """
+    if not 0.0 <= inner <= INNER_MAX:
+        return None
     register = public.register
     step = NetworkStep(
         register.limits,
@@ -506,6 +528,7 @@ def recomputed_rent(
         register.inverse_penalty_q,
         register.shadow_price_max,
     )
+    step.inner = inner
     state_p = target[0] + price[0] * register.inverse_penalty_p[:, np.newaxis]
     state_q = target[1] + price[1] * register.inverse_penalty_q[:, np.newaxis]
     found = step.project(state_p, state_q)
@@ -513,7 +536,7 @@ def recomputed_rent(
         float(np.abs(found.price_p - price[0]).max(initial=0.0)),
         float(np.abs(found.price_q - price[1]).max(initial=0.0)),
     )
-    highest = float(np.max(np.abs(register.buy)))
+    highest = float(np.max(np.abs(register.buy))) or register.unit
     return float(found.rent.sum()) if moved <= PRICE_ACCEPTED * highest else None
 
 

@@ -47,6 +47,7 @@ PATIENCE: Final = Patience(
     client_ns=400 * MILLISECOND_NS,
     view_ns=1500 * MILLISECOND_NS,
     status_ns=300 * MILLISECOND_NS,
+    batch_ns=2 * MILLISECOND_NS,
 )
 
 
