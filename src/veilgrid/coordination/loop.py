@@ -189,33 +189,15 @@ class Loop:
         return is_high or bool(self.coordinator.network.unmet())
 
 
-class SiteSilent(Exception):
-    """A site does not answer; the run goes on without it."""
-
-    def __init__(self, index: int) -> None:
-        super().__init__(index)
-        self.index = index
-
-
 class Sites(Protocol):
     """Who answers for the sites with a choice."""
 
     def answer(self, question: Ask, offer: ExchangeState, iteration: int) -> SiteAnswer:
-        """Answer an offer, arrays (member, interval).
-
-        Raises
-        ------
-        SiteSilent
-            A site did not answer; :meth:`exclude` follows.
-        """
+        """Answer an offer, arrays (member, interval)."""
         ...
 
     def site_gap(self, offer: ExchangeState, iteration: int) -> float:
         """Return what the last answers cost more than the cheapest at these prices, currency."""
-        ...
-
-    def exclude(self, index: int) -> None:
-        """Go on without a site."""
         ...
 
 
@@ -274,10 +256,6 @@ class LocalSites:
             self._near = self._cheapest.with_penalties(active, reactive)
             self._near_to = stiffness.tobytes()
         return self._near
-
-    def exclude(self, index: int) -> None:
-        """Never called: sites in this process are not silent."""
-        raise SiteSilent(index)
 
 
 def _is_possible(site: Site, setpoints: Floats) -> bool:
@@ -341,7 +319,7 @@ def coordinate(
         Called once an iteration; an exception from it ends the run.
     """
     setpoints, history = list(day.load_only), list[Progress]()
-    checked, excluded, announced = list[int](), list[int](), list[list[int]]()
+    checked, announced = list[int](), list[list[int]]()
     violations: tuple[tuple[int, int, float], ...] = ()
     last = start if isinstance(start, ExchangeState) else None
     loop = _begun(day, limits, metric, settings, last, announced)
@@ -352,15 +330,7 @@ def coordinate(
                 checked.append(len(history))
                 loop.check(sites.site_gap(loop.offer, iteration))
             else:
-                try:
-                    answer = sites.answer(loop.question, loop.offer, iteration)
-                except SiteSilent as silent:
-                    day = without(day, silent.index)
-                    sites.exclude(silent.index)
-                    excluded.append(silent.index)
-                    setpoints = list(day.load_only)
-                    loop = loop.without([silent.index], *day.demands(setpoints))
-                    continue
+                answer = sites.answer(loop.question, loop.offer, iteration)
                 for index, x in zip(day.flexible, answer.setpoints, strict=True):
                     setpoints[index] = x
                 pairs = zip(day.sites, setpoints, strict=True)
@@ -388,7 +358,7 @@ def coordinate(
         violations=violations,
         warm=loop.offer,
     )
-    return Coordinated(outcome, checked, announced, tuple(excluded))
+    return Coordinated(outcome, checked, announced)
 
 
 def _begun(

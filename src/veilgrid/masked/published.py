@@ -15,7 +15,7 @@ from threadpoolctl import threadpool_limits
 from veilgrid.coordination._neighbour_edge import EdgeAgreement, EdgeSettings, plan_edge
 from veilgrid.coordination._neighbour_local import LocalSolution, Targets
 from veilgrid.coordination._neighbour_solve import LocalProblems
-from veilgrid.coordination.loop import SiteSilent, without
+from veilgrid.coordination.loop import without
 from veilgrid.coordination.outcome import Coordination, Progress, ProgressSink, RunStatus
 from veilgrid.coordination.reference import central, least_violation
 from veilgrid.errors import invariant
@@ -49,6 +49,14 @@ class EdgeWatched(NamedTuple):
 
 
 WatchEdge = Callable[[EdgeWatched], None]
+
+
+class SiteSilent(Exception):
+    """A site does not answer; the run goes on without it."""
+
+    def __init__(self, index: int) -> None:
+        super().__init__(index)
+        self.index = index
 
 
 @dataclass
