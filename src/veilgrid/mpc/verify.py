@@ -7,6 +7,7 @@ blinded by random ones, opened and multiplied.
 
 from collections.abc import Callable
 from functools import cache
+from math import isqrt
 from typing import Final
 
 import numpy as np
@@ -27,6 +28,9 @@ _Folded = tuple[Field, Claim]
 
 _OPENED: Final = {"prime": 128, "binary": 1024}
 """Vectors this short are not folded any more but opened."""
+
+_LAST: Final = {"prime": 16, "binary": 24}
+"""Blocks of a last fold that would do with fewer: the more, the less is opened."""
 
 _WIDE: Final = 64
 _NARROW: Final = 4
@@ -149,8 +153,8 @@ def both_sides(field: Field, claim: Words) -> tuple[int, int]:
 
 def _width(field: Field, length: int) -> int:
     """Return into how many blocks to cut: for the fewest folds that are cheap enough."""
-    if length <= _NARROW * _OPENED[field.name]:
-        return min(length, _NARROW)
+    if length <= _LAST[field.name] * _OPENED[field.name]:
+        return min(isqrt(length - 1) + 1, _LAST[field.name])
     folds, last = 1, _OPENED[field.name]
     while True:
         width = next((one for one in range(2, _WIDE + 1) if last * one**folds >= length), _WIDE + 1)
