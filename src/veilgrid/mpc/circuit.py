@@ -270,7 +270,7 @@ def _top_bits(engine: Arithmetic, split: _Split, bits: int, dropped: int = 0) ->
 
 
 @dataclass(frozen=True, slots=True)
-class Signs:
+class SignBits:
     """Which elements are below zero, before that opens.
 
     Attributes
@@ -285,24 +285,24 @@ class Signs:
     known: npt.NDArray[np.bool_]
 
     @classmethod
-    def public(cls, known: npt.ArrayLike) -> "Signs":
+    def public(cls, known: npt.ArrayLike) -> "SignBits":
         """Return signs of which nothing is hidden."""
         return cls(np.zeros((0, 3), np.uint64), np.asarray(known, bool))
 
 
-def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[Signs]:
+def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[SignBits]:
     """Find which elements are below zero, for :func:`open_signs` [mpc 5.3].
 
     Without the lowest ``dropped`` bits of its summands an element comes out right unless it is
     that close to zero, times half the number of summands.
     """
     if not len(x):
-        return Signs.public([])
+        return SignBits.public([])
     top = yield from negative_bits(engine, x, dropped, lost_max(engine, dropped) // 2)
-    return Signs(top, np.zeros(len(x), bool))
+    return SignBits(top, np.zeros(len(x), bool))
 
 
-def open_signs(engine: Arithmetic, found: Sequence[Signs]) -> Steps[list[list[int]]]:
+def open_signs(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[list[list[int]]]:
     """Open signs as they are, in GF(8), after everything was verified: one check for them all."""
     hidden = np.concatenate([one.hidden for one in found])
     if len(hidden):
@@ -371,21 +371,21 @@ def is_negative_anyhow(
     return (~found.known).tolist(), negative
 
 
-def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -> Steps[Signs]:
+def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -> Steps[SignBits]:
     """Find which elements are below zero as :func:`signs` does, right for elements of any size.
 
     What is larger than about ``2**125`` counts as below zero: see :func:`is_negative_anyhow`.
     """
     invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
     if not len(x):
-        return Signs.public([])
+        return SignBits.public([])
     sets = len(_all_sets(engine))
     bits = MASK_BITS + sets.bit_length()
     offset = 2**bits + lost_max(engine, dropped) // 2
     split = yield from _split_short(engine, x.claim(honest_max), offset, 0)
     low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
     outside = _is_below(split.opened, low) | ~_is_below(split.opened, high)
-    return Signs((yield from _top_bits(engine, split, bits, dropped)), outside)
+    return SignBits((yield from _top_bits(engine, split, bits, dropped)), outside)
 
 
 def _is_below(elements: Words, limit: int) -> npt.NDArray[np.bool_]:

@@ -293,15 +293,15 @@ class Engine:
         """Open which elements are below zero; near zero only without ``dropped`` low bits."""
         return (yield from self.open_signs((yield from self.signs(x, dropped))))[0]
 
-    def signs(self, x: Shares, dropped: int = 0) -> Steps[circuit.Signs]:
+    def signs(self, x: Shares, dropped: int = 0) -> Steps[circuit.SignBits]:
         """Find the same, to be opened together with others."""
         return (yield from circuit.signs(self, x, dropped))
 
-    def signs_anyhow(self, x: Shares, dropped: int = 0) -> Steps[circuit.Signs]:
+    def signs_anyhow(self, x: Shares, dropped: int = 0) -> Steps[circuit.SignBits]:
         """Find the same of elements that only honest clients keep within their bound."""
         return (yield from circuit.signs_anyhow(self, x, x.bound, dropped))
 
-    def open_signs(self, *found: circuit.Signs) -> Steps[list[list[int]]]:
+    def open_signs(self, *found: circuit.SignBits) -> Steps[list[list[int]]]:
         """Open which elements are below zero, for several vectors after one check."""
         return (yield from circuit.open_signs(self, found))
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from veilgrid.errors import invariant
 from veilgrid.mpc._round import Steps
 from veilgrid.mpc._shares import Shares, check_bound
-from veilgrid.mpc.circuit import Signs, magnitude_bits
+from veilgrid.mpc.circuit import SignBits, magnitude_bits
 from veilgrid.mpc.field import Words, decode, encode
 
 
@@ -95,13 +95,13 @@ class Plain:
         magnitude_bits(x)
         return [int(value < 0) for value in decode(x.data)]
 
-    def signs(self, x: Shares, dropped: int = 0) -> Steps[Signs]:
+    def signs(self, x: Shares, dropped: int = 0) -> Steps[SignBits]:
         """Return which elements are below zero, for :meth:`open_signs`."""
-        return Signs.public((yield from self.open_negative(x, dropped)))
+        return SignBits.public((yield from self.open_negative(x, dropped)))
 
     signs_anyhow = signs
 
-    def open_signs(self, *found: Signs) -> Steps[list[list[int]]]:
+    def open_signs(self, *found: SignBits) -> Steps[list[list[int]]]:
         """Return which elements are below zero, for several vectors."""
         yield from ()
         return [one.known.astype(int).tolist() for one in found]

@@ -15,7 +15,7 @@ import numpy as np
 from veilgrid.coordination.register import FACTOR_BITS, POWER_BITS, STATE_MAX, Register
 from veilgrid.mpc import Engine, Mpc, Shares, Steps
 from veilgrid.mpc.bounded import not_negative
-from veilgrid.mpc.circuit import Signs
+from veilgrid.mpc.circuit import SignBits
 from veilgrid.mpc.field import PRIME_FIELD, Words, encode_words
 from veilgrid.sealed.step_dual import COMPARED_BOUND, Duals, public_words
 
@@ -26,13 +26,13 @@ _DROPPED: Final = 61
 """Places of numbers of scale 2**62 that this takes no look at: far less than :data:`BEYOND`."""
 
 
-def far_beyond(mpc: Mpc, work: Duals, found: Words) -> Steps[Signs]:
+def far_beyond(mpc: Mpc, work: Duals, found: Words) -> Steps[SignBits]:
     """Find which free entries of a network step's dual, at scale 2**62, are far from their bounds.
 
     Whether the others keep them, the step's own comparisons tell.
     """
     if not len(found):
-        return Signs.public([])
+        return SignBits.public([])
     register, duals = work.register, [ready.dual for ready in work.ready]
     low, high = (
         np.concatenate([side[list(dual.free)] for dual, side in zip(duals, sides, strict=True)])

@@ -17,7 +17,7 @@ import numpy as np
 from veilgrid.coordination.register import EXCESS_TOLERANCE, FACTOR_BITS, POWER_BITS, Register
 from veilgrid.mpc import Engine, Mpc, Shares, Steps, concatenate
 from veilgrid.mpc._round import together
-from veilgrid.mpc.circuit import Signs
+from veilgrid.mpc.circuit import SignBits
 from veilgrid.mpc.field import PRIME_FIELD, Words
 from veilgrid.sealed.state_range import far_beyond
 from veilgrid.sealed.step_dual import COMPARED_BOUND, Duals, StepResult, public_of
@@ -126,9 +126,9 @@ def network_step(
     return (yield from work.exact(current, PASSES_MAX + 1, work.rough(current), coarse(current)))
 
 
-def _signs(mpc: Mpc, checks: Checks, bound: int, dropped: int) -> Steps[Signs]:
+def _signs(mpc: Mpc, checks: Checks, bound: int, dropped: int) -> Steps[SignBits]:
     if not checks.values:
-        return Signs.public([])
+        return SignBits.public([])
     return (yield from mpc.signs(mpc.wrap(np.concatenate(checks.values), bound), dropped))
 
 
