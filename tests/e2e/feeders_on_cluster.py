@@ -24,7 +24,12 @@ from veilgrid.grid.folders import bundled_scenarios
 
 COMMAND = (sys.executable, "-m", "veilgrid", "run", "--json", "--each")
 TABLES = ("days", "buses", "branches", "devices", "substation", "settlement")
-QUIET = {"distributed.worker.profile.enabled": False, "distributed.admin.tick.interval": "1s"}
+QUIET = {
+    "distributed.worker.profile.enabled": False,
+    "distributed.worker.memory.monitor-interval": "2s",
+    "distributed.admin.tick.interval": "1s",
+    "distributed.admin.system-monitor.interval": "5s",
+}
 """Dask looks at itself a hundred times a second, on the two cores that the workers need."""
 
 
