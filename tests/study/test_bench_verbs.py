@@ -14,7 +14,7 @@ def test_the_exponent_is_that_of_what_grows(monkeypatch: pytest.MonkeyPatch) -> 
 
     def cost(arguments: Sequence[str]) -> Usage:
         size = int(arguments[1].rpartition("-")[2])
-        grown = 0 if size < 1000 else size / 1000
+        grown = (size - 300) / 1000
         return Usage(3.0 + grown**1.5, 200.0 + 50.0 * grown)
 
     monkeypatch.setattr(bench_verbs, "_measured", cost)
@@ -23,6 +23,13 @@ def test_the_exponent_is_that_of_what_grows(monkeypatch: pytest.MonkeyPatch) -> 
     assert rows[0]["exponent"] is None
     assert [row["exponent"] for row in rows[1:]] == pytest.approx([1.5, 1.5])
     assert rows[2]["memory_exponent"] == pytest.approx(1.0)
+
+
+def test_what_grows_in_proportion_has_the_exponent_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The start is timed on the usual day, whose sites are part of every larger one."""
+    monkeypatch.setattr(bench_verbs, "_command", lambda _, size, __: [str(size)])
+    monkeypatch.setattr(bench_verbs, "_measured", lambda words: Usage(2 + int(words[0]) / 40, 300))
+    assert bench_growth(["plan"])[2]["exponent"] == pytest.approx(1.0)
 
 
 def test_commands_are_really_run_and_their_faults_told() -> None:

@@ -45,8 +45,8 @@ def bench_growth(
 ) -> list[dict[str, Any]]:
     """Run each command on inputs of growing size, each in a process of its own.
 
-    The exponent says how time grows from one size to the next, once the time that a command takes
-    for next to nothing is taken off: 1 is in proportion, 2 with the square.
+    The exponent says how time grows from one size to the next, once a least input and the time
+    that it takes are taken off both: 1 is in proportion, 2 with the square.
 
     Raises
     ------
@@ -73,8 +73,8 @@ def bench_growth(
                     "exponent": None,
                     "memory_exponent": None,
                 }
-                if before is not None:
-                    times = size / before[0]
+                if before is not None and before[0] > _least(kind):
+                    times = (size - _least(kind)) / (before[0] - _least(kind))
                     for key, place in (("exponent", 0), ("memory_exponent", 1)):
                         row[key] = _exponent(before[1][place], cost[place], start[place], times)
                 rows.append(row)
