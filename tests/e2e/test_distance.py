@@ -99,16 +99,13 @@ def test_a_sealed_day_takes_as_long_as_the_model_says(by: str) -> None:
     day = replace(whole, devices=kept).day()
     with kept_apart(by, ["a", "b"], 0.0):
         pass
-    # Other jobs on this machine only ever add time, also to links that are processes themselves.
-    for _ in range(3):
-        [row] = check_model(
-            day, parties=3, round_trips_ms=(20.0,), by=by, timeout_s=120.0, tell=print
-        )
-        assert row["status"] == "converged"
-        assert row["ours"] > row["trips"] * 0.01, "no message travels faster than its link"
-        if abs(row["ours"] - row["peer"]) < 0.15 * row["peer"] + max(row["loopback_seconds"]):
-            return
-    pytest.fail("three runs in a row took another time than the model says")
+    rows = check_model(day, parties=3, round_trips_ms=(20.0,), by=by, timeout_s=120.0, tell=print)
+    [row] = rows
+    assert row["status"] == "converged"
+    assert row["ours"] > row["trips"] * 0.01, "no message travels faster than its link"
+    # Other jobs on this machine may stretch the computing, which is `near`, not the travelling.
+    near = max(row["loopback_seconds"])
+    assert abs(row["ours"] - row["peer"]) < 0.15 * row["peer"] + near
 
 
 def test_the_model_adds_half_a_round_trip_a_message() -> None:

@@ -12,6 +12,7 @@ from scipy import sparse
 
 from veilgrid.coordination.certify import certify, turnover
 from veilgrid.coordination.exchange import ExchangeSettings, Metric
+from veilgrid.coordination.loop import without
 from veilgrid.coordination.network_step import INNER_MAX
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
 from veilgrid.coordination.reference import central
@@ -259,10 +260,11 @@ def test_sites_that_fall_silent_together_are_all_excluded_at_once() -> None:
 
 def test_a_falsified_linear_cost_is_never_solved_and_its_site_excluded() -> None:
     """Bids are registered: what an owner sends later has to follow from them and the offer."""
-    day, _, outcome, kept = watched_run(SIX, SHORT, cast=liars("falsifying", LIAR))
+    day, limits, outcome, kept = six_bus("falsifying", LIAR)
     assert outcome.excluded == (3,)
     assert {len(entry.answers) for entry in kept} == {len(day.flexible) - 1}
     assert outcome.coordination.setpoints[3] == pytest.approx(day.sites[3].uncontrolled)
+    assert abs(gap_to_central(without(day, 3), limits, outcome)) <= 2e-4
 
 
 def test_the_operator_knows_what_each_plan_costs_from_masked_data() -> None:

@@ -116,6 +116,9 @@ def test_each_solution_is_by_the_drawn_worker_and_carries_a_quorum() -> None:
     assert len(solves) == len(accepted) > found.coordination.iteration_count * len(day.flexible)
     assert all(result.is_accepted for result in accepted)
     assert len(votes) == 3 * len(solves)
+    late = [op for _, op, r in told if isinstance(op, Verdict) and isinstance(r, Refused)]
+    assert len(late) <= len(solves), "only the fourth validator comes after the quorum"
+    assert all(op.is_accepted for op in late)
     steps = [op for _, op, _ in told if isinstance(op, ProposeIteration)]
     assert [op.iteration for op in steps] == list(range(1, len(steps) + 1))
     assert [op.is_last for op in steps] == [False] * (len(steps) - 1) + [True]

@@ -12,7 +12,7 @@ from masked.test_masked import LIAR, SIX, gap_to_central, liars, plain_answers, 
 from veilgrid.coordination import _neighbour_site, site_step
 from veilgrid.coordination._neighbour_local import Targets
 from veilgrid.coordination.exchange import Balance, ExchangeState, Metric
-from veilgrid.coordination.loop import Ask, LocalSites, coordinate
+from veilgrid.coordination.loop import Ask, LocalSites, coordinate, without
 from veilgrid.coordination.neighbour import EdgeSettings, NeighbourSettings, plan_neighbour
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.coordination.site_step import SiteAnswer
@@ -196,8 +196,11 @@ def test_a_silent_site_is_excluded_and_the_others_begin_anew() -> None:
 
 def test_among_neighbours_who_cheats_is_treated_as_under_a_coordinator() -> None:
     cast = cast_of([Liar(node=LIAR, kind="falsifying"), Liar(node="worker-1", kind="infeasible")])
-    _, _, outcome, _, _ = planned(SIX, NeighbourSettings(iteration_count_max=3), cast=cast)
+    day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), cast=cast)
     assert (outcome.excluded, outcome.refused) == ((3,), {"worker-1"})
+    assert abs(gap_to_central(without(day, 3), limits, outcome)) <= 2e-4
+    with pytest.raises(RunAborted, match="no worker"):
+        planned(SIX, NeighbourSettings(), cast=liars("infeasible", "worker-1", "worker-2"))
 
 
 def test_the_operator_runs_each_coordination(monkeypatch: pytest.MonkeyPatch) -> None:

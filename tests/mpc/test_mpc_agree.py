@@ -120,5 +120,6 @@ def test_the_folds_of_a_check_keep_their_error_bound(field: Any) -> None:
         while (width := _width(field, left)) * _OPENED[field.name] < left:
             assert 2 <= width <= 64
             degrees, left = degrees + 2 * (width - 1), -(-left // width)
+        assert 1 <= width <= 64
         worst = max(worst, degrees + 2 * width)  # The last fold has a random block more.
     assert 100 < worst < 2**9

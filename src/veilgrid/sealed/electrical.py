@@ -47,9 +47,6 @@ LOADING_MAX: Final = 16.0
 
 WIDE: Final = POWER_BITS + FACTOR_BITS
 
-_DROPPED: Final = FACTOR_BITS
-"""Places of wide numbers that verdicts leave out: no more than rounding has changed already."""
-
 VOLTAGE_MAX: Final = 2**40
 LOADED_MAX: Final = COMPARED_BOUND // 4
 """Bounds of squared voltages, scale 2**32, and of squared loadings, scale 2**64."""
@@ -447,8 +444,8 @@ def _limits(mpc: Mpc, register: Register, feeder: _Feeder, former: Words) -> Ste
     step = _subtract(feeder.voltage.reshape(-1, 2), former.reshape(-1, 2))
     settled = mpc.constant([rounded_steps(SETTLED_PU, POWER_BITS)]).data
     allowed = np.repeat(settled, len(step), axis=0)
-    asked += [_scale_all(_add(allowed, step)), _scale_all(_subtract(allowed, step))]
-    bits = np.array((yield from below_zero(mpc, asked, _DROPPED))).reshape(len(asked), len(flat))
+    asked += [_add(allowed, step), _subtract(allowed, step)]
+    bits = np.array((yield from below_zero(mpc, asked))).reshape(len(asked), len(flat))
     rows = list(bits)
     result: dict[str, Any] = {"low": [], "high": []}
     for name, limit in zip(("low", "high"), network, strict=True):
@@ -470,7 +467,7 @@ def _ratings(
     whole = np.concatenate([far.reshape(-1, 2), near.reshape(-1, 2)])
     steps = rounded_steps(1.0 + TOLERANCE_PU, 2 * POWER_BITS)
     ceiling = np.repeat(mpc.constant([steps]).data, len(whole), axis=0)
-    bits = yield from below_zero(mpc, [_subtract(ceiling, whole)], _DROPPED)
+    bits = yield from below_zero(mpc, [_subtract(ceiling, whole)])
     half, times = len(whole) // 2, register.interval_count
     places = sorted({place % half for place, bit in enumerate(bits) if bit})
     over = [[int(rated[place // times]), place % times] for place in places]

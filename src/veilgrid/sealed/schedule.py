@@ -137,7 +137,6 @@ class TaskSchedule:
         self.register = self._opening = self.register.tightened(INNER_PU)
         self._passes, self._residual = 0, math.inf
         self._changed_at: dict[int, int] = {}
-        self._joined_at = 0
         self._suspected = 0
         self._retry = Retry()
         self._claimed, self._fits = (0.0, 0.0), False
@@ -174,7 +173,9 @@ class TaskSchedule:
         New rows turn up early; plans are checked against all before they are accepted.
         """
         iteration = self.task.iteration
-        rarer = RARER if iteration > self._joined_at + QUIET_AFTER else 1
+        last, earlier = (self.bindings.get(iteration - 1 - back) for back in (0, QUIET_AFTER))
+        is_quiet = last is not None and earlier is not None and len(last.rows) == len(earlier.rows)
+        rarer = RARER if is_quiet else 1
         return Looks(
             voltages=iteration <= 2 or iteration % (rarer * VOLTAGES_INTERVAL) == 1,
             ratings=iteration % (rarer * RATINGS_INTERVAL) == 1,
@@ -360,7 +361,6 @@ class TaskSchedule:
         self.is_watched, self._residual = False, math.inf
         self.bindings.clear()
         self._changed_at.clear()
-        self._joined_at = 0
         self.registers.clear()
         self.state_tasks.clear()
         self.kept.clear()
@@ -374,8 +374,6 @@ class TaskSchedule:
         former, found = self.binding, msgspec.convert(result["binding"], Binding)
         changed = changes(former.active(), found.active())
         self._changed_at |= dict.fromkeys(changed, iteration)
-        if len(found.rows) > len(self.bindings.get(iteration - 1, former).rows):
-            self._joined_at = iteration
         self.bindings[iteration] = found
         self.hint = None
         self.registers[iteration], self.kept[iteration] = self.register, result["kept"]

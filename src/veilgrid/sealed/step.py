@@ -32,13 +32,10 @@ DROPPED_BITS: Final = 24
 """Of numbers of scale 2**62, when their signs are asked for: far below the tolerance of rows."""
 
 LOOKED_BOUND: Final = 2**72 - 2**50
-"""Of what is left to rows that are not in play: 1,024 per-unit; the AC check passes far less."""
+"""Of what a step finds left to rows that are not in play, 1,024 per-unit; plans get all bits."""
 
 LOOKED_DROPPED: Final = 38
 """Places of these that a step leaves out: what it misses by so little, a look at answers finds."""
-
-CHECKED_DROPPED: Final = 32
-"""The same for plans: less than what the certificate lets pass beyond the coordination."""
 
 UNMET_BITS: Final = 10
 """Binary places of amounts that open where no plan keeps the limits, per-unit."""
@@ -249,7 +246,6 @@ def limit_checks(
     work = Duals(mpc, plain, demand_p, demand_q)
     slacks, result = Slacks(work), work.unpriced(nothing)
     checks = slacks.not_in_play(result, list(range(register.interval_count)), looks)
-    signs = yield from _signs(mpc, checks, LOOKED_BOUND, CHECKED_DROPPED)
-    (wrong,) = yield from mpc.open_signs(signs)
+    wrong = yield from below_zero(mpc, checks.values, DROPPED_BITS)
     flagged = yield from _looked_into(mpc, slacks, result, checks.chosen(wrong))
     return [(number, interval) for _, interval, number, _ in flagged]
