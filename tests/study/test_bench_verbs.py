@@ -32,6 +32,12 @@ def test_what_grows_in_proportion_has_the_exponent_one(monkeypatch: pytest.Monke
     assert bench_growth(["plan"])[2]["exponent"] == pytest.approx(1.0)
 
 
+def test_the_memory_of_a_command_is_not_that_of_who_measures_it() -> None:
+    held = b"x" * 700_000_000
+    found = bench_verbs._measured(["run", "six-bus", "--scheme", "alone"])
+    assert found.megabytes < len(held) / 1e6
+
+
 def test_commands_are_really_run_and_their_faults_told() -> None:
     assert bench_verbs._measured(["run", "six-bus", "--scheme", "alone"]).megabytes > 10
     with pytest.raises(SetupError, match="no such folder"):

@@ -2,7 +2,6 @@
 
 import json
 import math
-import os
 import subprocess
 import sys
 import tempfile
@@ -29,6 +28,15 @@ GOAL: Final = 1.1
 SHORT_S: Final = 4.0
 REPEATS: Final = 5
 """A short command runs so often: it differs from the start by less than two of its runs do."""
+
+_STARTER: Final = """
+import resource, subprocess, sys
+code = subprocess.call(sys.argv[1:])
+used = resource.getrusage(resource.RUSAGE_CHILDREN)
+print(f"\\n{used.ru_utime + used.ru_stime} {used.ru_maxrss * 1024 / 1e6}")
+sys.exit(code)
+"""
+"""A small process in between: a child's largest size counts from that of who started it."""
 
 
 class Usage(NamedTuple):
@@ -137,14 +145,9 @@ def _typical(arguments: Sequence[str]) -> Usage:
 
 def _measured(arguments: Sequence[str]) -> Usage:
     """Run a command in a process of its own and return what it took."""
-    command = [sys.executable, "-m", "veilgrid", *arguments, "--json"]
-    with tempfile.TemporaryFile("w+") as told, tempfile.TemporaryFile("w+") as faults:
-        process = subprocess.Popen(command, stdout=told, stderr=faults)  # noqa: S603 - our own
-        _, status, used = os.wait4(process.pid, 0)
-        process.returncode = os.waitstatus_to_exitcode(status)
-        told.seek(0)
-        faults.seek(0)
-        answer = told.read()
-        if process.returncode not in (0, 1) or not answer or not json.loads(answer):
-            raise SetupError(f"veilgrid {arguments[0]} failed: {faults.read().strip()[-500:]}")
-    return Usage(used.ru_utime + used.ru_stime, used.ru_maxrss * 1024 / 1e6)
+    command = [sys.executable, "-c", _STARTER, sys.executable, "-m", "veilgrid", *arguments]
+    done = subprocess.run([*command, "--json"], capture_output=True, text=True, check=False)  # noqa: S603 - our own
+    answer, _, usage = done.stdout.rstrip().rpartition("\n")
+    if done.returncode not in (0, 1) or not answer.strip() or not json.loads(answer):
+        raise SetupError(f"veilgrid {arguments[0]} failed: {done.stderr.strip()[-500:]}")
+    return Usage(*map(float, usage.split()))
