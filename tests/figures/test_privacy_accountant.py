@@ -43,7 +43,7 @@ def test_epsilon_agrees_with_dp_accounting(
     sigma: float, sensitivity: int, count: int, delta: float
 ) -> None:
     """Too small an epsilon would be a broken promise, too large one wasted accuracy."""
-    pytest.importorskip("dp_accounting", reason="needs the extra veilgrid[privacy]")
+    pytest.importorskip("dp_accounting", reason="needs the extra veilgrid[dev]")
     from dp_accounting.pld import privacy_loss_distribution as peer
 
     theirs = peer.from_discrete_gaussian_mechanism(sigma, sensitivity=sensitivity)
@@ -53,7 +53,7 @@ def test_epsilon_agrees_with_dp_accounting(
 
 
 def test_mixed_releases_agree_with_dp_accounting() -> None:
-    pytest.importorskip("dp_accounting", reason="needs the extra veilgrid[privacy]")
+    pytest.importorskip("dp_accounting", reason="needs the extra veilgrid[dev]")
     from dp_accounting.pld import privacy_loss_distribution as peer
 
     parts = [(300.0, 20, 3), (51.0, 1, 30), (900.0, 77, 2)]

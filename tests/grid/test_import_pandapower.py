@@ -502,6 +502,21 @@ def test_a_file_that_is_not_there_gives_exit_code_2(tmp_path) -> None:
     assert "No such file" in result.stderr
 
 
+def test_voltages_that_contradict_each_other_are_told_in_pandapowers_words() -> None:
+    """It raises a warning's class for them."""
+    net = _net()
+    pp.create_gen(net, int(net.ext_grid.bus.iloc[0]), 0.1, vm_pu=1.09)
+    with pytest.raises(ScenarioError, match="cannot compute it: Voltage controlling elements"):
+        from_pandapower(net, CHOICES)
+
+
+def test_a_division_by_zero_in_pandapower_is_a_finding() -> None:
+    net = _net()
+    net.trafo["vk_percent"] = net.trafo["vkr_percent"] = 0.0
+    with pytest.raises(ScenarioError, match=r"cannot compute it: .*divide"):
+        from_pandapower(net, CHOICES)
+
+
 def test_what_pandapower_has_not_implemented_is_told_in_its_words() -> None:
     """Options that were stored in the net ask for it: a slack that xwards share."""
     net = _net()

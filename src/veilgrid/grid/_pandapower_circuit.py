@@ -155,7 +155,7 @@ def solved_circuit(net: Any, notes: Notes) -> Circuit | None:
         problem = "pandapower finds no power flow as the net stands"
         notes.remark("net", problem, "its loads may be more than the network can carry")
     except NET_FAULTS as error:
-        notes.fault("net", f"pandapower cannot compute it: {error or type(error).__name__}")
+        notes.fault("net", f"pandapower cannot compute it: {str(error) or type(error).__name__}")
         return None
     ppc, lookups = net._ppc, net._pd2ppc_lookups
     has_supply = ppc["bus"][:, 1] != OUT_OF_SERVICE
