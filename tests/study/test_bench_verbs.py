@@ -6,18 +6,21 @@ import pytest
 
 from veilgrid.errors import SetupError
 from veilgrid.study import bench_verbs
-from veilgrid.study.bench_verbs import Usage, bench_growth
+from veilgrid.study._usage import Usage, measured
+from veilgrid.study.bench_verbs import bench_growth
+
+ALONE = ["run", "six-bus", "--scheme", "alone"]
 
 
 def test_the_exponent_is_that_of_what_grows(monkeypatch: pytest.MonkeyPatch) -> None:
     """Three seconds to start, then with the power 1.5 of the input; memory in proportion."""
 
-    def cost(arguments: Sequence[str]) -> Usage:
+    def cost(arguments: Sequence[str], _: Sequence[str]) -> tuple[Usage, Usage]:
         size = int(arguments[1].rpartition("-")[2])
         grown = (size - 300) / 1000
-        return Usage(3.0 + grown**1.5, 200.0 + 50.0 * grown)
+        return Usage(3.0, 200.0), Usage(grown**1.5, 50.0 * grown)
 
-    monkeypatch.setattr(bench_verbs, "_measured", cost)
+    monkeypatch.setattr(bench_verbs, "measured", cost)
     rows = bench_growth(["market"], (1, 10, 100))
     assert [row["size"] for row in rows] == [1_000, 10_000, 100_000]
     assert rows[0]["exponent"] is None
@@ -28,17 +31,23 @@ def test_the_exponent_is_that_of_what_grows(monkeypatch: pytest.MonkeyPatch) -> 
 def test_what_grows_in_proportion_has_the_exponent_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """The start is timed on the usual day, whose sites are part of every larger one."""
     monkeypatch.setattr(bench_verbs, "_command", lambda _, size, __: [str(size)])
-    monkeypatch.setattr(bench_verbs, "_measured", lambda words: Usage(2 + int(words[0]) / 40, 300))
+    monkeypatch.setattr(
+        bench_verbs,
+        "measured",
+        lambda words, least: (Usage(3.5, 300), Usage((int(words[0]) - int(least[0])) / 40, 0)),
+    )
     assert bench_growth(["plan"])[2]["exponent"] == pytest.approx(1.0)
 
 
 def test_the_memory_of_a_command_is_not_that_of_who_measures_it() -> None:
     held = b"x" * 700_000_000
-    found = bench_verbs._measured(["run", "six-bus", "--scheme", "alone"])
+    found, _ = measured(ALONE, ALONE)
     assert found.megabytes < len(held) / 1e6
 
 
 def test_commands_are_really_run_and_their_faults_told() -> None:
-    assert bench_verbs._measured(["run", "six-bus", "--scheme", "alone"]).megabytes > 10
+    start, more = measured([*ALONE, "--seed", "1"], ALONE)
+    assert start.megabytes > 10
+    assert abs(more.seconds) < start.seconds / 2, "the same day once more is not another start"
     with pytest.raises(SetupError, match="no such folder"):
-        bench_verbs._measured(["run", "nowhere"])
+        measured(["run", "nowhere"], ALONE)

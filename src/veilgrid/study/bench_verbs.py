@@ -1,19 +1,16 @@
 """How processor time and memory of plans, aggregates, capacity and market grow with their input."""
 
-import json
 import math
-import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from statistics import median
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.errors import SetupError
 from veilgrid.grid.folders import open_scenario, save_scenario
+from veilgrid.study._usage import Usage, measured
 from veilgrid.study.bench_dispatch import copies
 
 FACTORS: Final = (1, 10, 100)
@@ -25,25 +22,8 @@ USUAL: Final = {"plan": 60, "aggregate": 10_000, "capacity": 10_000, "market": 1
 GOAL: Final = 1.1
 """Largest exponent of growth: 1 is in proportion."""
 
-SHORT_S: Final = 4.0
-REPEATS: Final = 5
-"""A short command runs so often: it differs from the start by less than two of its runs do."""
-
-_STARTER: Final = """
-import resource, subprocess, sys
-code = subprocess.call(sys.argv[1:])
-used = resource.getrusage(resource.RUSAGE_CHILDREN)
-print(f"\\n{used.ru_utime + used.ru_stime} {used.ru_maxrss * 1024 / 1e6}")
-sys.exit(code)
-"""
-"""A small process in between: a child's largest size counts from that of who started it."""
-
-
-class Usage(NamedTuple):
-    """What a command took: seconds of processor time, largest resident size in megabytes."""
-
-    seconds: float
-    megabytes: float
+REPEATED_S: Final = 30.0
+"""Seconds of processor time for which a command is run again and again; medians count."""
 
 
 def bench_growth(
@@ -66,36 +46,33 @@ def bench_growth(
         home = Path(folder)
         for kind in kinds:
             least = _command(kind, _least(kind), home)
-            _measured(least)  # It may compile kernels.
-            start = _typical(least)
+            measured(least, least)  # It may compile kernels.
             before: tuple[int, Usage] | None = None
             for factor in factors:
                 size = USUAL[kind] * factor
-                cost = _typical(_command(kind, size, home))
+                start, more = _typical(_command(kind, size, home), least)
                 row = {
                     "what": f"{kind}, {size:,}",
                     "kind": kind,
                     "size": size,
-                    "processor_seconds": cost.seconds,
-                    "memory_mb": cost.megabytes,
+                    "processor_seconds": start.seconds + more.seconds,
+                    "memory_mb": start.megabytes + more.megabytes,
                     "exponent": None,
                     "memory_exponent": None,
                 }
                 if before is not None and before[0] > _least(kind):
                     times = (size - _least(kind)) / (before[0] - _least(kind))
                     for key, place in (("exponent", 0), ("memory_exponent", 1)):
-                        row[key] = _exponent(before[1][place], cost[place], start[place], times)
+                        row[key] = _exponent(before[1][place], more[place], start[place], times)
                 rows.append(row)
-                before = size, cost
-                told(f"{row['what']}: {cost.seconds:.1f} s of processor time")
+                before = size, more
+                told(f"{row['what']}: {row['processor_seconds']:.1f} s of processor time")
     return rows
 
 
 def _exponent(small: float, large: float, start: float, times: float) -> float | None:
-    """Return the exponent of growth; None where the smaller one is hardly more than the start."""
-    if small - start < 0.1 * start:
-        return None
-    return math.log((large - start) / (small - start), times)
+    """Return the exponent of growth; None where the smaller input adds little to the start."""
+    return None if small < 0.1 * start else math.log(large / small, times)
 
 
 def _least(kind: str) -> int:
@@ -135,19 +112,10 @@ def _lines(kind: str, size: int) -> Iterator[str]:
             yield f"p{row},{'buy' if buys else 'sell'},{price},{amount}"
 
 
-def _typical(arguments: Sequence[str]) -> Usage:
-    """Return what a command takes; of a short one the median of several runs."""
-    runs = [_measured(arguments)]
-    if runs[0].seconds < SHORT_S:
-        runs += [_measured(arguments) for _ in range(REPEATS - 1)]
-    return Usage(median(run.seconds for run in runs), median(run.megabytes for run in runs))
-
-
-def _measured(arguments: Sequence[str]) -> Usage:
-    """Run a command in a process of its own and return what it took."""
-    command = [sys.executable, "-c", _STARTER, sys.executable, "-m", "veilgrid", *arguments]
-    done = subprocess.run([*command, "--json"], capture_output=True, text=True, check=False)  # noqa: S603 - our own
-    answer, _, usage = done.stdout.rstrip().rpartition("\n")
-    if done.returncode not in (0, 1) or not answer.strip() or not json.loads(answer):
-        raise SetupError(f"veilgrid {arguments[0]} failed: {done.stderr.strip()[-500:]}")
-    return Usage(*map(float, usage.split()))
+def _typical(arguments: Sequence[str], least: Sequence[str]) -> tuple[Usage, Usage]:
+    """Return what the least input takes, and what that of a command takes more."""
+    runs = [measured(arguments, least)]
+    while sum(start.seconds + more.seconds for start, more in runs) < REPEATED_S:
+        runs.append(measured(arguments, least))
+    start, more = (Usage(*map(median, zip(*one, strict=True))) for one in zip(*runs, strict=True))
+    return start, more
