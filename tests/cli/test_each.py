@@ -3,6 +3,8 @@
 import shutil
 from pathlib import Path
 
+import dask.dataframe as dd
+import duckdb
 import pandas as pd
 import pytest
 from command import call, parsed
@@ -47,6 +49,11 @@ def test_feeders_are_planned_side_by_side_as_by_themselves(
     devices = pd.read_parquet(out / "devices.parquet")
     assert sorted(devices["feeder"].unique()) == ["north", "south"]
     assert str(devices["start"].dt.tz) == "UTC"
+    for table in out.glob("*.parquet"):
+        rows = pd.read_parquet(table).groupby("feeder").size().to_dict()
+        query = "SELECT feeder, count(*) FROM read_parquet(?) GROUP BY feeder"
+        assert dict(duckdb.execute(query, [f"{table}/*.parquet"]).fetchall()) == rows
+        assert dd.read_parquet(table).compute().groupby("feeder").size().to_dict() == rows
     page = (out / "report.html").read_text(encoding="utf-8")
     for title in ("Which feeders save most", "Which limits bind", "Which days have no plan"):
         assert title in page
