@@ -8,6 +8,7 @@ values in place of results, it applies the check's combination to those.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import reduce
 
 import numpy as np
 
@@ -29,6 +30,10 @@ class Replayed:
 
     def known(self, field: Field, members: Members, vector: Words) -> Words:  # noqa: ARG002
         return field.zeros(vector.shape[0])
+
+    def with_known(self, shares: Words, known: Sequence[Words]) -> Words:
+        """Add what the own set knows, if there is one: it is its own summand."""
+        return reduce(PRIME_FIELD.add, map(PRIME_FIELD.from_words, (shares, *known)))
 
     def known_octal(self, members: Members, planes: Words) -> Words:  # noqa: ARG002
         return np.zeros((*planes.shape, 3), np.uint64)

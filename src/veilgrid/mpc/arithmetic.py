@@ -3,7 +3,7 @@
 :class:`~veilgrid.mpc.engine.Engine` offers it, with the circuits and checks that are built on it.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
 
 import numpy as np
@@ -37,6 +37,7 @@ class ShareSource(Protocol):
     sets: list[tuple[int, ...]]
 
     def known(self, field: Field, members: tuple[int, ...], vector: Words) -> Words: ...
+    def with_known(self, shares: Words, known: Sequence[Words]) -> Words: ...
     def known_octal(self, members: tuple[int, ...], planes: Words) -> Words: ...
     def known_elements(self, members: tuple[int, ...], elements: Words) -> Words: ...
     def constant(self, vector: Words) -> Words: ...

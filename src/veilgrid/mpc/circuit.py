@@ -100,13 +100,10 @@ def _opened(engine: Arithmetic, x: Shares, extra: int, top: np.uint64) -> Steps[
     """
     source, count = engine.source, len(x)
     masks: dict[tuple[int, ...], Words] = {}
-    total = x.data
     for members in source.sets:
-        raw = source.raw(members, 2 * count).reshape(count, 2).copy()
-        raw[:, 1] &= top
-        masks[members] = raw
-        total = PRIME_FIELD.add(total, source.known(PRIME_FIELD, members, raw))
-    revealed = yield from engine.reveal(total)
+        masks[members] = source.raw(members, 2 * count).reshape(count, 2).copy()
+        masks[members][:, 1] &= top
+    revealed = yield from engine.reveal(source.with_known(x.data, list(masks.values())))
     everyone = _all_sets(engine)
     more = np.repeat(encode([extra]), count, axis=0)
     opened = PRIME_FIELD.from_words(PRIME_FIELD.add(revealed, more))

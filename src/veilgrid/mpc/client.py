@@ -16,7 +16,7 @@ import numpy.typing as npt
 from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, PublicKey, SealedBox
 
-from veilgrid.mpc._points import key_sets
+from veilgrid.mpc._points import constants, key_sets
 from veilgrid.mpc.field import (
     PRIME_FIELD,
     Words,
@@ -135,11 +135,11 @@ class Seeds:
 
     def words(self, count: int, purpose: bytes = b"") -> Words:
         """Return what all of them stand for together: ``count`` uniform elements a purpose."""
-        total = PRIME_FIELD.zeros(count)
-        for members, seed in self._by_set().items():
-            words = client_words(seed, members, 2 * count, purpose)
-            total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(words))
-        return total
+        parts = [
+            client_words(seed, one, 2 * count, purpose) for one, seed in self._by_set().items()
+        ]
+        ones = constants(PRIME_FIELD, (1,) * len(parts))
+        return PRIME_FIELD.combine(ones, np.array(parts).reshape(len(parts), count, 2))
 
     def _by_set(self) -> dict[Members, bytes]:
         octets, sets = self.octets.reveal_to("own message"), key_sets(self.n, self.degree)

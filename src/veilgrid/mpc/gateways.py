@@ -19,7 +19,7 @@ from veilgrid.mpc._round import Steps
 from veilgrid.mpc.bulk import Blockwise, Mask, Told, untold
 from veilgrid.mpc.client import Enrolled, Mailbox
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field import PRIME_FIELD, Words, words_of
+from veilgrid.mpc.field import Words, words_of
 from veilgrid.mpc.intake import agree_on_submissions
 from veilgrid.mpc.layout import Integers, Layout
 from veilgrid.mpc.message import Submission
@@ -159,9 +159,5 @@ class GatewayMailbox(Mailbox):
         correction = words_of(self.received[gateway].submission.correction)
         padding = np.zeros(2 * len(self.rows[gateway]), np.uint64)
         words = np.concatenate([correction, padding])
-        total = mpc.source.constant(PRIME_FIELD.from_words(words))
-        for members in mpc.source.sets:
-            drawn = mpc.source.client_words(gateway, members, words.size)
-            part = mpc.source.known(PRIME_FIELD, members, PRIME_FIELD.from_words(drawn))
-            total = PRIME_FIELD.add(total, part)
-        return total
+        drawn = [mpc.source.client_words(gateway, one, words.size) for one in mpc.source.sets]
+        return mpc.source.with_known(mpc.source.constant(words), drawn)

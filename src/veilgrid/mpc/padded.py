@@ -72,14 +72,12 @@ def padded(
     source = mpc.source
     for client in clients:
         source.learn(client, mailbox.received[client].seeds)
-    for members in source.sets:
-        words = [
-            source.client_words(client, members, data.size, purpose)
-            for client, data in zip(clients, own, strict=True)
-        ]
-        pads = PRIME_FIELD.from_words(np.concatenate(words))
-        total = PRIME_FIELD.add(total, source.known(PRIME_FIELD, members, pads))
-    return total
+    sizes = [(client, data.size) for client, data in zip(clients, own, strict=True)]
+    pads = [
+        np.concatenate([source.client_words(name, members, size, purpose) for name, size in sizes])
+        for members in source.sets
+    ]
+    return source.with_known(total, pads)
 
 
 def carried(mpc: Engine, data: Words, purpose: bytes) -> Words:
@@ -88,10 +86,8 @@ def carried(mpc: Engine, data: Words, purpose: bytes) -> Words:
     What opens like this a later session under the same keys takes up with :func:`taken_up`. Pads
     for one ``purpose`` must hide one thing only.
     """
-    for members in mpc.source.sets:
-        pads = PRIME_FIELD.from_words(mpc.source.lasting_words(members, data.size, purpose))
-        data = PRIME_FIELD.add(data, mpc.source.known(PRIME_FIELD, members, pads))
-    return data
+    pads = [mpc.source.lasting_words(members, data.size, purpose) for members in mpc.source.sets]
+    return mpc.source.with_known(data, pads)
 
 
 def taken_up(mpc: Engine, opened: bytes, purpose: bytes) -> Words:

@@ -6,7 +6,7 @@ others is unknown to it.
 """
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Final
 
@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from veilgrid.errors import invariant
 from veilgrid.mpc import _binary
 from veilgrid.mpc._points import constants, key_sets, octal_spike, spike, spikes
-from veilgrid.mpc.field import Field, Words
+from veilgrid.mpc.field import PRIME_FIELD, Field, Words
 
 Members = tuple[int, ...]
 
@@ -122,6 +122,11 @@ class Keyring:
         factor = constants(field, (spike(field, self.n, members, self.me),))
         return field.scale(factor, vector)
 
+    def with_known(self, shares: Words, known: Sequence[Words]) -> Words:
+        """Add shares of what each own set knows, in the prime field; all may be any words."""
+        blocks = np.array([one.reshape(-1, 2) for one in (shares, *known)])
+        return PRIME_FIELD.combine(_beside_one(self.n, self.degree, self.me), blocks)
+
     def known_octal(self, members: Members, planes: Words) -> Words:
         """Return this party's bit-sliced share of packed bits that exactly ``members`` know."""
         out = np.zeros((*planes.shape, 3), np.uint64)
@@ -192,6 +197,11 @@ def _next_of(streams: Mapping[Members, Stream], count: int) -> Words:
     for row, stream in zip(out, streams.values(), strict=True):
         stream.fill(row)
     return out
+
+
+@cache
+def _beside_one(n: int, degree: int, me: int) -> Words:
+    return np.concatenate([PRIME_FIELD.vector([1]), spikes(PRIME_FIELD, n, degree, me)])
 
 
 @cache

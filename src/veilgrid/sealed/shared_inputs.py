@@ -59,11 +59,13 @@ def _vectors(
     for name in names:
         source.learn(name, mailbox.received[name].seeds)
         parts[name] = words_of(mailbox.received[name].submission.correction)[:end]
-    total = source.constant(PRIME_FIELD.from_words(np.concatenate(list(parts.values()))))
-    for members in source.sets:
-        words = [source.client_words(name, members, one.size) for name, one in parts.items()]
-        drawn = PRIME_FIELD.from_words(np.concatenate(words))
-        total = PRIME_FIELD.add(total, source.known(PRIME_FIELD, members, drawn))
+    drawn = [
+        np.concatenate(
+            [source.client_words(name, members, one.size) for name, one in parts.items()]
+        )
+        for members in source.sets
+    ]
+    total = source.with_known(source.constant(np.concatenate(list(parts.values()))), drawn)
     ends = [0, *accumulate(one.size // 2 for one in parts.values())]
     return [mpc.wrap(total[first:last], bound) for first, last in pairwise(ends)]
 
