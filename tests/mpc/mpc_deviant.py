@@ -15,7 +15,7 @@ import numpy as np
 from nacl.public import PublicKey, SealedBox
 
 from veilgrid.machine import Effect, Event, NodeId, Send
-from veilgrid.mpc import _relay
+from veilgrid.mpc import NextStage, Program, _relay
 from veilgrid.mpc._accusation import Recomputed
 from veilgrid.mpc._replay import ReplayEngine
 from veilgrid.mpc.field import PRIME_FIELD, encode
@@ -375,15 +375,18 @@ def computes(deviant: Deviant) -> Change:
     rng, party = deviant.rng, deviant.party
     how = rng.choice(list(TAMPERED))
     call, is_open = rng.randrange(6), rng.random() < 0.5
-    usual = party.program
 
-    def program(mpc: Any) -> Any:
-        if is_open or not isinstance(mpc, ReplayEngine):
-            deviant.note(f"computes: {how}, call {call}{', admits it' if is_open else ''}")
-            TAMPERED[how](mpc, call, random.Random(call))
-        return usual(mpc)
+    def tampered(usual: Program) -> Program:
+        def program(mpc: Any) -> Any:
+            if is_open or not isinstance(mpc, ReplayEngine):
+                deviant.note(f"computes: {how}, call {call}{', admits it' if is_open else ''}")
+                TAMPERED[how](mpc, call, random.Random(call))
+            found = yield from usual(mpc)
+            return NextStage(tampered(found.program)) if isinstance(found, NextStage) else found
 
-    party.program = program
+        return program
+
+    party.program = tampered(party.program)
     return lambda effect: [effect]
 
 

@@ -58,6 +58,16 @@ def compare(mpc: Engine, x: Shares) -> Steps[list[int]]:
     return (yield from mpc.open(below))
 
 
+def stocked(mpc: Engine, x: Shares) -> Steps[list[int]]:
+    yield from mpc.stock_up(64, 2)
+    eighth = yield from mpc.truncate_bounded(x, 3)
+    return (yield from mpc.open(concatenate([eighth, (yield from mpc.is_negative(x))])))
+
+
+def any_negative(mpc: Engine, x: Shares) -> Steps[list[int]]:
+    return [int((yield from mpc.is_any_negative((x, 0))))]
+
+
 def ordered(mpc: Engine, x: Shares) -> Steps[list[int]]:
     rising = yield from sort(mpc, x)
     return (yield from mpc.open(rising))
@@ -68,6 +78,18 @@ def shuffled(mpc: Engine, x: Shares) -> Steps[list[int]]:
     return (yield from mpc.open(rising))
 
 
+ROUNDS = {
+    product: 10,
+    linear: 2,
+    compare: 26,
+    ordered: 26,
+    shuffled: 28,
+    stocked: 44,
+    any_negative: 16,
+}
+"""About how many rounds each takes; deviations are drawn within."""
+
+
 def right_answer(function: Function, values: list[int]) -> list[int]:
     if function is product:
         return [*(v * v for v in values), sum(v**3 for v in values)]
@@ -75,6 +97,10 @@ def right_answer(function: Function, values: list[int]) -> list[int]:
         return [3 * values[0] - 5 * values[1]]
     if function is compare:
         return [int(v < 0) for v in values]
+    if function is stocked:
+        return [*(v >> 3 for v in values), *(int(v < 0) for v in values)]
+    if function is any_negative:
+        return [int(min(values) < 0)]
     return sorted(values)
 
 
@@ -229,10 +255,7 @@ def campaign(trials: int, first_seed: int = 0) -> Counter[tuple[str, str]]:
         rng = random.Random(seed)
         # Most trials take the cheapest functions and sizes; every one of them appears.
         n, degree = SIZES[rng.choices(range(5), (60, 20, 12, 5, 3))[0]]
-        function, round_max = rng.choices(
-            ((product, 10), (linear, 2), (compare, 26), (ordered, 26), (shuffled, 28)),
-            (73, 20, 5, 1, 1),
-        )[0]
+        function, round_max = rng.choices(list(ROUNDS.items()), (70, 20, 5, 1, 1, 1, 2))[0]
         outcome = trial(seed, n, degree, function, round_max)
         if outcome == "WRONG":
             raise AssertionError(f"wrong output accepted: {seed=} {n=} {degree=} {function=}")

@@ -36,6 +36,7 @@ from mpc_deviant import Deviant
 from nacl.public import PrivateKey, SealedBox
 
 from veilgrid.machine import START, Decide, NodeId, Received, Send, SetTimer, TimerFired
+from veilgrid.mpc import NextStage
 from veilgrid.mpc import client as client_module
 from veilgrid.mpc import engine as engine_module
 from veilgrid.mpc._shares import concatenate
@@ -43,6 +44,7 @@ from veilgrid.mpc.bulk import BulkMailbox, bulk_intake
 from veilgrid.mpc.client import Enrolled, Mailbox, submit
 from veilgrid.mpc.layout import Layout, Number
 from veilgrid.mpc.message import Aborted, Finished, Submission
+from veilgrid.mpc.padded import handed_over
 from veilgrid.mpc.party import Party
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import canonical
@@ -110,17 +112,43 @@ def clients(mpc: Any, mailbox: Mailbox | None) -> Any:
     return [batch.clients, *opened]
 
 
+def staged(mpc: Any, _: Mailbox | None) -> Any:
+    x = yield from mpc.multiply(mpc.constant([3, -2]), mpc.constant([5, 7]))
+    taken = yield from handed_over(mpc, [x], b"first")
+
+    def square(later: Any) -> Any:
+        (own,) = taken(later)
+        return (yield from later.open((yield from later.multiply(own, own))))
+
+    return NextStage(square)
+
+
+def stocked(mpc: Any, _: Mailbox | None) -> Any:
+    yield from mpc.stock_up(64, 2)
+
+    def signs(later: Any) -> Any:
+        below = yield from later.is_negative(later.constant([3, -3]))
+        return (yield from later.open_negative(-below))
+
+    return NextStage(signs)
+
+
 RIGHT: dict[Callable[..., Any], list[Any]] = {
     linear: [5, 7],
     product: [225, 196],
     inner: [816 * 2 * k for k in range(9)],
     compare: [0, 1],
+    staged: [225, 196],
+    stocked: [0, 1],
     clients: [["ada", "bob"], 42, 19 * 19 + 23 * 23],
 }
-ROUNDS = {linear: 5, product: 13, inner: 20, compare: 28, clients: 20}
+ROUNDS = {linear: 5, product: 13, inner: 20, compare: 28, clients: 20, staged: 18, stocked: 42}
 """About how many rounds each takes; deviations are drawn within."""
 
 WORK = ((linear, 24), (product, 58), (inner, 8), (clients, 9), (compare, 1))
+IN_STAGES = {60: staged, 61: staged, 62: staged, 63: stocked}
+"""By the rest of the seed, so that the other seeds play what they always have."""
+
 SIZES = ((3, 1), (4, 1), (5, 2), (6, 2), (7, 3))
 BEYOND_HALF = ((4, 2), (5, 3), (6, 3), (7, 4))
 
@@ -142,11 +170,12 @@ def case_of(seed: int) -> Case:
     """Draw a trial; most take the smallest committee, every kind appears."""
     rng = random.Random(seed)
     function = rng.choices([one for one, _ in WORK], [weight for _, weight in WORK])[0]
+    function = IN_STAGES.get(seed % 64, function)
     if function is linear and rng.random() < 0.4:
         n, degree = rng.choices(BEYOND_HALF, (60, 30, 5, 5))[0]
         corrupt_max = min(degree, n - degree - 1)
     else:
-        few = (86, 6, 6, 1, 1) if function is not compare else (90, 5, 5, 0, 0)
+        few = (86, 6, 6, 1, 1) if function not in (compare, stocked) else (90, 5, 5, 0, 0)
         n, degree = rng.choices(SIZES, few)[0]
         corrupt_max = degree
     corrupt = frozenset(rng.sample(range(1, n + 1), rng.randint(1, corrupt_max)))

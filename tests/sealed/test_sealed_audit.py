@@ -205,9 +205,9 @@ class Leaky:
 
 def test_short_masks_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
     """A comparison whose mask is too short opens the number that it compares."""
-    split, masks = circuit._split, prepared._draw
+    split, masks = circuit._split, prepared.draw
     monkeypatch.setattr(circuit, "_split", lambda engine, *rest: split(Leaky(engine), *rest))
-    monkeypatch.setattr(prepared, "_draw", lambda engine, *rest: masks(Leaky(engine), *rest))
+    monkeypatch.setattr(prepared, "draw", lambda engine, *rest: masks(Leaky(engine), *rest))
     draw = SeededRandomness(6)
     views = [record(one, LIMITS, draw) for one in (DAY, OTHER)]
     heard = [one.parties[0].hidden() for one in views]

@@ -41,7 +41,7 @@ def honest() -> Ended:
     return run_day(DAY, LIMITS)
 
 
-@pytest.mark.parametrize(("at", "is_idle"), [(12, True), (1500, True), (4000, False)])
+@pytest.mark.parametrize(("at", "is_idle"), [(12, True), (1500, True), (2950, False)])
 def test_a_party_that_comes_back_goes_on_with_the_committed_bids(
     at: int, is_idle: bool, honest: Ended
 ) -> None:
@@ -61,7 +61,7 @@ def test_a_party_that_comes_back_goes_on_with_the_committed_bids(
     expected = honest.public["certificate"]["cost"]
     assert found.public["certificate"]["cost"] == pytest.approx(expected, rel=2e-4)
     assert all(len(said) == 1 for said in world.said.values())
-    if at == 4000:  # Its first attempt was all but over: the second goes on from its states.
+    if at == 2950:  # Its first attempt was all but over: the second goes on from its states.
         assert found.public["iterations"] < honest.public["iterations"]
     kinds = [type(record) for record in world.journals[VICTIM]]
     assert kinds.count(Began) == 2
@@ -154,7 +154,7 @@ def lose_sites(world: World, *, is_idle: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("at", "is_idle"), [(20, False), (30, True), (1500, True), (2500, False), (3500, False)]
+    ("at", "is_idle"), [(20, False), (30, True), (1500, True), (1850, False), (3500, False)]
 )
 def test_sites_that_start_again_take_part_in_another_attempt(
     at: int, is_idle: bool, honest: Ended
@@ -196,7 +196,7 @@ def test_a_process_that_starts_again_and_again_does_not_stop_the_others() -> Non
 
 def test_sites_and_a_party_that_are_lost_together_come_back_together(honest: Ended) -> None:
     world = World(12)
-    world.run(until=2000)
+    world.run(until=1550)
     party = world.kill(VICTIM)
     lose_sites(world, is_idle=True)
     world.restart(party)
@@ -232,7 +232,7 @@ def test_all_that_are_lost_at_once_go_on_in_one_more_attempt(at: int, honest: En
 
 def test_a_party_that_stays_away_is_named_although_sites_were_lost_too() -> None:
     world = World(13)
-    world.run(until=2000)
+    world.run(until=1550)
     world.kill(VICTIM)
     lose_sites(world, is_idle=False)
     world.run()

@@ -74,6 +74,15 @@ def test_a_party_that_bends_a_price_or_a_payment_is_named(
     assert ended.stopped[SITES].culprits == [LIAR]
 
 
+@pytest.mark.parametrize("place", [2, 4, 6])
+def test_a_party_that_bends_a_comparison_from_an_earlier_tasks_stock_is_named(
+    monkeypatch: pytest.MonkeyPatch, honest: Ended, place: int
+) -> None:
+    task = [one.task for one in notices(honest) if one.own][-2]
+    assert max(one.round for one in said_in(honest)[task]) == 7, "a last step has openings alone"
+    assert with_deviant(monkeypatch, task, place).stopped[SITES].culprits == [LIAR]
+
+
 def test_a_dispute_shows_no_key_and_no_seed(monkeypatch: pytest.MonkeyPatch) -> None:
     """A party that lies and denies it is at odds with one other; nobody gets their keys to see."""
     day = small(2).day()

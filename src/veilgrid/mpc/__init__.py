@@ -2,7 +2,7 @@
 
 from veilgrid.mpc._round import Steps, together
 from veilgrid.mpc._shares import Shares, concatenate, public_matrix
-from veilgrid.mpc._state import Program
+from veilgrid.mpc._state import NextStage, Program
 from veilgrid.mpc.client import Enrolled, Mailbox, submit
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.message import Aborted, Finished, Message, Submission
@@ -27,6 +27,7 @@ __all__ = [
     "Mailbox",
     "Message",
     "Mpc",
+    "NextStage",
     "Party",
     "Plain",
     "Program",

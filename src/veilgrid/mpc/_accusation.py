@@ -73,7 +73,7 @@ PUBLIC: Final = -1
 def _record(party: Side) -> Transcript | None:
     """Return the rounds of the function up to the failing one, with what kings heard."""
     state, last = party.state, failing_round(party)
-    if state.first < 0 or last < state.first or state.rounds[last].incoming is None:
+    if state.stage is None or last < state.first or state.rounds[last].incoming is None:
         return None
     to_kings = _king_words(party)
     rounds = []
@@ -85,7 +85,7 @@ def _record(party: Side) -> Transcript | None:
                 return None
             incoming = [Incoming(one.shared, columns[i]) for i, one in enumerate(incoming)]
         rounds.append(incoming)
-    return Transcript(rounds, state.heads[state.first : last + 1])
+    return Transcript(state.stage, state.stock, rounds, state.heads[state.first : last + 1])
 
 
 def _king_words(party: Side) -> dict[int, list[Words]]:
@@ -98,7 +98,7 @@ def _king_words(party: Side) -> dict[int, list[Words]]:
     }
     out: dict[int, list[Words]] = {}
     for number, record in enumerate(state.rounds):
-        if record.incoming is None:
+        if record.incoming is None or number < state.first:
             continue
         size = state.spoken[number].private_length
         if number == 0 or size == 0:
@@ -156,13 +156,13 @@ def _summand(
     party: Side, record: Transcript, group: int, parts: list[bytes], seeds: Mapping[str, bytes]
 ) -> Words:
     members = groups_of(party.n, party.degree)[group]
-    key = key_of(members, parts)
+    key, session = key_of(members, parts), party.keyring.session
     source: Replayed
     if group < _set_count(party):
-        source = SetSummand(party.n, party.degree, members, key, party.session, seeds)
+        source = SetSummand(party.n, party.degree, members, key, session, seeds)
     else:
-        source = PairZeros(party.n, party.degree, members, key, party.session)
-    return replay(party.program, source, record)
+        source = PairZeros(party.n, party.degree, members, key, session)
+    return replay(source, record)
 
 
 def _set_count(party: Side) -> int:
@@ -252,7 +252,7 @@ def _liars(party: Side) -> tuple[set[int], set[int]]:
 def _deviating(party: Side, record: Transcript) -> set[int]:
     """Return whose messages differ from what the undisputed summands give."""
     true = {group: next(iter(claims.values())) for group, claims in _claims(party).items()}
-    public = replay(party.program, PublicWords(party.n, party.degree), record)
+    public = replay(PublicWords(party.n, party.degree), record)
     true[PUBLIC] = _relevant(party, 0, public)
     return _wrong_shares(party, true) or _wrong_products(party, record, true)
 
@@ -317,7 +317,7 @@ def _wrong_products(party: Side, record: Transcript, true: Mapping[int, Words]) 
         for number in range(1, party.n + 1):
             share = _share(party, field, true, at, size, number)
             product, z = both_sides(field, field.from_words(share))
-            told = replay(party.program, Summands(party.n, party.degree, number), record)
+            told = replay(Summands(party.n, party.degree, number), record)
             w = _number(field, _cut(section, told, party.number)[-words:])
             mask = field.minus(e, z)
             weight = weights(field, party.n)[number - 1]

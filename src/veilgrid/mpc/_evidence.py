@@ -149,11 +149,11 @@ def _misshapen(party: Side) -> set[int]:
 
 
 def _forgetful(party: Side, failing: int) -> set[int]:
-    """Return which kings cannot show what they must have heard to come so far."""
+    """Return which kings cannot show what they must have heard to come so far in this stage."""
     rounds = {
         number
         for number, spoken in enumerate(party.state.spoken[:failing])
-        if number > 0 and spoken.private_length
+        if number >= max(party.state.first, 1) and spoken.private_length
     }
     shown = {(number, sender, king) for number, sender, king, _ in private_words(party)}
     everyone = range(1, party.n + 1)

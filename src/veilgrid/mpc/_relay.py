@@ -66,7 +66,7 @@ def asks(party: Side, missing: tuple[int, ...]) -> list[Effect]:
 def on_ask(party: Side, messenger: NodeId, ask: AskAgain) -> list[Effect]:
     """Tell again what was said, by oneself or by another; carry on what is for another."""
     state, asker = party.state, ask.asker
-    if ask.session != party.session or not 0 <= ask.round <= state.round:
+    if ask.session != party.session or not state.kept_from <= ask.round <= state.round:
         return []
     if not (1 <= asker <= party.n and 1 <= ask.sender <= party.n) or asker == party.number:
         return []

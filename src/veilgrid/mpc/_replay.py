@@ -19,6 +19,7 @@ from veilgrid.mpc.arithmetic import CheckFailed
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field import PRIME_FIELD, Field, Words
 from veilgrid.mpc.prss import Members, Stream, client_words, lasting_words
+from veilgrid.mpc.stock import Stock
 
 
 class Replayed:
@@ -60,7 +61,7 @@ class Replayed:
     def octal_zero(self, count: int) -> Words:
         return np.zeros((count, 3), np.uint64)
 
-    def lasting_words(self, members: Members, count: int, purpose: bytes) -> Words:  # noqa: ARG002
+    def lasting_words(self, members: Members, count: int, purpose: bytes, first: int = 0) -> Words:  # noqa: ARG002
         return np.zeros(count, np.uint64)
 
     def client_words(
@@ -118,8 +119,8 @@ class SetSummand(Replayed):
     def octal_random(self, count: int) -> Words:
         return self._stream.words(3 * count).reshape(count, 3)
 
-    def lasting_words(self, members: Members, count: int, purpose: bytes) -> Words:
-        return lasting_words(self._key, members, count, purpose)
+    def lasting_words(self, members: Members, count: int, purpose: bytes, first: int = 0) -> Words:
+        return lasting_words(self._key, members, count, purpose, first)
 
     def client_words(
         self, client: str, members: Members, count: int, purpose: bytes = b""
@@ -238,21 +239,26 @@ class Transcript:
 
     Attributes
     ----------
+    program, stock
+        Of the stage, when it began.
     rounds
         What each party said; the last one is the round in which a check failed.
     heads
         Digest of all that was said before each round.
     """
 
+    program: Program
+    stock: Stock
     rounds: list[list[Incoming]]
     heads: list[bytes]
 
 
-def replay(program: Program, source: Replayed, record: Transcript) -> Words:
+def replay(source: Replayed, record: Transcript) -> Words:
     """Return what a party with this source would have said to all in the last recorded round."""
     at = 0
     engine = ReplayEngine(source, lambda: record.heads[at])
-    steps = program(engine)
+    engine.stock = record.stock
+    steps = record.program(engine)
     try:
         spoken = next(steps)
         for incoming in record.rounds[:-1]:

@@ -20,10 +20,22 @@ from veilgrid.mpc.message import (
     SealingAccusation,
 )
 from veilgrid.mpc.prss import Keyring
+from veilgrid.mpc.stock import NO_STOCK, Stock
 from veilgrid.secret import Randomness, Secret
 
 Program = Callable[[Engine], Steps[Any]]
 """What is computed: a function of the engine."""
+
+
+@dataclass(frozen=True, slots=True)
+class NextStage:
+    """What a program returns that goes on with another, which has nothing of it but public numbers.
+
+    No dispute reaches back beyond it, so what was said before need not be kept [mpc 8.5]. The last
+    thing that the program does is to open: :func:`veilgrid.mpc.padded.handed_over`.
+    """
+
+    program: Program
 
 
 @dataclass(slots=True)
@@ -75,12 +87,23 @@ class RoundRecord:
 
 @dataclass(slots=True, weakref_slot=True)
 class PartyState:
-    """What changes while a party runs."""
+    """What changes while a party runs.
+
+    Attributes
+    ----------
+    stage, first, stock
+        The program that runs, its first round, and the stock that it began with.
+    kept_from
+        Of earlier rounds only digests and signatures are left.
+    """
 
     steps: Steps[Any] | None = None
     engine: Engine | None = None
     keyring: Keyring | None = None
+    stage: Program | None = None
     first: int = -1
+    stock: Stock = NO_STOCK
+    kept_from: int = 0
     heads: list[bytes] = field(default_factory=list)
     current: Round | None = None
     round: int = -1
@@ -121,7 +144,6 @@ class Side(Protocol):
     n: int
     degree: int
     session: bytes
-    program: Program
     randomness: Randomness
     patience_ns: int
     state: PartyState

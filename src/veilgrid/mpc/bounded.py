@@ -16,7 +16,7 @@ from veilgrid.errors import invariant
 from veilgrid.mpc._prime import row_sums, subset_sums
 from veilgrid.mpc._round import Steps
 from veilgrid.mpc._shares import Shares
-from veilgrid.mpc.circuit import is_negative_anyhow
+from veilgrid.mpc.circuit import is_any_negative, numbers_of, signs_anyhow, twin_bits
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field import PRIME_FIELD, Words
 from veilgrid.mpc.prss import Stream
@@ -90,10 +90,14 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[
     ceiling = mpc.constant([edge for *_, edge in asked for _ in range(DRAWS)]).data
     both = [PRIME_FIELD.subtract(ceiling, total), PRIME_FIELD.add(ceiling, total)]
     slacks = mpc.wrap(np.concatenate(both), 1)
-    inside, negative = yield from is_negative_anyhow(mpc, slacks, 2 * honest_max)
+    found = yield from signs_anyhow(mpc, slacks, 2 * honest_max, 0)
+    if not (yield from is_any_negative(mpc, [found])):
+        return []
+    twins = yield from twin_bits(mpc, 1, len(slacks))
+    negative = yield from numbers_of(mpc, found.hidden[np.newaxis], len(slacks), twins)
     wrong = row_sums(negative.data.reshape(2 * len(asked), DRAWS, 2))
     opened = yield from mpc.open_elements(wrong)
-    fits = np.array(inside).reshape(-1, DRAWS).all(axis=1)
+    fits = ~found.known.reshape(-1, DRAWS).any(axis=1)
     passed = fits & (np.array(opened) == 0)
     return sorted({name for k, (name, *_) in enumerate(asked * 2) if not passed[k]})
 

@@ -22,6 +22,7 @@ from veilgrid.mpc._round import Steps, together
 from veilgrid.mpc._shares import Shares
 from veilgrid.mpc.arithmetic import Arithmetic
 from veilgrid.mpc.field import PRIME, PRIME_FIELD, Words, encode, encode_words
+from veilgrid.mpc.prss import Stream
 
 MASK_BITS: Final = 119
 """Bits of each summand of a short mask: 35 of them and the number stay below 2**126."""
@@ -126,34 +127,34 @@ def _planes(
 ) -> list[Words]:
     """Return shares of some bits of each summand, for all sets: (plane, word, 3) each."""
     width = (split.count + 63) // 64
-    nothing = np.zeros((count + padding, width), np.uint64)
     out = []
     for members in _all_sets(engine):
-        planes = nothing
+        planes = np.zeros((count + padding, width), np.uint64)
         if members in split.summands:
-            planes = nothing.copy()
             planes[:count] = _binary.slice_bits(split.summands[members], first, count)
         out.append(engine.source.known_octal(members, planes))
     return out
 
 
 def save_carry(engine: Arithmetic, terms: list[Words]) -> Steps[tuple[Words, Words]]:
-    """Replace three numbers by two of the same sum, until two are left."""
+    """Replace three numbers by two of the same sum, until two are left; the list is used up."""
     while len(terms) > 2:
         groups = len(terms) // 3
-        a, b, c = (np.stack(terms[k : 3 * groups : 3]) for k in range(3))
-        left, right = a ^ b, a ^ c
-        carry = yield from engine.both(left[:, :-1], right[:, :-1])
-        majority = carry ^ a[:, :-1]
+        a, left, right = (np.array(terms[k : 3 * groups : 3]) for k in range(3))
+        del terms[: 3 * groups]
+        left ^= a
+        right ^= a
+        majority = yield from engine.both(left[:, :-1], right[:, :-1])
         shifted = np.zeros_like(a)
-        shifted[:, 1:] = majority
-        sums = left ^ c
-        terms = [*terms[3 * groups :], *sums, *shifted]
-    return terms[0], terms[1]
+        np.bitwise_xor(majority, a[:, :-1], out=shifted[:, 1:])
+        a ^= left
+        a ^= right
+        terms += [*a, *shifted]
+    return terms.pop(0), terms.pop()
 
 
-def carry_out(engine: Arithmetic, u: Words, v: Words) -> Steps[Words]:
-    """Return the carry out of the sum of two numbers: (plane, word, 3) twice gives (word, 3).
+def _block_carries(engine: Arithmetic, u: Words, v: Words) -> Steps[tuple[Words, Words]]:
+    """Return what blocks of a sum of two numbers (plane, word, 3) generate and propagate.
 
     Within a block of planes the carry ripples, with two gates a plane where a tree takes three.
     """
@@ -168,7 +169,7 @@ def carry_out(engine: Arithmetic, u: Words, v: Words) -> Steps[Words]:
         joined = yield from engine.both(left, np.concatenate([b ^ carry, a[1:] ^ b[1:]]))
         generate = np.concatenate([joined[:count] ^ carry, generate[count:]])
         propagate[1:count] = joined[count:]
-    return (yield from top_carry(engine, generate, propagate))
+    return generate, propagate
 
 
 def _block_size(planes: int) -> int:
@@ -246,8 +247,11 @@ def negative_bits(engine: Arithmetic, x: Shares, dropped: int = 0, added: int = 
     """
     bits, spare = magnitude_bits(x.claim(x.bound + lost_max(engine, dropped))), spare_bits(engine)
     invariant(0 <= dropped < bits, "some bits are left to compare")
+    first = dropped + spare if dropped else 0
     split = yield from _split(engine, x, 2**bits + added)
-    return (yield from _top_bits(engine, split, bits + spare, dropped + spare if dropped else 0))
+    terms = _planes(engine, split, bits + spare + 1 - first, first=first)
+    del split
+    return (yield from _top_bits(engine, terms))
 
 
 def lost_max(engine: Arithmetic, dropped: int) -> int:
@@ -255,15 +259,13 @@ def lost_max(engine: Arithmetic, dropped: int) -> int:
     return len(_all_sets(engine)) << dropped if dropped else 0
 
 
-def _top_bits(engine: Arithmetic, split: _Split, bits: int, dropped: int = 0) -> Steps[Words]:
-    """Return the complement of a sum's bit ``bits``, bit-sliced (word, 3).
-
-    The lowest ``dropped`` bits of the summands are left out, and what they would carry.
-    """
-    u, v = yield from save_carry(engine, _planes(engine, split, bits + 1 - dropped, first=dropped))
-    carry = yield from carry_out(engine, u[:-1], v[:-1])
-    top: Words = u[-1] ^ v[-1] ^ carry
-    return top ^ _ones(engine, top)
+def _top_bits(engine: Arithmetic, terms: list[Words]) -> Steps[Words]:
+    """Return the complement of the highest bit of a sum, bit-sliced (word, 3)."""
+    u, v = yield from save_carry(engine, terms)
+    top: Words = u[-1] ^ v[-1] ^ _ones(engine, u[-1])
+    blocks = yield from _block_carries(engine, u[:-1], v[:-1])
+    del u, v
+    return top ^ (yield from top_carry(engine, *blocks))
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,6 +287,12 @@ class SignBits:
     def public(cls, known: npt.ArrayLike) -> "SignBits":
         """Return signs of which nothing is hidden."""
         return cls(np.zeros((0, 3), np.uint64), np.asarray(known, bool))
+
+    def without_padding(self) -> Words:
+        """Return the shares, with zeros in the places of the last word that no element has."""
+        out = self.hidden.copy()
+        out[-1:] &= np.uint64(2**64 - 1) >> np.uint64(-len(self.known) % 64)
+        return out
 
 
 def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[SignBits]:
@@ -312,6 +320,28 @@ def open_signs(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[list[list
         out.append((one.known.astype(np.uint8) | opened).tolist())
         at += 64 * len(one.hidden)
     return out
+
+
+def is_any_negative(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[bool]:
+    """Open whether any element is below zero, and nothing of which [mpc 5.2].
+
+    Where one is, each of 64 sums of random subsets of the signs is one with probability a half.
+    Secret uniform multiples of these are added up: that opens as zeros, or as uniform numbers.
+    """
+    if any(one.known.any() for one in found):
+        return True
+    hidden = np.concatenate([one.without_padding() for one in found])
+    if not len(hidden):
+        return False
+    stream = Stream((yield from engine.coin()).to_bytes(16, "little"), b"any")
+    chosen = (hidden & stream.words(len(hidden))[:, np.newaxis] for _ in range(64))
+    sums = np.array([np.bitwise_xor.reduce(one) for one in chosen])
+    for turn in np.array([32, 16, 8, 4, 2, 1], np.uint64):  # Each place gets the sum of all.
+        sums ^= (sums << turn) | (sums >> (np.uint64(64) - turn))
+    blinded = yield from engine.both(sums, engine.source.octal_random(64))
+    yield from engine.agree()
+    opened = yield from engine.reveal_octal(np.bitwise_xor.reduce(blinded, keepdims=True))
+    return bool(opened.any())
 
 
 def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
@@ -342,36 +372,12 @@ def _shifted(low: Words, high: Words, shift: int) -> Words:
     return np.stack([(low >> np.uint64(shift)) | rest, high >> np.uint64(shift)], axis=1)
 
 
-def is_negative_anyhow(
-    engine: Arithmetic, x: Shares, honest_max: int
-) -> Steps[tuple[list[bool], Shares]]:
-    """Return whether elements that may be anything are within a window, and 1 where below zero.
-
-    Parameters
-    ----------
-    engine, x
-        Elements of the field whose size nobody vouches for.
-    honest_max : <= 2**78
-        Magnitude of those that need to be hidden; their masked opening tells them with
-        probability at most ``honest_max / 2**118``.
-
-    Returns
-    -------
-    inside, negative
-        Public: whether the masked number is one that an honest element could give. Where it is,
-        the element is below ``2**125`` in magnitude and the shared bit is right.
-    """
-    found, twins = yield from together(
-        signs_anyhow(engine, x, honest_max, 0), twin_bits(engine, 1, len(x))
-    )
-    negative = yield from numbers_of(engine, found.hidden[np.newaxis], len(x), twins)
-    return (~found.known).tolist(), negative
-
-
 def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -> Steps[SignBits]:
     """Find which elements are below zero as :func:`signs` does, right for elements of any size.
 
-    What is larger than about ``2**125`` counts as below zero: see :func:`is_negative_anyhow`.
+    What is larger than about ``2**125`` counts as below zero: it is known to, since its masked
+    opening is none that an honest element could give. Those within ``honest_max``, at most
+    ``2**78``, are told by that opening with probability at most ``honest_max / 2**118``.
     """
     invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
     if not len(x):
@@ -382,7 +388,9 @@ def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -
     split = yield from _split_short(engine, x.claim(honest_max), offset, 0)
     low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
     outside = _is_below(split.opened, low) | ~_is_below(split.opened, high)
-    return SignBits((yield from _top_bits(engine, split, bits, dropped)), outside)
+    terms = _planes(engine, split, bits + 1 - dropped, first=dropped)
+    del split
+    return SignBits((yield from _top_bits(engine, terms)), outside)
 
 
 def _is_below(elements: Words, limit: int) -> npt.NDArray[np.bool_]:

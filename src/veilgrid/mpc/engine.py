@@ -12,10 +12,10 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.errors import invariant
-from veilgrid.mpc import _binary, circuit, prepared
-from veilgrid.mpc._points import constants, octal_parity, octal_weights, weights
-from veilgrid.mpc._round import EMPTY, Round, Steps, others_than_most
-from veilgrid.mpc._shares import Shares, check_bound
+from veilgrid.mpc import _binary, circuit, prepared, stock
+from veilgrid.mpc._points import constants, key_sets, octal_parity, octal_weights, weights
+from veilgrid.mpc._round import EMPTY, Round, Steps, others_than_most, together
+from veilgrid.mpc._shares import Shares, check_bound, concatenate
 from veilgrid.mpc.arithmetic import CheckFailed, ShareSource
 from veilgrid.mpc.field import BINARY_FIELD, PRIME_FIELD, Field, Words, decode, encode
 from veilgrid.mpc.shamir import open_shares
@@ -24,7 +24,7 @@ from veilgrid.mpc.verify import ProductClaim, verify_all
 KING_WORDS: Final = 1 << 13
 """A vector of at least that many words is opened through kings: fewer octets, one round more."""
 
-PENDING_MAX: Final = {"products": 1 << 22, "gates": 1 << 25}
+PENDING_MAX: Final = {"products": 1 << 22, "gates": 1 << 23}
 """Multiplications of one kind that wait for their check before one is forced; 40 MB of gates."""
 
 _STEP: Final = 1 << 13
@@ -54,6 +54,7 @@ class Engine:
         self.products: list[ProductClaim] = []
         self.gates: list[tuple[Words, Words, Words]] = []
         self.product_count = self.gate_count = 0
+        self.stock = stock.NO_STOCK
         self._pending = {"products": 0, "gates": 0}
         self._running = 0
         self._is_settled = True
@@ -221,12 +222,14 @@ class Engine:
         local = _binary.octal_multiply(left, right)
         local ^= mask
         said ^= _binary.octal_combine(self._octal_weight, local.reshape(1, -1))
+        del local
         if not self.by_kings(said.size):
             incoming = yield Round(said.reshape(-1), label="and")
             opened = self._xor([one.shared for one in incoming])
         else:
             opened = yield from self._xor_by_kings(said.reshape(-1))
         result = self.source.constant(opened.reshape(-1, 3)) ^ mask
+        del said, opened, mask  # A check may follow, which takes memory.
         self.gates.append((left, right, result))
         self.gate_count += 64 * count
         yield from self._checked_in_time("gates", 64 * count)
@@ -256,7 +259,24 @@ class Engine:
 
     def is_negative(self, x: Shares, dropped: int = 0) -> Steps[Shares]:
         """Return 1 where an element is below zero; without ``dropped`` bits also just above."""
+        if drawn := self._drawn(len(x)):
+            bits = yield from stock.negative_bits(self, x, drawn)
+            return (yield from circuit.numbers_of(self, bits[np.newaxis], len(x), drawn.twins))
         return (yield from circuit.is_negative(self, x, dropped))
+
+    def stock_up(self, count: int, times: int) -> Steps[None]:
+        """See to it that so many comparisons are in stock, for several times if any are made.
+
+        They are drawn by whatever compares few numbers next. Nothing may run beside this.
+        """
+        if self.n <= stock.PARTIES_MAX and len(self.stock) < count <= stock.BATCH_MAX:
+            self.stock = yield from stock.made(self, count * times, self.stock)
+
+    def _drawn(self, count: int) -> stock.Drawn | None:
+        if not 0 < count <= min(len(self.stock), stock.BATCH_MAX):
+            return None
+        drawn, self.stock = self.stock.drawn(self.source, count)
+        return drawn
 
     def where_negative(
         self, x: Shares, values: Shares, masks: "prepared.Masks | None" = None
@@ -285,6 +305,17 @@ class Engine:
         """Divide by two to the ``shift`` and round down."""
         return (yield from circuit.truncate(self, x, shift))
 
+    def truncate_bounded(self, x: Shares, shift: int) -> Steps[Shares]:
+        """Do the same, from the stock if there is one; then only bounded numbers are hidden."""
+        sets = len(key_sets(self.n, self.degree))
+        if sets * len(x) > min(len(self.stock), stock.BATCH_MAX):
+            return (yield from self.truncate(x, shift))
+        most = (yield from self.truncate_nearly(x, shift)) + sets // 2
+        rests = [x - (most - step) * 2**shift for step in range(sets)]
+        too_high = yield from self.is_negative(concatenate(rests).claim(sets << shift))
+        steps = [too_high[step * len(x) : (step + 1) * len(x)] for step in range(sets)]
+        return (most - sum(steps)).claim((x.bound >> shift) + 1)
+
     def truncate_nearly(self, x: Shares, shift: int) -> Steps[Shares]:
         """Divide by two to the ``shift`` in one round, off by a few steps."""
         return (yield from circuit.truncate_nearly(self, x, shift))
@@ -295,15 +326,29 @@ class Engine:
 
     def signs(self, x: Shares, dropped: int = 0) -> Steps[circuit.SignBits]:
         """Find the same, to be opened together with others."""
+        if drawn := self._drawn(len(x)):
+            bits = yield from stock.negative_bits(self, x, drawn)
+            return circuit.SignBits(bits, np.zeros(len(x), bool))
         return (yield from circuit.signs(self, x, dropped))
 
     def signs_anyhow(self, x: Shares, dropped: int = 0) -> Steps[circuit.SignBits]:
         """Find the same of elements that only honest clients keep within their bound."""
+        if dropped >= stock.UNSEEN_BITS and (drawn := self._drawn(len(x))):
+            bits = yield from stock.upper_half(self, x.data, drawn)
+            return circuit.SignBits(bits, np.zeros(len(x), bool))
         return (yield from circuit.signs_anyhow(self, x, x.bound, dropped))
 
     def open_signs(self, *found: circuit.SignBits) -> Steps[list[list[int]]]:
         """Open which elements are below zero, for several vectors after one check."""
         return (yield from circuit.open_signs(self, found))
+
+    def is_any_negative(self, *parts: tuple[Shares, int]) -> Steps[bool]:
+        """Open whether :meth:`is_negative` finds any element, in vectors with dropped bits each."""
+        used = [(x, dropped) for x, dropped in parts if len(x)]
+        bits = yield from together(*(circuit.negative_bits(self, *one) for one in used))
+        nobody = [np.zeros(len(x), bool) for x, _ in used]
+        found = [circuit.SignBits.public([]), *map(circuit.SignBits, bits, nobody)]
+        return (yield from circuit.is_any_negative(self, found))
 
     def decompose(self, x: Shares, bits: int) -> Steps[list[Shares]]:
         """Return the low bits of non-negative elements, lowest first."""

@@ -6,7 +6,7 @@ pad off. Any ``degree`` parties lack one of its seeds, so to them a pad is unifo
 verified like any output, and who bends it is named.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import numpy as np
 
@@ -94,6 +94,20 @@ def taken_up(mpc: Engine, opened: bytes, purpose: bytes) -> Words:
     """Return shares of what opened as :func:`carried`; nothing is said."""
     public = mpc.source.constant(PRIME_FIELD.from_words(words_of(opened)))
     return PRIME_FIELD.subtract(public, carried(mpc, PRIME_FIELD.zeros(len(public)), purpose))
+
+
+def handed_over(
+    mpc: Engine, parts: Sequence[Shares], purpose: bytes
+) -> Steps[Callable[[Engine], list[Shares]]]:
+    """Open vectors as :func:`carried`; return how a later stage gets its shares of them."""
+    hidden = carried(mpc, np.concatenate([one.data for one in parts]), purpose)
+    opened = _octets((yield from mpc.open_words(hidden)))
+    ends, bounds = np.cumsum([len(one) for one in parts]), [one.bound for one in parts]
+
+    def taken(later: Engine) -> list[Shares]:
+        return list(map(later.wrap, np.split(taken_up(later, opened, purpose), ends[:-1]), bounds))
+
+    return taken
 
 
 def _octets(elements: Words) -> bytes:

@@ -29,7 +29,7 @@ from veilgrid.machine import (
 from veilgrid.mpc import _dispute, _relay
 from veilgrid.mpc._round import EMPTY, Incoming, Round, Steps, misshapen
 from veilgrid.mpc._setup import go_on, set_up
-from veilgrid.mpc._state import PartyState, Program, RoundRecord
+from veilgrid.mpc._state import NextStage, PartyState, Program, RoundRecord
 from veilgrid.mpc.arithmetic import CheckFailed
 from veilgrid.mpc.client import Mailbox
 from veilgrid.mpc.engine import Engine
@@ -54,6 +54,7 @@ from veilgrid.mpc.message import (
 )
 from veilgrid.mpc.prss import Keyring
 from veilgrid.mpc.shamir import check_degree
+from veilgrid.mpc.stock import NO_STOCK, Stock
 from veilgrid.secret import Randomness
 from veilgrid.signature import Signs, verify
 
@@ -86,6 +87,8 @@ class Party:
     former
         Keys of an earlier session, if all parties have them: no others are agreed on then, and
         ``program`` compares its public numbers itself.
+    stock
+        What the last session under these keys left of comparisons made in advance.
     """
 
     def __init__(
@@ -105,6 +108,7 @@ class Party:
         patience_ns: int = 10_000_000_000,
         patience_count: int = 3,
         former: Keyring | None = None,
+        stock: Stock = NO_STOCK,
     ) -> None:
         check_degree(len(parties), degree)
         self.me, self.parties, self.n, self.degree = me, parties, len(parties), degree
@@ -114,7 +118,7 @@ class Party:
         self.randomness, self.session, self._public = randomness, session, public
         self._mailbox, self._intake_ns = mailbox, intake_ns
         self.patience_ns, self._patience_count = patience_ns, patience_count
-        self._former = former
+        self._former, self._stock = former, stock
         self.state = PartyState(head=hashlib.sha256(b"veilgrid mpc transcript" + session).digest())
 
     # -- events ---------------------------------------------------------------------------------
@@ -173,12 +177,33 @@ class Party:
             keyring = yield from set_up(*whole)
         else:
             keyring = go_on(self._former, self.session)
-        self.state.first = self.state.round + 1
-        self.state.keyring = keyring
+        result = yield from self._stage(self.program, keyring)
+        while isinstance(result, NextStage):
+            session = hashlib.sha256(b"veilgrid mpc stage" + self.keyring.session).digest()
+            result = yield from self._stage(result.program, go_on(self.keyring, session))
+        return result
+
+    def _stage(self, program: Program, keyring: Keyring) -> Steps[Any]:
         # Not held by its engine: what was heard is large, and goes as soon as the party does.
         state = weakref.proxy(self.state)
-        self.state.engine = Engine(keyring, lambda: state.head)
-        return (yield from self.program(self.state.engine))
+        state.stage, state.first, state.keyring = program, state.round + 1, keyring
+        state.stock = self.stock
+        state.engine = Engine(keyring, lambda: state.head)
+        state.engine.stock = state.stock
+        return program(state.engine)
+
+    def _forget(self) -> None:
+        """Drop the words of earlier stages: all have spoken in this one, and so passed them."""
+        state = self.state
+        for number in range(state.kept_from, state.first):
+            record = state.rounds[number]
+            record.incoming = []
+            record.said = {
+                author: replace(said, shared=b"", private=b"", private_signature=b"")
+                for author, said in record.said.items()
+            }
+            state.spoken[number] = replace(state.spoken[number], shared=EMPTY)
+        state.kept_from = state.first
 
     # -- speaking and listening -----------------------------------------------------------------
 
@@ -262,7 +287,7 @@ class Party:
         state = self.state
         if said.session != self.session or author == self.number:
             return []
-        if not 1 <= author <= self.n or not 0 <= said.round <= state.round + 1:
+        if not 1 <= author <= self.n or not state.kept_from <= said.round <= state.round + 1:
             return []
         if said.round <= state.round:
             record = state.rounds[said.round]
@@ -301,6 +326,8 @@ class Party:
             for number in range(1, self.n + 1):
                 digest.update(record.digests[number])
             state.head = digest.digest()
+            if state.round == state.first and state.stage is not self.program:
+                self._forget()
             effects += self._advance(incoming)
             effects += _dispute.join(self)
         return effects
@@ -392,6 +419,11 @@ class Party:
             return []
         self.state.is_over = True
         return [Decide(outcome)]
+
+    @property
+    def stock(self) -> Stock:
+        """What is left of comparisons made in advance."""
+        return self._stock if self.state.engine is None else self.state.engine.stock
 
     @property
     def keyring(self) -> Keyring:

@@ -106,10 +106,21 @@ class Plain:
         yield from ()
         return [one.known.astype(int).tolist() for one in found]
 
+    def is_any_negative(self, *parts: tuple[Shares, int]) -> Steps[bool]:
+        """Return whether any element of some vectors is below zero."""
+        yield from ()
+        return any(value < 0 for x, _ in parts for value in decode(x.data))
+
     def truncate(self, x: Shares, shift: int) -> Steps[Shares]:
         """Divide by two to the ``shift`` and round down."""
         yield from ()
         return self._vector([value >> shift for value in decode(x.data)], (x.bound >> shift) + 1)
+
+    truncate_bounded = truncate
+
+    def stock_up(self, count: int, times: int) -> Steps[None]:  # noqa: ARG002
+        """Make nothing in advance: there is nothing to hide."""
+        yield from ()
 
     def decompose(self, x: Shares, bits: int) -> Steps[list[Shares]]:
         """Return the low bits of non-negative elements, lowest first."""
@@ -143,6 +154,8 @@ class Plain:
     def check(self) -> Steps[None]:
         """Do nothing: nobody can deviate."""
         yield from ()
+
+    agree = check
 
     def open(self, x: Shares) -> Steps[list[int]]:
         """Return the numbers."""

@@ -62,23 +62,26 @@ def prepare(engine: Arithmetic, sizes: Sequence[int], bits: int) -> Steps[list[M
     """Make masks for comparisons of ``sizes`` numbers each, of up to ``bits`` bits."""
     words = [(size + 63) // 64 for size in sizes]
     width, top = sum(words), bits + circuit.spare_bits(engine)
-    total, terms = _draw(engine, width, top + 1)
+    total, terms = draw(engine, width, top + 1)
     u, v = yield from circuit.save_carry(engine, terms)
     planes = yield from _ripple(engine, u, v)
     low = np.zeros((-(-top // _GROUP) * _GROUP, width, 3), np.uint64)
     low[:top] = planes[:top]
-    r0, r1, r2 = (low[k::_GROUP] for k in range(_GROUP))
-    pairs = yield from engine.both(np.concatenate([r0, r0, r1]), np.concatenate([r1, r2, r2]))
-    groups = r0.shape[0]
-    triple = yield from engine.both(pairs[:groups], r2)
-    products = np.stack([r0, r1, r2, *np.split(pairs, 3), triple])
-    masks = Masks(bits, total, planes[top], products)
+    masks = Masks(bits, total, planes[top], (yield from grouped(engine, low)))
     starts = np.cumsum([0, *words])
     return [masks.part(int(start), count) for start, count in zip(starts, words, strict=False)]
 
 
-def _draw(engine: Arithmetic, width: int, planes: int) -> tuple[Words, list[Words]]:
-    """Draw one summand of each mask for each set; share it in both fields."""
+def grouped(engine: Arithmetic, planes: Words) -> Steps[Words]:
+    """Return bits in groups of three with their products, as :attr:`Masks.products`."""
+    r0, r1, r2 = (planes[k::_GROUP] for k in range(_GROUP))
+    pairs = yield from engine.both(np.concatenate([r0, r0, r1]), np.concatenate([r1, r2, r2]))
+    triple = yield from engine.both(pairs[: len(r0)], r2)
+    return np.stack([r0, r1, r2, *np.split(pairs, 3), triple])
+
+
+def draw(engine: Arithmetic, width: int, planes: int, first: int = 0) -> tuple[Words, list[Words]]:
+    """Draw one summand of each mask for each set; share it, and its bits from ``first`` on."""
     source, count = engine.source, 64 * width
     total = PRIME_FIELD.zeros(count)
     nothing = np.zeros((planes, width), np.uint64)
@@ -89,7 +92,7 @@ def _draw(engine: Arithmetic, width: int, planes: int) -> tuple[Words, list[Word
             raw = source.raw(members, 2 * count).reshape(count, 2).copy()
             raw[:, 1] &= circuit.WHOLE
             total = PRIME_FIELD.add(total, source.known(PRIME_FIELD, members, raw))
-            bits = _binary.slice_bits(raw, 0, planes)
+            bits = _binary.slice_bits(raw, first, planes)
         terms.append(source.known_octal(members, bits))
     return total, terms
 
@@ -120,7 +123,7 @@ def negative_bits(engine: Arithmetic, x: Shares, masks: Masks) -> Steps[Words]:
     planes = _binary.slice_bits(PRIME_FIELD.from_words(opened.reshape(-1)), 0, bits + 1)
     public[:bits] = planes[:bits]
     inverted = ~public
-    generate, propagate = _groups(engine, masks.products, inverted)
+    generate, propagate = groups_of(engine, masks.products, inverted)
     borrow = yield from circuit.top_carry(engine, generate, propagate)
     # The opened bit, the mask's bit and the borrow make the number's bit; it is one from zero up.
     known = np.zeros_like(masks.top)
@@ -128,7 +131,7 @@ def negative_bits(engine: Arithmetic, x: Shares, masks: Masks) -> Steps[Words]:
     return masks.top ^ borrow ^ engine.source.constant(known)
 
 
-def _groups(engine: Arithmetic, products: Words, inverted: Words) -> tuple[Words, Words]:
+def groups_of(engine: Arithmetic, products: Words, inverted: Words) -> tuple[Words, Words]:
     """Return where a group of the mask exceeds, and where it equals, that of the opened number."""
     n0, n1, n2 = (inverted[k::_GROUP, :, np.newaxis] for k in range(_GROUP))
     r0, r1, r2, r01, r02, r12, r012 = products

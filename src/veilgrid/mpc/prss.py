@@ -33,13 +33,17 @@ class Stream:
     ----------
     key : octets
         Any length; hashed together with ``label``.
+    first : even
+        Words that are passed over.
     """
 
     __slots__ = ("_ahead", "_encryptor")
 
-    def __init__(self, key: bytes, label: bytes) -> None:
+    def __init__(self, key: bytes, label: bytes, first: int = 0) -> None:
+        invariant(first % 2 == 0, "a block of the cipher is two words")
         seed = hashlib.sha256(b"veilgrid mpc stream 1" + label + b"|" + key).digest()[:16]
-        self._encryptor = Cipher(algorithms.AES(seed), _FROM_ZERO).encryptor()
+        mode = modes.CTR((first // 2).to_bytes(16, "big")) if first else _FROM_ZERO
+        self._encryptor = Cipher(algorithms.AES(seed), mode).encryptor()
         self._ahead = np.empty(0, np.uint64)
 
     def words(self, count: int) -> Words:
@@ -75,9 +79,11 @@ def client_words(seed: bytes, members: Members, count: int, purpose: bytes = b""
     return np.frombuffer(encryptor.update(bytes(8 * count)), "<u8").astype(np.uint64, copy=False)
 
 
-def lasting_words(key: bytes, members: Members, count: int, purpose: bytes) -> Words:
-    """Return the words that a set's key stands for under a purpose, whatever the session."""
-    return Stream(key, b"lasting" + bytes(members) + purpose).words(count)
+def lasting_words(key: bytes, members: Members, count: int, purpose: bytes, first: int) -> Words:
+    """Return some words that a set's key stands for under a purpose, whatever the session."""
+    out = np.empty(count, np.uint64)
+    Stream(key, b"lasting" + bytes(members) + purpose, first).fill(out)
+    return out
 
 
 class Keyring:
@@ -98,7 +104,7 @@ class Keyring:
         pair_keys: Mapping[Members, bytes],
         session: bytes,
     ) -> None:
-        self.me, self.n, self.degree = me, n, degree
+        self.me, self.n, self.degree, self.session = me, n, degree, session
         self.sets = [members for members in key_sets(n, degree) if me in members]
         invariant(set(set_keys) == set(self.sets), "a party holds the keys of its own sets")
         self._sets = {
@@ -150,9 +156,9 @@ class Keyring:
         """Return the next ``count`` words of the key of ``members``."""
         return self._sets[members].words(count)
 
-    def lasting_words(self, members: Members, count: int, purpose: bytes) -> Words:
+    def lasting_words(self, members: Members, count: int, purpose: bytes, first: int = 0) -> Words:
         """Return words of the key of ``members`` that are the same in all its sessions."""
-        return lasting_words(self._set_keys[members], members, count, purpose)
+        return lasting_words(self._set_keys[members], members, count, purpose, first)
 
     def client_words(
         self, client: str, members: Members, count: int, purpose: bytes = b""

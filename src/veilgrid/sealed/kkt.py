@@ -272,7 +272,12 @@ class Slack(NamedTuple):
 
 
 def counted(mpc: Mpc, stack: Stack, *slacks: Slack) -> Steps[list[int]]:
-    """Open how many of its numbers are below zero, for each site; dropped bits let none pass."""
+    """Open how many of its numbers are below zero, for each site; dropped bits let none pass.
+
+    Counting takes two products a number more, so it is first asked whether there is any.
+    """
+    if not (yield from mpc.is_any_negative(*((one.values, one.dropped) for one in slacks))):
+        return [0] * len(stack.shapes)
     bits = concatenate([*(yield from together(*(_signs(mpc, one) for one in slacks)))])
     owners = np.concatenate([part for one in slacks for part in one.owners])
     counts = gathered(bits.data, owners, len(stack.shapes))

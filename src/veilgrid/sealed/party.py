@@ -24,6 +24,7 @@ from veilgrid.mpc import Aborted, Finished, Mailbox, Party
 from veilgrid.mpc.client import LaterMailbox
 from veilgrid.mpc.message import Message as Inner
 from veilgrid.mpc.message import Submission
+from veilgrid.mpc.stock import NO_STOCK
 from veilgrid.sealed.attempts import (
     Attempts,
     are_bids_open,
@@ -228,6 +229,7 @@ class SealedParty:
             patience_ns=self._patience_ns // 2,
             patience_count=_ASKS,
             former=None if self._former is None else self._former.state.keyring,
+            stock=NO_STOCK if self._former is None else self._former.stock,
         )
         # Longer than a party that was starved in the last task asks for what it lacks, twice: sites
         # wait for its word. Shorter than who starts at once takes others, who wait, for silent.

@@ -8,13 +8,14 @@ import numpy as np
 
 from veilgrid.coordination.register import POWER_MAX, Register
 from veilgrid.coordination.shape import PRICE_MAX, Shape
-from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate
+from veilgrid.mpc import Engine, Mailbox, NextStage, Shares, Steps, concatenate
 from veilgrid.mpc._round import together
 from veilgrid.mpc.field import PRIME_FIELD, Words
+from veilgrid.mpc.padded import handed_over
 from veilgrid.sealed.certificate import certify
 from veilgrid.sealed.electrical import electrical_check, out_of_reach, untried
 from veilgrid.sealed.kkt import beyond
-from veilgrid.sealed.make_whole import Paid, settled
+from veilgrid.sealed.make_whole import settled
 from veilgrid.sealed.program import AMOUNT_MAX, CLAIM_MAX, Priced
 from veilgrid.sealed.reported import unlike
 from veilgrid.sealed.shared_inputs import (
@@ -69,7 +70,7 @@ def certificate_program(
     priced: Priced,
     said: LastReported,
     pads: Pads,
-) -> Steps[dict[str, Any]]:
+) -> Steps[dict[str, Any] | NextStage]:
     """Check the day against the bids; open each payment to its site and the settlement agent."""
     proved = yield from take_in(mpc, proofs, PRICE_MAX)
     answers, site_gaps = (
@@ -96,36 +97,51 @@ def certificate_program(
         out_of_reach(mpc, register, *plan),
     )
     failed = [count + (bus in outside) for bus, count in enumerate(found.failed)]
-    is_close = found.gap <= GAP_FACTOR * allowed and not found.exceeded
-    electrical: dict[str, Any] = {}
-    paid: Paid | None = None
-    if not any(failed) and not differ:
-        is_shown = said.may_narrow and is_close
-        checked = electrical_check(mpc, register, *plan, is_shown=is_shown)
-        amounts = found.payments, found.own_costs, found.costs_alone, found.exchanged
-        if places:
-            electrical, paid = untried(places), (yield from settled(mpc, *amounts))
-        else:
-            electrical, paid = yield from together(checked, settled(mpc, *amounts))
-    own_amounts: dict[int, Words] = {}
-    if paid is not None and "shown" not in electrical:
-        # A plan that is planned again is paid by nobody.
-        own_amounts = {
-            bus: concatenate([paid.payments[bus], found.own_costs[bus]]).data
-            for bus in pads.buses_of(buses)
-        }
-        own_amounts[AGENT] = paid.payments.data
-    _, hidden = yield from pads.open(mpc, PRIME_FIELD.zeros(0), own_amounts)
-    return {
+    result: dict[str, Any] = {
         "failed": failed,
         "unlike": differ,
-        "is_close": is_close,
+        "is_close": found.gap <= GAP_FACTOR * allowed and not found.exceeded,
         "exceeded": [list(one) for one in found.exceeded],
         "cost": found.cost * register.unit,
         "gap": found.gap * register.unit,
         "rent": found.rent * register.unit,
         "exchange_cost": found.exchange_cost * register.unit,
-        "worse_off": 0 if paid is None else paid.worse_off,
-        "electrical": electrical,
-        OWN: hidden,
+        "worse_off": 0,
+        "electrical": untried(places) if places else {},
+        OWN: {},
     }
+    if any(failed) or differ:
+        return result | {"electrical": {}}
+    amounts = found.payments, found.own_costs, found.costs_alone, found.exchanged
+    taken = yield from handed_over(mpc, [*plan, *amounts], b"proved " + pads.purpose)
+    return NextStage(
+        lambda later: _settle(later, register, taken(later), pads, result, said.may_narrow)
+    )
+
+
+def _settle(
+    mpc: Engine,
+    register: Register,
+    proved: Sequence[Shares],
+    pads: Pads,
+    result: dict[str, Any],
+    may_narrow: bool,
+) -> Steps[dict[str, Any]]:
+    """Try the AC power flow on proved demands, unless it is known to fail, and open payments."""
+    demand_p, demand_q, *amounts = proved
+    electrical = result["electrical"]
+    if electrical:
+        paid = yield from settled(mpc, *amounts)
+    else:
+        is_shown = may_narrow and result["is_close"]
+        checked = electrical_check(mpc, register, demand_p, demand_q, is_shown=is_shown)
+        electrical, paid = yield from together(checked, settled(mpc, *amounts))
+    own: dict[int, Words] = {}
+    if "shown" not in electrical:  # A plan that is planned again is paid by nobody.
+        own = {
+            bus: concatenate([paid.payments[bus], amounts[1][bus]]).data
+            for bus in pads.buses_of(range(register.bus_count))
+        }
+        own[AGENT] = paid.payments.data
+    _, hidden = yield from pads.open(mpc, PRIME_FIELD.zeros(0), own)
+    return result | {"worse_off": paid.worse_off, "electrical": electrical, OWN: hidden}

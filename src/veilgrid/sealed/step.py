@@ -28,6 +28,9 @@ PASSES_MAX: Final = 60
 PASSES_AT_ONCE: Final = 12
 """From here on, one entry an interval changes at a time."""
 
+STOCKED_PASSES: Final = 24
+"""Passes whose comparisons are made in advance at a time [sealed 3.5]."""
+
 DROPPED_BITS: Final = 24
 """Of numbers of scale 2**62, when their signs are asked for: far below the tolerance of rows."""
 
@@ -93,20 +96,16 @@ def network_step(
             # Those of the first set were compared when the task began.
             yield from mpc.same(public_of(register, current))
         rough = work.rough(current)
-        near = yield from work.near(current, count, rough)
-        own, others = slacks.in_play(near, todo, rough), slacks.not_in_play(near, todo, looks)
-        exact, *signs = yield from together(
+        if former is not None:  # A day that needs a second step needs many.
+            yield from mpc.stock_up(_compared(current, len(rough)), STOCKED_PASSES)
+        _, (flagged, is_possible), exact = yield from together(
+            mpc.agree(),
+            _wrong(mpc, work, slacks, work.near(current, count, rough), rough, todo, looks),
             work.exact(current, count, rough, coarse(current), former),
-            _signs(mpc, own, COMPARED_BOUND, DROPPED_BITS),
-            _signs(mpc, others, LOOKED_BOUND, LOOKED_DROPPED),
-            far_beyond(mpc, work, rough),
         )
         result: StepResult = exact
-        wrong, exceeding, beyond = yield from mpc.open_signs(*signs)
-        flagged = own.chosen(wrong) + others.chosen(exceeding)
-        flagged = yield from _looked_into(mpc, slacks, near, flagged)
         if not flagged:
-            return replace(result, is_possible=not any(beyond))
+            return replace(result, is_possible=is_possible)
         todo = sorted({interval for _, interval, *_ in flagged})
         exceeded = _worth_adding(flagged)
         worst = yield from _worst(mpc, exceeded)
@@ -121,6 +120,34 @@ def network_step(
         current.price[interval], current.rows[interval] = sound.get(interval, (AT_HIGH, {}))
     yield from mpc.same(public_of(register, current))
     return (yield from work.exact(current, PASSES_MAX + 1, work.rough(current), coarse(current)))
+
+
+def _compared(active: ActiveSet, free_count: int) -> int:
+    """Return about how many comparisons a pass takes where it looks at no other rows."""
+    entries = sum(1 + len(rows) for rows in active.rows)
+    return entries + 7 * free_count + 4 * 64
+
+
+def _wrong(
+    mpc: Mpc,
+    work: Duals,
+    slacks: Slacks,
+    rounding: Steps[StepResult],
+    rough: Words,
+    todo: list[int],
+    looks: Looks,
+) -> Steps[tuple[list[Flagged], bool]]:
+    """Open what does not hold on an active set, and whether its prices are possible ones."""
+    near = yield from rounding
+    own, others = slacks.in_play(near, todo, rough), slacks.not_in_play(near, todo, looks)
+    signs = yield from together(
+        far_beyond(mpc, work, rough),
+        _signs(mpc, own, COMPARED_BOUND, DROPPED_BITS),
+        _signs(mpc, others, LOOKED_BOUND, LOOKED_DROPPED),
+    )
+    beyond, wrong, exceeding = yield from mpc.open_signs(*signs)
+    flagged = own.chosen(wrong) + others.chosen(exceeding)
+    return (yield from _looked_into(mpc, slacks, near, flagged)), not any(beyond)
 
 
 def _signs(mpc: Mpc, checks: Checks, bound: int, dropped: int) -> Steps[SignBits]:

@@ -303,7 +303,7 @@ class Duals:
         """Round distances of scale 2**62 towards zero, to multiples of ``2**size`` at 2**32."""
         mpc, wide = self._mpc, self._mpc.wrap(distances, COMPARED_BOUND)
         signs = [mpc.is_negative(wide)] if is_signed else []
-        down, *up = yield from together(mpc.truncate(wide, FACTOR_BITS + size), *signs)
+        down, *up = yield from together(mpc.truncate_bounded(wide, FACTOR_BITS + size), *signs)
         return PRIME_FIELD.scale(encode([2**size]), sum(up, down).data)
 
     def _result(self, active: ActiveSet, count: int, found: Words) -> StepResult:

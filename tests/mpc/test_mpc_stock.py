@@ -1,0 +1,253 @@
+"""Comparisons from a stock are exact, open nothing but uniform words, and name who bends them."""
+
+import hashlib
+import random
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+import numpy as np
+import pytest
+from mpc_committee import names_of, parties_of, run
+
+from veilgrid.machine import Effect, Event, Send
+from veilgrid.mpc import Aborted, Engine, Finished, NextStage, Party, Shares, Steps, stock
+from veilgrid.mpc.field import PRIME, decode, encode
+from veilgrid.mpc.message import Said, statement
+from veilgrid.mpc.padded import handed_over
+from veilgrid.mpc.prss import derive_keys, keyring_of
+from veilgrid.mpc.shamir import share
+from veilgrid.mpc.workload import lockstep
+from veilgrid.secret import SeededRandomness
+
+WIDEST = 2**78 - 1
+
+
+def computed(
+    function: Callable[[Engine, Shares], Steps[Any]], values: list[int], n: int = 3, seed: int = 1
+) -> Any:
+    """Return what all parties make of shares of some numbers."""
+    degree = (n - 1) // 2
+    keys, shares = (
+        derive_keys(n, degree, b"%d" % seed),
+        share(encode(values), n, degree, SeededRandomness(seed)),
+    )
+    engines = [Engine(keyring_of(i + 1, n, degree, keys, b""), lambda: bytes(32)) for i in range(n)]
+    found = lockstep(
+        [function(mpc, mpc.wrap(own, WIDEST)) for mpc, own in zip(engines, shares, strict=True)]
+    )
+    assert all(one == found[0] for one in found)
+    return found[0]
+
+
+def from_stock(function: Callable[[Engine, Shares], Steps[Any]]) -> Callable[..., Steps[Any]]:
+    def steps(mpc: Engine, x: Shares) -> Steps[Any]:
+        yield from mpc.stock_up(len(x), 5)
+        made = mpc.gate_count, mpc.product_count
+        found = yield from function(mpc, x)
+        assert (mpc.gate_count, mpc.product_count) == made, "nothing is multiplied any more"
+        return found
+
+    return steps
+
+
+def numbers(bits: int) -> list[int]:
+    """Return both sides of every power of two, and numbers of every size."""
+    rng = random.Random(bits)
+    edges = [2**k + step for k in range(bits) for step in (-1, 0)]
+    sizes = [*edges, 2**bits - 1, *(rng.getrandbits(rng.randint(1, bits)) for _ in range(150))]
+    return [sign * one for one in sizes for sign in (1, -1)]
+
+
+@pytest.mark.parametrize("n", [3, 4])
+@pytest.mark.parametrize("seed", range(3))
+def test_signs_are_exact_for_numbers_of_every_size(n: int, seed: int) -> None:
+    def both_ways(mpc: Engine, x: Shares) -> Steps[Any]:
+        shared = yield from mpc.is_negative(x)
+        return (yield from mpc.open_negative(x)), (yield from mpc.open(shared))
+
+    values = numbers(78)
+    right = [int(one < 0) for one in values]
+    assert computed(from_stock(both_ways), values, n, seed) == (right, right)
+
+
+@pytest.mark.parametrize("n", [3, 4])
+@pytest.mark.parametrize("shift", [1, 30, 57])
+def test_truncation_is_the_exact_floor(n: int, shift: int) -> None:
+    def cut(mpc: Engine, x: Shares) -> Steps[list[int]]:
+        return (yield from mpc.open((yield from mpc.truncate_bounded(x.claim(2**77), shift))))
+
+    values = numbers(77)
+    assert computed(from_stock(cut), values, n) == [one >> shift for one in values]
+
+
+def test_no_element_of_the_field_that_is_far_below_zero_passes_for_above() -> None:
+    def anyhow(mpc: Engine, x: Shares) -> Steps[list[int]]:
+        return (yield from mpc.open_signs((yield from mpc.signs_anyhow(x, stock.UNSEEN_BITS))))[0]
+
+    values = [one for one in numbers(125) if not -(2**47) < one < 0] + [-(PRIME // 2)] * 20
+    assert computed(from_stock(anyhow), values) == [int(one < 0) for one in values]
+
+
+def test_five_parties_make_no_stock_and_find_the_same() -> None:
+    def signs(mpc: Engine, x: Shares) -> Steps[Any]:
+        yield from mpc.stock_up(len(x), 2)
+        return len(mpc.stock), (yield from mpc.open((yield from mpc.truncate_bounded(x, 1))))
+
+    assert computed(signs, [-1, 0, 5], 5) == (0, [-1, 0, 2])
+
+
+def opened_by_equal_numbers(value: int) -> tuple[list[int], np.ndarray]:
+    """Return the masked numbers and wires (wire, word) that open for twice 1,024 equal numbers."""
+
+    def watched(mpc: Engine, x: Shares) -> Steps[Any]:
+        seen: dict[str, list[Any]] = {"reveal": [], "reveal_octal": []}
+
+        def spy(name: str, usual: Any) -> Any:
+            def reveal(data: Any) -> Any:
+                seen[name].append((yield from usual(data)))
+                return seen[name][-1]
+
+            return reveal
+
+        for name in seen:
+            setattr(mpc, name, spy(name, getattr(mpc, name)))
+        for _ in range(2):
+            yield from mpc.signs(x)
+        wires = np.concatenate([one[:, 0].reshape(-1, 16) for one in seen["reveal_octal"]])
+        return decode(np.concatenate(seen["reveal"])), wires.tolist()
+
+    masked, wires = computed(from_stock(watched), [value] * 1024)
+    return masked, np.array(wires, np.uint64)
+
+
+def ones_by_wire(wires: np.ndarray) -> np.ndarray:
+    return np.unpackbits(wires.view(np.uint8), axis=1).mean(axis=1)
+
+
+@pytest.mark.parametrize("value", [0, -WIDEST])
+def test_what_opens_is_uniform_and_no_mask_serves_twice(value: int) -> None:
+    masked, wires = opened_by_equal_numbers(value)
+    assert len(set(masked)) == len(masked) == 2048
+    assert 0.45 < np.mean([one < 0 for one in masked]) < 0.55
+    assert np.abs(ones_by_wire(wires) - 0.5).max() < 0.08
+    for other in range(1, len(wires)):
+        assert np.abs(ones_by_wire(wires[other:] ^ wires[:-other]) - 0.5).max() < 0.09
+
+
+def test_wires_without_masks_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The control of the test above."""
+    usual = stock._terms
+    monkeypatch.setattr(stock, "_terms", lambda *given: (yield from usual(*given)) * np.uint64(0))
+    assert np.abs(ones_by_wire(opened_by_equal_numbers(0)[1]) - 0.5).max() > 0.3
+
+
+def test_the_stock_itself_is_hidden_from_a_party_with_all_its_keys() -> None:
+    """Taking off the pads that it knows leaves elements of GF(8) where the stock has bits."""
+
+    def unpadded(mpc: Engine, _: Shares) -> Steps[Any]:
+        yield from mpc.stock_up(1024, 1)
+        left, size = mpc.stock.bits.copy(), 3 * mpc.stock.bits.shape[1]
+        for members in mpc.source.sets:
+            raw = mpc.source.lasting_words(members, 16 * (size + 256), mpc.stock.purpose)
+            left ^= raw.reshape(16, -1)[:, :size].reshape(left.shape)
+        return bool(np.abs(ones_by_wire(left[..., 1].T.copy()) - 0.5).max() < 0.08)
+
+    assert computed(unpadded, [0])
+
+
+class Bending:
+    """A party that flips a bit of what it says to all in one round, and signs that."""
+
+    def __init__(self, party: Party, number: int) -> None:
+        self._party, self._number = party, number
+
+    def handle(self, event: Event) -> list[Effect]:
+        return [self._bent(effect) for effect in self._party.handle(event)]
+
+    def _bent(self, effect: Any) -> Effect:
+        said, party = getattr(effect, "message", None), self._party
+        if not isinstance(said, Said) or said.round != self._number:
+            return effect
+        lie = bytes([said.shared[0] ^ 1]) + said.shared[1:]
+        text = statement(party.session, said.round, party.number, hashlib.sha256(lie).digest())
+        return Send(
+            effect.to, msgspec.structs.replace(said, shared=lie, signature=party.sign(text))
+        )
+
+
+@pytest.mark.parametrize("number", [None, *range(7)])
+def test_who_bends_an_opening_in_a_later_session_is_named(number: int | None) -> None:
+    def first(mpc: Engine) -> Steps[list[int]]:
+        yield from mpc.stock_up(64, 3)
+        return (yield from mpc.open_negative(mpc.constant([1])))
+
+    def second(mpc: Engine) -> Steps[list[int]]:
+        return (yield from mpc.open((yield from mpc.is_negative(mpc.constant([4, -4])))))
+
+    before, after = parties_of(3, 1, first), {}
+    run(dict(before))
+    for name, one in before.items():
+        more = {"session": b"later", "former": one.keyring, "stock": one.stock}
+        after[name] = parties_of(3, 1, second, **more)[name]
+    liar, *honest = names_of(3)
+    outcomes = run({**after, liar: Bending(after[liar], -1 if number is None else number)})
+    for name in honest:
+        if number is None:
+            assert (outcomes[name].result, outcomes[name].round_count) == ([0, 1], 7)
+            assert len(after[name].stock) == 64
+        else:
+            assert isinstance(outcomes[name], Aborted)
+            assert outcomes[name].culprits == [liar]
+
+
+def in_stages(mpc: Engine) -> Steps[NextStage]:
+    x = mpc.constant(range(5000))
+    taken = yield from handed_over(mpc, [(yield from mpc.multiply(x, x))[:3]], b"squares")
+
+    def second(later: Engine) -> Steps[list[int]]:
+        (own,) = taken(later)
+        return (yield from later.open((yield from later.multiply(own, own))))
+
+    return NextStage(second)
+
+
+def test_words_of_an_earlier_stage_are_not_kept_and_its_liar_is_named_in_the_next() -> None:
+    parties = parties_of(3, 1, in_stages)
+    liar, honest, _ = names_of(3)
+    assert all(
+        isinstance(one, Finished) and one.result == [0, 1, 16]
+        for one in run(dict(parties)).values()
+    )
+    state = parties[honest].state
+    assert (
+        sum(
+            len(one.shared) + len(one.private)
+            for record in state.rounds
+            for one in record.said.values()
+        )
+        < 5000
+    )
+    for number in range(state.first - 1, state.round + 1):
+        parties = parties_of(3, 1, in_stages)
+        assert run({**parties, liar: Bending(parties[liar], number)})[honest].culprits == [liar]
+
+
+@pytest.mark.parametrize("count", [1, 64, 200])
+def test_whether_any_is_negative_opens_and_nothing_of_which(count: int) -> None:
+    def asked(mpc: Engine, x: Shares) -> Steps[Any]:
+        usual, seen = mpc.reveal_octal, []
+
+        def reveal(data: Any) -> Any:
+            seen.append((yield from usual(data)))
+            return seen[-1]
+
+        mpc.reveal_octal = reveal  # type: ignore[method-assign]
+        found = yield from mpc.is_any_negative((x[:0], 0), (x.claim(9), 0))
+        return found, np.concatenate(seen).tolist()
+
+    assert computed(asked, [0] * count) == (False, [[0, 0, 0]])
+    for place in {0, count // 2, count - 1}:
+        found, opened = computed(asked, [-int(k == place) for k in range(count)], seed=place)
+        assert found
+        assert 0.35 < ones_by_wire(np.array(opened, np.uint64))[0] < 0.65
