@@ -66,8 +66,9 @@ class Stores(NamedTuple):
     produce_quadratic: Floats
 
 
-_inner = njit(no_cpython_wrapper=True, no_cfunc_wrapper=True)
-"""Compiles what only kernels may call: a way in from Python would take as long as the function."""
+_inner = njit(no_cpython_wrapper=True, no_cfunc_wrapper=True, _nrt=False)
+"""Compiles what only kernels may call, and what makes no array: a way in from Python would take as
+long to compile as the function, and counting references to its arrays longer to run."""
 
 
 @njit(cache=True, nogil=True)  # type: ignore[untyped-decorator]

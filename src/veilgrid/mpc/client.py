@@ -156,8 +156,12 @@ class Seeds:
 
     def unpadded(self, octets: bytes, purpose: bytes) -> list[int]:
         """Return what opened to this client alone, from what opened to all behind its pads."""
+        return decode(self.elements(octets, purpose))
+
+    def elements(self, octets: bytes, purpose: bytes) -> Words:
+        """Return the same as elements of the field."""
         opened = PRIME_FIELD.from_words(words_of(octets))
-        return decode(PRIME_FIELD.subtract(opened, self.words(len(opened), purpose)))
+        return PRIME_FIELD.subtract(opened, self.words(len(opened), purpose))
 
 
 def submit_with_seeds(

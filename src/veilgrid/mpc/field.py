@@ -23,13 +23,14 @@ BOUND_MAX: Final = (PRIME - 1) // 2
 """Largest magnitude that a signed number in the prime field may have."""
 
 _LITTLE: Final = np.dtype("<u8")
-_LOW: Final = 2**64 - 1
 
 _SMALL: Final = 2**62
 """Numbers of smaller magnitude are encoded and decoded as 64-bit integers."""
 
 _NEGATIVE_HIGH: Final = np.uint64(2**63 - 1)
 """High word of the elements that stand for small negative numbers."""
+
+_BITS: Final = np.array([[2**64 - 1], [2**63 - 1]], np.uint64)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -66,7 +67,8 @@ class Field:
         numbers = list(values)
         if self.words == 1:
             return np.array(numbers, np.uint64)
-        return np.array([(n & _LOW, n >> 64) for n in numbers], np.uint64).reshape(-1, 2)
+        octets = bytearray().join([n.to_bytes(16, "little") for n in numbers])
+        return words_of(octets).reshape(-1, 2)
 
     def numbers(self, vector: Words) -> list[int]:
         """Return the canonical numbers in ``vector``."""
@@ -191,14 +193,14 @@ def encode(values: Iterable[int]) -> Words:
 
 
 def _encode_wide(numbers: list[int]) -> Words:
+    if max(map(abs, numbers)) <= BOUND_MAX:
+        return PRIME_FIELD.vector([number % PRIME for number in numbers])
     findings = [
         Finding(f"element {index}", f"magnitude exceeds {BOUND_MAX}", "use a coarser scale")
         for index, number in enumerate(numbers)
         if abs(number) > BOUND_MAX
     ]
-    if findings:
-        raise InputError(findings)
-    return PRIME_FIELD.vector(number % PRIME for number in numbers)
+    raise InputError(findings)
 
 
 def encode_words(values: npt.NDArray[np.int64]) -> Words:
@@ -215,6 +217,15 @@ def decode(vector: Words) -> list[int]:
     if is_small.all():
         return list((low + is_negative.astype(np.uint64)).view(np.int64).tolist())
     return [n if n <= BOUND_MAX else n - PRIME for n in PRIME_FIELD.numbers(vector)]
+
+
+def approximate(vector: Words) -> npt.NDArray[np.float64]:
+    """Return the signed integers that elements stand for, in floating point."""
+    whole = _prime.normalise(vector)
+    is_negative = whole[:, 1] > _NEGATIVE_HIGH // 2
+    low, high = np.where(is_negative, ~whole.T & _BITS, whole.T)
+    size = high * 2.0**64 + low
+    return np.asarray(np.where(is_negative, -size, size))
 
 
 def words_of(octets: bytes | bytearray | memoryview) -> Words:

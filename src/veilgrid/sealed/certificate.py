@@ -100,12 +100,10 @@ def certify(
         check_kkt(mpc, stack, price_p, price_q), check_alone(mpc, register, stack)
     )
     demand_p, demand_q, failed, gaps = judged[:4]
-    paid, own = yield from together(
+    by_bus_p, by_bus_q = (placed(mpc, register, buses, one) for one in (demand_p, demand_q))
+    paid, own, exceeded, exchanged = yield from together(
         payments(mpc, stack, price_p, price_q, demand_p, demand_q),
         own_costs(mpc, stack, judged.products.bent),
-    )
-    by_bus_p, by_bus_q = (placed(mpc, register, buses, one) for one in (demand_p, demand_q))
-    exceeded, exchanged = yield from together(
         limit_checks(mpc, register, by_bus_p, by_bus_q, ROWS_MAX),
         _exchange_cost(mpc, register, by_bus_p),
     )

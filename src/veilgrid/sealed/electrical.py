@@ -467,9 +467,11 @@ def _ratings(
     whole = np.concatenate([far.reshape(-1, 2), near.reshape(-1, 2)])
     steps = rounded_steps(1.0 + TOLERANCE_PU, 2 * POWER_BITS)
     ceiling = np.repeat(mpc.constant([steps]).data, len(whole), axis=0)
-    bits = yield from below_zero(mpc, [_subtract(ceiling, whole)])
+    bits, most = yield from together(
+        below_zero(mpc, [_subtract(ceiling, whole)]),
+        maxima(mpc, mpc.wrap(whole, LOADED_MAX), masks=masks),
+    )
     half, times = len(whole) // 2, register.interval_count
     places = sorted({place % half for place, bit in enumerate(bits) if bit})
     over = [[int(rated[place // times]), place % times] for place in places]
-    most = yield from maxima(mpc, mpc.wrap(whole, LOADED_MAX), masks=masks)
     return {"over": over}, (far, near), most.data

@@ -92,12 +92,13 @@ def check_kkt(mpc: Mpc, stack: Stack, price_p: Shares, price_q: Shares) -> Steps
     """Check every site's plan and multipliers at prices of scale 2**32 against its bid."""
     products = yield from _multiplied(mpc, stack, price_q)
     demand_p = active_demands(stack)
-    demand_q, rows, failed = yield from together(
+    demand_q, rows, bend, failed = yield from together(
         _demand_q(mpc, stack, products),
         _row_values(mpc, products),
+        _bend(mpc, products),
         _site_checks(mpc, stack, products, price_p),
     )
-    gaps = yield from _complementarity(mpc, stack, rows, products)
+    gaps = yield from _complementarity(mpc, stack, rows, bend)
     windows = _windows(stack, products, price_p)
     return KktResult(demand_p, demand_q, failed, gaps, products, windows)
 
@@ -236,6 +237,12 @@ def _row_values(mpc: Mpc, products: Products) -> Steps[Shares]:
     return (yield from rounded(mpc, mpc.wrap(products.activity, COMPARED_BOUND // 2)))
 
 
+def _bend(mpc: Mpc, products: Products) -> Steps[Shares]:
+    """Return curvatures times how far set-points are from the proofs' points, scale 2**32."""
+    wide = (products.bent - products.bent_point).claim(COMPARED_BOUND // 2)
+    return (yield from rounded(mpc, wide)) if len(wide) else wide
+
+
 def _site_checks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) -> Steps[list[int]]:
     """Count, for each site, bounds that are broken and multipliers that do not fit."""
     bids, proofs = stack.bids, stack.proofs
@@ -348,7 +355,7 @@ def _reduced(stack: Stack, products: Products, price_p: Shares) -> Words:
     return np.asarray(subtract(subtract(own, products.pull_q), products.pull))
 
 
-def _complementarity(mpc: Mpc, stack: Stack, rows: Shares, products: Products) -> Steps[Shares]:
+def _complementarity(mpc: Mpc, stack: Stack, rows: Shares, bend: Shares) -> Steps[Shares]:
     """Return each site's part of the gap, scale 2**65."""
     bids, proofs = stack.bids, stack.proofs
     x = proofs["x"]
@@ -367,12 +374,8 @@ def _complementarity(mpc: Mpc, stack: Stack, rows: Shares, products: Products) -
             owners.append(stack.owner_of_row[present])
     curved = stack.columns("curved")
     if len(curved):
-        off = x[curved] - proofs["point"]
-        bend = yield from rounded(
-            mpc, (products.bent - products.bent_point).claim(COMPARED_BOUND // 2)
-        )
         left.append(bend)
-        right.append(off)
+        right.append(x[curved] - proofs["point"])
         owners.append(stack.owner_of_variable[curved])
     double = [2] * (len(left) - bool(len(curved))) + [1] * bool(len(curved))
     scaled = [part * factor for part, factor in zip(left, double, strict=True)]

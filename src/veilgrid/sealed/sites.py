@@ -36,6 +36,7 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.mpc.client import Seeds, digest_of, submit_later, submit_with_seeds
+from veilgrid.mpc.field import approximate
 from veilgrid.mpc.message import Submission
 from veilgrid.sealed.believed import WORDS, WORDS_NS, Stops, agreed
 from veilgrid.sealed.bid import bid_of
@@ -373,12 +374,13 @@ class SiteGroup:
     def _read(self, own: Mapping[int, bytes]) -> None:
         """Take the pads off what opens to the sites of this group alone."""
         task, unit = self.schedule.task, self.schedule.register.unit
+        session = self.agreement.session(task.number)
         if task.kind == CERTIFICATE:
-            self._read_amounts(own, self.agreement.session(task.number))
+            self._read_amounts(own, session)
             return
         for bus, octets in own.items():
-            values = self._seeds[bus].unpadded(octets, self.agreement.session(task.number))
-            prices = np.array(values, dtype=np.float64) * (unit / 2.0 ** (POWER_BITS + FACTOR_BITS))
+            values = approximate(self._seeds[bus].elements(octets, session))
+            prices = values * (unit / 2.0 ** (POWER_BITS + FACTOR_BITS))
             self._mine.hear(bus, prices, is_ray=task.kind == RAY)
 
     # -- acting ---------------------------------------------------------------------------------

@@ -20,6 +20,7 @@ from veilgrid.coordination.register import (
     power_steps,
 )
 from veilgrid.coordination.site_step import SiteSteps
+from veilgrid.coordination.storage_step import form_of
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.sealed.bid import proof_of
@@ -72,9 +73,10 @@ class OwnSites:
         self.own, self._executor = list(own), executor
         self.members = [sites[bus] for bus in self.own]
         self.solved = self.members
+        self._forms = [form_of(site) for site in self.members]
         self._weigh(register)
         nothing = np.zeros(len(self.own))
-        self.alone_steps = SiteSteps(self.members, nothing, nothing, executor)
+        self.alone_steps = SiteSteps(self.members, nothing, nothing, executor, self._forms)
         self._memory, self._memory_size = MixingMemory(memory), memory
         shape = (len(self.own), register.interval_count)
         self.price_p, self.price_q = np.tile(register.buy, (len(self.own), 1)), np.zeros(shape)
@@ -102,7 +104,8 @@ class OwnSites:
             where=self._inverse_penalty > 0.0,
         )
         self._weight = np.sqrt(penalty / register.unit)
-        self.steps = SiteSteps(self.solved, penalty[0], penalty[1], self._executor)
+        forms = self._forms if self.solved is self.members else None
+        self.steps = SiteSteps(self.solved, penalty[0], penalty[1], self._executor, forms)
 
     def is_of_other_rules(self, register: Register) -> bool:
         """Whether penalties or the distance from limits are no longer those of before."""
