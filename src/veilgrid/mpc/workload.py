@@ -23,6 +23,7 @@ from veilgrid.signature import Signs
 
 BITS: Final = 40
 _BOUND: Final = 2**BITS - 1
+_TOUCHED_MIB: Final = 12
 
 
 class Workload(msgspec.Struct, frozen=True):
@@ -85,7 +86,7 @@ def shares_of_words(values: Words, party: int, degree: int) -> Words:
 def _comparisons(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
     below = yield from mpc.is_negative(x - y)
     opened = yield from mpc.open(below)
-    return list(map(str, opened))
+    return [("0", "1")[bit] for bit in opened]
 
 
 def _multiplications(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
@@ -137,7 +138,13 @@ def program_of(workload: Workload, party: int) -> Program:
 
 
 def warm_up() -> None:
-    """Load every compiled kernel, with a small computation of three parties in this process."""
+    """Load every compiled kernel, with a small computation of three parties in this process.
+
+    Some memory is written to as well: the allocator of our processes keeps it, and pages that are
+    new cost a first computation a seventh of its time.
+    """
+    touched = [np.ones(2**20, np.uint8) for _ in range(_TOUCHED_MIB)]
+    del touched
     keys = derive_keys(3, 1, b"warm")
 
     def everything(mpc: Engine) -> Steps[None]:
