@@ -22,6 +22,7 @@ from veilgrid.mpc.field import (
     PRIME_FIELD,
     Field,
     Words,
+    approximate,
     decode,
     encode,
     octal_image,
@@ -278,3 +279,9 @@ def test_opening_detects_all_and_names_only_liars(n: int, degree: int) -> None:
             assert decode(opening.values) == secrets
         if n >= 3 * degree + 1:
             assert set(opening.cheaters) == {liar + 1 for liar in liars}
+
+
+def test_elements_in_floating_point_are_their_signed_integers() -> None:
+    sizes = [0, 1, 2**53, 2**64 - 1, 2**64, 3**60, BOUND_MAX]
+    values = [sign * one for one in sizes for sign in (1, -1)]
+    assert approximate(encode(values)).tolist() == pytest.approx(values, rel=2**-52, abs=0)

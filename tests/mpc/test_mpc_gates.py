@@ -1,11 +1,16 @@
 """Kernels that work on 64 bits at a time give what follows gate by gate, and bit by bit."""
 
+from contextlib import nullcontext
+
 import numpy as np
 import pytest
 
-from veilgrid.mpc import _binary, _gates
+from veilgrid.mpc import Engine, Steps, _binary, _gates, verify
+from veilgrid.mpc.arithmetic import CheckFailed
 from veilgrid.mpc.field import BINARY_FIELD as FIELD
 from veilgrid.mpc.field import octal_basis
+from veilgrid.mpc.prss import derive_keys, keyring_of
+from veilgrid.mpc.workload import lockstep
 
 
 @pytest.mark.parametrize("count", [1, 3, 700])
@@ -29,3 +34,23 @@ def test_bit_planes_hold_the_bits_of_each_number(first: int, count: int) -> None
     found = np.unpackbits(planes, axis=1, bitorder="little")
     assert np.array_equal(found[:, :150], bits.T[first : first + count])
     assert not found[:, 150:].any()
+
+
+@pytest.mark.parametrize("wrong", [None, 0, 63, 64, 700, 1000])
+def test_a_check_in_pieces_finds_one_wrong_gate_wherever_it_is(
+    monkeypatch: pytest.MonkeyPatch, wrong: int | None
+) -> None:
+    monkeypatch.setattr(verify, "_IN_PIECES", 1000)
+    monkeypatch.setattr(verify, "_PIECE", 64)
+
+    def gates(mpc: Engine) -> Steps[None]:
+        results = yield from mpc.both(*(mpc.source.octal_random(1001) for _ in range(2)))
+        if wrong is not None:
+            results[wrong, 0] ^= np.uint64(1 << 17)
+        yield from mpc.agree()
+
+    keys = derive_keys(3, 1, b"pieces")
+    engines = [Engine(keyring_of(me, 3, 1, keys, b""), lambda: bytes(32)) for me in (1, 2, 3)]
+    failing = pytest.raises(CheckFailed, match="a multiplication was wrong")
+    with nullcontext() if wrong is None else failing:
+        lockstep([gates(one) for one in engines])

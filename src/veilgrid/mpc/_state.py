@@ -8,8 +8,9 @@ from typing import Any, Protocol
 from nacl.public import PrivateKey
 
 from veilgrid.machine import Effect, NodeId
-from veilgrid.mpc._round import Incoming, Round, Steps
+from veilgrid.mpc._round import EMPTY, Incoming, Round, Steps
 from veilgrid.mpc.engine import Engine
+from veilgrid.mpc.field import Words
 from veilgrid.mpc.message import (
     Aborted,
     DisputeEvidence,
@@ -93,6 +94,8 @@ class PartyState:
     ----------
     stage, first, stock
         The program that runs, its first round, and the stock that it began with.
+    current, to_self
+        The present round without its private words, and those of them that are for this party.
     kept_from
         Of earlier rounds only digests and signatures are left.
     """
@@ -106,6 +109,7 @@ class PartyState:
     kept_from: int = 0
     heads: list[bytes] = field(default_factory=list)
     current: Round | None = None
+    to_self: Words = field(default_factory=EMPTY.copy)
     round: int = -1
     rounds: list[RoundRecord] = field(default_factory=list)
     early: dict[int, RoundRecord] = field(default_factory=dict)

@@ -25,7 +25,7 @@ KING_WORDS: Final = 1 << 13
 """A vector of at least that many words is opened through kings: fewer octets, one round more."""
 
 PENDING_MAX: Final = {"products": 1 << 22, "gates": 1 << 23}
-"""Multiplications of one kind that wait for their check before one is forced; 40 MB of gates."""
+"""Multiplications of one kind that wait for their check before one is forced; 10 MB of gates."""
 
 _STEP: Final = 1 << 13
 

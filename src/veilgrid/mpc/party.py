@@ -229,10 +229,10 @@ class Party:
         shared = bytes(octets_of(spoken.shared))
         state.round += 1
         # All rounds are kept until it is over, so own words are kept once.
-        state.current = replace(spoken, shared=words_of(shared))
+        state.current = replace(spoken, shared=words_of(shared), private=None)
+        state.to_self = EMPTY if spoken.private is None else spoken.private[self.number - 1]
         state.heads.append(state.head)
-        is_public = spoken.private is None
-        state.spoken.append(state.current if is_public else replace(state.current, private=None))
+        state.spoken.append(state.current)
         record = state.early.pop(state.round, RoundRecord())
         state.rounds.append(record)
         digest = hashlib.sha256(shared).digest()
@@ -344,11 +344,11 @@ class Party:
         return all(one.private for number, one in said.items() if number != self.number)
 
     def _words(self, record: RoundRecord, number: int) -> Incoming:
-        said, spoken = record.said[number], self.state.current
+        said = record.said[number]
         # Keys in odd pieces are none: their receiver complains of them in the next round.
         private = words_of(said.private) if said.private and len(said.private) % 8 == 0 else EMPTY
-        if number == self.number and spoken is not None and spoken.private is not None:
-            private = np.ascontiguousarray(spoken.private[number - 1])
+        if number == self.number:
+            private = np.ascontiguousarray(self.state.to_self)
         return Incoming(words_of(said.shared), private)
 
     # -- waiting --------------------------------------------------------------------------------

@@ -5,8 +5,8 @@ claims into one about an inner product, which is folded until its vectors are sh
 blinded by random ones, opened and multiplied.
 """
 
-from collections.abc import Callable
-from functools import cache
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache, reduce
 from math import isqrt
 from typing import Final
 
@@ -25,6 +25,12 @@ ProductClaim = tuple[Words | Callable[[Words], Words], Words, Words]
 """The first factor may be a shared matrix, given as what its transpose makes of public weights."""
 
 _Folded = tuple[Field, Claim]
+_Pieces = Callable[[], Iterable[tuple[Words, Words]]]
+"""Returns both vectors of a claim in blocks, all of their columns at once or some at a time."""
+
+_IN_PIECES: Final = 1 << 17
+_PIECE: Final = 1 << 12
+"""Words of gates from which on the second fold is made in pieces, and words of a piece."""
 
 _OPENED: Final = {"prime": 128, "binary": 1024}
 """Vectors this short are not folded any more but opened."""
@@ -62,7 +68,8 @@ def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> St
     field, width = BINARY_FIELD, 8
     count = sum(len(claim[0]) for claim in gates)
     # Gates of zeros, so that the next fold need not copy its long vectors to pad them.
-    rest = np.zeros((-count % _width(field, width * count), 3), np.uint64)
+    second = _width(field, width * count)
+    rest = np.zeros((-count % second, 3), np.uint64)
     # A check is when a party needs most memory: each array goes as soon as it has been used.
     columns = list(zip(*gates, strict=True))
     gates.clear()
@@ -81,14 +88,32 @@ def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> St
     at = yield from _challenge(engine, field)
     near, far = in_a_row(field, width, at), in_a_row(field, 2 * width - 1, at)
     curve = np.concatenate([first, last, rest])
-    a = _gates.weighted(x, alpha, _gates.tables(field.multiply(near, delta), beta, basis))
-    del x
-    b = _gates.spread(y, _gates.tables(near, constants(field, (1,)), basis))
-    del y
+    of_x = _gates.tables(field.multiply(near, delta), beta, basis)
+    of_y = _gates.tables(near, constants(field, (1,)), basis)
     c = field.combine(far, curve[:, np.newaxis])
-    steps = _folded(engine, field, a, b, c)
-    del a, b
+    if count < _IN_PIECES:
+        claim = _gates.weighted(x, alpha, of_x), _gates.spread(y, of_y), c
+    else:
+        claim = yield from _fold(engine, field, second, _pieces(x, y, alpha, of_x, of_y, second), c)
+    steps = _folded(engine, field, *claim)
+    del x, y, alpha, claim
     return (yield from steps)
+
+
+def _pieces(x: Words, y: Words, alpha: Words, of_x: Words, of_y: Words, width: int) -> _Pieces:
+    """Return how gates become elements piece by piece: these take three times their memory."""
+    step = _PIECE // width
+
+    def pieces() -> Iterator[tuple[Words, Words]]:
+        for first in range(0, len(x) // width, step):
+            left, right, weights = (
+                np.concatenate(one.reshape(width, -1, *one.shape[1:])[:, first : first + step])
+                for one in (x, y, alpha)
+            )
+            a, b = _gates.weighted(left, weights, of_x), _gates.spread(right, of_y)
+            yield a.reshape(width, -1), b.reshape(width, -1)
+
+    return pieces
 
 
 def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim:
@@ -121,11 +146,13 @@ def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim
 def _folded(engine: Arithmetic, field: Field, a: Words, b: Words, c: Words) -> Steps[_Folded]:
     """Reduce one inner-product claim to one about short vectors that may open [mpc 6.2]."""
     while (width := _width(field, len(a))) * _OPENED[field.name] < len(a):
-        a, b, c = yield from _fold(
-            engine, field, _blocks(field, a, width), _blocks(field, b, width), c
-        )
+        blocks = [(_blocks(field, a, width), _blocks(field, b, width))]
+        a, b, c = yield from _fold(engine, field, width, blocks.copy, c)
+        del blocks
     left, right = (_blinded(engine, field, _blocks(field, one, width)) for one in (a, b))
-    return field, (yield from _fold(engine, field, left, right, c, is_blinded=True))
+    return field, (
+        yield from _fold(engine, field, width + 1, [(left, right)].copy, c, is_blinded=True)
+    )
 
 
 def _blinded(engine: Arithmetic, field: Field, blocks: Words) -> Words:
@@ -179,26 +206,30 @@ def _beyond(field: Field, width: int) -> Words:
 
 
 def _fold(
-    engine: Arithmetic, field: Field, a: Words, b: Words, c: Words, *, is_blinded: bool = False
+    engine: Arithmetic,
+    field: Field,
+    width: int,
+    pieces: _Pieces,
+    c: Words,
+    *,
+    is_blinded: bool = False,
 ) -> Steps[Claim]:
     """Replace a claim about ``width`` blocks by one about a random point between them.
 
     The inner product of two polynomials through the blocks is a polynomial of twice the degree;
     the parties multiply for all but one of its values, and the claim gives that one.
     """
-    width = a.shape[0]
-    values = yield from engine.summed(field, field.curve(a, b, _beyond(field, width)))
+    local = reduce(field.add, (field.curve(a, b, _beyond(field, width)) for a, b in pieces()))
+    values = yield from engine.summed(field, local)
     first, rest = values[: width - 1], values[width - 1 :]
     known = first[1:] if is_blinded else first
     last = field.subtract(c, field.inner(constants(field, (1,) * len(known)), known))
     curve = np.concatenate([first, last, rest])
     at = yield from _challenge(engine, field)
     near, far = in_a_row(field, width, at), in_a_row(field, 2 * width - 1, at)
-    return (
-        field.combine(near, a),
-        field.combine(near, b),
-        field.combine(far, curve[:, np.newaxis]),
-    )
+    between = [(field.combine(near, a), field.combine(near, b)) for a, b in pieces()]
+    a, b = between[0] if len(between) == 1 else map(np.concatenate, zip(*between, strict=True))
+    return a, b, field.combine(far, curve[:, np.newaxis])
 
 
 def _challenge(engine: Arithmetic, field: Field) -> Steps[int]:

@@ -88,6 +88,7 @@ def certificate_program(
     buses = range(register.bus_count)
     own = committed(mpc, shapes, bids, said.absent)
     stack = Stack.of(shapes, own, [proved.vectors.get(bus) for bus in buses])
+    del own, proved  # The stack has copies, and what follows takes most memory of the day.
     found = yield from certify(mpc, register, stack, np.arange(len(buses), dtype=np.int64), step)
     allowed = said.allowed
     plan = found.demand_p, found.demand_q
