@@ -1,6 +1,7 @@
 """Live progress on stderr, and a first Ctrl-C that ends a run with what it reached."""
 
 import _thread
+import math
 import signal
 import threading
 import time
@@ -39,8 +40,9 @@ def shown(title: str) -> Iterator[ProgressSink]:
 
     def sink(entry: Progress) -> None:
         nonlocal last
+        primal = f"primal {entry.primal:.1e}, " if math.isfinite(entry.primal) else ""
         text = (
-            f"{title}: iteration {entry.iteration}, primal {entry.primal:.1e}, "
+            f"{title}: iteration {entry.iteration}, {primal}"
             f"dual {entry.dual:.1e}, cost so far {entry.cost:,.2f}"
         )
         if status is not None:
