@@ -86,7 +86,8 @@ def shares_of_words(values: Words, party: int, degree: int) -> Words:
 def _comparisons(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
     below = yield from mpc.is_negative(x - y)
     opened = yield from mpc.open(below)
-    return [("0", "1")[bit] for bit in opened]
+    written = {value: str(value) for value in set(opened)}
+    return [written[value] for value in opened]
 
 
 def _multiplications(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
