@@ -462,4 +462,6 @@ def report_site(task: tuple[str, Scenario, str, int, bool, bool]) -> str:
 
 
 if __name__ == "__main__":
-    main()
+    import best_response as named  # Workers find functions by the name of their module.
+
+    named.main()

@@ -9,6 +9,7 @@ bill moves there when nobody misreports and only penalty, relaxation or precisio
 """
 
 import argparse
+import inspect
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import redirect_stdout
@@ -16,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from io import StringIO
 from itertools import combinations, product
+from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
@@ -296,7 +298,8 @@ def print_each(
     function: Callable[[Any], str], tasks: Sequence[Any], given: argparse.Namespace
 ) -> None:
     """Print what a function makes of each task, as soon as it is there; end with 1 if one fails."""
-    workers = Workers(jobs=given.jobs, cluster=given.cluster)
+    modules = tuple(map(Path, dict.fromkeys([__file__, inspect.getfile(function)])))
+    workers = Workers(jobs=given.jobs, cluster=given.cluster, modules=modules)
     check_workers(workers)
     is_whole = True
     for done in each(function, [(str(task[0]), task) for task in tasks], workers):
@@ -307,4 +310,6 @@ def print_each(
 
 
 if __name__ == "__main__":
-    main()
+    import misreport as named  # Workers find functions by the name of their module.
+
+    named.main()

@@ -10,6 +10,7 @@ from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
 from itertools import islice
 from multiprocessing import get_context
+from pathlib import Path
 from typing import Final, Generic, TypeVar
 
 from veilgrid.errors import Finding, InputError, SetupError, VeilgridError
@@ -37,10 +38,14 @@ class Workers:
         Processes of this machine; 1: this process itself.
     cluster
         Address of a Dask scheduler, which then stands in for processes of this machine.
+    modules
+        Files of modules that are not installed where a cluster's workers run; they are sent there
+        and imported in this order.
     """
 
     jobs: int = 1
     cluster: str | None = None
+    modules: tuple[Path, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +79,7 @@ def each(
         The cluster cannot be reached, or its client is not installed.
     """
     if workers.cluster is not None:
-        yield from _on_cluster(function, pieces, workers.cluster)
+        yield from _on_cluster(function, pieces, workers.cluster, workers.modules)
     elif workers.jobs == 1:
         for name, piece in pieces:
             yield _tried(function, name, piece)
@@ -174,7 +179,10 @@ def _use_one_processor() -> None:
 
 
 def _on_cluster(
-    function: Callable[[Piece], Result], pieces: Iterable[tuple[str, Piece]], address: str
+    function: Callable[[Piece], Result],
+    pieces: Iterable[tuple[str, Piece]],
+    address: str,
+    modules: Iterable[Path],
 ) -> Iterator[JobResult[Result]]:
     """Hand pieces to a cluster, a few ahead; Dask gives those of a lost worker to another one."""
     try:
@@ -188,6 +196,8 @@ def _on_cluster(
         raise SetupError(f"--cluster: no Dask scheduler answers at {address}: {error}") from None
     waiting, names = iter(pieces), dict[str, str]()
     with client:
+        for path in modules:
+            client.upload_file(str(path))
         results = as_completed(loop=client.loop)
 
         def hand_out() -> None:
