@@ -209,7 +209,12 @@ def _audit_all(
                     _show(found[site], name)
             one_more()
     if as_json:
-        told = {"sites": list(found.values()), "failed": failed, "remarks": remarks}
+        names = [str(one.plan.day.sites[one.site].name) for one in trials]
+        told = {
+            "sites": [found[one] for one in names if one in found],
+            "failed": failed,
+            "remarks": remarks,
+        }
         click.echo(json.dumps(told))
     return 1 if failed else 0
 
