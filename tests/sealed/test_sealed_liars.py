@@ -134,9 +134,8 @@ class Pretender(LiarGroup):
             for bus in self._mine.own
         ]
         mine, nothing = self._mine, np.zeros(len(members))
-        mine.solved = members
-        mine.reweigh(mine.register)
         mine.alone_steps = SiteSteps(members, nothing, nothing, self._executor)
+        mine.reweigh(mine.register)
 
 
 def test_a_plan_that_is_feasible_but_not_the_cheapest_is_named(

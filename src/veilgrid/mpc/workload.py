@@ -142,7 +142,7 @@ def warm_up() -> None:
     """Load every compiled kernel, with a small computation of three parties in this process.
 
     Some memory is written to as well: the allocator of our processes keeps it, and pages that are
-    new cost a first computation a seventh of its time.
+    new would slow a first computation down.
     """
     touched = [np.ones(2**20, np.uint8) for _ in range(_TOUCHED_MIB)]
     del touched

@@ -20,7 +20,6 @@ from veilgrid.coordination.register import (
     power_steps,
 )
 from veilgrid.coordination.site_step import SiteSteps
-from veilgrid.coordination.storage_step import form_of
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.sealed.bid import proof_of
@@ -56,8 +55,8 @@ class OwnSites:
     ----------
     price_p, price_q, ray_p, ray_q : (site, interval), currency per per-unit
     state, step, demand : (active then reactive, site, interval), per-unit
-    solved
-        The problems that states are made from; honest sites' are ``members``.
+    alone_steps, steps
+        The problems that states are made from, without penalties and with the present ones.
     is_stepped
         Whether ``step`` follows from the present states.
     """
@@ -70,13 +69,11 @@ class OwnSites:
         memory: int,
         executor: ThreadPoolExecutor,
     ) -> None:
-        self.own, self._executor = list(own), executor
+        self.own = list(own)
         self.members = [sites[bus] for bus in self.own]
-        self.solved = self.members
-        self._forms = [form_of(site) for site in self.members]
-        self._weigh(register)
         nothing = np.zeros(len(self.own))
-        self.alone_steps = SiteSteps(self.members, nothing, nothing, executor, self._forms)
+        self.alone_steps = SiteSteps(self.members, nothing, nothing, executor)
+        self._weigh(register)
         self._memory, self._memory_size = MixingMemory(memory), memory
         shape = (len(self.own), register.interval_count)
         self.price_p, self.price_q = np.tile(register.buy, (len(self.own), 1)), np.zeros(shape)
@@ -104,8 +101,7 @@ class OwnSites:
             where=self._inverse_penalty > 0.0,
         )
         self._weight = np.sqrt(penalty / register.unit)
-        forms = self._forms if self.solved is self.members else None
-        self.steps = SiteSteps(self.solved, penalty[0], penalty[1], self._executor, forms)
+        self.steps = self.alone_steps.with_penalties(penalty[0], penalty[1])
 
     def is_of_other_rules(self, register: Register) -> bool:
         """Whether penalties or the distance from limits are no longer those of before."""
