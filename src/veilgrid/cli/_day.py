@@ -49,7 +49,7 @@ from veilgrid.report.results import (
 )
 from veilgrid.report.words import saving_percent
 from veilgrid.runtime.jobs import Workers, check_workers, each
-from veilgrid.sealed.scope import shortcomings
+from veilgrid.sealed.scope import check_size, shortcomings
 from veilgrid.sealed.start import Start
 from veilgrid.secret import Randomness
 
@@ -150,6 +150,8 @@ def run(
     if is_resumed and scheme is None:
         scheme = begun_with(targets)
     chosen, coordination = _scheme(scheme, coordination)
+    for one in opened if chosen == "sealed" else ():
+        check_size(one)
     _check_targets(targets)
     _check_kept(targets, chosen, is_resumed=is_resumed)
     tell_of_days(opened)

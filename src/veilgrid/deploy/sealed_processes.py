@@ -39,6 +39,7 @@ from veilgrid.sealed.deployment import (
 )
 from veilgrid.sealed.keys import AGENT_NODE, SITES, Keys
 from veilgrid.sealed.message import Collected, DayEnded, SplittingStates, Stopped
+from veilgrid.sealed.scope import check_size
 from veilgrid.sealed.sites_kept import SiteOutcome
 from veilgrid.sealed.start import Start
 from veilgrid.secret import Randomness, Secret, SystemRandomness
@@ -484,6 +485,7 @@ def run_sealed(
     RunAborted
         The parties ended without a result; names the culprit where one is known.
     """
+    check_size(day)
     public = PublicDay.of(day, limits, SETTINGS)
     crew = Crew.drawn(party_count, len(day.sites), SystemRandomness(), degree=degree)
     with deployed(day, public, crew, wiring=wiring) as sealed:

@@ -63,7 +63,8 @@ def _check_columns(
 
     A column of words, a weekday for example, is nobody's. Return whether nothing is missing.
     """
-    absent = [name for name in needed if name not in table.header]
+    header = set(table.header)
+    absent = [name for name in needed if name not in header]
     for column in table.header if absent == needed and table.rows else ():
         if {row.cells[column] for row in table.rows[:100]} <= {*names}:
             here = f"{table.file} row {table.head}, column {column}"

@@ -6,14 +6,15 @@ from veilgrid.coordination.choice import gains
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import INNER_RADIUS, Limits
+from veilgrid.grid.scenario import Scenario
 
 SIZE_MAX: Final = 500_000
 """Buses times intervals; for each a party keeps some 50 kB until the certificate is checked."""
 
 
-def check_size(day: Day) -> None:
+def check_size(day: Day | Scenario) -> None:
     """Raise :class:`InputError` for a day that would take a party tens of gigabytes."""
-    buses, intervals = len(day.sites), day.interval_count
+    buses, intervals = len(day.network.buses), day.horizon.interval_count
     if buses * intervals > SIZE_MAX:
         problem = f"has {buses:,} buses; sealed plans {SIZE_MAX // intervals:,} at most"
         advice = "plan its feeders one by one, or by --scheme exchange"
