@@ -110,7 +110,7 @@ def mpc(
 
         return _growth("mpc-growth", bench_growth, update, as_json)
     measure: Callable[[], list[Row]] = bench_mpc
-    columns = ("what", "ours", "peer", "ratio", "unit")
+    columns = ("what", "ours", "ours_continued", "peer", "ratio", "unit")
     return _print("mpc", measure(), as_json, columns)
 
 

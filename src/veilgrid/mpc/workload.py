@@ -1,20 +1,22 @@
 """Computations of known size, to be run by processes and timed [mpc 9]."""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 import msgspec
 import numpy as np
 
 from veilgrid.errors import invariant
-from veilgrid.machine import NodeId
+from veilgrid.machine import START, Decide, Effect, Event, NodeId, Received, SetTimer, TimerFired
 from veilgrid.mpc._prime import subset_sums
-from veilgrid.mpc._round import Incoming, Round, Steps
+from veilgrid.mpc._round import Incoming, Round, Steps, together
 from veilgrid.mpc._shares import Shares
 from veilgrid.mpc._state import Program
 from veilgrid.mpc.circuit import decompose, is_negative, truncate
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field import PRIME_FIELD, Words, encode_words
+from veilgrid.mpc.message import Finished, Said
 from veilgrid.mpc.order import sort
 from veilgrid.mpc.party import Party
 from veilgrid.mpc.prss import derive_keys, keyring_of
@@ -24,6 +26,8 @@ from veilgrid.signature import Signs
 BITS: Final = 40
 _BOUND: Final = 2**BITS - 1
 _TOUCHED_MIB: Final = 12
+_WORK: Final = b"workload"
+_NEXT: Final = "next"
 
 
 class Workload(msgspec.Struct, frozen=True):
@@ -38,11 +42,15 @@ class Workload(msgspec.Struct, frozen=True):
         How many of them, or how many numbers.
     degree
         Of the sharings.
+    is_continued
+        Whether it goes on with the keys of a computation before it, as the tasks of a sealed day
+        do. That one only agrees on them, and has an outcome of its own.
     """
 
     kind: str
     count: int
     degree: int
+    is_continued: bool = False
 
 
 def numbers_of(workload: Workload, salt: int = 0) -> np.ndarray[tuple[int], np.dtype[np.int64]]:
@@ -133,6 +141,8 @@ def program_of(workload: Workload, party: int) -> Program:
     y = shares_of(numbers_of(workload, 1), party, workload.degree)
 
     def program(mpc: Engine) -> Steps[list[str]]:
+        if workload.is_continued:
+            yield from together(mpc.same(msgspec.msgpack.encode(workload)), mpc.agree())
         return (yield from KINDS[workload.kind](mpc, mpc.wrap(x, _BOUND), mpc.wrap(y, _BOUND)))
 
     return program
@@ -185,6 +195,35 @@ def lockstep(steps: list[Steps[object]]) -> list[object]:
         rounds = spoken
 
 
+class Continued:
+    """A party that agrees on keys in one session and computes in the next."""
+
+    def __init__(self, party: Callable[..., Party], program: Program) -> None:
+        self._next = partial(party, program, session=_WORK)
+        self._first = party(Engine.agree, session=b"keys")
+        self._second: Party | None = None
+        self._early: list[Event] = []
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event."""
+        said = event.message if isinstance(event, Received) else None
+        if self._second is not None:
+            return self._second.handle(event)
+        if event == TimerFired(_NEXT):
+            second = self._second = self._next(former=self._first.keyring)
+            return [
+                one for early in (TimerFired(START), *self._early) for one in second.handle(early)
+            ]
+        if isinstance(said, Said) and said.session == _WORK:
+            self._early.append(event)
+            return []
+        effects = self._first.handle(event)
+        if any(isinstance(one, Decide) and isinstance(one.outcome, Finished) for one in effects):
+            # Not at once: its first step has to come after this outcome, from which it is timed.
+            effects.append(SetTimer(_NEXT, 0))
+        return effects
+
+
 def build_party(
     me: NodeId,
     arguments: Workload,
@@ -192,18 +231,19 @@ def build_party(
     peers: list[NodeId],
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
-) -> Party:
+) -> Party | Continued:
     """Make a party for a workload; a factory for :mod:`veilgrid.runtime.local`."""
     warm_up()
     names = tuple(sorted(peers))
-    return Party(
+    program = program_of(arguments, names.index(me) + 1)
+    party = partial(
+        Party,
         me,
         names,
         arguments.degree,
-        program_of(arguments, names.index(me) + 1),
         signer=signer,
         verify_keys=verify_keys,
         randomness=randomness,
-        session=b"workload",
         patience_ns=60_000_000_000,
     )
+    return Continued(party, program) if arguments.is_continued else party(program, session=_WORK)

@@ -63,17 +63,20 @@ def bench_mpc(
     """Return the rows of ``veilgrid bench mpc``.
 
     Parties are processes with mutual TLS on loopback; ours are secure against deviating parties,
-    the peer (MPyC) is not and uses no TLS. Seconds of ours include the agreement on keys.
+    the peer (MPyC) is not and uses no TLS. Seconds of ours include the agreement on keys;
+    ``ours_continued`` is the same work in a session that goes on with the keys of an earlier one.
     """
     rows = []
     for n in committees:
         for kind, count in _WORK:
             ours = measured(Workload(kind, count, (n - 1) // 2), n)
+            continued = measured(Workload(kind, count, (n - 1) // 2, is_continued=True), n)
             peer = _peer(kind, count) if with_peer and n == 3 else None
             rows.append(
                 {
                     "what": kind if n == 3 else f"{kind}, {n} parties",
                     "ours": ours["seconds"],
+                    "ours_continued": continued["seconds"],
                     "peer": peer["seconds"] if peer else None,
                     "ratio": peer["seconds"] / ours["seconds"] if peer else None,
                     "unit": "s",
@@ -99,6 +102,7 @@ def specs_of(workload: Workload, n: int) -> list[ProcessSpec]:
             factory="veilgrid.mpc.workload:build_party",
             messages="veilgrid.mpc.message:Message",
             arguments=workload,
+            outcome_count=1 + workload.is_continued,
         )
         for index in range(1, n + 1)
     ]
@@ -109,16 +113,16 @@ def measured(workload: Workload, n: int) -> dict[str, float]:
     results = run_processes(specs_of(workload, n), timeout_s=600, start_timeout_s=120)
     right = expected(workload)
     for result in results:
-        outcome = result.outcomes[0] if result.outcomes else {"reason": result.stderr}
+        outcome = result.outcomes[-1] if result.outcomes else {"reason": result.stderr}
         if outcome.get("result") != right:
             reason = outcome.get("reason", "a result differs from the plain one")
             raise RunAborted(f"{workload.kind} with {n} parties: {reason}")
     return {
-        "seconds": max(result.seconds for result in results),
+        "seconds": max(one.seconds - sum(one.outcome_seconds[:-1]) for one in results),
         "octets": max(result.octets_sent for result in results),
         "peak": max(result.peak_memory_octets for result in results),
         "processor_seconds": max(result.processor_seconds for result in results),
-        "rounds": results[0].outcomes[0]["round_count"],
+        "rounds": results[0].outcomes[-1]["round_count"],
     }
 
 
