@@ -10,16 +10,19 @@ from typing import Any
 
 import numpy as np
 import numpy.typing as npt
+from llvmlite import ir  # type: ignore[import-untyped]
+from numba import types
+from numba.core.cgutils import unpack_tuple
+from numba.extending import intrinsic
 
 from veilgrid.mpc._binary import product, transpose
-from veilgrid.mpc._jit import ROW_WORDS, add_row, compiled
+from veilgrid.mpc._jit import compiled
 
 Words = npt.NDArray[np.uint64]
 
 _OCTET = np.uint64(255)
-_ONE = np.uint64(1)
-_SEVEN = np.uint64(7)
-_LOWEST = np.uint64(0x0101010101010101)
+_LOWEST = 0x0101010101010101
+_BUCKET = 32
 
 
 @compiled
@@ -35,20 +38,46 @@ def tables(factors: Words, scales: Words, basis: Words) -> Words:
     return out
 
 
-@compiled
-def _pairs(x: Words, y: Words, z: Words, i: int, row: Words) -> None:
-    """Write the planes of x times y, turned by 0 to 7 places within its octets, then those of z."""
-    a0, a1, a2 = x[i, 0], x[i, 1], x[i, 2]
-    b0, b1, b2 = y[i, 0], y[i, 1], y[i, 2]
-    for turn in range(8):
-        c3, c4 = (a1 & b2) ^ (a2 & b1), a2 & b2
-        row[3 * turn] = (a0 & b0) ^ c3
-        row[3 * turn + 1] = (a0 & b1) ^ (a1 & b0) ^ c3 ^ c4
-        row[3 * turn + 2] = (a0 & b2) ^ (a1 & b1) ^ (a2 & b0) ^ c4
-        b0 = ((b0 & ~_LOWEST) >> _ONE) | ((b0 & _LOWEST) << _SEVEN)
-        b1 = ((b1 & ~_LOWEST) >> _ONE) | ((b1 & _LOWEST) << _SEVEN)
-        b2 = ((b2 & ~_LOWEST) >> _ONE) | ((b2 & _LOWEST) << _SEVEN)
-    row[24], row[25], row[26] = z[i, 0], z[i, 1], z[i, 2]
+@intrinsic  # type: ignore[untyped-decorator]
+def _add_pairs(typing_context: Any, buckets: Any, x: Any, y: Any, z: Any, weight: Any) -> Any:  # noqa: ARG001
+    """Add one word of gates to the bucket of each digit of its weight, eight turns in a vector.
+
+    A bucket has for each plane x times y, turned by 0 to 7 places within its octets; then z.
+    """
+
+    def generate(context: Any, builder: Any, signature: Any, given: Any) -> None:
+        word, place = ir.IntType(64), ir.IntType(32)
+        turns = ir.VectorType(word, 8)
+
+        def vector(words: list[Any]) -> Any:
+            found = turns([0] * 8)
+            for lane, one in enumerate(words):
+                found = builder.insert_element(found, one, place(lane))
+            return found
+
+        def turned(b: Any) -> Any:
+            kept = [(255 >> turn) * _LOWEST for turn in range(8)]
+            down = builder.and_(builder.lshr(b, turns(list(range(8)))), turns(kept))
+            up = builder.shl(b, turns(list(range(8, 0, -1))))
+            return builder.or_(down, builder.and_(up, builder.not_(turns(kept))))
+
+        a = [vector([one] * 8) for one in unpack_tuple(builder, given[1])]
+        b = [turned(vector([one] * 8)) for one in unpack_tuple(builder, given[2])]
+        c = [turns([0] * 8)] * 5
+        for j, k in np.ndindex(3, 3):
+            c[j + k] = builder.xor(c[j + k], builder.and_(a[j], b[k]))
+        rows = [builder.xor(c[0], c[3]), builder.xor(builder.xor(c[1], c[3]), c[4])]
+        rows += [builder.xor(c[2], c[4]), vector(unpack_tuple(builder, given[3]))]
+        data = context.make_array(signature.args[0])(context, builder, given[0]).data
+        start = builder.bitcast(data, turns.as_pointer())
+        for digit in range(9):
+            value = builder.and_(builder.lshr(given[4], word(7 * digit)), word(127))
+            first = builder.mul(builder.add(value, word(128 * digit)), word(len(rows)))
+            for k, row in enumerate(rows):
+                at = builder.gep(start, [builder.add(first, word(k))])
+                builder.store(builder.xor(builder.load(at, align=8), row), at, align=8)
+
+    return types.void(buckets, x, y, z, types.uint64), generate
 
 
 @compiled
@@ -59,26 +88,31 @@ def gram(x: Words, y: Words, z: Words, alpha: Words, beta: Words, basis: Words) 
     Products are made in GF(8), 64 at a time, and added up by each digit of their word's weight, so
     that the large field is met once at the end and not for every gate.
     """
-    buckets, row = np.zeros((9 * 128, ROW_WORDS), np.uint64), np.zeros(ROW_WORDS, np.uint64)
+    room = np.zeros(9 * 128 * _BUCKET + 8, np.uint64)
+    buckets = room[-(np.int64(room.ctypes.data) // 8) % 8 :]  # No vector in two lines of the cache.
     for i in range(x.shape[0]):
-        _pairs(x, y, z, i, row)
-        for digit in range(9):
-            value = (alpha[i] >> np.uint64(7 * digit)) & np.uint64(127)
-            add_row(buckets, 128 * digit + np.int64(value), row)
-    sums = np.zeros((ROW_WORDS, 64), np.uint64)
+        left, right = (x[i, 0], x[i, 1], x[i, 2]), (y[i, 0], y[i, 1], y[i, 2])
+        _add_pairs(buckets, left, right, (z[i, 0], z[i, 1], z[i, 2]), alpha[i])
+    sums = np.zeros((_BUCKET, 64), np.uint64)
+    row = np.empty(_BUCKET, np.uint64)
     for place in range(62, -1, -1):
         first, half = 128 * (place // 7), 1 << (place % 7)
+        row.fill(0)
         for low in range(first, first + half):
-            for k in range(ROW_WORDS):
-                sums[k, place] ^= buckets[low + half, k]
-                buckets[low, k] ^= buckets[low + half, k]
+            lower, upper = buckets[_BUCKET * low :], buckets[_BUCKET * (low + half) :]
+            for k in range(_BUCKET):
+                row[k] ^= upper[k]
+                lower[k] ^= upper[k]
+        for k in range(_BUCKET):
+            sums[k, place] = row[k]
     out = np.zeros((9, 8), np.uint64)
     for k in range(27):
+        turn, plane = (k % 8, k // 8) if k < 24 else (8, k - 24)
         transpose(sums[k])
         for s in range(8):
-            factor = product(basis[k % 3], beta[s])
+            factor = product(basis[plane], beta[s])
             for block in range(8):
-                out[k // 3, block] ^= product(sums[k, 8 * s + block], factor)
+                out[turn, block] ^= product(sums[k, 8 * s + block], factor)
     return out
 
 

@@ -14,9 +14,6 @@ F = TypeVar("F", bound=Callable[..., Any])
 HAS_CARRYLESS = bool(llvmlite.binding.get_host_cpu_features().get("pclmul", False))
 """Whether this processor multiplies polynomials over GF(2) in one instruction."""
 
-ROW_WORDS = 28
-"""Words that :func:`add_row` takes at once."""
-
 _WORD = ir.IntType(64)
 _LANES = ir.VectorType(_WORD, 2)
 _PAIR = types.UniTuple(types.uint64, 2)
@@ -67,23 +64,6 @@ def _crossed_native(typing_context: Any, a: Any, b: Any, at: Any, to: Any, count
 
     is_contiguous = a.layout == b.layout == "C"
     return (_PAIR(a, b, types.int64, types.int64, types.int64), generate) if is_contiguous else None
-
-
-@intrinsic  # type: ignore[untyped-decorator]
-def add_row(typing_context: Any, table: Any, index: Any, row: Any) -> Any:  # noqa: ARG001
-    """Add a row to one of a table over GF(2), as one vector; both arrays are contiguous."""
-
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> None:
-        start, source = (
-            context.make_array(signature.args[k])(context, builder, arguments[k]).data
-            for k in (0, 2)
-        )
-        target = builder.gep(start, [builder.mul(arguments[1], _WORD(ROW_WORDS))])
-        vector = ir.VectorType(_WORD, ROW_WORDS).as_pointer()
-        both = [builder.bitcast(one, vector) for one in (target, source)]
-        builder.store(builder.xor(*(builder.load(one, align=8) for one in both)), both[0], align=8)
-
-    return types.void(table, types.int64, row), generate
 
 
 @compiled
