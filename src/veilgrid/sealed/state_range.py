@@ -33,15 +33,11 @@ def far_beyond(mpc: Mpc, work: Duals, found: Words) -> Steps[SignBits]:
     """
     if not len(found):
         return SignBits.public([])
-    register, duals = work.register, [ready.dual for ready in work.ready]
-    low, high = (
-        np.concatenate([side[list(dual.free)] for dual, side in zip(duals, sides, strict=True)])
-        for sides in ([dual.low for dual in duals], [dual.high for dual in duals])
-    )
+    low, high = work.entries.bounds.T
     bits, subtract = POWER_BITS + FACTOR_BITS, PRIME_FIELD.subtract
     slack = [
-        subtract(found, public_words(low / register.unit - BEYOND, bits)),
-        subtract(public_words(high / register.unit + BEYOND, bits), found),
+        subtract(found, public_words(low - BEYOND, bits)),
+        subtract(public_words(high + BEYOND, bits), found),
     ]
     return (yield from mpc.signs_anyhow(mpc.wrap(np.concatenate(slack), COMPARED_BOUND), _DROPPED))
 

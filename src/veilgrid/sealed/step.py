@@ -234,7 +234,7 @@ def excess_of(
     plain = replace(register, inner=EXCESS_TOLERANCE)
     nothing = ActiveSet([AT_HIGH] * register.interval_count, [{} for _ in register.buy])
     work = Duals(mpc, plain, demand_p, demand_q)
-    left = np.concatenate(Slacks(work).slacks(work.unpriced(nothing), places))
+    left = Slacks(work).slacks(work.unpriced(nothing), places)
     chosen = np.flatnonzero((yield from below_zero(mpc, [left])))
     if not len(chosen):
         return []

@@ -7,6 +7,7 @@ states plus a constant, so they cost no message but that of the truncation [seal
 import hashlib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -16,7 +17,7 @@ from veilgrid.coordination.register import FACTOR_BITS, POWER_BITS, Integers, Re
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats
 from veilgrid.mpc import Mpc, Shares, Steps
-from veilgrid.mpc._prime import apply_matrix
+from veilgrid.mpc._prime import apply_matrix, sums_by_index
 from veilgrid.mpc._round import together
 from veilgrid.mpc.field import PRIME_FIELD, Words, encode, encode_words
 from veilgrid.sealed.step_set import AT_HIGH, FREE, ActiveSet
@@ -67,6 +68,7 @@ class EncodedDual(NamedTuple):
         The free entries' lower bounds.
     response : (entry, word), scale 2**30
         By how much each entry lowers the exchange at the substation.
+    bounds : (free entry, low then high), price units
     """
 
     dual: Dual
@@ -75,6 +77,48 @@ class EncodedDual(NamedTuple):
     fixed: Words
     low: Words
     response: Words
+    bounds: Floats
+
+
+class Entries(NamedTuple):
+    """The duals of all intervals in one vector, interval by interval.
+
+    Attributes
+    ----------
+    starts : (interval + 1,)
+        Where each interval's price stands; its rows follow.
+    free : (free entry,)
+        Where these stand.
+    intervals, numbers : (entry,)
+        Whose each is; a price has the number zero.
+    fixed, response, bounds
+        As of :class:`EncodedDual`.
+    """
+
+    starts: Integers
+    free: Integers
+    intervals: Integers
+    numbers: Integers
+    fixed: Words
+    response: Words
+    bounds: Floats
+
+    @classmethod
+    def of(cls, ready: list[EncodedDual]) -> "Entries":
+        """Put the duals of all intervals together."""
+        starts = [0, *accumulate(len(one.fixed) for one in ready)]
+        free = [
+            at + place for at, one in zip(starts, ready, strict=False) for place in one.dual.free
+        ]
+        return cls(
+            np.array(starts, np.int64),
+            np.array(free, np.int64),
+            np.repeat(np.arange(len(ready), dtype=np.int64), np.diff(starts)),
+            np.array([number for one in ready for number in (0, *one.dual.numbers)], np.int64),
+            np.concatenate([one.fixed for one in ready]),
+            np.concatenate([one.response for one in ready]),
+            np.concatenate([one.bounds for one in ready]),
+        )
 
 
 @dataclass(frozen=True)
@@ -153,21 +197,20 @@ class StepResult:
 
         ``is_ray`` leaves out the substation's price: what remains comes from network rows.
         """
-        energy = PRIME_FIELD.scale(
-            encode([2**FACTOR_BITS]), np.concatenate([dual[:1] for dual in self.duals])
-        )
-        if is_reactive or is_ray:
-            energy = np.zeros_like(energy)
-        out = np.tile(energy, (len(buses), 1)).reshape(len(buses), -1, 2)
-        for interval, (dual, numbers) in enumerate(zip(self.duals, self.numbers, strict=True)):
+        times = len(self.duals)
+        # Each bus's price in an interval is a sum of entries times its factors.
+        columns = [np.full(len(buses), float(not (is_reactive or is_ray)))] * times
+        places, entries = list(range(times)), [dual[:1] for dual in self.duals]
+        for interval, numbers in enumerate(self.numbers):
             if numbers:
-                rows = [self.register.row(number)[is_reactive] for number in numbers]
-                weights = factors(np.array(rows).T[buses])
-                words = encode_words(weights.ravel()).reshape(*weights.shape, 2)
-                part = apply_matrix(words, np.ascontiguousarray(dual[1:]))
-                own = np.ascontiguousarray(out[:, interval])
-                out[:, interval] = PRIME_FIELD.add(own, part)
-        return Shares(out.reshape(-1, 2), COMPARED_BOUND, constant.constant)
+                columns += [self.register.row(number)[is_reactive][buses] for number in numbers]
+                places += [interval] * len(numbers)
+                entries.append(self.duals[interval][1:])
+        weights = encode_words(factors(np.array(columns).T))
+        parts = PRIME_FIELD.multiply(weights, np.tile(np.concatenate(entries), (len(buses), 1)))
+        index = np.add.outer(times * np.arange(len(buses), dtype=np.int64), places).ravel()
+        total = sums_by_index(parts, index, len(buses) * times)
+        return Shares(total, COMPARED_BOUND, constant.constant)
 
     def entries(self, interval: int, numbers: tuple[int, ...]) -> Words:
         """Return an interval's price and the shadow prices of some rows, zero if not in play."""
@@ -177,12 +220,13 @@ class StepResult:
 
     def rent(self, constant: "Shares") -> Shares:
         """Return what all binding rows collect, one element, scale 2**62 price units."""
-        total = PRIME_FIELD.zeros(1)
-        for interval, (dual, numbers) in enumerate(zip(self.duals, self.numbers, strict=True)):
-            if numbers:
-                bounds = np.array([self.register.bound(number, interval) for number in numbers])
-                part = PRIME_FIELD.inner(dual[1:], public_words(bounds, FACTOR_BITS))
-                total = PRIME_FIELD.add(total, part)
+        bounds = [
+            0.0 if number is None else self.register.bound(number, interval)
+            for interval, numbers in enumerate(self.numbers)
+            for number in (None, *numbers)
+        ]
+        encoded = public_words(np.array(bounds), FACTOR_BITS)
+        total = PRIME_FIELD.inner(np.concatenate(self.duals), encoded)
         return Shares(total, COMPARED_BOUND, constant.constant)
 
 
@@ -193,8 +237,8 @@ class Duals:
     ----------
     flow, total
         What the states cause, and what they draw together at the substation.
-    ready
-        By interval.
+    ready, entries
+        By interval, and all together.
     """
 
     def __init__(self, mpc: Mpc, register: Register, state_p: Shares, state_q: Shares) -> None:
@@ -207,6 +251,7 @@ class Duals:
         self.flow = flow(register, self._state_p, self._state_q)
         self.total = self.flow.active[register.limits.tree.root]
         self.ready: list[EncodedDual] = []
+        self.entries: Entries
 
     def rough(self, active: ActiveSet) -> Words:
         """Return the free entries of all intervals, scale 2**62, without a message."""
@@ -235,6 +280,7 @@ class Duals:
         """Prepare the duals of an active set."""
         register = self.register
         self.ready = [_ready_of(register, active, t) for t in range(register.interval_count)]
+        self.entries = Entries.of(self.ready)
 
     def exact(
         self,
@@ -307,12 +353,9 @@ class Duals:
         return PRIME_FIELD.scale(encode([2**size]), sum(up, down).data)
 
     def _result(self, active: ActiveSet, count: int, found: Words) -> StepResult:
-        duals, at = [], 0
-        for dual, _, _, fixed, *_ in self.ready:
-            whole = fixed.copy()
-            whole[list(dual.free)] = found[at : at + len(dual.free)]
-            at += len(dual.free)
-            duals.append(whole)
+        whole = self.entries.fixed.copy()
+        whole[self.entries.free] = found
+        duals = [whole[first:last] for first, last in pairwise(self.entries.starts.tolist())]
         numbers = [ready.dual.numbers for ready in self.ready]
         return StepResult(self.register, active, duals, numbers, count)
 
@@ -356,12 +399,9 @@ def public_words(values: Floats, bits: int) -> Words:
 
 def public_of(register: Register, active: ActiveSet) -> bytes:
     """Return what stands for all public numbers of a network step on a fixed active set."""
-    found = hashlib.sha256(register.digest)
-    for interval in range(register.interval_count):
-        ready = _ready_of(register, active, interval)
-        for part in (ready.factors, ready.offset, ready.fixed):
-            found.update(np.ascontiguousarray(part).tobytes())
-    return found.digest()
+    ready = (_ready_of(register, active, t) for t in range(register.interval_count))
+    parts = [part.tobytes() for one in ready for part in (one.factors, one.offset, one.fixed)]
+    return hashlib.sha256(b"".join([register.digest, *parts])).digest()
 
 
 def _ready_of(register: Register, active: ActiveSet, interval: int) -> EncodedDual:
@@ -398,7 +438,9 @@ def _ready(register: Register, active: ActiveSet, interval: int) -> EncodedDual:
     low = public_words(dual.low[list(dual.free)] / unit, POWER_BITS)
     fixed = public_words(dual.fixed / unit, POWER_BITS)
     response = added(dual.active * register.inverse_penalty_p) * register.softness[interval]
-    return EncodedDual(dual, words, constant, fixed, low, encode_words(factors(response * unit)))
+    bounds = np.stack([dual.low, dual.high], axis=1)[list(dual.free)] / unit
+    encoded = encode_words(factors(response * unit))
+    return EncodedDual(dual, words, constant, fixed, low, encoded, bounds)
 
 
 def _dual_of(register: Register, active: ActiveSet, interval: int) -> Dual:

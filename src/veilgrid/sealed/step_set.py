@@ -123,7 +123,11 @@ def changed(
 
 def changes(before: ActiveSet, after: ActiveSet) -> set[int]:
     """Return the intervals in which other bounds hold than before."""
-    return {t for t in range(len(after.price)) if _key(before, t) != _key(after, t)}
+    times = range(len(after.price))
+    other = (
+        t for t in times if before.price[t] != after.price[t] or before.rows[t] != after.rows[t]
+    )
+    return {t for t in other if _key(before, t) != _key(after, t)}
 
 
 def _key(active: ActiveSet, interval: int) -> Key:

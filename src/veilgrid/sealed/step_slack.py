@@ -21,7 +21,7 @@ from veilgrid.coordination.register import (
 )
 from veilgrid.grid.lindistflow import POLYGON_SIDES
 from veilgrid.grid.network import Floats
-from veilgrid.mpc._prime import apply_matrix
+from veilgrid.mpc._prime import apply_matrix, sums_by_index
 from veilgrid.mpc.field import PRIME_FIELD, Words, encode, encode_words
 from veilgrid.sealed.step_dual import Dual, Duals, StepResult, public_words
 from veilgrid.sealed.step_set import AT_HIGH, AT_LOW, FREE
@@ -63,12 +63,10 @@ class Checks:
     asked: list[tuple[str, Numbers, Numbers]] = field(default_factory=list)
     values: list[Words] = field(default_factory=list)
 
-    def add(self, kind: str, interval: int, number: int, value: Words) -> None:
-        self.add_all(kind, [interval], [number], value.reshape(1, 2))
-
     def add_all(self, kind: str, intervals: Numbers, numbers: Numbers, values: Words) -> None:
-        self.asked.append((kind, intervals, numbers))
-        self.values.append(values)
+        if len(values):
+            self.asked.append((kind, intervals, numbers))
+            self.values.append(values)
 
     def chosen(self, bits: list[int]) -> "list[Flagged]":
         """Return those that came out below zero, with their shared values."""
@@ -87,7 +85,6 @@ class Slacks:
     def __init__(self, duals: Duals) -> None:
         self.register, self.flow, self.total = duals.register, duals.flow, duals.total
         self._from = duals
-        self._known: dict[float, Words] = {}
         self._sides_of: StepResult | None = None
         self._sides: dict[tuple[int, int], Words] = {}
 
@@ -101,24 +98,25 @@ class Slacks:
         Only the intervals in ``todo`` are looked at; the others have not changed since they held.
         ``rough`` are the free entries.
         """
-        checks = Checks()
-        starts = np.cumsum([0] + [len(dual.free) for dual in self._duals]).tolist()
-        for interval in todo:
-            dual = self._from.ready[interval].dual
-            free = {place: rough[k : k + 1] for k, place in enumerate(dual.free, starts[interval])}
-            self._price_checks(checks, result, interval, free)
-            for place, number in enumerate(dual.numbers, 1):
-                status = result.active.rows[interval][number]
-                if status == FREE:
-                    checks.add("weak", interval, number, free[place])
-                    ceiling = self._wide(dual.high[place] / self.register.unit)
-                    over = PRIME_FIELD.subtract(ceiling, free[place])
-                    checks.add("strong", interval, number, over)
-                else:
-                    slack = self._slack(result, number, interval)
-                    if status == AT_HIGH:
-                        slack = PRIME_FIELD.subtract(PRIME_FIELD.zeros(1), slack)
-                    checks.add("row", interval, number, slack)
+        checks, entries = Checks(), self._from.entries
+        is_asked = np.isin(entries.intervals[entries.free], todo)
+        free, values = entries.free[is_asked], rough[is_asked]
+        low, high = (_wide(side) for side in entries.bounds[is_asked].T)
+        slacks = PRIME_FIELD.subtract(values, low), PRIME_FIELD.subtract(high, values)
+        is_price = entries.starts[entries.intervals[free]] == free
+        for chosen, kinds in ((is_price, ("low", "high")), (~is_price, ("weak", "strong"))):
+            places = free[chosen]
+            for kind, slack in zip(kinds, slacks, strict=True):
+                checks.add_all(
+                    kind, entries.intervals[places], entries.numbers[places], slack[chosen]
+                )
+        self._direction_checks(checks, result, todo)
+        rows = result.active.rows
+        fixed = [(row, t) for t in todo for row in result.numbers[t] if rows[t][row] != FREE]
+        if fixed:
+            is_unmet = [rows[t][row] == AT_HIGH for row, t in fixed]
+            slack = _negated(self.slacks(result, fixed), is_unmet)
+            checks.add_all("row", [t for _, t in fixed], [row for row, _ in fixed], slack)
         return checks
 
     def not_in_play(self, result: StepResult, todo: list[int], looks: Looks) -> Checks:
@@ -130,34 +128,47 @@ class Slacks:
             self._screens(checks, result, todo)
         return checks
 
-    def _price_checks(
-        self, checks: Checks, result: StepResult, interval: int, free: dict[int, Words]
-    ) -> None:
-        register = self.register
-        low, high = register.sell[interval] / register.unit, register.buy[interval] / register.unit
-        status = result.active.price[interval]
-        if status == FREE:
-            checks.add("high", interval, 0, PRIME_FIELD.subtract(self._wide(high), free[0]))
-            checks.add("low", interval, 0, PRIME_FIELD.subtract(free[0], self._wide(low)))
-        elif high > low:
-            push = self._scaled(self.total[[interval]])
-            pull = PRIME_FIELD.inner(result.duals[interval], self._from.ready[interval].response)
-            slope = PRIME_FIELD.subtract(push, pull)
-            if status == AT_LOW:
-                slope = PRIME_FIELD.subtract(PRIME_FIELD.zeros(1), slope)
-            checks.add("free", interval, 0, PRIME_FIELD.add(slope, self._wide(EXCESS_TOLERANCE)))
+    def _direction_checks(self, checks: Checks, result: StepResult, todo: list[int]) -> None:
+        """Check that the exchange goes the way of the tariff that a price stands at."""
+        register, entries, price = self.register, self._from.entries, result.active.price
+        asked = [t for t in todo if price[t] != FREE and register.buy[t] > register.sell[t]]
+        moved = PRIME_FIELD.multiply(np.concatenate(result.duals), entries.response)
+        pull = sums_by_index(moved, entries.intervals, register.interval_count)
+        slope = PRIME_FIELD.subtract(PRIME_FIELD.scale(encode([2**FACTOR_BITS]), self.total), pull)
+        slope = _negated(slope[asked], [price[t] == AT_LOW for t in asked])
+        slack = PRIME_FIELD.add(slope, _wide(np.full(len(asked), EXCESS_TOLERANCE)))
+        checks.add_all("free", asked, [0] * len(asked), slack)
 
-    def slacks(self, result: StepResult, places: list[tuple[int, int]]) -> list[Words]:
-        """Return what is left to some rows (row, interval)."""
-        return [self._slack(result, number, interval) for number, interval in places]
+    def slacks(self, result: StepResult, places: list[tuple[int, int]]) -> Words:
+        """Return what is left to some rows (row, interval), plus the tolerance, scale 2**62."""
+        count, out = self.register.bus_count, PRIME_FIELD.zeros(len(places))
+        voltages = [k for k, (number, _) in enumerate(places) if number < 2 * count]
+        if voltages:
+            numbers, intervals = ([places[k][part] for k in voltages] for part in (0, 1))
+            drops = self._drops(result, [number % count for number in numbers], intervals)
+            activity = _negated(drops, [number >= count for number in numbers])
+            out[voltages] = PRIME_FIELD.subtract(self._bounds(numbers, intervals), activity)
+        for k, (number, interval) in enumerate(places):
+            kind, bus = divmod(number, count)
+            if kind >= 2:
+                out[k] = self._side_slacks(result, bus, interval)[kind - 2]
+        return out
 
-    def _drop(self, result: StepResult, bus: int, interval: int) -> Words:
-        """Return the drop that the targets cause at one bus, scale 2**62."""
-        numbers = (None, *result.numbers[interval])
-        responses = np.array([[self._response("drop", number)[bus] for number in numbers]])
-        unit = self.register.unit * self.register.softness[interval]
-        moved = _times(responses * unit, result.duals[interval])
-        return PRIME_FIELD.subtract(self.flow.drop[[bus], interval], moved)
+    def _drops(self, result: StepResult, buses: list[int], intervals: list[int]) -> Words:
+        """Return the drops that the targets cause at some places, scale 2**62."""
+        responses = [
+            self._response("drop", number)[bus]
+            for bus, interval in zip(buses, intervals, strict=True)
+            for number in (None, *result.numbers[interval])
+        ]
+        duals = [result.duals[interval] for interval in intervals]
+        owners = np.repeat(np.arange(len(buses), dtype=np.int64), [len(one) for one in duals])
+        units = self.register.unit * self.register.softness[intervals]
+        weights = encode_words(factors(np.array(responses) * units[owners]))
+        moved = PRIME_FIELD.multiply(weights, np.concatenate(duals))
+        return PRIME_FIELD.subtract(
+            self.flow.drop[buses, intervals], sums_by_index(moved, owners, len(buses))
+        )
 
     def _response(self, moved: Moved, number: int | None) -> Floats:
         """Return how drops, or flows of rated branches, follow a row's shadow price or the price.
@@ -192,17 +203,6 @@ class Slacks:
             out[:, interval] = PRIME_FIELD.subtract(np.ascontiguousarray(out[:, interval]), moved)
         return out
 
-    def _slack(self, result: StepResult, number: int, interval: int) -> Words:
-        """Return how much of a row is left, plus the tolerance, scale 2**62."""
-        count = self.register.bus_count
-        kind, bus = divmod(number, count)
-        if kind >= 2:
-            return self._side_slacks(result, bus, interval)[[kind - 2]]
-        activity = self._drop(result, bus, interval)
-        if kind == 1:
-            activity = PRIME_FIELD.subtract(PRIME_FIELD.zeros(1), activity)
-        return PRIME_FIELD.subtract(self._bounds([number], [interval]), activity)
-
     def _bounds(self, numbers: list[int], intervals: list[int]) -> Words:
         """Return shares of rows' own bounds less the inner distance, plus the tolerance."""
         register = self.register
@@ -212,7 +212,7 @@ class Slacks:
             + EXCESS_TOLERANCE
             for number, interval in zip(numbers, intervals, strict=True)
         ]
-        return public_words(np.array(values), POWER_BITS + FACTOR_BITS)
+        return _wide(np.array(values))
 
     def _voltage_checks(self, checks: Checks, result: StepResult, todo: list[int]) -> None:
         """Check every voltage row that is not in play."""
@@ -233,7 +233,7 @@ class Slacks:
             if kind == 1:
                 activity = PRIME_FIELD.subtract(PRIME_FIELD.zeros(len(buses)), activity)
             bounds = register.voltage_bounds(kind)[buses, times] - register.inner
-            ceiling = public_words(bounds + EXCESS_TOLERANCE, POWER_BITS + FACTOR_BITS)
+            ceiling = _wide(bounds + EXCESS_TOLERANCE)
             slack = PRIME_FIELD.subtract(ceiling, activity)
             checks.add_all("row", times, kind * count + buses, slack)
 
@@ -274,7 +274,7 @@ class Slacks:
         sign: float,
         todo: list[int],
     ) -> None:
-        constant = public_words(reach, POWER_BITS + FACTOR_BITS)
+        constant = _wide(reach)
         flat = np.ascontiguousarray(flows[:, todo]).reshape(-1, 2)
         subtract, add = PRIME_FIELD.subtract, PRIME_FIELD.add
         slack = subtract(constant, flat) if sign > 0 else add(constant, flat)
@@ -311,14 +311,15 @@ class Slacks:
         bounds = self._bounds(numbers, [interval] * POLYGON_SIDES)
         return PRIME_FIELD.add(PRIME_FIELD.subtract(bounds, activity), correction)
 
-    def _scaled(self, data: Words) -> Words:
-        return np.asarray(PRIME_FIELD.scale(encode([2**FACTOR_BITS]), data))
 
-    def _wide(self, value: float) -> Words:
-        """Return a public number, scale 2**62."""
-        if value not in self._known:
-            self._known[value] = public_words(np.array([value]), POWER_BITS + FACTOR_BITS)
-        return self._known[value]
+def _wide(values: Floats) -> Words:
+    """Return public numbers, scale 2**62."""
+    return public_words(values, POWER_BITS + FACTOR_BITS)
+
+
+def _negated(values: Words, where: list[bool]) -> Words:
+    """Change the signs of some shares."""
+    return PRIME_FIELD.multiply(values, encode_words(1 - 2 * np.array(where, np.int64)))
 
 
 def _times(matrix: Floats, shares: Words) -> Words:
