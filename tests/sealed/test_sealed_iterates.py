@@ -44,8 +44,8 @@ class Compared(SiteGroup):
             }
         return super()._submit(vectors, name)
 
-    def _read(self, own: Mapping[int, bytes]) -> None:
-        super()._read(own)
+    def _read(self, own: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
+        super()._read(own, result)
         register, times = self.schedule.register, self.schedule.register.interval_count
         if self.schedule.task.kind != STATE:
             return

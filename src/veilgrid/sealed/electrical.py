@@ -68,7 +68,7 @@ class _Feeder:
         self.first_p = self.first_q = self.first_voltage = self.current
         self.wide_voltage = self.voltage
         self.off = self.bent = self.power = self.current
-        self.is_in_range = False
+        self.is_in_range = True
 
     def _public(self, values: "np.typing.NDArray[np.float64]") -> Words:
         steps = np.rint(values * 2.0**POWER_BITS).astype(np.int64).ravel()
@@ -82,7 +82,7 @@ class _Feeder:
     def cut(self, parts: list[Words], bits: int, *, is_exact: bool = False) -> Steps[list[Words]]:
         """Round shared numbers to fewer places.
 
-        Once they are known to be in range a short mask hides them, and two steps of ``2**-32`` more
+        While they are known to be in range a short mask hides them, and two steps of ``2**-32`` more
         or less save all gates.
         """
         flat = np.concatenate([part.reshape(-1, 2) for part in parts])
@@ -236,7 +236,7 @@ def electrical_check(
     mpc, register
         Where to compute, and the public model; its planning margin is not used.
     demand_p, demand_q : (bus * interval,), scale 2**32 per-unit
-        Net demands, bus by bus.
+        Net demands, bus by bus, of which nothing is :func:`out_of_reach`.
     is_shown
         Whether to open by how much the models differ at the places beyond limits [sealed 6.1].
 
@@ -294,6 +294,7 @@ def _solved(feeder: _Feeder) -> Steps[tuple[Words, list[list[int]]]]:
             feeder.is_in_range = True
         yield from feeder.squares()
         yield from feeder.currents()
+        feeder.is_in_range = sweep > 0  # What the first losses do is not known yet.
         yield from feeder.flows()
         yield from feeder.voltages()
     return former, []

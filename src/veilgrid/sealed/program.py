@@ -34,6 +34,7 @@ from veilgrid.sealed.state_range import too_far
 from veilgrid.sealed.step import (
     PASSES_MAX,
     below_zero,
+    exceeded_among,
     limit_checks,
     network_step,
 )
@@ -122,6 +123,11 @@ class Binding(msgspec.Struct, frozen=True):
             for number, status in sorted(rows.items())
         ]
         return cls(list(active.price), rows)
+
+    @property
+    def congested(self) -> list[int]:
+        """Intervals in which a row has a shadow price; in others reactive power costs nothing."""
+        return sorted({interval for interval, _, status in self.rows if status != AT_LOW})
 
     def active(self) -> ActiveSet:
         """Return the active set."""
@@ -225,12 +231,13 @@ def state_program(
     buses = sorted(taken.vectors)
     shown = [] if squares is None else [squares.data]
     shown.append(carried(mpc, np.concatenate(step.duals), pads.purpose))
-    opened, own = yield from pads.open(
-        mpc, np.concatenate(shown), _by_bus(buses, _both(mpc, step, buses))
-    )
+    found, prices = Binding.of(step.active), _both(mpc, step, buses)
+    if buses:
+        prices = prices[:, [*range(times), *(times + one for one in found.congested)]]
+    opened, own = yield from pads.open(mpc, np.concatenate(shown), _by_bus(buses, prices))
     count = len(opened) - len(shown[-1])
     result: dict[str, Any] = {
-        "binding": msgspec.to_builtins(Binding.of(step.active)),
+        "binding": msgspec.to_builtins(found),
         "passes": step.passes,
         "kept": bytes(octets_of(PRIME_FIELD.flat(opened[count:]))),
         OWN: own,
@@ -324,7 +331,7 @@ def answer_program(
 
     Each vector holds demands, own cost, payment at the last prices, and products. Where the gap
     is small enough, exceeded network rows open too; if ``is_patient``, only once the square of the
-    residual, the first of the products, is as small.
+    residual, the first of the products, is as small, and others only where no row in play is.
     """
     taken = yield from take_in(mpc, mailbox, AMOUNT_MAX)
     if taken.flags:
@@ -351,10 +358,14 @@ def answer_program(
         plan = (mpc, register, *_network(mpc, register, everyone), limits.excess_max)
         # Ratings take two thirds of all comparisons: while none binds, they are looked at last.
         is_rated = any(row >= 2 * register.bus_count for _, row, _ in priced.binding.rows)
+        # Answers that nearly fit exceed those few rows, if any, that steps know of.
+        known = [(row, interval) for interval, row, _ in priced.binding.rows if is_patient]
         missed, exceeded = yield from together(
             _missed(mpc, register, total, exchange),
-            limit_checks(*plan, Looks(ratings=is_rated)),
+            exceeded_among(*plan, known) if known else limit_checks(*plan, Looks(ratings=is_rated)),
         )
+        if known and not exceeded:
+            exceeded = yield from limit_checks(*plan, Looks(ratings=is_rated))
         if not is_rated and not exceeded and gap + missed <= allowed:
             exceeded = yield from limit_checks(*plan, Looks(voltages=False))
         result |= {"cost": cost + missed, "gap": gap + missed}

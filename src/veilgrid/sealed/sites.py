@@ -9,7 +9,7 @@ import copy
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -64,6 +64,7 @@ from veilgrid.sealed.message import (
     SplittingStates,
     Stopped,
 )
+from veilgrid.sealed.program import Binding
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.shared_inputs import BID, client_of
 from veilgrid.sealed.sites_kept import Proved, SiteOutcome, SiteRecord
@@ -358,7 +359,7 @@ class SiteGroup:
         if notice is None:
             return []
         result = msgspec.msgpack.decode(notice.result)
-        self._read(notice.own)
+        self._read(notice.own, result)
         self._notices.pop(task.number, None)
         before = set(self.schedule.excluded), len(self.schedule.refused)
         if task.kind == STATE and not result.get("missing"):
@@ -371,17 +372,25 @@ class SiteGroup:
             self._mine.reweigh(self.schedule.register)
         return self._act()
 
-    def _read(self, own: Mapping[int, bytes]) -> None:
+    def _read(self, own: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
         """Take the pads off what opens to the sites of this group alone."""
         task, unit = self.schedule.task, self.schedule.register.unit
         session = self.agreement.session(task.number)
         if task.kind == CERTIFICATE:
             self._read_amounts(own, session)
             return
-        for bus, octets in own.items():
-            values = approximate(self._seeds[bus].elements(octets, session))
-            prices = values * (unit / 2.0 ** (POWER_BITS + FACTOR_BITS))
-            self._mine.hear(bus, prices, is_ray=task.kind == RAY)
+        if not own:
+            return
+        elements = [self._seeds[bus].elements(octets, session) for bus, octets in own.items()]
+        values = approximate(np.concatenate(elements)).reshape(len(own), -1)
+        prices = values * (unit / 2.0 ** (POWER_BITS + FACTOR_BITS))
+        if task.kind == STATE:  # Reactive prices that are known to be zero do not open.
+            times = self.schedule.register.interval_count
+            congested = msgspec.convert(result["binding"], Binding).congested
+            opened, prices = prices, np.zeros((len(own), 2 * times))
+            prices[:, [*range(times), *(times + one for one in congested)]] = opened
+        for bus, its in zip(own, prices, strict=True):
+            self._mine.hear(bus, its, is_ray=task.kind == RAY)
 
     # -- acting ---------------------------------------------------------------------------------
 

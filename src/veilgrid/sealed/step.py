@@ -10,6 +10,7 @@ exchange goes, never a value.
 
 from collections.abc import Collection
 from dataclasses import replace
+from itertools import compress
 from typing import Final
 
 import numpy as np
@@ -231,10 +232,8 @@ def excess_of(
     Amounts are per-unit, rounded up to steps of ``2**-UNMET_BITS``: an exact one would be an
     equation between demands.
     """
-    plain = replace(register, inner=EXCESS_TOLERANCE)
-    nothing = ActiveSet([AT_HIGH] * register.interval_count, [{} for _ in register.buy])
-    work = Duals(mpc, plain, demand_p, demand_q)
-    left = Slacks(work).slacks(work.unpriced(nothing), places)
+    slacks, result = _unpriced(mpc, register, demand_p, demand_q, 0.0)
+    left = slacks.slacks(result, places)
     chosen = np.flatnonzero((yield from below_zero(mpc, [left])))
     if not len(chosen):
         return []
@@ -268,11 +267,31 @@ def limit_checks(
     """Open which network rows (row, interval) net demands exceed by more than ``tolerance``."""
     if register.limits.are_absent:
         return []
-    plain = replace(register, inner=EXCESS_TOLERANCE - tolerance)
-    nothing = ActiveSet([AT_HIGH] * register.interval_count, [{} for _ in register.buy])
-    work = Duals(mpc, plain, demand_p, demand_q)
-    slacks, result = Slacks(work), work.unpriced(nothing)
+    slacks, result = _unpriced(mpc, register, demand_p, demand_q, tolerance)
     checks = slacks.not_in_play(result, list(range(register.interval_count)), looks)
     wrong = yield from below_zero(mpc, checks.values, DROPPED_BITS)
     flagged = yield from _looked_into(mpc, slacks, result, checks.chosen(wrong))
     return [(number, interval) for _, interval, number, _ in flagged]
+
+
+def exceeded_among(
+    mpc: Mpc,
+    register: Register,
+    demand_p: Shares,
+    demand_q: Shares,
+    tolerance: float,
+    places: list[tuple[int, int]],
+) -> Steps[list[tuple[int, int]]]:
+    """Open the same of some rows (row, interval) alone."""
+    slacks, result = _unpriced(mpc, register, demand_p, demand_q, tolerance)
+    wrong = yield from below_zero(mpc, [slacks.slacks(result, places)], DROPPED_BITS)
+    return list(compress(places, wrong))
+
+
+def _unpriced(
+    mpc: Mpc, register: Register, demand_p: Shares, demand_q: Shares, tolerance: float
+) -> tuple[Slacks, StepResult]:
+    """Return what tells how much net demands leave of rows that are wider by a tolerance."""
+    nothing = ActiveSet([AT_HIGH] * register.interval_count, [{} for _ in register.buy])
+    work = Duals(mpc, register.tightened(EXCESS_TOLERANCE - tolerance), demand_p, demand_q)
+    return Slacks(work), work.unpriced(nothing)

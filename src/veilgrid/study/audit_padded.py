@@ -131,10 +131,11 @@ def attack_padded(
 def _change(found: Sequence[tuple[_Told, Words]], role: str) -> list[Recovered]:
     """Subtract the last two openings of prices: a pad that served twice would drop out."""
     prices = [(told, rest) for told, rest in found if told.quantity.startswith("its prices")]
-    if len(prices) < 2 or len(prices[0][0].truth) != len(prices[1][0].truth):
+    if len(prices) < 2:
         return []
     (last, mine), (before, other) = prices
-    truth = last.truth - before.truth
+    count = min(len(mine), len(other))  # As many reactive prices open as intervals are congested.
+    mine, other, truth = mine[:count], other[:count], last.truth[:count] - before.truth[:count]
     places = np.arange(len(truth))
     target = Target("change of its prices", last.task, "", places, truth, last.unit, 1.0)
     guess = _numbers(PRIME_FIELD.subtract(mine, other)) * last.factor
