@@ -19,6 +19,7 @@ import numpy as np
 from veilgrid.mpc import engine as engine_module
 from veilgrid.mpc._round import Incoming, Round, Steps
 from veilgrid.mpc._shares import Shares, concatenate
+from veilgrid.mpc.bounded import BoundedVector, out_of_range
 from veilgrid.mpc.engine import CheckFailed, Engine
 from veilgrid.mpc.field import PRIME_FIELD, Words, encode
 from veilgrid.mpc.order import sample_sort, sort
@@ -68,6 +69,11 @@ def any_negative(mpc: Engine, x: Shares) -> Steps[list[int]]:
     return [int((yield from mpc.is_any_negative((x, 0))))]
 
 
+def ranged(mpc: Engine, x: Shares) -> Steps[list[int]]:
+    parts = {str(k): BoundedVector(x[k].data, [(1, 2**9 - 1)]) for k in range(len(x))}
+    return [int(name) for name in (yield from out_of_range(mpc, parts))]
+
+
 def ordered(mpc: Engine, x: Shares) -> Steps[list[int]]:
     rising = yield from sort(mpc, x)
     return (yield from mpc.open(rising))
@@ -86,6 +92,7 @@ ROUNDS = {
     shuffled: 28,
     stocked: 44,
     any_negative: 16,
+    ranged: 36,
 }
 """About how many rounds each takes; deviations are drawn within."""
 
@@ -101,6 +108,8 @@ def right_answer(function: Function, values: list[int]) -> list[int]:
         return [*(v >> 3 for v in values), *(int(v < 0) for v in values)]
     if function is any_negative:
         return [int(min(values) < 0)]
+    if function is ranged:
+        return [k for k, v in enumerate(values) if not -(2**9) <= v < 2**9]
     return sorted(values)
 
 
@@ -255,7 +264,7 @@ def campaign(trials: int, first_seed: int = 0) -> Counter[tuple[str, str]]:
         rng = random.Random(seed)
         # Most trials take the cheapest functions and sizes; every one of them appears.
         n, degree = SIZES[rng.choices(range(5), (60, 20, 12, 5, 3))[0]]
-        function, round_max = rng.choices(list(ROUNDS.items()), (70, 20, 5, 1, 1, 1, 2))[0]
+        function, round_max = rng.choices(list(ROUNDS.items()), (70, 20, 5, 1, 1, 1, 2, 1))[0]
         outcome = trial(seed, n, degree, function, round_max)
         if outcome == "WRONG":
             raise AssertionError(f"wrong output accepted: {seed=} {n=} {degree=} {function=}")

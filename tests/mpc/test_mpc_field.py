@@ -90,6 +90,20 @@ def test_sums_of_products_of_any_words_are_exact(pairs: list[tuple[int, int]], t
         assert int(found[0, 1]) < 2**63
 
 
+small = st.one_of(st.integers(-3, 3), st.sampled_from([2**30 - 1, 2**30, 1 - 2**30, -(2**30)]))
+
+
+@given(pairs=st.lists(st.tuples(small, any_words), min_size=1), times=st.sampled_from([1, 999]))
+def test_small_multiples_of_any_words_are_exact(pairs: list[tuple[int, int]], times: int) -> None:
+    """Their factors take one word, and signs are complements."""
+    factors = encode(x for x, _ in pairs * times)
+    found = _prime.combine(
+        factors, PRIME_FIELD.vector(y for _, y in pairs * times).reshape(-1, 1, 2)
+    )
+    assert PRIME_FIELD.numbers(found) == [times * sum(x * y for x, y in pairs) % PRIME]
+    assert int(found[0, 1]) < 2**63
+
+
 @pytest.mark.parametrize("field", [PRIME_FIELD, BINARY_FIELD], ids=lambda field: field.name)
 @given(count=st.integers(1, 20), at=st.one_of(st.integers(0, 25), large))
 def test_factors_of_points_in_a_row_are_lagranges(field: Field, count: int, at: int) -> None:
@@ -192,7 +206,8 @@ def test_points_of_a_fold_agree_with_single_products(field: Field, width: int, s
 def test_bit_sliced_products_agree_with_the_table() -> None:
     rng = np.random.Generator(np.random.PCG64(3))
     a, b = rng.integers(0, 2**63, (2, 5, 3), dtype=np.uint64)
-    product = _binary.octal_multiply(a, b)
+    product = np.zeros_like(a)
+    _binary.octal_accumulate(product, np.uint64(1), a, b, np.zeros_like(a))
 
     def element(planes: np.ndarray, word: int, bit: int) -> int:
         return sum((int(planes[word, k]) >> bit & 1) << k for k in range(3))

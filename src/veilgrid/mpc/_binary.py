@@ -152,36 +152,46 @@ def curve(a: Words, b: Words, beyond: Words) -> Words:
 
 
 @compiled
-def octal_multiply(a: Words, b: Words) -> Words:
-    """Multiply bit-sliced vectors over GF(8): (word, 3) twice."""
-    out = np.empty_like(a)
+def _octal_times(a: Any, b: Any) -> Any:
+    """Multiply 64 elements of GF(8), three planes each."""
+    c3, c4 = (a[1] & b[2]) ^ (a[2] & b[1]), a[2] & b[2]
+    return (
+        (a[0] & b[0]) ^ c3,
+        (a[0] & b[1]) ^ (a[1] & b[0]) ^ c3 ^ c4,
+        (a[0] & b[2]) ^ (a[1] & b[1]) ^ (a[2] & b[0]) ^ c4,
+    )
+
+
+@compiled
+def _octal_repeated(value: Any) -> Any:
+    """Return the planes of 64 times one element 0..7."""
+    zero = np.uint64(0)
+    return zero - (value & _ONE), zero - ((value >> _ONE) & _ONE), zero - (value >> np.uint64(2))
+
+
+@compiled
+def octal_accumulate(out: Words, factor: Any, a: Words, b: Words, mask: Words) -> None:
+    """Add a factor 0..7 times ``a b + mask`` to ``out`` in place; all are bit-sliced (word, 3)."""
+    weight = _octal_repeated(factor)
     for i in range(a.shape[0]):
-        a0, a1, a2 = a[i, 0], a[i, 1], a[i, 2]
-        b0, b1, b2 = b[i, 0], b[i, 1], b[i, 2]
-        c3 = (a1 & b2) ^ (a2 & b1)
-        c4 = a2 & b2
-        out[i, 0] = (a0 & b0) ^ c3
-        out[i, 1] = (a0 & b1) ^ (a1 & b0) ^ c3 ^ c4
-        out[i, 2] = (a0 & b2) ^ (a1 & b1) ^ (a2 & b0) ^ c4
-    return out
+        c = _octal_times((a[i, 0], a[i, 1], a[i, 2]), (b[i, 0], b[i, 1], b[i, 2]))
+        c = _octal_times((c[0] ^ mask[i, 0], c[1] ^ mask[i, 1], c[2] ^ mask[i, 2]), weight)
+        for plane in range(3):
+            out[i, plane] ^= c[plane]
 
 
 @compiled
 def octal_combine(factors: Words, blocks: Words) -> Words:
     """Return the sum over bit-sliced blocks (block, 3 word) times factors 0..7: (word, 3)."""
-    out = np.zeros((blocks.shape[1] // 3, 3), np.uint64)
+    out = np.zeros(blocks.shape[1], np.uint64)
     for k in range(blocks.shape[0]):
-        f0 = np.uint64(0) - (factors[k] & _ONE)
-        f1 = np.uint64(0) - ((factors[k] >> _ONE) & _ONE)
-        f2 = np.uint64(0) - (factors[k] >> np.uint64(2))
-        for i in range(out.shape[0]):
-            a0, a1, a2 = blocks[k, 3 * i], blocks[k, 3 * i + 1], blocks[k, 3 * i + 2]
-            c3 = (a1 & f2) ^ (a2 & f1)
-            c4 = a2 & f2
-            out[i, 0] ^= (a0 & f0) ^ c3
-            out[i, 1] ^= (a0 & f1) ^ (a1 & f0) ^ c3 ^ c4
-            out[i, 2] ^= (a0 & f2) ^ (a1 & f1) ^ (a2 & f0) ^ c4
-    return out
+        weight, block = _octal_repeated(factors[k]), blocks[k]
+        for i in range(len(out) // 3):
+            c = _octal_times((block[3 * i], block[3 * i + 1], block[3 * i + 2]), weight)
+            out[3 * i] ^= c[0]
+            out[3 * i + 1] ^= c[1]
+            out[3 * i + 2] ^= c[2]
+    return out.reshape(-1, 3)
 
 
 @compiled

@@ -12,7 +12,7 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.errors import invariant
-from veilgrid.mpc import _binary, circuit, prepared, stock
+from veilgrid.mpc import _any_size, _binary, circuit, prepared, stock
 from veilgrid.mpc._points import constants, key_sets, octal_parity, octal_weights, weights
 from veilgrid.mpc._round import EMPTY, Round, Steps, others_than_most, together
 from veilgrid.mpc._shares import Shares, check_bound, concatenate
@@ -63,7 +63,7 @@ class Engine:
             field.name: field.vector([weights(field, self.n)[self.me - 1]])
             for field in (PRIME_FIELD, BINARY_FIELD)
         }
-        self._octal_weight = np.array([octal_weights(self.n)[self.me - 1]], np.uint64)
+        self._octal_weight = np.uint64(octal_weights(self.n)[self.me - 1])
 
     # -- without a message ----------------------------------------------------------------------
 
@@ -219,16 +219,13 @@ class Engine:
         count = left.shape[0]
         mask = self.source.octal_random(count)
         said = self.source.octal_zero(count)
-        local = _binary.octal_multiply(left, right)
-        local ^= mask
-        said ^= _binary.octal_combine(self._octal_weight, local.reshape(1, -1))
-        del local
+        _binary.octal_accumulate(said, self._octal_weight, left, right, mask)
         if not self.by_kings(said.size):
             incoming = yield Round(said.reshape(-1), label="and")
             opened = self._xor([one.shared for one in incoming])
         else:
             opened = yield from self._xor_by_kings(said.reshape(-1))
-        result = self.source.constant(opened.reshape(-1, 3)) ^ mask
+        result = np.bitwise_xor(self.source.constant(opened.reshape(-1, 3)), mask, out=mask)
         del said, opened, mask  # A check may follow, which takes memory.
         self.gates.append((left, right, result))
         self.gate_count += 64 * count
@@ -245,8 +242,8 @@ class Engine:
 
     @staticmethod
     def _xor(parts: list[Words]) -> Words:
-        total = parts[0].copy()
-        for part in parts[1:]:
+        total = parts[0] ^ parts[1]
+        for part in parts[2:]:
             total ^= part
         return total
 
@@ -336,7 +333,7 @@ class Engine:
         if dropped >= stock.UNSEEN_BITS and (drawn := self._drawn(len(x))):
             bits = yield from stock.upper_half(self, x.data, drawn)
             return circuit.SignBits(bits, np.zeros(len(x), bool))
-        return (yield from circuit.signs_anyhow(self, x, x.bound, dropped))
+        return (yield from _any_size.signs_anyhow(self, x, x.bound, dropped))
 
     def open_signs(self, *found: circuit.SignBits) -> Steps[list[list[int]]]:
         """Open which elements are below zero, for several vectors after one check."""
@@ -473,7 +470,7 @@ class Engine:
     def open(self, x: Shares) -> Steps[list[int]]:
         """Open to all parties, after everything it depends on has been verified."""
         values = yield from self.open_elements(x.data)
-        if max(map(abs, values), default=0) > x.bound:
+        if values and max(max(values), -min(values)) > x.bound:
             # All multiplications were verified, so a share of the result must be wrong.
             raise CheckFailed("an opened result exceeds its bound")
         return values

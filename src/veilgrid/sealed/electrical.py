@@ -82,8 +82,8 @@ class _Feeder:
     def cut(self, parts: list[Words], bits: int, *, is_exact: bool = False) -> Steps[list[Words]]:
         """Round shared numbers to fewer places.
 
-        While they are known to be in range a short mask hides them, and two steps of ``2**-32`` more
-        or less save all gates.
+        While they are known to be in range a short mask hides them, and two steps of ``2**-32``
+        more or less save all gates.
         """
         flat = np.concatenate([part.reshape(-1, 2) for part in parts])
         wide = self.mpc.wrap(flat, COMPARED_BOUND // 2) + 2 ** (bits - 1)
