@@ -18,6 +18,9 @@ _MASK = np.uint64(0x7FFFFFFFFFFFFFFF)
 _FULL = np.uint64(0xFFFFFFFFFFFFFFFF)
 _TOP = np.uint64(63)
 
+_SMALL = np.uint64(2**30)
+"""Fewer factors of smaller magnitude than this add up within a word."""
+
 _TILE = 512
 """Elements that are worked on at a time."""
 
@@ -60,12 +63,39 @@ def scale(factor: Words, a: Words) -> Words:
 
 
 @compiled
+def _combine_small(sizes: Words, flips: Words, blocks: Words) -> Words:
+    """Do as :func:`combine` with factors of one word; ``flips`` are all ones for negative ones.
+
+    The complement of two words is one more than their negative, which is taken off beforehand.
+    """
+    zero, out = np.uint64(0), np.empty((blocks.shape[1], 2), np.uint64)
+    more = zero
+    for k in range(blocks.shape[0]):
+        more += sizes[k] & flips[k]
+    for i in range(blocks.shape[1]):
+        total = (~more, _MASK, zero, zero, zero)
+        for k in range(blocks.shape[0]):
+            low, high = blocks[k, i, 0] ^ flips[k], blocks[k, i, 1] ^ flips[k]
+            total = add_product(total, sizes[k], zero, low, high)
+            total = (total[0], total[1], total[2], zero, zero)
+        out[i, 0], out[i, 1] = reduced(total)
+    return out
+
+
+@compiled
 def combine(factors: Words, blocks: Words) -> Words:
     """Return the sum over blocks of factor times block: (block, 2), (block, element, 2).
 
     Blocks may be any words.
     """
-    count = blocks.shape[1]
+    count, is_small = blocks.shape[1], blocks.shape[0] < _SMALL
+    sizes, flips = np.empty(blocks.shape[0], np.uint64), np.empty(blocks.shape[0], np.uint64)
+    for k in range(blocks.shape[0]):
+        flips[k] = _FULL if factors[k, 1] == _MASK else np.uint64(0)
+        sizes[k] = factors[k, 0] ^ flips[k]
+        is_small &= factors[k, 1] == flips[k] & _MASK and sizes[k] < _SMALL
+    if is_small:
+        return _combine_small(sizes, flips, blocks)
     out = np.empty((count, 2), np.uint64)
     for i in range(count):
         total = NO_PRODUCTS

@@ -215,7 +215,8 @@ def decode(vector: Words) -> list[int]:
     is_negative = high == _NEGATIVE_HIGH
     is_small = (is_negative | (high == 0)) & (np.where(is_negative, ~low, low) < _SMALL)
     if is_small.all():
-        return list((low + is_negative.astype(np.uint64)).view(np.int64).tolist())
+        small: list[int] = (low + is_negative).view(np.int64).tolist()
+        return small
     return [n if n <= BOUND_MAX else n - PRIME for n in PRIME_FIELD.numbers(vector)]
 
 

@@ -64,7 +64,7 @@ def expected(workload: Workload) -> list[str]:
     x, y = numbers_of(workload), numbers_of(workload, 1)
     match workload.kind:
         case "comparisons":
-            return [str(int(value)) for value in (x < y)]
+            return [(x < y).tobytes().hex()]
         case "multiplications":
             return [str(sum(a * b for a, b in zip(x.tolist(), y.tolist(), strict=True)))]
         case "rounds" | "megabytes":
@@ -94,8 +94,7 @@ def shares_of_words(values: Words, party: int, degree: int) -> Words:
 def _comparisons(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
     below = yield from mpc.is_negative(x - y)
     opened = yield from mpc.open(below)
-    written = {value: str(value) for value in set(opened)}
-    return [written[value] for value in opened]
+    return [bytes(opened).hex()]
 
 
 def _multiplications(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
