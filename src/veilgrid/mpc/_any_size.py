@@ -87,7 +87,8 @@ class Misfits:
     def each(self, engine: Arithmetic) -> Steps[Words]:
         """Return one bit an element, (word, 3)."""
         ones = ones_like(engine, self.planes)
-        return (yield from all_ones(engine, self.planes ^ ones)) ^ ones[0]
+        outside: Words = (yield from all_ones(engine, self.planes ^ ones)) ^ ones[0]
+        return outside
 
 
 def misfits(engine: Arithmetic, x: Shares, bits: int) -> Steps[Misfits]:

@@ -96,9 +96,9 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[
         return []
     counts = yield from together(*(_counted(mpc, one) for one in found))
     opened = yield from mpc.open_elements(np.concatenate(counts))
-    is_known = np.concatenate([one.known for one in found]).reshape(-1, DRAWS).any(axis=1)
+    known = np.concatenate([one.known for one in found]).reshape(-1, DRAWS)
     names = [name for own in alike.values() for name, _ in own]
-    return sorted({name for k, name in enumerate(names) if is_known[k] or opened[k]})
+    return sorted({name for k, name in enumerate(names) if known[k].any() or opened[k]})
 
 
 def _counted(mpc: Engine, found: Misfits) -> Steps[Words]:

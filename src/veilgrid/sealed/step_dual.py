@@ -203,7 +203,8 @@ class StepResult:
         places, entries = list(range(times)), [dual[:1] for dual in self.duals]
         for interval, numbers in enumerate(self.numbers):
             if numbers:
-                columns += [self.register.row(number)[is_reactive][buses] for number in numbers]
+                rows = map(self.register.row, numbers)
+                columns += [(row[1] if is_reactive else row[0])[buses] for row in rows]
                 places += [interval] * len(numbers)
                 entries.append(self.duals[interval][1:])
         weights = encode_words(factors(np.array(columns).T))
