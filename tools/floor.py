@@ -4,15 +4,19 @@ python tools/floor.py [SCENARIO]
 
 Three parties are processes on this machine. A round that says one word and a megabyte that is
 only signed, sent and checked are timed; kernels are the compiled ones and AES, timed by a profile
-of all parties in one process and shared among the processors. The rest is Python around them.
+of all parties in one process and shared among the processors, as are the signatures of sites'
+messages. The rest is Python around them.
 """
 
 import cProfile
 import os
 import pstats
 import sys
+import time
 from collections.abc import Callable
 from statistics import median
+
+from nacl.signing import VerifyKey
 
 from veilgrid.deploy.sealed_processes import run_sealed
 from veilgrid.grid.folders import open_scenario
@@ -22,26 +26,49 @@ from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.workload import Workload, lockstep, program_of
 from veilgrid.runtime.tuning import tune
 from veilgrid.sealed.day import plan_sealed
-from veilgrid.secret import SystemRandomness
+from veilgrid.secret import Secret, SystemRandomness
+from veilgrid.signature import Signer, canonical
 from veilgrid.study.bench_mpc import measured
 
 RUNS = 5
-KERNELS = ("_prime.py", "_binary.py", "_gates.py", "_storage_pass.py", "CipherContext")
+KERNELS = (
+    "_prime.py",
+    "_binary.py",
+    "_gates.py",
+    "_storage_pass.py",
+    "CipherContext",
+    "ciphers.create",
+)
+PROCESSORS = min(os.cpu_count() or 1, 3)
 
 
-def typical(kind: str, count: int) -> dict[str, float]:
+def typical(kind: str, count: int, *, is_continued: bool = False) -> dict[str, float]:
     """Return the run of a workload that takes the median time."""
-    runs = [measured(Workload(kind, count, 1), 3) for _ in range(RUNS)]
+    runs = [measured(Workload(kind, count, 1, is_continued), 3) for _ in range(RUNS)]
     return sorted(runs, key=lambda run: run["seconds"])[RUNS // 2]
 
 
-def in_kernels(work: Callable[[], object]) -> float:
-    """Return the seconds that kernels take of some work, if all processors share them."""
+def a_message() -> float:
+    """Return the seconds in which a site signs a message and three parties check that."""
+    signer, count = Signer(Secret(bytes(32))), 1000
+    key, began = VerifyKey(signer.verify_key), time.perf_counter()
+    for number in range(count):
+        signature = signer.sign("floor", b"%d" % number)
+        for _ in range(3):
+            key.verify(canonical("floor", b"%d" % number), signature)
+    return (time.perf_counter() - began) / count
+
+
+def in_kernels(work: Callable[[], object]) -> tuple[float, float]:
+    """Return the seconds of some work in kernels and in sites' signatures, on all processors."""
     profile = cProfile.Profile()
     profile.runcall(work)
     rows = pstats.Stats(profile).stats.items()  # type: ignore[attr-defined]
     own = [row[2] for (file, _, name), row in rows if any(one in file + name for one in KERNELS)]
-    return sum(own) / min(os.cpu_count() or 1, 3)
+    sent = sum(
+        row[0] for (_, _, name), row in rows if name in ("submit_later", "submit_with_seeds")
+    )
+    return sum(own) / PROCESSORS, sent * a_message() / PROCESSORS
 
 
 def workload_kernels(kind: str, count: int) -> float:
@@ -53,7 +80,7 @@ def workload_kernels(kind: str, count: int) -> float:
         engines = {k: Engine(keyring_of(k, 3, 1, keys, b""), lambda: bytes(32)) for k in programs}
         lockstep([programs[k](engines[k]) for k in programs])
 
-    return median(in_kernels(work) for _ in range(RUNS))
+    return median(in_kernels(work)[0] for _ in range(RUNS))
 
 
 def main() -> None:
@@ -63,17 +90,21 @@ def main() -> None:
     a_round = empty["seconds"] / empty["rounds"]
     an_octet = (full["seconds"] - full["rounds"] * a_round) / full["octets"]
     print(f"an empty round: {1e3 * a_round:.2f} ms; a MB a party: {1e9 * an_octet:.1f} ms")
-    print("| work | rounds, s | octets, s | kernels, s | together, s | measured, s |")
+    print("| work | rounds, s | octets, s | kernels, s | sites, s | together, s | measured, s |")
 
-    def row(what: str, rounds: float, octets: float, kernels: float, seconds: float) -> None:
-        parts = rounds * a_round, octets * an_octet, kernels
+    def row(
+        what: str, rounds: float, octets: float, kernels: tuple[float, float], seconds: float
+    ) -> None:
+        parts = rounds * a_round, octets * an_octet, *kernels
         print(
             "|", " | ".join([what, *(f"{one:.2g}" for one in (*parts, sum(parts), seconds))]), "|"
         )
 
     for kind in ("weighted-sum", "comparisons"):
-        run = typical(kind, 10_000)
-        row(kind, run["rounds"], run["octets"], workload_kernels(kind, 10_000), run["seconds"])
+        kernels = workload_kernels(kind, 10_000), 0.0
+        for what, is_continued in ((kind, False), (f"{kind}, continued", True)):
+            run = typical(kind, 10_000, is_continued=is_continued)
+            row(what, run["rounds"], run["octets"], kernels, run["seconds"])
     day = open_scenario(*sys.argv[1:]).day()
     limits = Limits.of(day.network)
     sealed = run_sealed(day, limits)

@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 from veilgrid.errors import InputError
+from veilgrid.mpc.workload import Workload
 from veilgrid.study.bench_growth import BEGIN, END, PICTURE, SIZES, drawing, start_up, table, update
+from veilgrid.study.bench_mpc import measured
 
 SVG = "{http://www.w3.org/2000/svg}"
 START = {
@@ -83,3 +85,11 @@ def test_a_start_is_measured_on_real_processes() -> None:
     assert set(row) == set(START)
     assert 0.1 < row["seconds"] < 120
     assert 50 < row["peak_megabytes"] < 500
+
+
+@pytest.mark.parametrize("kind", ["weighted-sum", "comparisons"])
+def test_a_continued_session_is_right_and_spares_the_rounds_of_keys(kind: str) -> None:
+    """What opens is compared with plain numbers by the benchmark itself."""
+    first, continued = (measured(Workload(kind, 100, 1, flag), 3) for flag in (False, True))
+    assert continued["rounds"] == first["rounds"] - (2 if kind == "weighted-sum" else 1)
+    assert continued["seconds"] > 0.0

@@ -202,6 +202,12 @@ def test_no_step_tells_what_limits_collect_or_weigh() -> None:
     assert any(status == 0 for one in steps for _, _, status in one["binding"]["rows"])
     known = {"binding", "passes", "kept", "square", "stiffer", "softer"}
     assert all(set(one) <= known for one in steps)
+    for notice, one in zip(told, opened, strict=True):
+        if "binding" in one:  # Reactive prices open where a limit binds, and nowhere else.
+            congested = {t for t, _, status in one["binding"]["rows"] if status >= 0}
+            assert set(map(len, notice.own.values())) == {
+                16 * (day.interval_count + len(congested))
+            }
 
 
 def test_old_messages_and_journals_tell_nothing_to_who_steals_lasting_keys_later() -> None:

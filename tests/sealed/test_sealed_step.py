@@ -16,7 +16,7 @@ from veilgrid.grid.network import Network
 from veilgrid.mpc.field import decode
 from veilgrid.mpc.plain import Plain
 from veilgrid.sealed import step
-from veilgrid.sealed.step import PASSES_MAX, limit_checks, network_step
+from veilgrid.sealed.step import PASSES_MAX, exceeded_among, limit_checks, network_step
 from veilgrid.sealed.step_dual import FRESH_GRAIN, StepResult
 from veilgrid.sealed.step_set import ActiveSet
 
@@ -173,6 +173,9 @@ def test_exceeded_rows_are_those_that_floating_point_finds(network: Network, see
     found = mpc.run(limit_checks(mpc, register, shared[0], shared[1], tolerance))
     truth = {(int(row), int(t)) for row, t in np.argwhere(excess > tolerance)}
     assert set(found) == truth  # type: ignore[call-overload]
+    some = [(int(row), int(t)) for row, t in np.argwhere(np.isfinite(excess))[seed % 3 :: 3]]
+    among = mpc.run(exceeded_among(mpc, register, shared[0], shared[1], tolerance, some))
+    assert among == [one for one in some if one in truth]
 
 
 @given(
