@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
+from functools import cached_property
 from typing import Final
 
 from veilgrid.grid._cells import HEAD_ROWS, Line
@@ -36,7 +37,7 @@ IF_MISSING: Final = {"sell": "what feeding in earns; 0 in every row if nothing"}
 """What a column is for that people leave out."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Wanted:
     """The columns that a caller knows.
 
@@ -74,20 +75,25 @@ class Wanted:
     units: Mapping[str, str] = field(default_factory=dict)
     alike: Sequence[str] = ()
 
+    @cached_property
+    def named(self) -> frozenset[str]:
+        """The same as ``names``, of which there may be thousands, to look one up."""
+        return frozenset(self.names)
+
     def is_text(self, column: str) -> bool:
         """Whether a column holds names or words."""
         last = column.rpartition("_")[2]
-        if column in self.names:
+        if column in self.named:
             return False
         return column in _TIMES or _TEXTS.fullmatch(last) is not None
 
     def is_keyword(self, column: str) -> bool:
         """Whether a column holds one of a few words, which may stand in any letters."""
-        return column in _KEYWORDS and column not in self.names
+        return column in _KEYWORDS and column not in self.named
 
     def unit_of(self, column: str) -> Unit | None:
         """Return the unit in which a column is handed out; ``None`` if any will do."""
-        if column in self.names or column in self.units:
+        if column in self.named or column in self.units:
             return unit_of(self.units.get(column, self.unit))
         if column in _PRICES:
             codes = frozenset({self.currency.upper()} if self.currency else ())
@@ -99,7 +105,7 @@ class Wanted:
 
     def written_unit_of(self, column: str) -> Unit | None:
         """Return the unit that the caller says a column is written in."""
-        return unit_of(self.written.get("*" if column in self.names else column, ""))
+        return unit_of(self.written.get("*" if column in self.named else column, ""))
 
     def known(self) -> tuple[str, ...]:
         """Return the names of all columns, those of the format first."""
@@ -163,7 +169,7 @@ class Finder:
         self.stems: dict[str, set[str]] = {}
         for name, column in self.names.items():
             self.folded.setdefault(folded(name), set()).add(column)
-            if column not in wanted.names and wanted.unit_of(column) is not None:
+            if column not in wanted.named and wanted.unit_of(column) is not None:
                 stem, unit = stem_and_unit(name)
                 if unit is not None:
                     self.stems.setdefault(folded(stem), set()).add(column)
@@ -257,7 +263,7 @@ class Finder:
 
     def _unit(self, here: str, column: str, place: Place, below: str, notes: Notes) -> Unit | None:
         """Return the unit of a column's cells, as the header, the row below or the caller says."""
-        own = None if column in self.wanted.names else stem_and_unit(column)[1]
+        own = None if column in self.wanted.named else stem_and_unit(column)[1]
         said = place.unit or (None if place.kind == NO_UNIT else own)
         under = unit_of(below)
         if under and said and under != said:

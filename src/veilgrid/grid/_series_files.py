@@ -36,13 +36,15 @@ def read_loads(reading: PartialScenario, file: str) -> Floats | None:
         return None
     needed = [str(bus.name) for bus in buses if bus.kind == "customer"]
     is_whole = _check_columns(table, names, needed, "bus", "buses.csv", reading.notes)
-    present = [name for name in names if name in table.header]
+    header = set(table.header)
+    places = [place for place, name in enumerate(names) if name in header]
+    present = [names[place] for place in places]
     rule = _not_negative_load if file == "load_p_mw.csv" else lambda value: ""  # noqa: ARG005
     values = reading.values(table, present, rule)
     if values is None or not is_whole:
         return None
     loads = np.zeros((len(names), values.shape[1]))
-    loads[[names.index(name) for name in present]] = values
+    loads[places] = values
     return loads
 
 
@@ -63,7 +65,7 @@ def _check_columns(
 
     A column of words, a weekday for example, is nobody's. Return whether nothing is missing.
     """
-    header = set(table.header)
+    header, known = set(table.header), {*names, *ROW_COLUMNS}
     absent = [name for name in needed if name not in header]
     for column in table.header if absent == needed and table.rows else ():
         if {row.cells[column] for row in table.rows[:100]} <= {*names}:
@@ -72,7 +74,7 @@ def _check_columns(
             notes.fault(here, f"names a {what} in every row", advice)
             return False
     for column in table.header:
-        if column in names or column in ROW_COLUMNS:
+        if column in known:
             continue
         here = f"{table.file} row {table.head}, column {column}"
         if TOTALS.fullmatch(column):
@@ -101,12 +103,13 @@ def read_device_series(reading: PartialScenario, file: str) -> None:
     table = reading.by_interval(file, names, "MW")
     if table is None or reading.devices_table is None:
         return
-    for column in [column for column in table.header if column in kinds and column not in names]:
+    header, others = set(table.header), kinds.keys() - names
+    for column in [column for column in table.header if column in others]:
         here = f"{table.file} row {table.head}, column {column}"
         notes.fault(here, f"device {column} is a {kinds[column]}, which has no {what}")
     listed = [row.cells["device"] for row in reading.devices_table.rows]
     _check_columns(table, listed, names, "device", "devices.csv", notes)
-    present = [name for name in names if name in table.header]
+    present = [name for name in names if name in header]
     values = reading.values(table, present, _not_negative)
     if values is not None:
         reading.series[what] = dict(zip(present, values, strict=True))

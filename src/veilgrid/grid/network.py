@@ -1,6 +1,7 @@
 """A radial network: buses, branches, and the index arrays that kernels work on."""
 
 import math
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -99,7 +100,7 @@ class Network:
         """Yield each rule of a radial network that is broken."""
         names = [bus.name for bus in self.buses]
         known = set(names)
-        for name in sorted({name for name in names if names.count(name) > 1}):
+        for name in sorted(name for name, count in Counter(names).items() if count > 1):
             yield Finding(f"bus {name}", "is listed more than once")
         if self.slack_bus not in known:
             yield Finding("slack_bus", f"{self.slack_bus} is not among the buses")
