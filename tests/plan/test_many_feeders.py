@@ -4,6 +4,7 @@ import pytest
 
 from veilgrid import InputError, Limits, open_scenario, plan_day
 from veilgrid.coordination import network_step, reference
+from veilgrid.deploy.sealed_processes import run_sealed
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.sealed import scope
 from veilgrid.study.bench_dispatch import copies
@@ -29,3 +30,5 @@ def test_sealed_says_at_the_start_what_it_cannot_do(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(scope, "SIZE_MAX", 5 * 24)
     with pytest.raises(InputError, match="has 6 buses; sealed plans 5 at most"):
         plan_day(day, "sealed")
+    with pytest.raises(InputError, match="has 6 buses; sealed plans 5 at most"):
+        run_sealed(day, Limits.of(day.network))
