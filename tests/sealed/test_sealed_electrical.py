@@ -116,3 +116,25 @@ def test_what_overloads_a_branch_many_times_is_not_tried(load: float, is_tried: 
     found = looked_at(small(1, rating=0.05), (active, 0.0 * active))
     assert found.get("untried") == (None if is_tried else [[1, 0]])
     assert not is_tried or found["over"] == [[1, 0]]
+
+
+@pytest.mark.parametrize(("shunt", "short"), [(0.0, 5), (50.0, 0)])
+def test_short_masks_hide_only_what_is_known_to_be_in_range(shunt: float, short: int) -> None:
+    """Until the first losses are compared: not these, and nothing where shunts move much."""
+    day, used = small(1).day(), list[str]()
+
+    class Watched(Plain):
+        def truncate_nearly(self, *arguments: Any) -> Any:
+            used.append("short")
+            return (yield from Plain().truncate_nearly(*arguments))
+
+        def truncate(self, *arguments: Any) -> Any:
+            used.append("uniform")
+            return (yield from Plain().truncate(*arguments))
+
+    mpc, register = Watched(), PublicDay.of(day, Limits.of(day.network)).register
+    tree = replace(register.limits.tree, susceptance_pu=np.full(register.bus_count, shunt))
+    register = replace(register, limits=replace(register.limits, tree=tree))
+    shared = [mpc.constant(power_steps(one).ravel().tolist()) for one in day.demands(day.load_only)]
+    mpc.run(electrical_check(mpc, register, *shared))
+    assert used[:7] == ["short"] * short + ["uniform"] * (7 - short)

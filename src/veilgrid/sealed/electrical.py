@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from veilgrid.coordination.alike import added
 from veilgrid.coordination.register import FACTOR_BITS, POWER_BITS, Register, factors
 from veilgrid.mpc import Engine, Mpc, Shares, Steps, minimum_maximum
 from veilgrid.mpc._round import together
@@ -68,7 +69,7 @@ class _Feeder:
         self.first_p = self.first_q = self.first_voltage = self.current
         self.wide_voltage = self.voltage
         self.off = self.bent = self.power = self.current
-        self.is_in_range = True
+        self.is_in_range = _are_shunts_small(register)
 
     def _public(self, values: "np.typing.NDArray[np.float64]") -> Words:
         steps = np.rint(values * 2.0**POWER_BITS).astype(np.int64).ravel()
@@ -207,6 +208,14 @@ class _Feeder:
         own = yield from self.cut(shares, FACTOR_BITS)
         squares = yield from self.products([(part, part) for part in own])
         return _each(_add, squares[0], squares[1]), _each(_add, squares[2], squares[3])
+
+
+def _are_shunts_small(register: Register) -> bool:
+    """Whether what :func:`out_of_reach` leaves out cannot take the lossless flow out of range."""
+    tree = register.limits.tree
+    drawn = added(register.members * (np.abs(tree.shunt_pu) + np.abs(tree.conductance_pu)))
+    drops = 2.0 * (np.abs(tree.resistance_pu) + np.abs(tree.reactance_pu)) * drawn
+    return bool(drawn.max() <= 1.0 and added(drops) <= LOSS_MAX_PU)
 
 
 def _each(work: Any, one: Words, other: Words) -> Words:
