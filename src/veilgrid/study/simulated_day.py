@@ -146,7 +146,8 @@ def planted(day: Day, seed: int) -> tuple[Day, dict[str, float]]:
         if not places:
             continue
         linear = site.linear.copy()
-        linear[places[0]] *= 1.0 + 1e-7 * (0.5 + rng.random())
+        # With less, a round cost in single precision begins like the length of a field.
+        linear[places[0]] *= 1.0 + 1e-5 * (0.5 + rng.random())
         sites[index] = replace(site, linear=linear)
         canaries[f"cost of {site.name}"] = float(linear[places[0]])
     return replace(day, sites=tuple(sites)), canaries
