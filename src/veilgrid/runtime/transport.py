@@ -159,7 +159,6 @@ class Endpoint:
         self._accept_buckets: dict[str, Bucket] = {}
         self._listener: socket.socket | None = None
         self._dirty: set[Link] = set()
-        self._encoded: tuple[Any, bytes] | None = None
         self._changed = asyncio.Event()
         self._is_closing = False
         self._server_context = credentials.server_context()
@@ -293,9 +292,7 @@ class Endpoint:
         FrameTooLarge
             The message exceeds the limit of this endpoint.
         """
-        if self._encoded is None or self._encoded[0] is not message:  # Most go to several peers.
-            self._encoded = message, self.codec.encode(message)
-        body = self._encoded[1]
+        body = self.codec.encode(message)
         limits, link = self.limits, self._links.get(to)
         if len(body) + wire.HEADER_LENGTH > limits.frame_length_max:
             raise FrameTooLarge(
@@ -331,7 +328,6 @@ class Endpoint:
 
     def flush(self) -> None:
         """Write what was queued."""
-        self._encoded = None
         while self._dirty:
             link = self._dirty.pop()
             if link.connection is None:
