@@ -109,7 +109,7 @@ def right_answer(function: Function, values: list[int]) -> list[int]:
     if function is any_negative:
         return [int(min(values) < 0)]
     if function is ranged:
-        return [k for k, v in enumerate(values) if not -(2**9) <= v < 2**9]
+        return [k for k, v in enumerate(values) if abs(v) > 2**9 - 1]
     return sorted(values)
 
 

@@ -9,9 +9,7 @@ import pytest
 from mpc_committee import parties_of, run
 
 from veilgrid.mpc import Engine, Finished, Steps
-from veilgrid.mpc._any_size import misfits
 from veilgrid.mpc.bounded import DRAWS, GROUP_MAX, BoundedVector, not_negative, out_of_range
-from veilgrid.mpc.circuit import SignBits
 from veilgrid.mpc.field import PRIME, PRIME_FIELD, encode
 
 
@@ -96,26 +94,6 @@ def test_signs_of_numbers_of_any_size_are_right() -> None:
         assert outcome.result["fine"] == [value >= 0 for value in values]
 
 
-@pytest.mark.parametrize(("n", "degree"), [(3, 1), (4, 1), (5, 2), (7, 3)])
-@pytest.mark.parametrize("bits", [1, 38, 77])
-def test_a_range_ends_exactly_where_it_is_said_to(n: int, degree: int, bits: int) -> None:
-    """Each high place is checked by itself, so each is tried alone, and beside small numbers."""
-    rng, edge = random.Random(bits), 2**bits
-    values = [0, -1, edge - 1, edge, -edge, -edge - 1, PRIME // 2, -(PRIME // 2), PRIME // 3]
-    values += [rng.randrange(-edge, edge) for _ in range(100)]
-    for place in range(bits, 126):
-        values += [sign * 2**place + more for sign in (1, -1) for more in (0, -edge, edge - 1)]
-    values = [value for value in values if abs(value) <= PRIME // 2]
-
-    def program(mpc: Engine) -> Steps[list[int]]:
-        found = yield from misfits(mpc, mpc.wrap(mpc.source.constant(encode(values)), 1), bits)
-        each = yield from found.each(mpc)
-        return (yield from mpc.open_signs(SignBits(each, found.known)))[0]
-
-    for outcome in run(parties_of(n, degree, program)).values():
-        assert outcome.result == [int(not -edge <= value < edge) for value in values]
-
-
 @pytest.mark.parametrize("count", [1, GROUP_MAX - 1, GROUP_MAX, 3 * GROUP_MAX])
 def test_no_element_passes_that_is_as_large_as_promised(count: int) -> None:
     """The others are as far on the other side as they may be, to hide it."""
@@ -124,6 +102,11 @@ def test_no_element_passes_that_is_as_large_as_promised(count: int) -> None:
         "large",
         "small",
     ]
+
+
+def test_a_single_element_passes_up_to_its_bound_and_no_further() -> None:
+    values = [2**38, -(2**38), 2**38 + 1, -(2**38) - 1]
+    assert named({str(k): [value, 0] for k, value in enumerate(values)}) == ["2", "3"]
 
 
 def test_a_hundred_thousand_elements_are_checked_in_little_time() -> None:

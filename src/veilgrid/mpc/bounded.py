@@ -13,20 +13,19 @@ from typing import Final
 import numpy as np
 
 from veilgrid.errors import invariant
-from veilgrid.mpc._any_size import Misfits, misfits
 from veilgrid.mpc._prime import row_sums, subset_sums
-from veilgrid.mpc._round import Steps, together
+from veilgrid.mpc._round import Steps
 from veilgrid.mpc._shares import Shares
-from veilgrid.mpc.circuit import is_any_negative, numbers_of, twin_bits
+from veilgrid.mpc.circuit import is_any_negative, numbers_of, signs_anyhow, twin_bits
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field import Words
+from veilgrid.mpc.field import PRIME_FIELD, Words
 from veilgrid.mpc.prss import Stream
 
 DRAWS: Final = 40
 """An element out of range passes with probability at most 2**-40."""
 
 GROUP_MAX: Final = 1 << 10
-"""Fewer elements are added up together: what passes stays below twice so many bounds."""
+"""Elements that are added up together; what passes exceeds its bound by at most twice as much."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +44,7 @@ class BoundedVector:
     runs: Sequence[tuple[int, int]]
 
     def groups(self) -> list[tuple[Words, int]]:
-        """Return the elements of each bound together, with the most that they add up to.
+        """Return the elements of each bound together, with what their sums stay below.
 
         They are not scaled to one bound: a fraction of the field, scaled, looks small.
         """
@@ -56,8 +55,8 @@ class BoundedVector:
         for bound in sorted({bound for _, bound in self.runs}):
             own = [piece for piece, (_, its) in zip(pieces, self.runs, strict=True) if its == bound]
             elements = np.concatenate(own)
-            for first in range(0, elements.shape[0], GROUP_MAX - 1):
-                group = np.ascontiguousarray(elements[first : first + GROUP_MAX - 1])
+            for first in range(0, elements.shape[0], GROUP_MAX):
+                group = np.ascontiguousarray(elements[first : first + GROUP_MAX])
                 out.append((group, group.shape[0] * bound))
         return out
 
@@ -71,42 +70,36 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[
         Where to compute. All vectors must have been agreed on before.
     parts
         By client, vectors and bounds. In a vector that passes no element is larger than its bound
-        times twice :data:`GROUP_MAX`, with the bound rounded up to a power of two; honest ones
-        always pass.
+        times twice :data:`GROUP_MAX`; honest ones always pass.
 
     Notes
     -----
-    Let an element reach twice ``edge``, the power of two above all honest sums of its group. Fix
-    all other choices: the sums with and without it differ by just this element, so they are not
-    both within ``[-edge, edge)``. The choice is fair, hence one draw passes with probability at
-    most 1/2, :data:`DRAWS` independent ones with ``2**-40``. (Signs in place of subsets would not
-    do: halves of the field, an even number of them, add up to small numbers whatever their signs.)
+    Let an element exceed twice ``edge``, what honest sums of its group stay below. Fix all other
+    choices: the sums with and without it differ by just this element, so they are not both within
+    ``[-edge, edge]``. The choice is fair, hence one draw passes with probability at most 1/2,
+    :data:`DRAWS` independent ones with ``2**-40``. (Signs in place of subsets would not do: halves
+    of the field, an even number of them, add up to small numbers whatever their signs.)
     """
     asked = [(name, *group) for name in sorted(parts) for group in parts[name].groups()]
     if not asked:
         return []
+    honest_max = max(edge for *_, edge in asked)
     seed = yield from mpc.coin()
     stream = Stream(seed.to_bytes(16, "little"), b"bounded")
-    alike: dict[int, list[tuple[str, Words]]] = {}
-    for name, elements, edge in asked:
-        alike.setdefault(edge.bit_length(), []).append((name, _subset_sums(elements, stream)))
-    sums = {bits: np.concatenate([one for _, one in own]) for bits, own in alike.items()}
-    found = yield from together(*(misfits(mpc, mpc.wrap(sums[bits], 1), bits) for bits in alike))
-    if not (yield from is_any_negative(mpc, [one.unordered() for one in found])):
+    total = np.concatenate([_subset_sums(elements, stream) for _, elements, _ in asked])
+    ceiling = mpc.constant([edge for *_, edge in asked for _ in range(DRAWS)]).data
+    both = [PRIME_FIELD.subtract(ceiling, total), PRIME_FIELD.add(ceiling, total)]
+    slacks = mpc.wrap(np.concatenate(both), 1)
+    found = yield from signs_anyhow(mpc, slacks, 2 * honest_max, 0)
+    if not (yield from is_any_negative(mpc, [found])):
         return []
-    counts = yield from together(*(_counted(mpc, one) for one in found))
-    opened = yield from mpc.open_elements(np.concatenate(counts))
-    known = np.concatenate([one.known for one in found]).reshape(-1, DRAWS)
-    names = [name for own in alike.values() for name, _ in own]
-    return sorted({name for k, name in enumerate(names) if known[k].any() or opened[k]})
-
-
-def _counted(mpc: Engine, found: Misfits) -> Steps[Words]:
-    """Return shares of how many sums of each group are outside."""
-    count = len(found.known)
-    bits, twins = yield from together(found.each(mpc), twin_bits(mpc, 1, count))
-    numbers = yield from numbers_of(mpc, bits[np.newaxis], count, twins)
-    return row_sums(numbers.data.reshape(-1, DRAWS, 2))
+    twins = yield from twin_bits(mpc, 1, len(slacks))
+    negative = yield from numbers_of(mpc, found.hidden[np.newaxis], len(slacks), twins)
+    wrong = row_sums(negative.data.reshape(2 * len(asked), DRAWS, 2))
+    opened = yield from mpc.open_elements(wrong)
+    fits = ~found.known.reshape(-1, DRAWS).any(axis=1)
+    passed = fits & (np.array(opened) == 0)
+    return sorted({name for k, (name, *_) in enumerate(asked * 2) if not passed[k]})
 
 
 def _subset_sums(elements: Words, stream: Stream) -> Words:

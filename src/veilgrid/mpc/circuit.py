@@ -68,7 +68,7 @@ def magnitude_bits(x: Shares) -> int:
 
 def spare_bits(engine: Arithmetic) -> int:
     """Return how many places below a number take up how often its mask went round the field."""
-    return len(all_sets(engine)).bit_length()
+    return len(_all_sets(engine)).bit_length()
 
 
 def _split(engine: Arithmetic, x: Shares, offset: int) -> Steps[_Split]:
@@ -83,7 +83,7 @@ def _split(engine: Arithmetic, x: Shares, offset: int) -> Steps[_Split]:
     return (yield from _opened(engine, lifted, 0, WHOLE))
 
 
-def split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> Steps[_Split]:
+def _split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> Steps[_Split]:
     """Open ``x + offset`` behind a short mask; the summands add up to it and ``shift`` exactly.
 
     Such a mask hides numbers within their bounds only. With one false product a party could make
@@ -91,7 +91,7 @@ def split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> Steps
     """
     yield from engine.settle()
     top = np.uint64(2 ** (MASK_BITS - 64) - 1)
-    return (yield from _opened(engine, x + offset, len(all_sets(engine)) - 1 + shift, top))
+    return (yield from _opened(engine, x + offset, len(_all_sets(engine)) - 1 + shift, top))
 
 
 def _opened(engine: Arithmetic, x: Shares, extra: int, top: np.uint64) -> Steps[_Split]:
@@ -105,7 +105,7 @@ def _opened(engine: Arithmetic, x: Shares, extra: int, top: np.uint64) -> Steps[
         masks[members] = source.raw(members, 2 * count).reshape(count, 2).copy()
         masks[members][:, 1] &= top
     revealed = yield from engine.reveal(source.with_known(x.data, list(masks.values())))
-    everyone = all_sets(engine)
+    everyone = _all_sets(engine)
     more = np.repeat(encode([extra]), count, axis=0)
     opened = PRIME_FIELD.from_words(PRIME_FIELD.add(revealed, more))
     summands: dict[tuple[int, ...], Words] = {}
@@ -118,17 +118,17 @@ def _opened(engine: Arithmetic, x: Shares, extra: int, top: np.uint64) -> Steps[
     return _Split(summands, count, revealed, masks)
 
 
-def all_sets(engine: Arithmetic) -> list[tuple[int, ...]]:
+def _all_sets(engine: Arithmetic) -> list[tuple[int, ...]]:
     return list(key_sets(engine.n, engine.degree))
 
 
-def planes_of(
+def _planes(
     engine: Arithmetic, split: _Split, count: int, padding: int = 0, first: int = 0
 ) -> list[Words]:
     """Return shares of some bits of each summand, for all sets: (plane, word, 3) each."""
     width = (split.count + 63) // 64
     out = []
-    for members in all_sets(engine):
+    for members in _all_sets(engine):
         planes = np.zeros((count + padding, width), np.uint64)
         if members in split.summands:
             planes[:count] = _binary.slice_bits(split.summands[members], first, count)
@@ -153,7 +153,7 @@ def save_carry(engine: Arithmetic, terms: list[Words]) -> Steps[tuple[Words, Wor
     return terms.pop(0), terms.pop()
 
 
-def block_carries(engine: Arithmetic, u: Words, v: Words) -> Steps[tuple[Words, Words]]:
+def _block_carries(engine: Arithmetic, u: Words, v: Words) -> Steps[tuple[Words, Words]]:
     """Return what blocks of a sum of two numbers (plane, word, 3) generate and propagate.
 
     Within a block of planes the carry ripples, with two gates a plane where a tree takes three.
@@ -232,7 +232,7 @@ def _prefix_levels(count: int, wanted: tuple[int, ...]) -> list[npt.NDArray[np.i
     return levels[::-1]
 
 
-def ones_like(engine: Arithmetic, like: Words) -> Words:
+def _ones(engine: Arithmetic, like: Words) -> Words:
     """Return shares of ones in the shape of ``like``."""
     ones = np.zeros(like.shape, np.uint64)
     ones[..., 0] = np.uint64(2**64 - 1)
@@ -249,21 +249,21 @@ def negative_bits(engine: Arithmetic, x: Shares, dropped: int = 0, added: int = 
     invariant(0 <= dropped < bits, "some bits are left to compare")
     first = dropped + spare if dropped else 0
     split = yield from _split(engine, x, 2**bits + added)
-    terms = planes_of(engine, split, bits + spare + 1 - first, first=first)
+    terms = _planes(engine, split, bits + spare + 1 - first, first=first)
     del split
-    return (yield from top_bits(engine, terms))
+    return (yield from _top_bits(engine, terms))
 
 
 def lost_max(engine: Arithmetic, dropped: int) -> int:
     """Return how much a sum may lose where the lowest bits of its summands are dropped."""
-    return len(all_sets(engine)) << dropped if dropped else 0
+    return len(_all_sets(engine)) << dropped if dropped else 0
 
 
-def top_bits(engine: Arithmetic, terms: list[Words]) -> Steps[Words]:
+def _top_bits(engine: Arithmetic, terms: list[Words]) -> Steps[Words]:
     """Return the complement of the highest bit of a sum, bit-sliced (word, 3)."""
     u, v = yield from save_carry(engine, terms)
-    top: Words = u[-1] ^ v[-1] ^ ones_like(engine, u[-1])
-    blocks = yield from block_carries(engine, u[:-1], v[:-1])
+    top: Words = u[-1] ^ v[-1] ^ _ones(engine, u[-1])
+    blocks = yield from _block_carries(engine, u[:-1], v[:-1])
     del u, v
     return top ^ (yield from top_carry(engine, *blocks))
 
@@ -334,9 +334,8 @@ def is_any_negative(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[bool
     if not len(hidden):
         return False
     stream = Stream((yield from engine.coin()).to_bytes(16, "little"), b"any")
-    planes = np.ascontiguousarray(hidden.T)
-    chosen = (planes & stream.words(len(hidden)) for _ in range(64))
-    sums = np.array([np.bitwise_xor.reduce(one, axis=1) for one in chosen])
+    chosen = (hidden & stream.words(len(hidden))[:, np.newaxis] for _ in range(64))
+    sums = np.array([np.bitwise_xor.reduce(one) for one in chosen])
     for turn in np.array([32, 16, 8, 4, 2, 1], np.uint64):  # Each place gets the sum of all.
         sums ^= (sums << turn) | (sums >> (np.uint64(64) - turn))
     blinded = yield from engine.both(sums, engine.source.octal_random(64))
@@ -352,8 +351,8 @@ def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     """
     invariant(0 < shift <= COMPARABLE_BITS, "the number of dropped bits is in range")
     size = max(magnitude_bits(x), shift)
-    split = yield from split_short(engine, x, 2**size, 0)
-    sets = len(all_sets(engine))
+    split = yield from _split_short(engine, x, 2**size, 0)
+    sets = len(_all_sets(engine))
     opened = PRIME_FIELD.from_words(split.opened)
     total = engine.source.constant(_shifted(opened[:, 0], opened[:, 1], shift))
     quotient = (engine.wrap(total, 0) - (2 ** (size - shift) + sets // 2)).data
@@ -373,11 +372,39 @@ def _shifted(low: Words, high: Words, shift: int) -> Words:
     return np.stack([(low >> np.uint64(shift)) | rest, high >> np.uint64(shift)], axis=1)
 
 
+def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -> Steps[SignBits]:
+    """Find which elements are below zero as :func:`signs` does, right for elements of any size.
+
+    What is larger than about ``2**125`` counts as below zero: it is known to, since its masked
+    opening is none that an honest element could give. Those within ``honest_max``, at most
+    ``2**78``, are told by that opening with probability at most ``honest_max / 2**118``.
+    """
+    invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
+    if not len(x):
+        return SignBits.public([])
+    sets = len(_all_sets(engine))
+    bits = MASK_BITS + sets.bit_length()
+    offset = 2**bits + lost_max(engine, dropped) // 2
+    split = yield from _split_short(engine, x.claim(honest_max), offset, 0)
+    low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
+    outside = _is_below(split.opened, low) | ~_is_below(split.opened, high)
+    terms = _planes(engine, split, bits + 1 - dropped, first=dropped)
+    del split
+    return SignBits((yield from _top_bits(engine, terms)), outside)
+
+
+def _is_below(elements: Words, limit: int) -> npt.NDArray[np.bool_]:
+    """Return which public elements are smaller than a number."""
+    low, high = PRIME_FIELD.from_words(elements).T
+    above, below = np.uint64(limit >> 64), np.uint64(limit & (2**64 - 1))
+    return np.asarray((high < above) | ((high == above) & (low < below)))
+
+
 def zero_bits(engine: Arithmetic, x: Shares) -> Steps[Words]:
     """Return bit-sliced shares (word, 3) of whether each element is zero [mpc 5.4]."""
     bits = magnitude_bits(x)
-    split = yield from split_short(engine, x, 2**bits, 2**bits - 1)
-    terms = planes_of(engine, split, bits + 1)
+    split = yield from _split_short(engine, x, 2**bits, 2**bits - 1)
+    terms = _planes(engine, split, bits + 1)
     u, v = yield from save_carry(engine, terms)
     return (yield from all_ones(engine, u ^ v))
 
@@ -414,7 +441,7 @@ def twin_bits(engine: Arithmetic, planes: int, count: int) -> Steps[TwinBits]:
     width = (count + 63) // 64
     octal = np.zeros((planes, width, 3), np.uint64)
     signs = []
-    for members in all_sets(engine):
+    for members in _all_sets(engine):
         if members not in source.sets:
             signs.append(PRIME_FIELD.zeros(planes * count))
             continue
@@ -504,7 +531,7 @@ def decompose_planes(engine: Arithmetic, x: Shares, bits: int) -> Steps[Words]:
     """Return the low ``bits`` bits of non-negative elements, bit-sliced (plane, word, 3)."""
     size, spare = max(magnitude_bits(x), bits), spare_bits(engine)
     split = yield from _split(engine, x, 2**size)
-    terms = planes_of(engine, split, spare + bits)
+    terms = _planes(engine, split, spare + bits)
     return (yield from _add_all(engine, terms, range(spare, spare + bits)))
 
 
@@ -526,11 +553,11 @@ def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     invariant(0 < shift <= COMPARABLE_BITS, "the number of dropped bits is in range")
     size, spare = max(magnitude_bits(x), shift), spare_bits(engine)
     split = yield from _split(engine, x, 2**size)
-    everyone, places = all_sets(engine), shift + spare
+    everyone, places = _all_sets(engine), shift + spare
     extra = (len(everyone) - 1).bit_length()
     wanted = [*range(spare), *range(places, places + extra)]
     chosen, twins = yield from together(
-        _add_all(engine, planes_of(engine, split, places, extra), wanted),
+        _add_all(engine, _planes(engine, split, places, extra), wanted),
         twin_bits(engine, spare + extra, len(x)),
     )
     numbers = yield from numbers_of(engine, chosen, len(x), twins)
@@ -575,7 +602,7 @@ def below_public(
     drawn = _spread_bits(engine, bits * count, width).reshape(bits, count * width, 3)
     public = np.zeros_like(drawn)
     public[..., 0] = np.tile(limits, count)
-    inverted = drawn ^ ones_like(engine, drawn)
+    inverted = drawn ^ _ones(engine, drawn)
     propagate = inverted ^ engine.source.constant(public)
     generate = inverted & public[..., :1]
     below, twins = yield from together(

@@ -12,7 +12,7 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.errors import invariant
-from veilgrid.mpc import _any_size, _binary, circuit, prepared, stock
+from veilgrid.mpc import _binary, circuit, prepared, stock
 from veilgrid.mpc._points import constants, key_sets, octal_parity, octal_weights, weights
 from veilgrid.mpc._round import EMPTY, Round, Steps, others_than_most, together
 from veilgrid.mpc._shares import Shares, check_bound, concatenate
@@ -333,7 +333,7 @@ class Engine:
         if dropped >= stock.UNSEEN_BITS and (drawn := self._drawn(len(x))):
             bits = yield from stock.upper_half(self, x.data, drawn)
             return circuit.SignBits(bits, np.zeros(len(x), bool))
-        return (yield from _any_size.signs_anyhow(self, x, x.bound, dropped))
+        return (yield from circuit.signs_anyhow(self, x, x.bound, dropped))
 
     def open_signs(self, *found: circuit.SignBits) -> Steps[list[list[int]]]:
         """Open which elements are below zero, for several vectors after one check."""

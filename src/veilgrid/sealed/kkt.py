@@ -40,7 +40,7 @@ ERROR_MAX: Final = 2**32
 PRODUCT_MAX: Final = 2**69
 """Bound of honest products, scale 2**62: 128 per-unit or price units."""
 
-PRODUCT_GROUP: Final = 63
+PRODUCT_GROUP: Final = 64
 """Products that are looked at together: what passes stays below what may be rounded, 2**76."""
 
 
@@ -120,9 +120,7 @@ def _windows(stack: Stack, products: Products, price_p: Shares) -> list[AssumedR
     limits = [(stack.bids[name].data, rows) for name in ("row_lower", "row_upper")]
     parts = [AssumedRange(*one, PRODUCT_MAX, PRODUCT_GROUP) for one in wide if len(one[1])]
     parts += [AssumedRange(*one, POWER_MAX, PRODUCT_GROUP) for one in limits if len(one[1])]
-    return (
-        [*parts, AssumedRange(error, variables, ERROR_MAX, GROUP_MAX - 1)] if len(error) else parts
-    )
+    return [*parts, AssumedRange(error, variables, ERROR_MAX, GROUP_MAX)] if len(error) else parts
 
 
 def beyond(mpc: Engine, windows: Sequence[AssumedRange]) -> Steps[list[int]]:

@@ -74,7 +74,7 @@ def settled(mpc: Engine, paid: Shares, own: Shares, alone: Shares, exchange: Sha
     count = len(paid)
     amounts = concatenate([alone - own - paid, paid.claim(GAIN_MAX).sum() - exchange])
     places = np.arange(count + 1, dtype=np.int64)
-    outside = yield from beyond(mpc, [AssumedRange(amounts.data, places, GAIN_MAX - 1, 1)])
+    outside = yield from beyond(mpc, [AssumedRange(amounts.data, places, GAIN_MAX, 1)])
     amounts = amounts.claim(2 * GAIN_MAX) * [int(k not in outside) for k in range(count + 1)]
     return (yield from made_whole(mpc, paid, amounts[:count], amounts[count:]))
 

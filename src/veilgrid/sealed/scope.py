@@ -9,7 +9,7 @@ from veilgrid.grid.lindistflow import INNER_RADIUS, Limits
 from veilgrid.grid.scenario import Scenario
 
 SIZE_MAX: Final = 500_000
-"""Buses times intervals; for each a party keeps some 22 kB until the certificate is checked."""
+"""Buses times intervals; for each a party keeps some 27 kB until the certificate is checked."""
 
 
 def check_size(day: Day | Scenario) -> None:
