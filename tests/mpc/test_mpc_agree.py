@@ -112,11 +112,11 @@ def test_who_shows_different_shares_after_the_comparison_is_named(n: int, degree
 
 @pytest.mark.parametrize("field", [PRIME_FIELD, BINARY_FIELD], ids=lambda field: field.name)
 def test_the_folds_of_a_check_keep_their_error_bound(field: Any) -> None:
-    """[mpc 6.4] counts twice the width less one for each fold; gates begin with one of eight."""
+    """[mpc 6.4] counts twice the width less one for each fold; gates begin with two of eight."""
     lengths = [*range(1, 5000), *range(5000, 4_300_000, 9973)]
     worst = 0
     for length in lengths:
-        degrees, left = 2 * (8 - 1), length
+        degrees, left = 2 * 2 * (8 - 1), length
         while (width := _width(field, left)) * _OPENED[field.name] < left:
             assert 2 <= width <= 64
             degrees, left = degrees + 2 * (width - 1), -(-left // width)

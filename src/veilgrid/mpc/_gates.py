@@ -1,9 +1,9 @@
-"""Kernels for the first fold of the check of Boolean gates [mpc 6.3].
+"""Kernels for the first two folds of the check of Boolean gates [mpc 6.3].
 
 Gate number ``64 i + 8 s + l`` is bit ``8 s + l`` of word ``i``. It belongs to block ``l``; its
 weight is a product of one factor each for word, octet and block. The eight bits of an octet then
 meet eight public factors, which is one look-up in a table of 256 sums for each of the three
-planes.
+planes. The blocks of the second fold are the octets, so its factors go into the tables as well.
 """
 
 from typing import Any
@@ -140,22 +140,34 @@ def _look(planes: Words, i: int, s: int, table: Words, scale: int) -> Any:
 
 @compiled
 def weighted(x: Words, alpha: Words, table: Words) -> Words:
-    """Return the combination of blocks times the weights of word and octet: (8 word,).
+    """Return the combination of blocks times the weights of word and octet: (octet, word).
 
     Those of octets are the scales of the table.
     """
-    out = np.empty(8 * x.shape[0], np.uint64)
-    for i in range(x.shape[0]):
-        for s in range(8):
-            out[8 * i + s] = product(_look(x, i, s, table, s), alpha[i])
+    out = np.empty((8, x.shape[0]), np.uint64)
+    for s in range(8):
+        for i in range(x.shape[0]):
+            out[s, i] = product(_look(x, i, s, table, s), alpha[i])
     return out
 
 
 @compiled
 def spread(y: Words, table: Words) -> Words:
-    """Return the combination of blocks, from a table of one scale: (8 word,)."""
-    out = np.empty(8 * y.shape[0], np.uint64)
-    for i in range(y.shape[0]):
+    """Return the combination of blocks, from a table of one scale: (octet, word)."""
+    out = np.empty((8, y.shape[0]), np.uint64)
+    for s in range(8):
+        for i in range(y.shape[0]):
+            out[s, i] = _look(y, i, s, table, 0)
+    return out
+
+
+@compiled
+def joined(planes: Words, table: Words) -> Words:
+    """Return the combination of blocks, added up over the octets with their scales: (word,)."""
+    out = np.empty(planes.shape[0], np.uint64)
+    for i in range(planes.shape[0]):
+        total = np.uint64(0)
         for s in range(8):
-            out[8 * i + s] = _look(y, i, s, table, 0)
+            total ^= _look(planes, i, s, table, s)
+        out[i] = total
     return out

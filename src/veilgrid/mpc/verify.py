@@ -5,8 +5,8 @@ claims into one about an inner product, which is folded until its vectors are sh
 blinded by random ones, opened and multiplied.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from functools import cache, reduce
+from collections.abc import Callable
+from functools import cache
 from math import isqrt
 from typing import Final
 
@@ -25,12 +25,11 @@ ProductClaim = tuple[Words | Callable[[Words], Words], Words, Words]
 """The first factor may be a shared matrix, given as what its transpose makes of public weights."""
 
 _Folded = tuple[Field, Claim]
-_Pieces = Callable[[], Iterable[tuple[Words, Words]]]
-"""Returns both vectors of a claim in blocks, all of their columns at once or some at a time."""
 
-_IN_PIECES: Final = 1 << 17
-_PIECE: Final = 1 << 12
-"""Words of gates from which on the second fold is made in pieces, and words of a piece."""
+_IN_PIECES: Final = 3073
+_PIECE: Final = 1 << 10
+"""Words of gates from which on one more fold would not do, so that the second is by octets; and
+words whose elements are made at a time, which stay in the processor's cache."""
 
 _OPENED: Final = {"prime": 128, "binary": 1024}
 """Vectors this short are not folded any more but opened."""
@@ -64,56 +63,44 @@ def verify_all(
 
 
 def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> Steps[_Folded]:
-    """Make the first fold of the gates while they are bits, then go on as for products."""
+    """Make the first folds of the gates while they are bits, then go on as for products."""
     field, width = BINARY_FIELD, 8
-    count = sum(len(claim[0]) for claim in gates)
-    # Gates of zeros, so that the next fold need not copy its long vectors to pad them.
-    second = _width(field, width * count)
-    rest = np.zeros((-count % second, 3), np.uint64)
     # A check is when a party needs most memory: each array goes as soon as it has been used.
     columns = list(zip(*gates, strict=True))
     gates.clear()
-    x, y, z = (np.concatenate([*columns.pop(0), rest]) for _ in range(3))
+    x, y, z = (np.concatenate(columns.pop(0)) for _ in range(3))
     basis = field.vector(octal_basis())
     alpha = field.from_words(stream.words(x.shape[0]))
     beta = field.from_words(stream.words(8).copy())
     delta = field.from_words(stream.words(8).copy())
     sums = _gates.gram(x, y, z, alpha, beta, basis)
     del z
-    claimed, local = field.multiply(sums[-1], delta), field.multiply(sums[0], delta)
-    beyond = _gates.at_points(sums, delta, _beyond(field, width))
-    values = yield from engine.summed(field, np.concatenate([local[: width - 1], beyond]))
-    first, rest = values[: width - 1], values[width - 1 :]
-    last = np.bitwise_xor.reduce(np.concatenate([claimed, first]), keepdims=True)
-    at = yield from _challenge(engine, field)
-    near, far = in_a_row(field, width, at), in_a_row(field, 2 * width - 1, at)
-    curve = np.concatenate([first, last, rest])
-    of_x = _gates.tables(field.multiply(near, delta), beta, basis)
+    own = field.multiply(sums[0], delta)[: width - 1]
+    local = np.concatenate([own, _gates.at_points(sums, delta, _beyond(field, width))])
+    near, c = yield from _point(engine, field, local, field.inner(sums[-1], delta))
+    weighed = field.multiply(near, delta)
+    of_x = _gates.tables(weighed, beta, basis)
     of_y = _gates.tables(near, constants(field, (1,)), basis)
-    c = field.combine(far, curve[:, np.newaxis])
-    if count < _IN_PIECES:
-        claim = _gates.weighted(x, alpha, of_x), _gates.spread(y, of_y), c
+    if len(x) < _IN_PIECES:
+        a, b = _gates.weighted(x, alpha, of_x).reshape(-1), _gates.spread(y, of_y).reshape(-1)
     else:
-        claim = yield from _fold(engine, field, second, _pieces(x, y, alpha, of_x, of_y, second), c)
-    steps = _folded(engine, field, *claim)
-    del x, y, alpha, claim
+        octets, c = yield from _point(engine, field, _by_octets(x, y, alpha, of_x, of_y), c)
+        of_x = _gates.tables(weighed, field.multiply(octets, beta), basis)
+        a = field.multiply(_gates.joined(x, of_x), alpha)
+        b = _gates.joined(y, _gates.tables(near, octets, basis))
+    steps = _folded(engine, field, a, b, c)
+    del x, y, alpha, a, b
     return (yield from steps)
 
 
-def _pieces(x: Words, y: Words, alpha: Words, of_x: Words, of_y: Words, width: int) -> _Pieces:
-    """Return how gates become elements piece by piece: these take three times their memory."""
-    step = _PIECE // width
-
-    def pieces() -> Iterator[tuple[Words, Words]]:
-        for first in range(0, len(x) // width, step):
-            left, right, weights = (
-                np.concatenate(one.reshape(width, -1, *one.shape[1:])[:, first : first + step])
-                for one in (x, y, alpha)
-            )
-            a, b = _gates.weighted(left, weights, of_x), _gates.spread(right, of_y)
-            yield a.reshape(width, -1), b.reshape(width, -1)
-
-    return pieces
+def _by_octets(x: Words, y: Words, alpha: Words, of_x: Words, of_y: Words) -> Words:
+    """Return the own products of the fold whose blocks are the octets of words of gates."""
+    local = BINARY_FIELD.zeros(2 * 8 - 2)
+    for first in range(0, len(x), _PIECE):
+        part = slice(first, first + _PIECE)
+        a, b = _gates.weighted(x[part], alpha[part], of_x), _gates.spread(y[part], of_y)
+        local ^= BINARY_FIELD.curve(a, b, _beyond(BINARY_FIELD, 8))
+    return local
 
 
 def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim:
@@ -146,13 +133,10 @@ def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim
 def _folded(engine: Arithmetic, field: Field, a: Words, b: Words, c: Words) -> Steps[_Folded]:
     """Reduce one inner-product claim to one about short vectors that may open [mpc 6.2]."""
     while (width := _width(field, len(a))) * _OPENED[field.name] < len(a):
-        blocks = [(_blocks(field, a, width), _blocks(field, b, width))]
-        a, b, c = yield from _fold(engine, field, width, blocks.copy, c)
-        del blocks
-    left, right = (_blinded(engine, field, _blocks(field, one, width)) for one in (a, b))
-    return field, (
-        yield from _fold(engine, field, width + 1, [(left, right)].copy, c, is_blinded=True)
-    )
+        a, b = _blocks(field, a, width), _blocks(field, b, width)
+        a, b, c = yield from _fold(engine, field, a, b, c)
+    a, b = (_blinded(engine, field, _blocks(field, one, width)) for one in (a, b))
+    return field, (yield from _fold(engine, field, a, b, c, is_blinded=True))
 
 
 def _blinded(engine: Arithmetic, field: Field, blocks: Words) -> Words:
@@ -206,30 +190,31 @@ def _beyond(field: Field, width: int) -> Words:
 
 
 def _fold(
-    engine: Arithmetic,
-    field: Field,
-    width: int,
-    pieces: _Pieces,
-    c: Words,
-    *,
-    is_blinded: bool = False,
+    engine: Arithmetic, field: Field, a: Words, b: Words, c: Words, *, is_blinded: bool = False
 ) -> Steps[Claim]:
-    """Replace a claim about ``width`` blocks by one about a random point between them.
+    """Replace a claim about two vectors of blocks by one about a random point between them."""
+    local = field.curve(a, b, _beyond(field, len(a)))
+    near, c = yield from _point(engine, field, local, c, is_blinded=is_blinded)
+    return field.combine(near, a), field.combine(near, b), c
+
+
+def _point(
+    engine: Arithmetic, field: Field, local: Words, c: Words, *, is_blinded: bool = False
+) -> Steps[tuple[Words, Words]]:
+    """Return the factors that take blocks to a random point, and what is claimed there.
 
     The inner product of two polynomials through the blocks is a polynomial of twice the degree;
-    the parties multiply for all but one of its values, and the claim gives that one.
+    ``local`` are products of shares for all but one of its values, and the claim gives that one.
     """
-    local = reduce(field.add, (field.curve(a, b, _beyond(field, width)) for a, b in pieces()))
+    width = len(local) // 2 + 1
     values = yield from engine.summed(field, local)
     first, rest = values[: width - 1], values[width - 1 :]
     known = first[1:] if is_blinded else first
     last = field.subtract(c, field.inner(constants(field, (1,) * len(known)), known))
     curve = np.concatenate([first, last, rest])
     at = yield from _challenge(engine, field)
-    near, far = in_a_row(field, width, at), in_a_row(field, 2 * width - 1, at)
-    between = [(field.combine(near, a), field.combine(near, b)) for a, b in pieces()]
-    a, b = between[0] if len(between) == 1 else map(np.concatenate, zip(*between, strict=True))
-    return a, b, field.combine(far, curve[:, np.newaxis])
+    far = in_a_row(field, 2 * width - 1, at)
+    return in_a_row(field, width, at), field.combine(far, curve[:, np.newaxis])
 
 
 def _challenge(engine: Arithmetic, field: Field) -> Steps[int]:
