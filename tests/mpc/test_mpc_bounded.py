@@ -109,6 +109,18 @@ def test_a_single_element_passes_up_to_its_bound_and_no_further() -> None:
     assert named({str(k): [value, 0] for k, value in enumerate(values)}) == ["2", "3"]
 
 
+@pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2), (7, 3)])
+@pytest.mark.parametrize("count", [1, 2, 7, 12, 64, GROUP_MAX])
+def test_a_sum_one_beyond_its_edge_is_named_whatever_bits_are_dropped(
+    count: int, n: int, degree: int
+) -> None:
+    """Low bits are left out of comparisons: that may never let more pass."""
+    edge, rest = count * 2**38, [0] * (2 * count - 1)
+    vectors = {f"{sign} {k}": [sign * (edge + 1), *rest] for sign in (1, -1) for k in range(3)}
+    honest = {f"honest {sign}": [sign * 2**38] * count + [0] * count for sign in (1, -1)}
+    assert named(vectors | honest, n, degree) == sorted(vectors)
+
+
 def test_a_hundred_thousand_elements_are_checked_in_little_time() -> None:
     """The proof must not cost more than what it protects."""
     rng = np.random.default_rng(1)

@@ -8,7 +8,8 @@ one is. Such an element survives a draw with probability at most one half.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from itertools import accumulate, compress, groupby, pairwise
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -16,7 +17,7 @@ from veilgrid.errors import invariant
 from veilgrid.mpc._prime import row_sums, subset_sums
 from veilgrid.mpc._round import Steps
 from veilgrid.mpc._shares import Shares
-from veilgrid.mpc.circuit import is_any_negative, numbers_of, signs_anyhow, twin_bits
+from veilgrid.mpc.circuit import is_any_negative, lost_max, numbers_of, signs_of_parts, twin_bits
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field import PRIME_FIELD, Words
 from veilgrid.mpc.prss import Stream
@@ -26,6 +27,9 @@ DRAWS: Final = 40
 
 GROUP_MAX: Final = 1 << 10
 """Elements that are added up together; what passes exceeds its bound by at most twice as much."""
+
+_DROPPED_STEP: Final = 8
+"""Dropped bits are a multiple of this, so that groups of like bounds share a circuit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,9 +52,9 @@ class BoundedVector:
 
         They are not scaled to one bound: a fraction of the field, scaled, looks small.
         """
-        ends = np.cumsum([count for count, _ in self.runs])
-        invariant(bool(len(ends)) and int(ends[-1]) == self.data.shape[0], "runs cover a vector")
-        pieces = np.split(self.data, ends[:-1])
+        ends = [0, *accumulate(count for count, _ in self.runs)]
+        invariant(bool(self.runs) and ends[-1] == self.data.shape[0], "runs cover a vector")
+        pieces = [self.data[first:last] for first, last in pairwise(ends)]
         out = []
         for bound in sorted({bound for _, bound in self.runs}):
             own = [piece for piece, (_, its) in zip(pieces, self.runs, strict=True) if its == bound]
@@ -80,34 +84,59 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[
     :data:`DRAWS` independent ones with ``2**-40``. (Signs in place of subsets would not do: halves
     of the field, an even number of them, add up to small numbers whatever their signs.)
     """
-    asked = [(name, *group) for name in sorted(parts) for group in parts[name].groups()]
-    if not asked:
+    groups = [(name, *group) for name in sorted(parts) for group in parts[name].groups()]
+    if not groups:
         return []
-    honest_max = max(edge for *_, edge in asked)
     seed = yield from mpc.coin()
     stream = Stream(seed.to_bytes(16, "little"), b"bounded")
-    total = np.concatenate([_subset_sums(elements, stream) for _, elements, _ in asked])
-    ceiling = mpc.constant([edge for *_, edge in asked for _ in range(DRAWS)]).data
-    both = [PRIME_FIELD.subtract(ceiling, total), PRIME_FIELD.add(ceiling, total)]
-    slacks = mpc.wrap(np.concatenate(both), 1)
-    found = yield from signs_anyhow(mpc, slacks, 2 * honest_max, 0)
-    if not (yield from is_any_negative(mpc, [found])):
+    asked = sorted((_drawn(mpc, stream, *group) for group in groups), key=lambda one: one.dropped)
+    batches = [
+        (_slacks(mpc, list(some), dropped), dropped)
+        for dropped, some in groupby(asked, lambda one: one.dropped)
+    ]
+    found = yield from signs_of_parts(mpc, batches, 2 * max(one.edge for one in asked))
+    if not (yield from is_any_negative(mpc, found)):
         return []
-    twins = yield from twin_bits(mpc, 1, len(slacks))
-    negative = yield from numbers_of(mpc, found.hidden[np.newaxis], len(slacks), twins)
-    wrong = row_sums(negative.data.reshape(2 * len(asked), DRAWS, 2))
-    opened = yield from mpc.open_elements(wrong)
-    fits = ~found.known.reshape(-1, DRAWS).any(axis=1)
-    passed = fits & (np.array(opened) == 0)
-    return sorted({name for k, (name, *_) in enumerate(asked * 2) if not passed[k]})
+    hidden = np.concatenate([one.hidden for one in found])
+    twins = yield from twin_bits(mpc, 1, 64 * len(hidden))
+    negative = yield from numbers_of(mpc, hidden[np.newaxis], 64 * len(hidden), twins)
+    is_used = np.concatenate([np.arange(64 * len(one.hidden)) < len(one.known) for one in found])
+    opened = yield from mpc.open_elements(row_sums(negative.data[is_used].reshape(-1, DRAWS, 2)))
+    is_known = np.concatenate([one.known for one in found]).reshape(-1, DRAWS).any(axis=1)
+    is_wrong = (is_known | (np.array(opened) != 0)).reshape(len(asked), 2).any(axis=1)
+    return sorted({one.client for one in compress(asked, is_wrong)})
 
 
-def _subset_sums(elements: Words, stream: Stream) -> Words:
-    """Return :data:`DRAWS` sums of random subsets."""
-    count = DRAWS * elements.shape[0]
-    words = stream.words((count + 63) // 64)
-    bits = np.unpackbits(words.view(np.uint8), bitorder="little")[:count]
-    return subset_sums(elements, bits.reshape(DRAWS, -1))
+class _SubsetSums(NamedTuple):
+    """Shares of the sums of one group, what they have to stay within, and bits left out of that."""
+
+    client: str
+    sums: Words
+    edge: int
+    dropped: int
+
+
+def _drawn(mpc: Engine, stream: Stream, client: str, elements: Words, edge: int) -> _SubsetSums:
+    """Add up :data:`DRAWS` random subsets.
+
+    The elements that even the largest one lacks keep honest sums off the edge: comparisons may
+    err by that much, inwards, and so need not look at the low bits.
+    """
+    count = len(elements)
+    words = stream.words((DRAWS * count + 63) // 64)
+    chosen = np.unpackbits(words.view(np.uint8), bitorder="little")[: DRAWS * count]
+    chosen = chosen.reshape(DRAWS, count)
+    room = edge // count * (count - int(chosen.sum(axis=1, dtype=np.uint16).max()))
+    places = max((2 * room // lost_max(mpc, 1)).bit_length() - 1, 0)
+    return _SubsetSums(client, subset_sums(elements, chosen), edge, places - places % _DROPPED_STEP)
+
+
+def _slacks(mpc: Engine, groups: Sequence[_SubsetSums], dropped: int) -> Words:
+    """Return how far sums are from both edges, less what comparing may add: (group, side, draw)."""
+    edges = mpc.constant([one.edge - lost_max(mpc, dropped) // 2 for one in groups])
+    ceiling, sums = edges.repeat(DRAWS).data, np.concatenate([one.sums for one in groups])
+    sides = PRIME_FIELD.subtract(ceiling, sums), PRIME_FIELD.add(ceiling, sums)
+    return np.stack([one.reshape(-1, DRAWS, 2) for one in sides], axis=1).reshape(-1, 2)
 
 
 def not_negative(mpc: Engine, values: Shares, honest_max: int) -> Steps[list[bool]]:

@@ -19,7 +19,7 @@ from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc import _binary
 from veilgrid.mpc._points import key_sets
 from veilgrid.mpc._round import Steps, together
-from veilgrid.mpc._shares import Shares
+from veilgrid.mpc._shares import Shares, concatenate
 from veilgrid.mpc.arithmetic import Arithmetic
 from veilgrid.mpc.field import PRIME, PRIME_FIELD, Words, encode, encode_words
 from veilgrid.mpc.prss import Stream
@@ -49,6 +49,15 @@ class _Split:
     count: int
     opened: Words
     masks: dict[tuple[int, ...], Words]
+
+    def part(self, first: int, count: int) -> "_Split":
+        """Return the same of some of the numbers."""
+        chosen = slice(first, first + count)
+        summands, masks = (
+            {members: words[chosen] for members, words in one.items()}
+            for one in (self.summands, self.masks)
+        )
+        return _Split(summands, count, self.opened[chosen], masks)
 
 
 def magnitude_bits(x: Shares) -> int:
@@ -334,8 +343,9 @@ def is_any_negative(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[bool
     if not len(hidden):
         return False
     stream = Stream((yield from engine.coin()).to_bytes(16, "little"), b"any")
-    chosen = (hidden & stream.words(len(hidden))[:, np.newaxis] for _ in range(64))
-    sums = np.array([np.bitwise_xor.reduce(one) for one in chosen])
+    planes = np.ascontiguousarray(hidden.T)
+    chosen = (planes & stream.words(len(hidden)) for _ in range(64))
+    sums = np.array([np.bitwise_xor.reduce(one, axis=1) for one in chosen])
     for turn in np.array([32, 16, 8, 4, 2, 1], np.uint64):  # Each place gets the sum of all.
         sums ^= (sums << turn) | (sums >> (np.uint64(64) - turn))
     blinded = yield from engine.both(sums, engine.source.octal_random(64))
@@ -379,18 +389,29 @@ def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -
     opening is none that an honest element could give. Those within ``honest_max``, at most
     ``2**78``, are told by that opening with probability at most ``honest_max / 2**118``.
     """
-    invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
     if not len(x):
         return SignBits.public([])
+    return (yield from signs_of_parts(engine, [(x.data, dropped)], honest_max))[0]
+
+
+def signs_of_parts(
+    engine: Arithmetic, parts: Sequence[tuple[Words, int]], honest_max: int
+) -> Steps[list[SignBits]]:
+    """Do the same for vectors that each have their own dropped bits, after one opening."""
+    invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
     sets = len(_all_sets(engine))
     bits = MASK_BITS + sets.bit_length()
-    offset = 2**bits + lost_max(engine, dropped) // 2
-    split = yield from _split_short(engine, x.claim(honest_max), offset, 0)
-    low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
-    outside = _is_below(split.opened, low) | ~_is_below(split.opened, high)
-    terms = _planes(engine, split, bits + 1 - dropped, first=dropped)
-    del split
-    return SignBits((yield from _top_bits(engine, terms)), outside)
+    centred = [engine.wrap(data, 0) + lost_max(engine, dropped) // 2 for data, dropped in parts]
+    split = yield from _split_short(engine, concatenate(centred), 2**bits, 0)
+    first, outside, circuits = 0, [], []
+    for data, dropped in parts:
+        own, offset = split.part(first, len(data)), 2**bits + lost_max(engine, dropped) // 2
+        low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
+        outside.append(_is_below(own.opened, low) | ~_is_below(own.opened, high))
+        circuits.append(_top_bits(engine, _planes(engine, own, bits + 1 - dropped, first=dropped)))
+        first += len(data)
+    del split, own, centred
+    return list(map(SignBits, (yield from together(*circuits)), outside))
 
 
 def _is_below(elements: Words, limit: int) -> npt.NDArray[np.bool_]:
