@@ -246,6 +246,15 @@ def sums_by_index(a: Words, index: npt.NDArray[np.int64], count: int) -> Words:
 
 
 @compiled
+def add_rows(a: Words, into: npt.NDArray[np.int64], taken: npt.NDArray[np.int64]) -> None:
+    """Add row ``taken[k]`` to row ``into[k]`` of (row, column, 2) in place, one after the other."""
+    for k in range(into.shape[0]):
+        r, s = into[k], taken[k]
+        for i in range(a.shape[1]):
+            a[r, i, 0], a[r, i, 1] = plus(a[r, i, 0], a[r, i, 1], a[s, i, 0], a[s, i, 1])
+
+
+@compiled
 def apply_matrix(matrix: Words, a: Words) -> Words:
     """Multiply a matrix of elements (row, column, 2) with a vector (column, 2)."""
     out = np.empty((matrix.shape[0], 2), np.uint64)

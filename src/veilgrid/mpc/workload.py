@@ -9,13 +9,14 @@ import numpy as np
 
 from veilgrid.errors import invariant
 from veilgrid.machine import START, Decide, Effect, Event, NodeId, Received, SetTimer, TimerFired
-from veilgrid.mpc._prime import subset_sums
+from veilgrid.mpc import _gates
+from veilgrid.mpc._prime import add_rows, apply_matrix, normalise, subset_sums, sums_by_index
 from veilgrid.mpc._round import Incoming, Round, Steps, together
 from veilgrid.mpc._shares import Shares
 from veilgrid.mpc._state import Program
 from veilgrid.mpc.circuit import decompose, is_negative, truncate
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field import PRIME_FIELD, Words, encode_words
+from veilgrid.mpc.field import PRIME_FIELD, Words, encode_words, words_of
 from veilgrid.mpc.message import Finished, Said
 from veilgrid.mpc.order import sort
 from veilgrid.mpc.party import Party
@@ -168,7 +169,13 @@ def warm_up() -> None:
 
     engines = [Engine(keyring_of(i, 3, 1, keys, b""), lambda: bytes(32)) for i in (1, 2, 3)]
     lockstep([everything(engine) for engine in engines])
-    subset_sums(shares_of(np.arange(3), 1, 1), np.ones((1, 3), np.uint8))
+    some, index = shares_of(np.arange(3), 1, 1), np.zeros(3, np.int64)
+    subset_sums(some, np.ones((1, 3), np.uint8))
+    sums_by_index(some, index, 1)
+    apply_matrix(some[np.newaxis], some)
+    add_rows(some[np.newaxis], index, index)
+    normalise(words_of(bytes(16)).reshape(1, 2))  # What arrives cannot be written to.
+    _gates.joined(np.zeros((1, 3), np.uint64), np.zeros((8, 3, 256), np.uint64))
 
 
 def lockstep(steps: list[Steps[object]]) -> list[object]:

@@ -22,6 +22,7 @@ from veilgrid.mpc.prepared import Masks
 from veilgrid.sealed.narrowing import SHOWN_BITS, has_places
 from veilgrid.sealed.step import below_zero
 from veilgrid.sealed.step_dual import COMPARED_BOUND, NEAR_PARTIES_MAX, rounded_steps
+from veilgrid.sealed.tree_sums import by_bus, downwards, lossless_drops, upwards
 
 SWEEPS: Final = 4
 """Repetitions after the lossless flow; what the last one moved is checked."""
@@ -75,11 +76,6 @@ class _Feeder:
         steps = np.rint(values * 2.0**POWER_BITS).astype(np.int64).ravel()
         return self.mpc.constant(steps.tolist()).data.reshape(*values.shape, 2)
 
-    def _times(self, values: "np.typing.NDArray[np.float64]", rows: Words) -> Words:
-        """Multiply each bus's row with a public factor; 32 places become 62."""
-        words = encode_words(factors(values))
-        return _each(PRIME_FIELD.multiply, rows, np.repeat(words, rows.shape[1], axis=0))
-
     def cut(self, parts: list[Words], bits: int, *, is_exact: bool = False) -> Steps[list[Words]]:
         """Round shared numbers to fewer places.
 
@@ -111,32 +107,26 @@ class _Feeder:
     def flows(self) -> Steps[None]:
         """Add up what flows through each branch at its far end, losses below it included."""
         wide_p = _scale_all(self.demand_p)
-        charge = self._times(self.tree.shunt_pu, self.voltage)
+        charge = by_bus(self.tree.shunt_pu, self.voltage)
         if self.tree.conductance_pu.any():
-            lost = self._times(self.tree.conductance_pu, self.voltage)
+            lost = by_bus(self.tree.conductance_pu, self.voltage)
             wide_p = _each(_add, wide_p, lost)
         wide_q = _each(_subtract, _scale_all(self.demand_q), charge)
-        loss_p = self._times(self.tree.resistance_pu, self.current)
-        loss_q = self._times(self.tree.reactance_pu, self.current)
-        for bus in reversed(self.tree.order[1:].tolist()):
-            above = int(self.tree.parent[bus])
-            wide_p[above] = _add(wide_p[above], _add(wide_p[bus], loss_p[bus]))
-            wide_q[above] = _add(wide_q[above], _add(wide_q[bus], loss_q[bus]))
-        self.flow_p, self.flow_q = yield from self.cut([wide_p, wide_q], FACTOR_BITS)
+        loss_p = by_bus(self.tree.resistance_pu, self.current)
+        loss_q = by_bus(self.tree.reactance_pu, self.current)
+        wide = []
+        for own, loss in ((wide_p, loss_p), (wide_q, loss_q)):
+            wide.append(_each(_subtract, upwards(self.tree, _each(_add, own, loss)), loss))
+        self.flow_p, self.flow_q = yield from self.cut(wide, FACTOR_BITS)
 
     def voltages(self) -> Steps[None]:
         """Follow the drops from the substation outwards."""
         tree = self.tree
-        drop_p = self._times(2.0 * tree.resistance_pu, self.flow_p)
-        drop_q = self._times(2.0 * tree.reactance_pu, self.flow_q)
         squared = tree.resistance_pu**2 + tree.reactance_pu**2
-        drop_i = self._times(squared, self.current)
-        wide = np.zeros_like(self.voltage)
-        top = rounded_steps(self.top, WIDE)
-        wide[tree.root] = self.mpc.constant([top] * self.register.interval_count).data
-        for bus in tree.order[1:].tolist():
-            own = _add(_add(drop_p[bus], drop_q[bus]), drop_i[bus])
-            wide[bus] = _subtract(wide[int(tree.parent[bus])], own)
+        lost = downwards(tree, by_bus(squared, self.current))
+        drop = _each(_add, lossless_drops(tree, self.flow_p, self.flow_q), lost)
+        top = self.mpc.constant([rounded_steps(self.top, WIDE)]).repeat(drop.size // 2)
+        wide = _each(_subtract, top.data.reshape(drop.shape), drop)
         self.wide_voltage = wide
         (self.voltage,) = yield from self.cut([wide], FACTOR_BITS)
 
@@ -181,7 +171,7 @@ class _Feeder:
         base = self.tree.base_pu
         if bool((base == 1.0).all()):
             return self.voltage
-        return (yield from self.cut([self._times(base * base, self.voltage)], FACTOR_BITS))[0]
+        return (yield from self.cut([by_bus(base * base, self.voltage)], FACTOR_BITS))[0]
 
     # -- what has to hold -----------------------------------------------------------------------
 
@@ -190,11 +180,11 @@ class _Feeder:
         tree, rated = self.tree, self.register.limits.rated
         half = tree.charging_pu / 2.0
         above = np.where(tree.parent < 0, 0, tree.parent)
-        charge_up = self._times(half, np.ascontiguousarray(self.voltage[above]))
-        charge_down = self._times(half, self.voltage)
+        charge_up = by_bus(half, np.ascontiguousarray(self.voltage[above]))
+        charge_down = by_bus(half, self.voltage)
         far_q = _each(_add, _scale_all(self.flow_q), charge_down)
-        near_p = _each(_add, _scale_all(self.flow_p), self._times(tree.resistance_pu, self.current))
-        near_q = _each(_add, _scale_all(self.flow_q), self._times(tree.reactance_pu, self.current))
+        near_p = _each(_add, _scale_all(self.flow_p), by_bus(tree.resistance_pu, self.current))
+        near_q = _each(_add, _scale_all(self.flow_q), by_bus(tree.reactance_pu, self.current))
         near_q = _each(_subtract, near_q, charge_up)
         share = 1.0 / tree.rating_pu[rated]
         wide = [far_q[rated], near_p[rated], near_q[rated]]
@@ -333,28 +323,13 @@ def out_of_reach(
         :data:`FLOW_MAX_PU` or :data:`LOADING_MAX`, or its voltage further from one than
         :data:`REACH_PU`.
     """
-    tree, feeder = register.limits.tree, _Feeder(mpc, register, demand_p, demand_q)
-    flows = [
-        demand_p.data.reshape(feeder.demand_p.shape),
-        demand_q.data.reshape(feeder.demand_q.shape),
-    ]
-    flows = [flow.copy() for flow in flows]
-    for bus in reversed(tree.order[1:].tolist()):
-        for flow in flows:
-            above = int(tree.parent[bus])
-            flow[above] = _add(flow[above], flow[bus])
-    drop = _each(
-        _add,
-        feeder._times(2.0 * tree.resistance_pu, flows[0]),
-        feeder._times(2.0 * tree.reactance_pu, flows[1]),
-    )
-    drop[tree.root] = 0
-    for bus in tree.order[1:].tolist():
-        drop[bus] = _add(drop[bus], drop[int(tree.parent[bus])])
+    tree, shape = register.limits.tree, (register.bus_count, register.interval_count, 2)
+    flows = [upwards(tree, one.data.reshape(shape)) for one in (demand_p, demand_q)]
+    drop = lossless_drops(tree, *flows)
     asked: list[Words] = []
     carried, rated = np.full(register.bus_count, FLOW_MAX_PU), register.limits.rated
     carried[rated] = np.minimum(FLOW_MAX_PU, LOADING_MAX * tree.rating_pu[rated])
-    own, every = feeder.top - 1.0, np.ones(register.bus_count)
+    own, every = tree.slack_voltage_pu * tree.slack_voltage_pu - 1.0, np.ones(register.bus_count)
     for values, low, high, bits in (
         (flows[0], -carried, carried, POWER_BITS),
         (flows[1], -carried, carried, POWER_BITS),

@@ -21,6 +21,7 @@ from veilgrid.mpc._prime import apply_matrix, sums_by_index
 from veilgrid.mpc._round import together
 from veilgrid.mpc.field import PRIME_FIELD, Words, encode, encode_words
 from veilgrid.sealed.step_set import AT_HIGH, FREE, ActiveSet
+from veilgrid.sealed.tree_sums import lossless_drops, upwards
 
 COMPARED_BOUND: Final = 2**77
 """What is compared is claimed to be smaller; an input beyond its range can only spoil bits."""
@@ -141,21 +142,8 @@ class Flow:
 def flow(register: Register, demand_p: Words, demand_q: Words) -> Flow:
     """Add up flows and drops along the tree, without a message."""
     tree = register.limits.tree
-    active, reactive = demand_p.copy(), demand_q.copy()
-    for bus in reversed(tree.order[1:].tolist()):
-        parent = int(tree.parent[bus])
-        active[parent] = PRIME_FIELD.add(active[parent], active[bus])
-        reactive[parent] = PRIME_FIELD.add(reactive[parent], reactive[bus])
-    resistance = encode_words(factors(2.0 * tree.resistance_pu))
-    reactance = encode_words(factors(2.0 * tree.reactance_pu))
-    drop = np.zeros_like(active)
-    for bus in tree.order[1:].tolist():
-        own = PRIME_FIELD.add(
-            PRIME_FIELD.scale(resistance[bus : bus + 1], active[bus]),
-            PRIME_FIELD.scale(reactance[bus : bus + 1], reactive[bus]),
-        )
-        drop[bus] = PRIME_FIELD.add(drop[int(tree.parent[bus])], own)
-    return Flow(active, reactive, drop)
+    active, reactive = upwards(tree, demand_p), upwards(tree, demand_q)
+    return Flow(active, reactive, lossless_drops(tree, active, reactive))
 
 
 @dataclass(frozen=True)
@@ -198,19 +186,19 @@ class StepResult:
         ``is_ray`` leaves out the substation's price: what remains comes from network rows.
         """
         times = len(self.duals)
-        # Each bus's price in an interval is a sum of entries times its factors.
-        columns = [np.full(len(buses), float(not (is_reactive or is_ray)))] * times
-        places, entries = list(range(times)), [dual[:1] for dual in self.duals]
-        for interval, numbers in enumerate(self.numbers):
-            if numbers:
-                rows = map(self.register.row, numbers)
-                columns += [(row[1] if is_reactive else row[0])[buses] for row in rows]
-                places += [interval] * len(numbers)
-                entries.append(self.duals[interval][1:])
-        weights = encode_words(factors(np.array(columns).T))
-        parts = PRIME_FIELD.multiply(weights, np.tile(np.concatenate(entries), (len(buses), 1)))
-        index = np.add.outer(times * np.arange(len(buses), dtype=np.int64), places).ravel()
-        total = sums_by_index(parts, index, len(buses) * times)
+        wide = np.zeros((len(buses), times, 2), np.uint64)
+        if not (is_reactive or is_ray):
+            price = np.concatenate([dual[:1] for dual in self.duals])
+            wide[:] = PRIME_FIELD.scale(encode([2**FACTOR_BITS]), price)
+        total = wide.reshape(-1, 2)
+        places = [interval for interval, numbers in enumerate(self.numbers) for _ in numbers]
+        if places:  # Each row adds its shadow price times the bus's factor.
+            rows = (self.register.row(number) for numbers in self.numbers for number in numbers)
+            weights = factors(np.array([row[is_reactive] for row in rows])[:, buses].T)
+            entries = np.concatenate([dual[1:] for dual in self.duals])
+            parts = PRIME_FIELD.multiply(encode_words(weights), np.tile(entries, (len(buses), 1)))
+            index = np.add.outer(times * np.arange(len(buses), dtype=np.int64), places).ravel()
+            total = PRIME_FIELD.add(total, sums_by_index(parts, index, len(total)))
         return Shares(total, COMPARED_BOUND, constant.constant)
 
     def entries(self, interval: int, numbers: tuple[int, ...]) -> Words:
@@ -262,11 +250,11 @@ class Duals:
             for interval, ready in enumerate(self.ready)
             if ready.dual.free and not ready.dual.numbers  # the price alone: one sum
         ]
-        parts = dict.fromkeys(alone, PRIME_FIELD.zeros(0))
+        parts: dict[int, Words] = {}
         if alone:
             slopes = np.concatenate([self.ready[interval].factors for interval in alone])
             sums = PRIME_FIELD.multiply(slopes, np.ascontiguousarray(self.total[alone]))
-            parts = {interval: sums[[place]] for place, interval in enumerate(alone)}
+            parts = dict(zip(alone, sums[:, np.newaxis], strict=True))
         for interval, ready in enumerate(self.ready):
             if ready.dual.free and ready.dual.numbers:
                 vector = np.concatenate([self._state_p[:, interval], self._state_q[:, interval]])
@@ -279,8 +267,7 @@ class Duals:
 
     def take_up(self, active: ActiveSet) -> None:
         """Prepare the duals of an active set."""
-        register = self.register
-        self.ready = [_ready_of(register, active, t) for t in range(register.interval_count)]
+        self.ready = _ready_of(self.register, active)
         self.entries = Entries.of(self.ready)
 
     def exact(
@@ -362,10 +349,9 @@ class Duals:
 
     def unpriced(self, active: ActiveSet) -> StepResult:
         """Return a step in which every price is zero: states are their own targets."""
-        register = self.register
         self.take_up(active)
         duals = [PRIME_FIELD.zeros(1) for _ in self.ready]
-        return StepResult(register, active, duals, [() for _ in duals], 0)
+        return StepResult(self.register, active, duals, [() for _ in duals], 0)
 
 
 def rounded_steps(value: float, bits: int) -> int:
@@ -400,25 +386,27 @@ def public_words(values: Floats, bits: int) -> Words:
 
 def public_of(register: Register, active: ActiveSet) -> bytes:
     """Return what stands for all public numbers of a network step on a fixed active set."""
-    ready = (_ready_of(register, active, t) for t in range(register.interval_count))
+    ready = _ready_of(register, active)
     parts = [part.tobytes() for one in ready for part in (one.factors, one.offset, one.fixed)]
     return hashlib.sha256(b"".join([register.digest, *parts])).digest()
 
 
-def _ready_of(register: Register, active: ActiveSet, interval: int) -> EncodedDual:
-    """Return one interval's dual on a fixed active set."""
-    rows = tuple(sorted(active.rows[interval].items()))
-    # Without rows, intervals of one tariff share their dual.
-    about = (
-        (interval, register.inner) if rows else (register.buy[interval], register.sell[interval])
+def _ready_of(register: Register, active: ActiveSet) -> list[EncodedDual]:
+    """Return each interval's dual on a fixed active set."""
+    prepared, found = register.prepared, []
+    terms = zip(
+        *(one.tolist() for one in (register.buy, register.sell, register.softness)), strict=True
     )
-    key = (about, active.price[interval], rows, register.softness[interval])
-    prepared = register.prepared
-    if key not in prepared:
-        prepared[key] = _ready(register, active, interval)
-        if len(prepared) > _DUALS_KEPT * register.interval_count:
-            del prepared[next(iter(prepared))]
-    found: EncodedDual = prepared[key]
+    for interval, (buy, sell, softness) in enumerate(terms):
+        rows = active.rows[interval]
+        # Without rows, intervals of one tariff share their dual.
+        about = (interval, register.inner, frozenset(rows.items())) if rows else (buy, sell)
+        key = (about, active.price[interval], softness)
+        if key not in prepared:
+            prepared[key] = _ready(register, active, interval)
+            if len(prepared) > _DUALS_KEPT * register.interval_count:
+                del prepared[next(iter(prepared))]
+        found.append(prepared[key])
     return found
 
 
