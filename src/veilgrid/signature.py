@@ -9,6 +9,7 @@ its version and the kind of statement, for example ``ledger/1/prepare``.
 """
 
 import hashlib
+from functools import lru_cache
 from typing import Final, Protocol
 
 from veilgrid.errors import SetupError, invariant
@@ -35,9 +36,14 @@ class Signs(Protocol):
 
 def canonical(domain: str, payload: bytes) -> bytes:
     """Return the octets that are signed for ``payload`` in ``domain``."""
+    return _head(domain) + hashlib.sha256(payload).digest()
+
+
+@lru_cache(maxsize=256)
+def _head(domain: str) -> bytes:
     name = domain.encode()
     invariant(0 < len(name) < 256, "a domain has between 1 and 255 octets")
-    return _PREFIX + len(name).to_bytes(2, "big") + name + hashlib.sha256(payload).digest()
+    return _PREFIX + len(name).to_bytes(2, "big") + name
 
 
 class Signer:
@@ -70,7 +76,7 @@ class Signer:
         """Return the signature of ``payload`` in ``domain``, 64 octets."""
         key = self._key.reveal_to("signing")
         signed = key.sign(canonical(domain, payload))
-        _remember(signed, bytes(key.verify_key))
+        _remember(signed, self.verify_key)
         return signed.signature
 
 
@@ -85,12 +91,12 @@ def _opens(signed: bytes, verify_key: bytes) -> bool:
     """Check signed octets, unless they are known to be right."""
     if verify_key + signed in _right:
         return True
-    from nacl.bindings import crypto_sign_open
-    from nacl.exceptions import CryptoError
+    import nacl.bindings
+    import nacl.exceptions
 
     try:
-        crypto_sign_open(signed, verify_key)
-    except (CryptoError, ValueError):
+        nacl.bindings.crypto_sign_open(signed, verify_key)
+    except (nacl.exceptions.CryptoError, ValueError):
         return False
     _remember(signed, verify_key)
     return True

@@ -105,6 +105,12 @@ class Shape:
         )
 
     @cached_property
+    def active_entries(self) -> tuple[Integers, Integers, Integers]:
+        """Return interval, variable and sign of each entry of ``inject_p``."""
+        own = self.inject_p.tocoo()
+        return own.row.astype(np.int64), own.col.astype(np.int64), own.data.astype(np.int64)
+
+    @cached_property
     def bid_parts(self) -> dict[str, int]:
         """Return the parts of a bid in order, with their lengths."""
         n, m = self.variable_count, self.row_count

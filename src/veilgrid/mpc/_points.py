@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from functools import cache
 from itertools import combinations
+from math import comb, factorial
 from typing import Any
 
 import numpy as np
@@ -10,6 +11,7 @@ import numpy as np
 from veilgrid.errors import invariant
 from veilgrid.mpc import _binary, _prime
 from veilgrid.mpc.field import (
+    PRIME,
     PRIME_FIELD,
     Field,
     Words,
@@ -47,9 +49,11 @@ def in_a_row(field: Field, count: int, at: int) -> Words:
 @cache
 def _inverted(field: Field, count: int) -> Words:
     """Return for each point from 0 on the inverse product of its distances from the others."""
-    if field is PRIME_FIELD:
-        return field.vector(_bottoms(field, tuple(range(count))))
-    return np.asarray(_binary.distances(count))
+    if field is not PRIME_FIELD:
+        return np.asarray(_binary.distances(count))
+    # Point j has 1 / (j! (count - 1 - j)!) with changing signs; one inverse serves all.
+    last, whole = count - 1, field.inverse(factorial(count - 1))
+    return field.vector((-1) ** (last - j) * comb(last, j) * whole % PRIME for j in range(count))
 
 
 @cache

@@ -26,6 +26,9 @@ def agree_on_submissions(
     Why others do not is added to ``flags``.
     """
     entries = yield Round(_roster(mailbox, names), label="roster")
+    if _is_unanimous(entries):
+        digests = _table(entries)[0][:, :4]
+        return {name: digest.tobytes() for name, digest in zip(names, digests, strict=True)}
     chosen = _chosen(mpc, entries, names, flags)
     if _lacking(mpc, entries, names, chosen):
         yield from _forward(mpc, mailbox, entries, names, chosen)
@@ -36,19 +39,23 @@ def agree_on_submissions(
 
 def _roster(mailbox: Mailbox, names: Sequence[str]) -> Words:
     """Return for each client the digest of its submission and which own seeds are bad."""
-    out = np.zeros((len(names), _ENTRY), np.uint64)
-    sets = key_sets(mailbox.n, mailbox.degree)
-    for row, name in enumerate(names):
-        received = mailbox.received.get(name)
+    sets = enumerate(key_sets(mailbox.n, mailbox.degree))
+    own = [(1 << place, members) for place, members in sets if mailbox.party in members]
+    out = bytearray()
+    for received in map(mailbox.received.get, names):
         if received is None:
+            out += bytes(8 * _ENTRY)
             continue
-        out[row, :4] = words_of(received.digest)
-        bad = 0
-        for place, members in enumerate(sets):
-            if mailbox.party in members and members not in received.seeds:
-                bad |= 1 << place
-        out[row, 4] = bad
-    return out.reshape(-1)
+        bad = sum(bit for bit, members in own if members not in received.seeds)
+        out += received.digest + bad.to_bytes(8, "little")
+    return words_of(out)
+
+
+def _is_unanimous(entries: Sequence[Incoming]) -> bool:
+    """Return whether all parties hold the same submission of every client, and can read it."""
+    first, *others = _table(entries)
+    is_whole = bool(first[:, :4].any(axis=1).all()) and not first[:, 4].any()
+    return is_whole and all(np.array_equal(first, other) for other in others)
 
 
 def _table(entries: Sequence[Incoming]) -> list[Words]:

@@ -83,7 +83,7 @@ class FirstStates:
         lower, upper = (
             data[places[name] - shape.variable_count : places[name]] for name in ("lower", "upper")
         )
-        entries, times = shape.inject_p.tocoo(), shape.interval_count
+        (rows, variables, signs), times = shape.active_entries, shape.interval_count
         found = []
         for fed, drawn in ((upper, lower), (lower, upper)):
             total = np.ascontiguousarray(data[:times])
@@ -91,9 +91,7 @@ class FirstStates:
                 (fed, 1.0, PRIME_FIELD.subtract),
                 (drawn, -1.0, PRIME_FIELD.add),
             ):
-                chosen = entries.data == sign
-                own = np.ascontiguousarray(side[entries.col[chosen]])
-                rows = np.ascontiguousarray(entries.row[chosen].astype(np.int64))
-                total = np.asarray(work(total, sums_by_index(own, rows, times)))
+                chosen = signs == sign
+                total = work(total, sums_by_index(side[variables[chosen]], rows[chosen], times))
             found.append(total)
         return found[0], found[1]

@@ -205,11 +205,10 @@ def active_demands(stack: Stack) -> Shares:
     for shape in stack.shapes:
         load = stack.bids["load_p"][time : time + shape.interval_count]
         own = stack.proofs["x"][start : start + shape.variable_count]
-        entries = shape.inject_p.tocoo()
-        if entries.nnz:
-            signs = encode_words(np.asarray(entries.data, dtype=np.int64))
-            moved = PRIME_FIELD.multiply(np.ascontiguousarray(own.data[entries.col]), signs)
-            total = gathered(moved, np.asarray(entries.row, np.int64), shape.interval_count)
+        times, variables, signs = shape.active_entries
+        if len(signs):
+            moved = PRIME_FIELD.multiply(own.data[variables], encode_words(signs))
+            total = gathered(moved, times, shape.interval_count)
             load = Shares(PRIME_FIELD.subtract(load.data, total), load.bound, load.constant)
         out.append(load)
         start += shape.variable_count
@@ -345,11 +344,9 @@ def _reduced(stack: Stack, products: Products, price_p: Shares) -> Words:
         own[curved] = add(np.ascontiguousarray(own[curved]), products.bent_point.data)
     gained, time = [], 0
     for shape in stack.shapes:
-        entries = shape.inject_p.tocoo()
-        price = price_p.data[time : time + shape.interval_count]
-        signs = encode_words(np.asarray(entries.data, dtype=np.int64))
-        values = PRIME_FIELD.multiply(np.ascontiguousarray(price[entries.row]), signs)
-        gained.append(gathered(values, np.asarray(entries.col, np.int64), shape.variable_count))
+        times, variables, signs = shape.active_entries
+        values = PRIME_FIELD.multiply(price_p.data[time + times], encode_words(signs))
+        gained.append(gathered(values, variables, shape.variable_count))
         time += shape.interval_count
     own = subtract(own, _wide(np.concatenate(gained)))
     return np.asarray(subtract(subtract(own, products.pull_q), products.pull))

@@ -17,6 +17,7 @@ from veilgrid.coordination.public_day import PublicDay
 from veilgrid.coordination.register import FACTOR_BITS, POWER_BITS, POWER_MAX, STATE_MAX, Register
 from veilgrid.coordination.shape import Shape
 from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate
+from veilgrid.mpc._points import constants
 from veilgrid.mpc._round import together
 from veilgrid.mpc.field import PRIME_FIELD, Words, decode, encode, encode_words, octets_of
 from veilgrid.mpc.padded import carried, taken_up
@@ -409,10 +410,9 @@ def _amounts(mpc: Engine, step: StepResult, owed: Shares, claims: Shares, exchan
 def _total(parts: Sequence[Shares]) -> Shares | None:
     if not parts:
         return None
-    total = parts[0]
-    for part in parts[1:]:
-        total = (total + part).claim(PRODUCT_MAX)
-    return total
+    ones = constants(PRIME_FIELD, (1,) * len(parts))
+    total = PRIME_FIELD.combine(ones, np.array([part.data for part in parts]))
+    return Shares(total, PRODUCT_MAX if parts[1:] else parts[0].bound, parts[0].constant)
 
 
 def _exchange_cost(register: Register, total: Shares, directions: Sequence[int]) -> Words:

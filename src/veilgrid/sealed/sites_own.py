@@ -6,9 +6,11 @@ the same arithmetic site by site.
 
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property
 from typing import Final
 
 import numpy as np
+from scipy import sparse
 
 from veilgrid.coordination.accelerate import IntervalBalance
 from veilgrid.coordination.doubles import doubles_in, octets_of
@@ -73,6 +75,7 @@ class OwnSites:
         self.members = [sites[bus] for bus in self.own]
         nothing = np.zeros(len(self.own))
         self.alone_steps = SiteSteps(self.members, nothing, nothing, executor)
+        self._places = {bus: place for place, bus in enumerate(self.own)}
         self._weigh(register)
         self._memory, self._memory_size = MixingMemory(memory), memory
         shape = (len(self.own), register.interval_count)
@@ -141,8 +144,8 @@ class OwnSites:
         Impossible ones, which only a state out of range brings about, are cut off.
         """
         most = PRICE_ACCEPTED_MAX * self.register.unit
-        prices = np.clip(prices, -most, most)
-        place, times = self.own.index(bus), self.register.interval_count
+        prices = np.minimum(np.maximum(prices, -most), most)
+        place, times = self._places[bus], self.register.interval_count
         active, reactive = (self.ray_p, self.ray_q) if is_ray else (self.price_p, self.price_q)
         active[place] = prices[:times]
         if len(prices) > times:
@@ -180,10 +183,16 @@ class OwnSites:
         self.setpoints, self.demand = setpoints, self._demands(setpoints)
 
     def _demands(self, setpoints: list[Floats]) -> Floats:
-        pairs = list(zip(self.members, setpoints, strict=True))
-        return np.array(
-            [[site.demand_p(x) for site, x in pairs], [site.demand_q(x) for site, x in pairs]]
-        )
+        loads, injections = self._together
+        return np.asarray(loads - (injections @ np.concatenate(setpoints)).reshape(loads.shape))
+
+    @cached_property
+    def _together(self) -> tuple[Floats, sparse.csr_matrix]:
+        """Return the loads of all sites, and what takes their set-points to what they feed in."""
+        active = [site.load_p for site in self.members], [site.inject_p for site in self.members]
+        reactive = [site.load_q for site in self.members], [site.inject_q for site in self.members]
+        blocks = [sparse.block_diag(one, format="csr") for _, one in (active, reactive)]
+        return np.array([active[0], reactive[0]]), sparse.vstack(blocks, format="csr")
 
     def state_first(self) -> None:
         """Ask for the active demands that answered the tariff alone, and for the reactive load."""
@@ -240,11 +249,7 @@ class OwnSites:
 
     def _pairs(self, values: Floats) -> dict[int, Integers]:
         """Return one vector a bus, active then reactive, in steps."""
-        steps = power_steps(values)
-        return {
-            bus: np.concatenate([steps[0, place], steps[1, place]])
-            for place, bus in enumerate(self.own)
-        }
+        return dict(zip(self.own, np.hstack(list(power_steps(values))), strict=True))
 
     def answers(self, products: list[list[int]]) -> Vectors:
         """Return demands, own cost, payment and products."""
