@@ -9,6 +9,7 @@ import pytest
 from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, SealedBox
 
+from veilgrid.coordination.accelerate import IntervalBalance
 from veilgrid.coordination.public_day import PublicDay
 from veilgrid.coordination.register import POWER_BITS, Register
 from veilgrid.coordination.shape import Shape
@@ -31,15 +32,21 @@ from veilgrid.mpc.message import Submission
 from veilgrid.sealed import schedule, step_dual
 from veilgrid.sealed.bid import parts_of
 from veilgrid.sealed.day_keys import KEYS
-from veilgrid.sealed.kinds import STATE
+from veilgrid.sealed.kinds import ANSWER, STATE
 from veilgrid.sealed.message import Began, BidsCommitted, DayEnded, DayKey, Notice
 from veilgrid.sealed.party import SealedParty
 from veilgrid.sealed.program import NOT_BID
 from veilgrid.sealed.schedule import COARSEST, TaskSchedule
 from veilgrid.sealed.shared_inputs import BID, client_of
-from veilgrid.sealed.step_set import ActiveSet
+from veilgrid.sealed.step_set import FREE, ActiveSet
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.audit_insiders import attack_dispute, attack_total, between, play_up_to
+from veilgrid.study.audit_insiders import (
+    Remembering,
+    attack_dispute,
+    attack_total,
+    between,
+    play_up_to,
+)
 from veilgrid.study.audit_score import Target
 
 from .sealed_days import SITES, Change, Ended, cast_for, run_cast, run_day, small
@@ -81,6 +88,49 @@ def test_a_sites_prices_tell_what_all_others_draw_no_finer_than_they_open(
         assert found[0].max_error < EXACT
     else:
         assert 0.1 * step < found[0].max_error
+
+
+@pytest.mark.parametrize(("at", "stiffness"), [(12, 4.0), (18, 16.0)])
+def test_a_site_that_has_penalties_raised_reads_the_total_no_finer_for_it(
+    at: int, stiffness: float
+) -> None:
+    """Prices then move more with every megawatt: in the same steps they told 16 times as much."""
+    day, me = small(6).day(), 4
+    limits, first, times = Limits.of(day.network), register_of(day), day.interval_count
+    last: list[int] = []
+
+    def lie(kind: str, iteration: int, own: list[int]) -> list[int]:
+        if kind == STATE and iteration in IntervalBalance.JUDGED:
+            return [*own[: -2 * times], *[2**60] * times, *[-(2**60)] * times]
+        if kind == ANSWER:  # Its gap keeps the day from ending.
+            return [*own[: 2 * times + 1], own[2 * times + 1] - 2**45, *own[2 * times + 2 :]]
+        return [*last, *own[len(last) :]] if kind == STATE and iteration == at else own
+
+    def played() -> tuple[Remembering, np.ndarray]:
+        group = play_up_to(day, limits, SeededRandomness(1), {me: lie}, at)
+        states = [np.array(one[:times]) for bus, one in group.shared[at].items() if bus != me]
+        rigid = [site.load_p for bus, site in enumerate(day.sites) if bus not in day.flexible]
+        return group, sum(states) / 2.0**POWER_BITS + sum(rigid)
+
+    # The test aims for the liar, which would have to guess that well.
+    group, others = played()
+    assert (group.schedule.registers[at].stiffness == stiffness).all()
+    inverse_penalty = float(first.inverse_penalty_p.sum()) / stiffness
+    share = np.random.default_rng(1).uniform(0.3, 0.7, times)
+    aim = (first.sell + share * (first.buy - first.sell)) * inverse_penalty
+    last += np.rint((aim - others) * 2.0**POWER_BITS).astype(np.int64).tolist()
+    group, others = played()
+    active, own = group.schedule.bindings[at].active(), group._mine
+    told = [
+        t
+        for t in group.schedule.fresh(at)
+        if active.price[t] == FREE and FREE not in active.rows[t].values()
+    ]
+    assert len(told) >= 3, "its lie makes the price leave the tariff"
+    read = own.price_p[own.own.index(me)] * inverse_penalty - np.array(last) / 2.0**POWER_BITS
+    least = 2.0 ** (step_dual.FRESH_GRAIN - POWER_BITS)
+    step = least * first.unit * float(first.inverse_penalty_p.sum())
+    assert np.abs(read - others)[told].max() > 0.3 * step
 
 
 def test_a_first_state_that_its_bid_cannot_draw_is_named_before_prices_open() -> None:

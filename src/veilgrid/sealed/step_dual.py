@@ -5,6 +5,7 @@ states plus a constant, so they cost no message but that of the truncation [seal
 """
 
 import hashlib
+import math
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
@@ -280,25 +281,26 @@ class Duals:
     ) -> Steps[StepResult]:
         """Return the dual that rough free entries make, rounded down to the steps that may open.
 
-        In ``fresh`` intervals the active set changed lately: there steps are :data:`FRESH_GRAIN`
+        In ``fresh`` intervals the active set changed lately: there steps are :func:`fresh_grain`
         or coarser. Steps are counted from the lower bounds, so that rounded entries keep them.
         Coarse ones are counted from the ``former`` dual and rounded towards it: a price that has
         settled would else jump by up to a step, and change the active set again and again.
         """
         grain = self.register.grain
-        grains = [max(grain, FRESH_GRAIN) if t in fresh else grain for t in range(len(self.ready))]
+        least = {t: fresh_grain(self.register, t) for t in fresh}
+        grains = [max(grain, least.get(t, 0)) for t in range(len(self.ready))]
         counts = [len(ready.dual.free) for ready in self.ready]
         origins = {
             t: former.entries(t, self.ready[t].dual.numbers)[list(self.ready[t].dual.free)]
             for t in fresh
-            if former is not None and grain < FRESH_GRAIN and counts[t]
+            if former is not None and grain < least[t] and counts[t]
         }
-        return (yield from self._cut(active, count, rough, np.repeat(grains, counts), origins))
+        return (yield from self._cut(active, count, rough, np.array(grains), origins))
 
     def near(self, active: ActiveSet, count: int, rough: Words) -> Steps[StepResult]:
         """Return the dual but for a few steps of ``2**-32``: good enough to ask what changes."""
         if self._mpc.n > NEAR_PARTIES_MAX:
-            whole = np.zeros(len(rough), dtype=np.int64)
+            whole = np.zeros(len(self.ready), dtype=np.int64)
             return (yield from self._cut(active, count, rough, whole, {}))
         found = rough
         if len(rough):
@@ -314,18 +316,20 @@ class Duals:
         grains: Integers,
         origins: Mapping[int, Words],
     ) -> Steps[StepResult]:
-        """Round free entries to steps of so many places, (entry,), towards where they count from.
+        """Round free entries to steps of so many places, (interval,), towards their origins.
 
-        That is ``origins``, by interval, or else their lower bounds.
+        These are ``origins``, by interval, or else their lower bounds.
         """
         if not len(rough):
             return self._result(active, count, rough)
         found = np.concatenate([origins.get(t, one.low) for t, one in enumerate(self.ready)])
         above = PRIME_FIELD.subtract(rough, PRIME_FIELD.scale(encode([2**FACTOR_BITS]), found))
-        chosen = {size: np.flatnonzero(grains == size) for size in sorted(set(grains.tolist()))}
+        sizes = grains[self.entries.intervals[self.entries.free]]
+        chosen = {size: np.flatnonzero(sizes == size) for size in sorted(set(sizes.tolist()))}
+        signed = set(grains[list(origins)].tolist())
         cut = yield from together(
             *(
-                self._steps(above[places], size, is_signed=bool(origins) and size == FRESH_GRAIN)
+                self._steps(above[places], size, is_signed=size in signed)
                 for size, places in chosen.items()
             )
         )
@@ -352,6 +356,15 @@ class Duals:
         self.take_up(active)
         duals = [PRIME_FIELD.zeros(1) for _ in self.ready]
         return StepResult(self.register, active, duals, [() for _ in duals], 0)
+
+
+def fresh_grain(register: Register, interval: int) -> int:
+    """Return :data:`FRESH_GRAIN`, and more where penalties were raised.
+
+    A price moves with the others' demands in proportion to the penalties, so its steps have to.
+    """
+    stiffness = 1.0 if register.stiffness is None else float(register.stiffness[interval])
+    return FRESH_GRAIN + (max(math.ceil(stiffness), 1) - 1).bit_length()
 
 
 def rounded_steps(value: float, bits: int) -> int:

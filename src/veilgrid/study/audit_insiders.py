@@ -26,7 +26,7 @@ from veilgrid.mpc.prss import Members, client_words
 from veilgrid.sealed.day import cast_of, step_in_memory
 from veilgrid.sealed.kinds import STATE
 from veilgrid.sealed.party import SealedParty
-from veilgrid.sealed.step_dual import FRESH_GRAIN
+from veilgrid.sealed.step_dual import fresh_grain
 from veilgrid.sealed.step_set import AT_LOW, FREE
 from veilgrid.secret import Randomness
 from veilgrid.study.audit_score import Recovered, Target, beside
@@ -150,8 +150,10 @@ def attack_total(
     if not told:
         return []
     base, fresh = day.network.base_mva, group.schedule.fresh(at)
-    shut = max([register.grain] + [FRESH_GRAIN for t in told if t in fresh])
-    coarse = 2.0 ** (shut - POWER_BITS) * register.unit * float(inverse_penalty.max())
+    shut = [max(register.grain, fresh_grain(register, t) if t in fresh else 0) for t in told]
+    coarse = register.unit * float(
+        max(np.exp2(np.array(shut) - POWER_BITS) * inverse_penalty[told])
+    )
     quantity = "what the states of all others add up to"
     target = Target(quantity, 0, "", np.array(told), truth[told] * base, "MW", 1.0)
     how = f"its own prices in {len(told)} intervals, in steps of {coarse * base:.2g} MW"
