@@ -5,7 +5,8 @@ python tools/floor.py [SCENARIO]
 Three parties are processes on this machine. A round that says one word and a megabyte that is
 only signed, sent and checked are timed; kernels are the compiled ones and AES, timed by a profile
 of all parties in one process and shared among the processors, as are the signatures of sites'
-messages. The rest is Python around them.
+messages. The rest is Python around them. The sealed day is also cut off after fewer iterations, and
+certified as it is then: no coordination that needs so many takes less.
 """
 
 import cProfile
@@ -14,10 +15,13 @@ import pstats
 import sys
 import time
 from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 from statistics import median
 
 from nacl.signing import VerifyKey
 
+from veilgrid.coordination.public_day import SETTINGS
 from veilgrid.deploy.sealed_processes import run_sealed
 from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
@@ -31,6 +35,7 @@ from veilgrid.signature import Signer, canonical
 from veilgrid.study.bench_mpc import measured
 
 RUNS = 5
+CUT_OFF = (25, 1)
 KERNELS = (
     "_prime.py",
     "_binary.py",
@@ -107,9 +112,12 @@ def main() -> None:
             row(what, run["rounds"], run["octets"], kernels, run["seconds"])
     day = open_scenario(*sys.argv[1:]).day()
     limits = Limits.of(day.network)
-    sealed = run_sealed(day, limits)
-    kernels = in_kernels(lambda: plan_sealed(day, limits, randomness=SystemRandomness()))
-    row(day.name, sealed.rounds, sealed.octets_a_party, kernels, sealed.seconds)
+    for most in (SETTINGS.iteration_count_max, *CUT_OFF):
+        settings = replace(SETTINGS, iteration_count_max=most)
+        sealed = run_sealed(day, limits, settings=settings)
+        plan = partial(plan_sealed, day, limits, settings=settings, randomness=SystemRandomness())
+        what = f"{day.name}, {len(sealed.coordination.history)} iterations"
+        row(what, sealed.rounds, sealed.octets_a_party, in_kernels(plan), sealed.seconds)
 
 
 if __name__ == "__main__":

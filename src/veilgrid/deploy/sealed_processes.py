@@ -13,6 +13,7 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.coordination.doubles import doubles_in, octets_of
+from veilgrid.coordination.exchange import ExchangeSettings
 from veilgrid.coordination.outcome import (
     Coordination,
     Interrupted,
@@ -477,6 +478,7 @@ def run_sealed(
     degree: int = 1,
     timeout_s: float = 900.0,
     wiring: Wiring | None = None,
+    settings: ExchangeSettings = SETTINGS,
 ) -> SealedRun:
     """Plan a day under `sealed` by processes, one of them with all sites, and measure it.
 
@@ -486,7 +488,7 @@ def run_sealed(
         The parties ended without a result; names the culprit where one is known.
     """
     check_size(day)
-    public = PublicDay.of(day, limits, SETTINGS)
+    public = PublicDay.of(day, limits, settings)
     crew = Crew.drawn(party_count, len(day.sites), SystemRandomness(), degree=degree)
     with deployed(day, public, crew, wiring=wiring) as sealed:
         if not sealed.wait(timeout_s):

@@ -28,6 +28,7 @@ from veilgrid.mpc.bounded import not_negative
 from veilgrid.mpc.field import PRIME_FIELD, Words, encode_words
 from veilgrid.sealed.kkt import COST_BITS, NARROW, beyond, check_kkt, demands, rounded
 from veilgrid.sealed.program import Priced
+from veilgrid.sealed.residual import penalty_steps
 from veilgrid.sealed.shared_inputs import BID, bus_of, client_of, ranged, take_in, vector
 from veilgrid.sealed.stack import Stack
 from veilgrid.sealed.step_dual import COMPARED_BOUND, rounded_steps
@@ -54,30 +55,13 @@ def moved_price_steps(
         What was answered, and the answer.
     """
     half, out = 2 ** (FACTOR_BITS - 1), []
-    for part, factor in enumerate(_penalties(register, [bus])[:, 0].tolist()):
+    for part, factor in enumerate(penalty_steps(register, [bus])[:, 0].tolist()):
         off = [int(value) for value in state[part] - demand[part]]
         pairs = zip(off, factor, strict=True)
         moved = [(value * own + half) >> FACTOR_BITS for value, own in pairs]
         own = 2 * price[part] if any(factor) else price[part]
         out.append(own - np.array(moved, dtype=np.int64))
     return np.array(out)
-
-
-def _penalties(register: Register, buses: Sequence[int]) -> Integers:
-    """Return penalties, price units per per-unit, scale 2**30.
-
-    (active then reactive, bus, interval)
-    """
-    inverse_penalty = np.stack(
-        [register.inverse_penalty_p[list(buses)], register.inverse_penalty_q[list(buses)]]
-    )
-    own = (
-        np.divide(
-            1.0, inverse_penalty, out=np.zeros_like(inverse_penalty), where=inverse_penalty > 0.0
-        )
-        / register.unit
-    )
-    return factors(own[:, :, np.newaxis] / register.softness)
 
 
 def _demand_steps(load: Integers, inject: Any, x: Integers, *, is_rounded: bool) -> Integers:
@@ -177,7 +161,7 @@ def _moved_prices(
 ) -> Steps[list[Shares]]:
     """Return the prices at which the answers are the cheapest; see :func:`moved_price_steps`."""
     out, (state, demand) = [], last_states
-    for part, penalties in enumerate(_penalties(register, buses)):
+    for part, penalties in enumerate(penalty_steps(register, buses)):
         if not penalties.any():
             out.append(paid[part])
             continue

@@ -22,6 +22,7 @@ from veilgrid.mpc._round import together
 from veilgrid.mpc.field import PRIME_FIELD, Words, decode, encode, encode_words, octets_of
 from veilgrid.mpc.padded import carried, taken_up
 from veilgrid.sealed.first_state import FirstStates
+from veilgrid.sealed.residual import step_square
 from veilgrid.sealed.shared_inputs import (
     AGENT,
     OUT_OF_RANGE,
@@ -187,13 +188,15 @@ def state_program(
     before: "Priced | None" = None,
     shapes: Sequence[Shape] = (),
     is_watched: bool = False,
+    measured_from: Mailbox | None = None,
     is_balanced: bool = False,
 ) -> Steps[dict[str, Any]]:
     """Do the network step on the sites' states; open each site's own prices behind its pads.
 
     With ``shapes`` these are the first states of a day, which have to follow from the bids. While a
-    day is watched, a coin says afterwards whether the states are to be proved. Balanced
-    states end with numbers whose sums are positive where penalties are to change; signs open.
+    day is watched, a coin says afterwards whether the states are to be proved. With
+    ``measured_from``, the square of their step from those states opens. Balanced states end with
+    numbers whose sums are positive where penalties are to change; signs open.
     """
     taken = yield from take_in(mpc, mailbox, STATE_MAX)
     if taken.flags:
@@ -246,6 +249,8 @@ def state_program(
     }
     if count:
         result["square"] = decode(opened[:count])[0] / 2.0**PRODUCT_BITS
+    if measured_from is not None:
+        result["square"] = yield from step_square(mpc, register, measured_from, states)
     if is_watched:
         result["challenged"] = (yield from mpc.coin()) % CHALLENGED_OF == 0
     return result

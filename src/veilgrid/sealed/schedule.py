@@ -140,7 +140,8 @@ class TaskSchedule:
         self._suspected = 0
         self._retry = Retry()
         self._claimed, self._fits = (0.0, 0.0), False
-        self.is_watched = False
+        self.is_watched = self._is_misreported = False
+        self._measured: list[float] = []
         self.balance = IntervalBalance(self.register.interval_count)
 
     @classmethod
@@ -211,7 +212,19 @@ class TaskSchedule:
             # The state that a mixing leads to still comes from the step before it.
             is_after = self.mixture.kind != MIX
             return int(self.rule.is_judged and is_after and self.task.iteration > 1)
-        return self.rule.product_count if self.task.iteration > 1 else 0
+        return self.rule.product_count if self.task.iteration > 1 and not self.is_watched else 0
+
+    @property
+    def is_measured(self) -> bool:
+        """Whether parties work out how far the present states moved, before answers are due.
+
+        They do once the sites' reports were false, or the day takes long [sealed 6.4].
+        """
+        if self.is_watched:
+            return (self.task.iteration + 1) % ANSWER_INTERVAL == 0
+        is_doubted = self._is_misreported or self.task.iteration >= DEAR_FROM
+        is_plain = self.mixture.kind == PLAIN and not self.product_count
+        return is_doubted and is_plain and self.rule.is_due and self.task.iteration > 1
 
     @property
     def is_balanced(self) -> bool:
@@ -358,7 +371,7 @@ class TaskSchedule:
 
     def _restart(self) -> None:
         self.rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
-        self.is_watched, self._residual = False, math.inf
+        self.is_watched, self._residual, self._measured = False, math.inf, []
         self.bindings.clear()
         self._changed_at.clear()
         self.registers.clear()
@@ -378,7 +391,9 @@ class TaskSchedule:
         self.hint = None
         self.registers[iteration], self.kept[iteration] = self.register, result["kept"]
         self._passes = int(result["passes"])
-        if "square" in result:
+        if self.is_measured:
+            self._measured = [float(result["square"])]
+        elif "square" in result:
             self.rule.judge(float(result["square"]))
         if "stiffer" in result:
             self._rebalance(result["stiffer"], result["softer"])
@@ -394,6 +409,17 @@ class TaskSchedule:
             self._go(CHALLENGE, iteration)
         else:
             self._begin(iteration + 1)
+
+    def _take_residual(self, reported: Sequence[float]) -> None:
+        """Learn how far states move; a plain step is no longer than the one measured before it.
+
+        A square below zero is a lie, and would open exact prices.
+        """
+        squares = [square for square in (*reported, *self._measured) if square >= 0.0]
+        self._is_misreported |= any(square < 0.0 for square in reported)
+        self._measured = []
+        if squares:
+            self._residual = math.sqrt(min(squares))
 
     def _rebalance(self, stiffer: list[int], softer: list[int]) -> None:
         """Change the penalties of some intervals; what was mixed before is of another map."""
@@ -421,9 +447,8 @@ class TaskSchedule:
 
     def _on_answer(self, result: dict[str, Any], iteration: int) -> None:
         products = [float(value) for value in result["products"]]
-        # Who claims a square below zero must not stop the others' machines.
-        residual = math.sqrt(max(products[0], 0.0)) if products else math.inf
-        self._residual = residual
+        self._take_residual(products[:1])
+        residual = self._residual
         cost, gap = float(result["cost"]), float(result["gap"])
         self.history.append(Seen(iteration, cost, gap, residual, self._passes))
         if iteration > 1:

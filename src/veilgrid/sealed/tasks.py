@@ -84,6 +84,9 @@ def program_of(
         looks, binding = schedule.looks, schedule.binding
         flags = {"is_watched": schedule.is_watched, "is_balanced": schedule.is_balanced}
         first, fresh = shapes if task.iteration == 1 else (), schedule.fresh(task.iteration)
+        earlier = None
+        if schedule.is_measured:
+            earlier = mailboxes[schedule.state_tasks[task.iteration - 1]]
         return lambda mpc: state_program(
             mpc,
             register,
@@ -95,6 +98,7 @@ def program_of(
             fresh=fresh,
             before=before,
             shapes=first,
+            measured_from=earlier,
             **flags,
         )
     if task.kind == SITE_GAP:
