@@ -116,7 +116,7 @@ def main() -> None:
         settings = replace(SETTINGS, iteration_count_max=most)
         sealed = run_sealed(day, limits, settings=settings)
         plan = partial(plan_sealed, day, limits, settings=settings, randomness=SystemRandomness())
-        what = f"{day.name}, {len(sealed.coordination.history)} iterations"
+        what = f"{day.name}, to iteration {len(sealed.coordination.history)}"
         row(what, sealed.rounds, sealed.octets_a_party, in_kernels(plan), sealed.seconds)
 
 

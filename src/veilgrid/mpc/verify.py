@@ -26,7 +26,7 @@ ProductClaim = tuple[Words | Callable[[Words], Words], Words, Words]
 
 _Folded = tuple[Field, Claim]
 
-_IN_PIECES: Final = 3073
+_IN_PIECES: Final = (1 << 13) + 1
 _PIECE: Final = 1 << 10
 """Words of gates from which on one more fold would not do, so that the second is by octets; and
 words whose elements are made at a time, which stay in the processor's cache."""
