@@ -1,13 +1,26 @@
 """Run parties in one process, in order or with somebody who deviates."""
 
+import hashlib
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any
 
+import msgspec
 from nacl.signing import SigningKey
 
-from veilgrid.machine import Decide, Effect, Machine, NodeId, Received, Send, SetTimer, TimerFired
+from veilgrid.machine import (
+    Decide,
+    Effect,
+    Event,
+    Machine,
+    NodeId,
+    Received,
+    Send,
+    SetTimer,
+    TimerFired,
+)
 from veilgrid.mpc import Party, Program
+from veilgrid.mpc.message import Said, statement
 from veilgrid.secret import SeededRandomness
 from veilgrid.signature import canonical
 
@@ -23,6 +36,26 @@ class TestSigner:
 
     def sign(self, domain: str, payload: bytes) -> bytes:
         return self._key.sign(canonical(domain, payload)).signature
+
+
+class Bending:
+    """A party that flips a bit of what it says to all in one round, and signs that."""
+
+    def __init__(self, party: Party, number: int) -> None:
+        self._party, self._number = party, number
+
+    def handle(self, event: Event) -> list[Effect]:
+        return [self._bent(effect) for effect in self._party.handle(event)]
+
+    def _bent(self, effect: Any) -> Effect:
+        said, party = getattr(effect, "message", None), self._party
+        if not isinstance(said, Said) or said.round != self._number:
+            return effect
+        lie = bytes([said.shared[0] ^ 1]) + said.shared[1:]
+        text = statement(party.session, said.round, party.number, hashlib.sha256(lie).digest())
+        return Send(
+            effect.to, msgspec.structs.replace(said, shared=lie, signature=party.sign(text))
+        )
 
 
 def names_of(n: int) -> tuple[NodeId, ...]:

@@ -19,7 +19,7 @@ import numpy as np
 from veilgrid.mpc import engine as engine_module
 from veilgrid.mpc._round import Incoming, Round, Steps
 from veilgrid.mpc._shares import Shares, concatenate
-from veilgrid.mpc.bounded import BoundedVector, out_of_range
+from veilgrid.mpc.bounded import BoundedVector, not_negative, out_of_range
 from veilgrid.mpc.engine import CheckFailed, Engine
 from veilgrid.mpc.field import PRIME_FIELD, Words, encode
 from veilgrid.mpc.order import sample_sort, sort
@@ -74,6 +74,11 @@ def ranged(mpc: Engine, x: Shares) -> Steps[list[int]]:
     return [int(name) for name in (yield from out_of_range(mpc, parts))]
 
 
+def any_size(mpc: Engine, x: Shares) -> Steps[list[int]]:
+    """Most trials have an element that is too large for the short way."""
+    return [int(is_fine) for is_fine in (yield from not_negative(mpc, x, 2**7 - 1))]
+
+
 def ordered(mpc: Engine, x: Shares) -> Steps[list[int]]:
     rising = yield from sort(mpc, x)
     return (yield from mpc.open(rising))
@@ -92,7 +97,8 @@ ROUNDS = {
     shuffled: 28,
     stocked: 44,
     any_negative: 16,
-    ranged: 36,
+    ranged: 40,
+    any_size: 28,
 }
 """About how many rounds each takes; deviations are drawn within."""
 
@@ -108,6 +114,8 @@ def right_answer(function: Function, values: list[int]) -> list[int]:
         return [*(v >> 3 for v in values), *(int(v < 0) for v in values)]
     if function is any_negative:
         return [int(min(values) < 0)]
+    if function is any_size:
+        return [int(v >= 0) for v in values]
     if function is ranged:
         return [k for k, v in enumerate(values) if abs(v) > 2**9 - 1]
     return sorted(values)
@@ -264,7 +272,7 @@ def campaign(trials: int, first_seed: int = 0) -> Counter[tuple[str, str]]:
         rng = random.Random(seed)
         # Most trials take the cheapest functions and sizes; every one of them appears.
         n, degree = SIZES[rng.choices(range(5), (60, 20, 12, 5, 3))[0]]
-        function, round_max = rng.choices(list(ROUNDS.items()), (70, 20, 5, 1, 1, 1, 2, 1))[0]
+        function, round_max = rng.choices(list(ROUNDS.items()), (70, 20, 5, 1, 1, 1, 2, 1, 2))[0]
         outcome = trial(seed, n, degree, function, round_max)
         if outcome == "WRONG":
             raise AssertionError(f"wrong output accepted: {seed=} {n=} {degree=} {function=}")

@@ -1,19 +1,15 @@
 """Comparisons from a stock are exact, open nothing but uniform words, and name who bends them."""
 
-import hashlib
 import random
 from collections.abc import Callable
 from typing import Any
 
-import msgspec
 import numpy as np
 import pytest
-from mpc_committee import names_of, parties_of, run
+from mpc_committee import Bending, names_of, parties_of, run
 
-from veilgrid.machine import Effect, Event, Send
-from veilgrid.mpc import Aborted, Engine, Finished, NextStage, Party, Shares, Steps, stock
+from veilgrid.mpc import Aborted, Engine, Finished, NextStage, Shares, Steps, stock
 from veilgrid.mpc.field import PRIME, decode, encode
-from veilgrid.mpc.message import Said, statement
 from veilgrid.mpc.padded import handed_over
 from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.shamir import share
@@ -154,26 +150,6 @@ def test_the_stock_itself_is_hidden_from_a_party_with_all_its_keys() -> None:
         return bool(np.abs(ones_by_wire(left[..., 1].T.copy()) - 0.5).max() < 0.08)
 
     assert computed(unpadded, [0])
-
-
-class Bending:
-    """A party that flips a bit of what it says to all in one round, and signs that."""
-
-    def __init__(self, party: Party, number: int) -> None:
-        self._party, self._number = party, number
-
-    def handle(self, event: Event) -> list[Effect]:
-        return [self._bent(effect) for effect in self._party.handle(event)]
-
-    def _bent(self, effect: Any) -> Effect:
-        said, party = getattr(effect, "message", None), self._party
-        if not isinstance(said, Said) or said.round != self._number:
-            return effect
-        lie = bytes([said.shared[0] ^ 1]) + said.shared[1:]
-        text = statement(party.session, said.round, party.number, hashlib.sha256(lie).digest())
-        return Send(
-            effect.to, msgspec.structs.replace(said, shared=lie, signature=party.sign(text))
-        )
 
 
 @pytest.mark.parametrize("number", [None, *range(7)])

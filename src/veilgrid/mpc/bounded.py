@@ -94,7 +94,7 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[
         (_slacks(mpc, list(some), dropped), dropped)
         for dropped, some in groupby(asked, lambda one: one.dropped)
     ]
-    found = yield from signs_of_parts(mpc, batches, 2 * max(one.edge for one in asked))
+    found = yield from signs_of_parts(mpc, batches)
     if not (yield from is_any_negative(mpc, found)):
         return []
     hidden = np.concatenate([one.hidden for one in found])
@@ -131,12 +131,13 @@ def _drawn(mpc: Engine, stream: Stream, client: str, elements: Words, edge: int)
     return _SubsetSums(client, subset_sums(elements, chosen), edge, places - places % _DROPPED_STEP)
 
 
-def _slacks(mpc: Engine, groups: Sequence[_SubsetSums], dropped: int) -> Words:
+def _slacks(mpc: Engine, groups: Sequence[_SubsetSums], dropped: int) -> Shares:
     """Return how far sums are from both edges, less what comparing may add: (group, side, draw)."""
     edges = mpc.constant([one.edge - lost_max(mpc, dropped) // 2 for one in groups])
     ceiling, sums = edges.repeat(DRAWS).data, np.concatenate([one.sums for one in groups])
     sides = PRIME_FIELD.subtract(ceiling, sums), PRIME_FIELD.add(ceiling, sums)
-    return np.stack([one.reshape(-1, DRAWS, 2) for one in sides], axis=1).reshape(-1, 2)
+    slacks = np.stack([one.reshape(-1, DRAWS, 2) for one in sides], axis=1).reshape(-1, 2)
+    return mpc.wrap(slacks, 2 * max(one.edge for one in groups))
 
 
 def not_negative(mpc: Engine, values: Shares, honest_max: int) -> Steps[list[bool]]:

@@ -17,6 +17,7 @@ import numpy.typing as npt
 
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc import _binary
+from veilgrid.mpc._among import are_among
 from veilgrid.mpc._points import key_sets
 from veilgrid.mpc._round import Steps, together
 from veilgrid.mpc._shares import Shares, concatenate
@@ -363,15 +364,21 @@ def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     size = max(magnitude_bits(x), shift)
     split = yield from _split_short(engine, x, 2**size, 0)
     sets = len(_all_sets(engine))
-    opened = PRIME_FIELD.from_words(split.opened)
+    quotient: Shares = _upper_places(engine, split, shift) - (2 ** (size - shift) + sets // 2)
+    return quotient.claim((x.bound >> shift) + 1 + sets)
+
+
+def _upper_places(engine: Arithmetic, split: _Split, shift: int, added: int = 0) -> Shares:
+    """Divide what was opened behind a short mask, and a constant, by two to the ``shift``.
+
+    What the low places of the masks carry, at most their number, is added to the result.
+    """
+    more = _repeated(added, split.count)
+    opened = PRIME_FIELD.from_words(PRIME_FIELD.add(split.opened, more))
     total = engine.source.constant(_shifted(opened[:, 0], opened[:, 1], shift))
-    quotient = (engine.wrap(total, 0) - (2 ** (size - shift) + sets // 2)).data
-    for members, mask in split.masks.items():
-        low, high = mask[:, 0], mask[:, 1]
-        kept = _shifted(low, high, shift)
-        known = engine.source.known(PRIME_FIELD, members, kept)
-        quotient = PRIME_FIELD.subtract(quotient, known)
-    return engine.wrap(quotient, (x.bound >> shift) + 1 + sets)
+    masks = [_shifted(one[:, 0], one[:, 1], shift) for one in split.masks.values()]
+    known = engine.source.with_known(PRIME_FIELD.zeros(split.count), masks)
+    return engine.wrap(PRIME_FIELD.subtract(total, known), 0)
 
 
 def _shifted(low: Words, high: Words, shift: int) -> Words:
@@ -391,27 +398,47 @@ def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -
     """
     if not len(x):
         return SignBits.public([])
-    return (yield from signs_of_parts(engine, [(x.data, dropped)], honest_max))[0]
+    return (yield from signs_of_parts(engine, [(x.claim(honest_max), dropped)]))[0]
 
 
 def signs_of_parts(
-    engine: Arithmetic, parts: Sequence[tuple[Words, int]], honest_max: int
+    engine: Arithmetic, parts: Sequence[tuple[Shares, int]]
 ) -> Steps[list[SignBits]]:
-    """Do the same for vectors that each have their own dropped bits, after one opening."""
+    """Do the same for vectors that each have their own honest bound and dropped bits.
+
+    Only the places that honest elements take up go through gates. Beside that opens whether these
+    were enough for all elements; if not, all places follow.
+    """
+    honest_max = max(x.bound for x, _ in parts)
     invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
     sets = len(_all_sets(engine))
     bits = MASK_BITS + sets.bit_length()
-    centred = [engine.wrap(data, 0) + lost_max(engine, dropped) // 2 for data, dropped in parts]
+    centred = [x + lost_max(engine, dropped) // 2 for x, dropped in parts]
     split = yield from _split_short(engine, concatenate(centred), 2**bits, 0)
-    first, outside, circuits = 0, [], []
-    for data, dropped in parts:
-        own, offset = split.part(first, len(data)), 2**bits + lost_max(engine, dropped) // 2
+    first, outside, uppers, compared = 0, [], [], []
+    for x, dropped in parts:
+        own, offset = split.part(first, len(x)), 2**bits + lost_max(engine, dropped) // 2
         low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
         outside.append(_is_below(own.opened, low) | ~_is_below(own.opened, high))
-        circuits.append(_top_bits(engine, _planes(engine, own, bits + 1 - dropped, first=dropped)))
-        first += len(data)
-    del split, own, centred
-    return list(map(SignBits, (yield from together(*circuits)), outside))
+        # An honest element leaves a carry of the masks above these places. Whatever leaves no more
+        # is below ``sets + 1`` times two to the places, in magnitude.
+        places = (x.bound + lost_max(engine, dropped)).bit_length() + 1
+        uppers.append(_upper_places(engine, own, places, 2 ** (places - 1)) - 2 ** (bits - places))
+        compared.append((own, dropped, places + sets.bit_length()))
+        first += len(x)
+    are_small, *tops = yield from together(
+        are_among(engine, concatenate(uppers).data, sets),
+        *(_bit_is_zero(engine, own, dropped, place) for own, dropped, place in compared),
+    )
+    if are_small:
+        return list(map(SignBits, (top ^ _ones(engine, top) for top in tops), outside))
+    whole = (_bit_is_zero(engine, own, dropped, bits) for own, dropped, _ in compared)
+    return list(map(SignBits, (yield from together(*whole)), outside))
+
+
+def _bit_is_zero(engine: Arithmetic, split: _Split, dropped: int, place: int) -> Steps[Words]:
+    """Return whether one bit of a sum is zero, from the summands without their lowest bits."""
+    return _top_bits(engine, _planes(engine, split, place + 1 - dropped, first=dropped))
 
 
 def _is_below(elements: Words, limit: int) -> npt.NDArray[np.bool_]:

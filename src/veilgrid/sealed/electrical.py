@@ -7,15 +7,16 @@ hundredth of the error. Only verdicts and the extremes open.
 """
 
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Any, Final
 
 import numpy as np
 
 from veilgrid.coordination.alike import added
 from veilgrid.coordination.register import FACTOR_BITS, POWER_BITS, Register, factors
-from veilgrid.mpc import Engine, Mpc, Shares, Steps, minimum_maximum
+from veilgrid.mpc import Engine, Mpc, Shares, Steps, concatenate, minimum_maximum
 from veilgrid.mpc._round import together
-from veilgrid.mpc.bounded import not_negative
+from veilgrid.mpc.circuit import signs_of_parts
 from veilgrid.mpc.field import PRIME_FIELD, Words, encode, encode_words
 from veilgrid.mpc.order import maxima, tournament
 from veilgrid.mpc.prepared import Masks
@@ -135,7 +136,8 @@ class _Feeder:
         taken = _each(_subtract, lossless, self.wide_voltage).reshape(-1, 2)
         steps = self.mpc.constant([rounded_steps(LOSS_MAX_PU, WIDE)]).data
         most = np.repeat(steps, len(taken), axis=0)
-        return (yield from _beyond(self.mpc, self.register, [_subtract(most, taken)]))
+        slack = self.mpc.wrap(_subtract(most, taken), 2**WIDE)
+        return (yield from _beyond(self.mpc, self.register, [slack]))
 
     def keep_lossless(self) -> None:
         """Keep what the first sweep found, which is LinDistFlow."""
@@ -326,7 +328,7 @@ def out_of_reach(
     tree, shape = register.limits.tree, (register.bus_count, register.interval_count, 2)
     flows = [upwards(tree, one.data.reshape(shape)) for one in (demand_p, demand_q)]
     drop = lossless_drops(tree, *flows)
-    asked: list[Words] = []
+    asked: list[Shares] = []
     carried, rated = np.full(register.bus_count, FLOW_MAX_PU), register.limits.rated
     carried[rated] = np.minimum(FLOW_MAX_PU, LOADING_MAX * tree.rating_pu[rated])
     own, every = tree.slack_voltage_pu * tree.slack_voltage_pu - 1.0, np.ones(register.bus_count)
@@ -339,18 +341,23 @@ def out_of_reach(
         edges = [[rounded_steps(float(edge), bits) for edge in side] for side in (low, high)]
         times = register.interval_count
         least, most = (np.repeat(mpc.constant(side).data, times, axis=0) for side in edges)
-        asked += [_subtract(flat, least), _subtract(most, flat)]
+        width = max(edges[1]) - min(edges[0])
+        asked += [mpc.wrap(one, width) for one in (_subtract(flat, least), _subtract(most, flat))]
     return (yield from _beyond(mpc, register, asked))
 
 
-def _beyond(mpc: Mpc, register: Register, slacks: list[Words]) -> Steps[list[list[int]]]:
-    """Open at which (bus, interval) any of some slacks is below zero, right for any size."""
+def _beyond(mpc: Mpc, register: Register, slacks: list[Shares]) -> Steps[list[list[int]]]:
+    """Open at which (bus, interval) any of some slacks is below zero, right for any size.
+
+    Their bounds are those of slacks that are not.
+    """
     if isinstance(mpc, Engine):
-        whole = mpc.wrap(np.concatenate(slacks), COMPARED_BOUND)
-        fine = np.array((yield from not_negative(mpc, whole, COMPARED_BOUND)), bool)
+        alike = [(concatenate(some), 0) for _, some in groupby(slacks, lambda one: one.bound)]
+        found = yield from signs_of_parts(mpc, alike)
+        bits = np.concatenate((yield from mpc.open_signs(*found)))
     else:
-        fine = ~np.array((yield from below_zero(mpc, slacks)), bool)
-    places = np.flatnonzero(~fine.reshape(len(slacks), -1).all(axis=0))
+        bits = np.array((yield from below_zero(mpc, [one.data for one in slacks])))
+    places = np.flatnonzero(bits.reshape(len(slacks), -1).any(axis=0))
     times = register.interval_count
     return [[int(place // times), int(place % times)] for place in places]
 
