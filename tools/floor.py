@@ -25,6 +25,7 @@ from veilgrid.coordination.public_day import SETTINGS
 from veilgrid.deploy.sealed_processes import run_sealed
 from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.mpc import client
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.workload import Workload, lockstep, program_of
@@ -44,6 +45,7 @@ KERNELS = (
     "CipherContext",
     "ciphers.create",
 )
+MESSAGE = (client.__file__, "_message")
 PROCESSORS = min(os.cpu_count() or 1, 3)
 
 
@@ -70,9 +72,7 @@ def in_kernels(work: Callable[[], object]) -> tuple[float, float]:
     profile.runcall(work)
     rows = pstats.Stats(profile).stats.items()  # type: ignore[attr-defined]
     own = [row[2] for (file, _, name), row in rows if any(one in file + name for one in KERNELS)]
-    sent = sum(
-        row[0] for (_, _, name), row in rows if name in ("submit_later", "submit_with_seeds")
-    )
+    sent = sum(row[0] for (file, _, name), row in rows if (file, name) == MESSAGE)
     return sum(own) / PROCESSORS, sent * a_message() / PROCESSORS
 
 

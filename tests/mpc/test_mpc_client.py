@@ -3,6 +3,7 @@
 from typing import Any
 
 import msgspec
+import numpy as np
 import pytest
 from mpc_committee import TestSigner, names_of, parties_of, run
 from nacl.public import PrivateKey
@@ -245,6 +246,21 @@ def test_a_later_message_without_a_first_one_has_no_seeds() -> None:
     mailbox = later_mailboxes(first, b"2")[0]
     assert mailbox.accept(later) == ""
     assert mailbox.received["c0 again"].seeds == {}
+
+
+def test_clients_of_one_process_each_share_their_own_input_behind_their_own_seeds() -> None:
+    inputs = {"a": [7, -(2**100), 0], "b": [], "c": np.array([-5, 2**40])}
+    later = [
+        client.LaterInput(name, bits, client.Seeds(3, 1, Secret(bytes([k]) * 48)), TestSigner(k))
+        for k, (name, bits) in enumerate(inputs.items())
+    ]
+    said = client.submit_each(b"2", later)
+    for own, one in zip(later, said, strict=True):
+        assert one == client.submit_later(
+            b"2", own.client, own.bits, first=own.first, signer=own.signer
+        )
+        assert left_of(one, own.first.of_session(b"2")._by_set()) == list(own.bits)
+    assert client.submit_each(b"2", []) == []
 
 
 def left_of(submission: message.Submission, seeds: dict[Any, bytes]) -> list[int]:

@@ -8,7 +8,8 @@ import hashlib
 import hmac
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from itertools import accumulate, pairwise
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -27,7 +28,7 @@ from veilgrid.mpc.field import (
     words_of,
 )
 from veilgrid.mpc.message import Submission
-from veilgrid.mpc.prss import Members, client_words
+from veilgrid.mpc.prss import Members, client_octets
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signs, verify
 
@@ -135,11 +136,7 @@ class Seeds:
 
     def words(self, count: int, purpose: bytes = b"") -> Words:
         """Return what all of them stand for together: ``count`` uniform elements a purpose."""
-        parts = [
-            client_words(seed, one, 2 * count, purpose) for one, seed in self._by_set().items()
-        ]
-        ones = constants(PRIME_FIELD, (1,) * len(parts))
-        return PRIME_FIELD.combine(ones, np.array(parts).reshape(len(parts), count, 2))
+        return words_of_each([self], [count], purpose)
 
     def _by_set(self) -> dict[Members, bytes]:
         octets, sets = self.octets.reveal_to("own message"), key_sets(self.n, self.degree)
@@ -160,8 +157,25 @@ class Seeds:
 
     def elements(self, octets: bytes, purpose: bytes) -> Words:
         """Return the same as elements of the field."""
-        opened = PRIME_FIELD.from_words(words_of(octets))
-        return PRIME_FIELD.subtract(opened, self.words(len(opened), purpose))
+        return unpadded_each([self], [octets], purpose)
+
+
+def words_of_each(seeds: Sequence[Seeds], counts: Sequence[int], purpose: bytes = b"") -> Words:
+    """Return :meth:`Seeds.words` of some clients of one committee, one after the other."""
+    sets, drawn = key_sets(seeds[0].n, seeds[0].degree), [one._by_set() for one in seeds]
+    octets = bytearray().join(
+        client_octets(own[members], members, 2 * count, purpose)
+        for members in sets
+        for own, count in zip(drawn, counts, strict=True)
+    )
+    ones = constants(PRIME_FIELD, (1,) * len(sets))
+    return PRIME_FIELD.combine(ones, words_of(octets).reshape(len(sets), sum(counts), 2))
+
+
+def unpadded_each(seeds: Sequence[Seeds], opened: Sequence[bytes], purpose: bytes) -> Words:
+    """Return :meth:`Seeds.elements` of some clients, one after the other."""
+    pads = words_of_each(seeds, [len(one) // 16 for one in opened], purpose)
+    return PRIME_FIELD.subtract(PRIME_FIELD.from_words(words_of(b"".join(opened))), pads)
 
 
 def submit_with_seeds(
@@ -184,7 +198,8 @@ def submit_with_seeds(
         )
         for party, key in enumerate(box_keys, 1)
     ]
-    return _message(session, client, bits, seeds, boxes, signer), seeds
+    (correction,) = _corrections([seeds], [bits])
+    return _message(session, client, correction, seeds, boxes, signer), seeds
 
 
 def submit_later(
@@ -199,22 +214,47 @@ def submit_later(
 
     Nothing has to be sealed then. Never two in one session: their difference would show.
     """
-    return _message(session, client, bits, first.of_session(session), [], signer)
+    return submit_each(session, [LaterInput(client, bits, first, signer)])[0]
+
+
+class LaterInput(NamedTuple):
+    """The parameters of :func:`submit_later` that are a client's own."""
+
+    client: str
+    bits: Sequence[int] | npt.NDArray[np.int64]
+    first: Seeds
+    signer: Signs
+
+
+def submit_each(session: bytes, inputs: Sequence[LaterInput]) -> list[Submission]:
+    """Make the further messages of clients that share a process, with one pass over all numbers."""
+    if not inputs:
+        return []
+    seeds = [one.first.of_session(session) for one in inputs]
+    corrections = _corrections(seeds, [one.bits for one in inputs])
+    return [
+        _message(session, one.client, correction, own, [], one.signer)
+        for one, correction, own in zip(inputs, corrections, seeds, strict=True)
+    ]
+
+
+def _corrections(
+    seeds: Sequence[Seeds], inputs: Sequence[Sequence[int] | npt.NDArray[np.int64]]
+) -> list[bytes]:
+    """Return for each client what its seeds lack of its input."""
+    parts = [encode_words(one) if isinstance(one, np.ndarray) else encode(one) for one in inputs]
+    counts = [len(part) for part in parts]
+    rest = PRIME_FIELD.subtract(np.concatenate(parts), words_of_each(seeds, counts))
+    octets = octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(rest)))
+    ends = [0, *accumulate(16 * count for count in counts)]
+    return [bytes(octets[first:last]) for first, last in pairwise(ends)]
 
 
 def _message(
-    session: bytes,
-    client: str,
-    bits: Sequence[int] | npt.NDArray[np.int64],
-    seeds: Seeds,
-    boxes: list[bytes],
-    signer: Signs,
+    session: bytes, client: str, correction: bytes, seeds: Seeds, boxes: list[bytes], signer: Signs
 ) -> Submission:
-    elements = encode_words(bits) if isinstance(bits, np.ndarray) else encode(bits)
-    rest = PRIME_FIELD.subtract(elements, seeds.words(len(bits)))
-    correction = bytes(octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(rest))))
-    commitments = seeds.commitments(session, client)
-    plain = Submission(session, client, f"bits {len(bits)}", correction, commitments, boxes, b"")
+    form, commitments = f"bits {len(correction) // 16}", seeds.commitments(session, client)
+    plain = Submission(session, client, form, correction, commitments, boxes, b"")
     return msgspec.structs.replace(plain, signature=signer.sign(DOMAIN, _payload(plain)))
 
 

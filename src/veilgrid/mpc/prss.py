@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from veilgrid.errors import invariant
 from veilgrid.mpc import _binary
 from veilgrid.mpc._points import constants, key_sets, octal_spike, spike, spikes
-from veilgrid.mpc.field import PRIME_FIELD, Field, Words
+from veilgrid.mpc.field import PRIME_FIELD, Field, Words, words_of
 
 Members = tuple[int, ...]
 
@@ -73,10 +73,14 @@ def client_words(seed: bytes, members: Members, count: int, purpose: bytes = b""
     without working ahead: there are many clients, and each is read once. Without a purpose they
     are the client's input; any other purpose has words of its own.
     """
+    return words_of(client_octets(seed, members, count, purpose))
+
+
+def client_octets(seed: bytes, members: Members, count: int, purpose: bytes = b"") -> bytes:
+    """Return the same words as octets."""
     label = b"client" + bytes(members) + purpose
     key = hashlib.sha256(b"veilgrid mpc stream 1" + label + b"|" + seed).digest()[:16]
-    encryptor = Cipher(algorithms.AES(key), _FROM_ZERO).encryptor()
-    return np.frombuffer(encryptor.update(bytes(8 * count)), "<u8").astype(np.uint64, copy=False)
+    return Cipher(algorithms.AES(key), _FROM_ZERO).encryptor().update(bytes(8 * count))
 
 
 def lasting_words(key: bytes, members: Members, count: int, purpose: bytes, first: int) -> Words:

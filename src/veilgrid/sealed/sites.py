@@ -35,7 +35,14 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.mpc.client import Seeds, digest_of, submit_later, submit_with_seeds
+from veilgrid.mpc.client import (
+    LaterInput,
+    Seeds,
+    digest_of,
+    submit_each,
+    submit_with_seeds,
+    unpadded_each,
+)
 from veilgrid.mpc.field import approximate
 from veilgrid.mpc.message import Submission
 from veilgrid.sealed.believed import WORDS, WORDS_NS, Stops, agreed
@@ -275,16 +282,21 @@ class SiteGroup:
         session = self.agreement.session(self.schedule.task.number)
         invariant(session not in self._sessions, "a site sends once in a session")
         self._sessions.add(session)
-        messages = [self._message(session, bus, name, one) for bus, one in vectors.items()]
+        if name == BID:
+            messages = [self._message(session, bus, name, one) for bus, one in vectors.items()]
+        else:  # Their seeds follow from those of the bids [sealed 4.2].
+            later = [
+                LaterInput(client_of(bus, name), one, self._seeds[bus], self._keys[bus].signer)
+                for bus, one in vectors.items()
+            ]
+            messages = submit_each(session, later)
         return [Send(party, one) for one in messages for party in self.agreement.parties]
 
     def _message(
         self, session: bytes, bus: int, name: str, vector: Integers | list[int]
     ) -> Submission:
-        """Seal fresh seeds for a bid; those of all later messages follow from them [sealed 4.2]."""
+        """Seal fresh seeds for a bid."""
         client, signer = client_of(bus, name), self._keys[bus].signer
-        if name != BID:
-            return submit_later(session, client, vector, first=self._seeds[bus], signer=signer)
         submission, self._seeds[bus] = submit_with_seeds(
             session,
             client,
@@ -381,8 +393,8 @@ class SiteGroup:
             return
         if not own:
             return
-        elements = [self._seeds[bus].elements(octets, session) for bus, octets in own.items()]
-        values = approximate(np.concatenate(elements)).reshape(len(own), -1)
+        elements = unpadded_each([self._seeds[bus] for bus in own], list(own.values()), session)
+        values = approximate(elements).reshape(len(own), -1)
         prices = values * (unit / 2.0 ** (POWER_BITS + FACTOR_BITS))
         if task.kind == STATE:  # Reactive prices that are known to be zero do not open.
             times = self.schedule.register.interval_count

@@ -231,6 +231,8 @@ class OwnSites:
         self.is_stepped = False
         pairs = self._pairs(self.state)
         more = self._imbalances().tolist() if is_balanced else [[] for _ in self.own]
+        if not is_balanced and not any(products):
+            return dict(pairs)
         return {
             bus: [*pairs[bus].tolist(), *products[place], *more[place]]
             for place, bus in enumerate(self.own)
