@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from mpc_committee import Bending, names_of, parties_of, run
 
-from veilgrid.mpc import Aborted, Engine, Program, Shares, Steps
+from veilgrid.mpc import Aborted, Engine, Program, Shares, Steps, circuit
 from veilgrid.mpc._among import are_among
 from veilgrid.mpc.bounded import not_negative
 from veilgrid.mpc.circuit import lost_max, signs_of_parts
@@ -17,6 +17,11 @@ from veilgrid.mpc.workload import lockstep
 from veilgrid.secret import SeededRandomness
 
 BOUND = 2**20 - 1
+
+
+@pytest.fixture(autouse=True)
+def short_way_for_any_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(circuit, "SUMMANDS_MIN", 0)
 
 
 def computed(

@@ -36,6 +36,9 @@ WHOLE: Final = np.uint64(2**63 - 1)
 
 COMPARABLE_BITS: Final = MASK_BITS - HIDING_BITS - 1
 
+SUMMANDS_MIN: Final = 1 << 13
+"""Of all elements of any size together; with fewer, all their gates cost less than a check more."""
+
 _HALF: Final = pow(2, -1, PRIME)
 
 
@@ -406,8 +409,7 @@ def signs_of_parts(
 ) -> Steps[list[SignBits]]:
     """Do the same for vectors that each have their own honest bound and dropped bits.
 
-    Only the places that honest elements take up go through gates. Beside that opens whether these
-    were enough for all elements; if not, all places follow.
+    Of many elements only the places that honest ones take up go through gates at first.
     """
     honest_max = max(x.bound for x, _ in parts)
     invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
@@ -415,25 +417,40 @@ def signs_of_parts(
     bits = MASK_BITS + sets.bit_length()
     centred = [x + lost_max(engine, dropped) // 2 for x, dropped in parts]
     split = yield from _split_short(engine, concatenate(centred), 2**bits, 0)
-    first, outside, uppers, compared = 0, [], [], []
+    is_worth_it = sets * split.count >= SUMMANDS_MIN
+    first, outside, opened = 0, [], []
     for x, dropped in parts:
         own, offset = split.part(first, len(x)), 2**bits + lost_max(engine, dropped) // 2
         low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
         outside.append(_is_below(own.opened, low) | ~_is_below(own.opened, high))
-        # An honest element leaves a carry of the masks above these places. Whatever leaves no more
-        # is below ``sets + 1`` times two to the places, in magnitude.
-        places = (x.bound + lost_max(engine, dropped)).bit_length() + 1
-        uppers.append(_upper_places(engine, own, places, 2 ** (places - 1)) - 2 ** (bits - places))
-        compared.append((own, dropped, places + sets.bit_length()))
+        opened.append((own, dropped, (x.bound + lost_max(engine, dropped)).bit_length() + 1))
         first += len(x)
-    are_small, *tops = yield from together(
-        are_among(engine, concatenate(uppers).data, sets),
-        *(_bit_is_zero(engine, own, dropped, place) for own, dropped, place in compared),
+    found = (yield from _signs_if_small(engine, opened, bits)) if is_worth_it else None
+    if found is None:
+        whole = (_bit_is_zero(engine, own, dropped, bits) for own, dropped, _ in opened)
+        found = yield from together(*whole)
+    return list(map(SignBits, found, outside))
+
+
+def _signs_if_small(
+    engine: Arithmetic, parts: Sequence[tuple[_Split, int, int]], bits: int
+) -> Steps[Sequence[Words] | None]:
+    """Return signs from the low places alone, or ``None`` if it opens that these are not enough.
+
+    A part is what opened with two to the ``bits`` added, its dropped bits, and the places that
+    honest elements take up with their sign. Above these they leave a carry of the masks; whatever
+    leaves no more is below one more than the largest carry, in units of that place.
+    """
+    most = len(_all_sets(engine))
+    carries = concatenate(
+        _upper_places(engine, own, places, 2 ** (places - 1)) - 2 ** (bits - places)
+        for own, _, places in parts
     )
-    if are_small:
-        return list(map(SignBits, (top ^ _ones(engine, top) for top in tops), outside))
-    whole = (_bit_is_zero(engine, own, dropped, bits) for own, dropped, _ in compared)
-    return list(map(SignBits, (yield from together(*whole)), outside))
+    are_small, *tops = yield from together(
+        are_among(engine, carries.data, most),
+        *(_bit_is_zero(engine, own, low, high + most.bit_length()) for own, low, high in parts),
+    )
+    return [top ^ _ones(engine, top) for top in tops] if are_small else None
 
 
 def _bit_is_zero(engine: Arithmetic, split: _Split, dropped: int, place: int) -> Steps[Words]:
