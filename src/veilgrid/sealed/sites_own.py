@@ -230,9 +230,9 @@ class OwnSites:
         self.state = np.clip(self.state, -most, most)
         self.is_stepped = False
         pairs = self._pairs(self.state)
-        more = self._imbalances().tolist() if is_balanced else [[] for _ in self.own]
         if not is_balanced and not any(products):
             return dict(pairs)
+        more = self._imbalances().tolist() if is_balanced else [[] for _ in self.own]
         return {
             bus: [*pairs[bus].tolist(), *products[place], *more[place]]
             for place, bus in enumerate(self.own)
