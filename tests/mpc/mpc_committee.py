@@ -19,8 +19,12 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.mpc import Party, Program
+from veilgrid.mpc import Engine, Party, Program, Shares, Steps
+from veilgrid.mpc.field import PRIME, PRIME_FIELD
 from veilgrid.mpc.message import Said, statement
+from veilgrid.mpc.prss import derive_keys, keyring_of
+from veilgrid.mpc.shamir import share
+from veilgrid.mpc.workload import lockstep
 from veilgrid.secret import SeededRandomness
 from veilgrid.signature import canonical
 
@@ -56,6 +60,25 @@ class Bending:
         return Send(
             effect.to, msgspec.structs.replace(said, shared=lie, signature=party.sign(text))
         )
+
+
+def on_shares(
+    function: Callable[[Engine, Shares], Steps[Any]],
+    values: list[int],
+    n: int = 3,
+    seed: int = 1,
+    *,
+    bound: int,
+) -> Any:
+    """Return what all parties make of shares of some numbers, for which a bound is claimed."""
+    degree = (n - 1) // 2
+    keys = derive_keys(n, degree, b"%d" % seed)
+    elements = PRIME_FIELD.vector([value % PRIME for value in values])
+    engines = [Engine(keyring_of(i + 1, n, degree, keys, b""), lambda: bytes(32)) for i in range(n)]
+    shares = zip(engines, share(elements, n, degree, SeededRandomness(seed)), strict=True)
+    found = lockstep([function(mpc, mpc.wrap(own, bound)) for mpc, own in shares])
+    assert all(one == found[0] for one in found)
+    return found[0]
 
 
 def names_of(n: int) -> tuple[NodeId, ...]:

@@ -1,41 +1,25 @@
 """Signs of numbers of any size: few gates for honest ones, and no size passes for a small one."""
 
-from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
-from mpc_committee import Bending, names_of, parties_of, run
+from mpc_committee import Bending, names_of, on_shares, parties_of, run
 
 from veilgrid.mpc import Aborted, Engine, Program, Shares, Steps, circuit
 from veilgrid.mpc._among import are_among
 from veilgrid.mpc.bounded import not_negative
 from veilgrid.mpc.circuit import lost_max, signs_of_parts
 from veilgrid.mpc.field import PRIME, PRIME_FIELD, Words
-from veilgrid.mpc.prss import Stream, derive_keys, keyring_of
-from veilgrid.mpc.shamir import share
-from veilgrid.mpc.workload import lockstep
-from veilgrid.secret import SeededRandomness
+from veilgrid.mpc.prss import Stream
 
 BOUND = 2**20 - 1
+computed = partial(on_shares, bound=BOUND)
 
 
 @pytest.fixture(autouse=True)
 def short_way_for_any_count(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(circuit, "SUMMANDS_MIN", 0)
-
-
-def computed(
-    function: Callable[[Engine, Shares], Steps[Any]], values: list[int], n: int = 3, seed: int = 1
-) -> Any:
-    """Return what all parties make of shares of some elements, which are claimed to be small."""
-    degree = (n - 1) // 2
-    keys = derive_keys(n, degree, b"%d" % seed)
-    elements = PRIME_FIELD.vector([value % PRIME for value in values])
-    engines = [Engine(keyring_of(i + 1, n, degree, keys, b""), lambda: bytes(32)) for i in range(n)]
-    shares = zip(engines, share(elements, n, degree, SeededRandomness(seed)), strict=True)
-    found = lockstep([function(mpc, mpc.wrap(own, BOUND)) for mpc, own in shares])
-    assert all(one == found[0] for one in found)
-    return found[0]
 
 
 def signs_and_gates(mpc: Engine, x: Shares) -> Steps[tuple[list[bool], int]]:

@@ -228,7 +228,9 @@ def test_later_messages_need_no_boxes_and_share_no_seed_with_any_other() -> None
     first.accept(said)
     seen = [first.mailboxes[0].received["c0"].seeds[1, 2]]
     for session in (b"second", b"third"):
-        later = client.submit_later(session, "c0 again", [7, -9], first=seeds, signer=signer)
+        (later,) = client.submit_each(
+            session, [client.LaterInput("c0 again", [7, -9], seeds, signer)]
+        )
         mailboxes = later_mailboxes(first, session)
         assert [one.accept(later) for one in mailboxes] == ["", "", ""]
         own = [one.received["c0 again"].seeds for one in mailboxes]
@@ -242,7 +244,9 @@ def test_later_messages_need_no_boxes_and_share_no_seed_with_any_other() -> None
 def test_a_later_message_without_a_first_one_has_no_seeds() -> None:
     first = Round(3, 1, 1)
     made_up = client.Seeds(3, 1, Secret(bytes(48)))
-    later = client.submit_later(b"2", "c0 again", [1, 2], first=made_up, signer=first.signers["c0"])
+    (later,) = client.submit_each(
+        b"2", [client.LaterInput("c0 again", [1, 2], made_up, first.signers["c0"])]
+    )
     mailbox = later_mailboxes(first, b"2")[0]
     assert mailbox.accept(later) == ""
     assert mailbox.received["c0 again"].seeds == {}
@@ -256,9 +260,7 @@ def test_clients_of_one_process_each_share_their_own_input_behind_their_own_seed
     ]
     said = client.submit_each(b"2", later)
     for own, one in zip(later, said, strict=True):
-        assert one == client.submit_later(
-            b"2", own.client, own.bits, first=own.first, signer=own.signer
-        )
+        assert [one] == client.submit_each(b"2", [own])
         assert left_of(one, own.first.of_session(b"2")._by_set()) == list(own.bits)
     assert client.submit_each(b"2", []) == []
 

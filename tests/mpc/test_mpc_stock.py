@@ -2,38 +2,19 @@
 
 import random
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import numpy as np
 import pytest
-from mpc_committee import Bending, names_of, parties_of, run
+from mpc_committee import Bending, names_of, on_shares, parties_of, run
 
 from veilgrid.mpc import Aborted, Engine, Finished, NextStage, Shares, Steps, stock
-from veilgrid.mpc.field import PRIME, decode, encode
+from veilgrid.mpc.field import PRIME, decode
 from veilgrid.mpc.padded import handed_over
-from veilgrid.mpc.prss import derive_keys, keyring_of
-from veilgrid.mpc.shamir import share
-from veilgrid.mpc.workload import lockstep
-from veilgrid.secret import SeededRandomness
 
 WIDEST = 2**78 - 1
-
-
-def computed(
-    function: Callable[[Engine, Shares], Steps[Any]], values: list[int], n: int = 3, seed: int = 1
-) -> Any:
-    """Return what all parties make of shares of some numbers."""
-    degree = (n - 1) // 2
-    keys, shares = (
-        derive_keys(n, degree, b"%d" % seed),
-        share(encode(values), n, degree, SeededRandomness(seed)),
-    )
-    engines = [Engine(keyring_of(i + 1, n, degree, keys, b""), lambda: bytes(32)) for i in range(n)]
-    found = lockstep(
-        [function(mpc, mpc.wrap(own, WIDEST)) for mpc, own in zip(engines, shares, strict=True)]
-    )
-    assert all(one == found[0] for one in found)
-    return found[0]
+computed = partial(on_shares, bound=WIDEST)
 
 
 def from_stock(function: Callable[[Engine, Shares], Steps[Any]]) -> Callable[..., Steps[Any]]:

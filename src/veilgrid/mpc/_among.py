@@ -1,10 +1,8 @@
 """Whether shared numbers are all among a few small ones, without a gate [mpc 5.3]."""
 
-import numpy as np
-
 from veilgrid.errors import invariant
 from veilgrid.mpc._round import Steps
-from veilgrid.mpc.arithmetic import Arithmetic
+from veilgrid.mpc.arithmetic import Arithmetic, multiplied
 from veilgrid.mpc.field import PRIME_FIELD, Words
 from veilgrid.mpc.prss import Stream
 
@@ -22,11 +20,7 @@ def are_among(engine: Arithmetic, elements: Words, most: int) -> Steps[bool]:
     factors = [(outer + root * (most - root)).data for root in range((most + 1) // 2)]
     if most % 2 == 0:
         factors.append((x - most // 2).data)
-    while len(factors) > 2:
-        pairs = len(factors) // 2
-        left, right = np.concatenate(factors[:pairs]), np.concatenate(factors[pairs : 2 * pairs])
-        joined = yield from engine.product(PRIME_FIELD, left, right, 1)
-        factors = [*np.split(joined, pairs), *factors[2 * pairs :]]
+    factors = yield from multiplied(engine, factors, 2)
     stream = Stream((yield from engine.coin()).to_bytes(16, "little"), b"among")
     weighed = PRIME_FIELD.multiply(factors[0], PRIME_FIELD.from_words(stream.words(2 * len(x))))
     total = yield from engine.product(PRIME_FIELD, weighed, factors[1], len(x))

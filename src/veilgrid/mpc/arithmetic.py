@@ -11,7 +11,7 @@ import numpy.typing as npt
 
 from veilgrid.mpc._round import Steps
 from veilgrid.mpc._shares import Shares
-from veilgrid.mpc.field import Field, Words
+from veilgrid.mpc.field import PRIME_FIELD, Field, Words
 
 
 class CheckFailed(Exception):
@@ -85,3 +85,13 @@ class Arithmetic(Protocol):
     def coin(self) -> Steps[int]: ...
     def agree(self) -> Steps[None]: ...
     def settle(self) -> Steps[None]: ...
+
+
+def multiplied(engine: Arithmetic, factors: list[Words], count: int) -> Steps[list[Words]]:
+    """Multiply vectors of the prime field in pairs, level by level, until ``count`` are left."""
+    while len(factors) > count:
+        pairs = len(factors) // 2
+        left, right = np.concatenate(factors[:pairs]), np.concatenate(factors[pairs : 2 * pairs])
+        joined = yield from engine.product(PRIME_FIELD, left, right, 1)
+        factors = [*np.split(joined, pairs), *factors[2 * pairs :]]
+    return factors

@@ -21,7 +21,7 @@ from veilgrid.mpc._among import are_among
 from veilgrid.mpc._points import key_sets
 from veilgrid.mpc._round import Steps, together
 from veilgrid.mpc._shares import Shares, concatenate
-from veilgrid.mpc.arithmetic import Arithmetic
+from veilgrid.mpc.arithmetic import Arithmetic, multiplied
 from veilgrid.mpc.field import PRIME, PRIME_FIELD, Words, encode, encode_words
 from veilgrid.mpc.prss import Stream
 
@@ -513,12 +513,8 @@ def twin_bits(engine: Arithmetic, planes: int, count: int) -> Steps[TwinBits]:
         raw = source.raw(members, planes * width * 3).reshape(planes, width, 3)
         octal ^= source.known_elements(members, raw)
         signs.append(source.known(PRIME_FIELD, members, _signs(raw[..., 0], count)))
-    while len(signs) > 1:
-        pairs = len(signs) // 2
-        left, right = np.concatenate(signs[:pairs]), np.concatenate(signs[pairs : 2 * pairs])
-        joined = yield from engine.product(PRIME_FIELD, left, right, 1)
-        signs = [*np.split(joined, pairs), *signs[2 * pairs :]]
-    return TwinBits(octal, signs[0])
+    (sign,) = yield from multiplied(engine, signs, 1)
+    return TwinBits(octal, sign)
 
 
 def _signs(planes: Words, count: int) -> Words:

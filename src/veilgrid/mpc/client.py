@@ -153,11 +153,7 @@ class Seeds:
 
     def unpadded(self, octets: bytes, purpose: bytes) -> list[int]:
         """Return what opened to this client alone, from what opened to all behind its pads."""
-        return decode(self.elements(octets, purpose))
-
-    def elements(self, octets: bytes, purpose: bytes) -> Words:
-        """Return the same as elements of the field."""
-        return unpadded_each([self], [octets], purpose)
+        return decode(unpadded_each([self], [octets], purpose))
 
 
 def words_of_each(seeds: Sequence[Seeds], counts: Sequence[int], purpose: bytes = b"") -> Words:
@@ -173,7 +169,7 @@ def words_of_each(seeds: Sequence[Seeds], counts: Sequence[int], purpose: bytes 
 
 
 def unpadded_each(seeds: Sequence[Seeds], opened: Sequence[bytes], purpose: bytes) -> Words:
-    """Return :meth:`Seeds.elements` of some clients, one after the other."""
+    """Return :meth:`Seeds.unpadded` of some clients, one after the other, as elements."""
     pads = words_of_each(seeds, [len(one) // 16 for one in opened], purpose)
     return PRIME_FIELD.subtract(PRIME_FIELD.from_words(words_of(b"".join(opened))), pads)
 
@@ -202,23 +198,8 @@ def submit_with_seeds(
     return _message(session, client, correction, seeds, boxes, signer), seeds
 
 
-def submit_later(
-    session: bytes,
-    client: str,
-    bits: Sequence[int] | npt.NDArray[np.int64],
-    *,
-    first: Seeds,
-    signer: Signs,
-) -> Submission:
-    """Make a further message of a client, whose seeds follow from those of its ``first``.
-
-    Nothing has to be sealed then. Never two in one session: their difference would show.
-    """
-    return submit_each(session, [LaterInput(client, bits, first, signer)])[0]
-
-
 class LaterInput(NamedTuple):
-    """The parameters of :func:`submit_later` that are a client's own."""
+    """A further input of a client, whose seeds follow from those of its ``first`` message."""
 
     client: str
     bits: Sequence[int] | npt.NDArray[np.int64]
@@ -227,7 +208,10 @@ class LaterInput(NamedTuple):
 
 
 def submit_each(session: bytes, inputs: Sequence[LaterInput]) -> list[Submission]:
-    """Make the further messages of clients that share a process, with one pass over all numbers."""
+    """Make the further messages of clients that share a process, with one pass over all numbers.
+
+    Nothing has to be sealed. Never two of a client in one session: their difference would show.
+    """
     if not inputs:
         return []
     seeds = [one.first.of_session(session) for one in inputs]
@@ -390,7 +374,7 @@ class Mailbox:
 
 
 class LaterMailbox(Mailbox):
-    """One party's messages of :func:`submit_later` in one session.
+    """One party's messages of :func:`submit_each` in one session.
 
     Parameters
     ----------
