@@ -41,7 +41,7 @@ test: $(READY)  ## set up, check, run every test, JOBS=3 files at a time
 # Once, or each of the processes that tests start side by side would compile the same.
 kernels: $(READY)
 	@$(BIN)/python -m compileall -q src tests
-	@$(BIN)/python -c 'from veilgrid.figures.market_workload import warm_up_rounds as warm; warm()'
+	@$(BIN)/python -c 'from veilgrid.analytics.market.workload import warm_up_rounds as warm; warm()'
 	@$(BIN)/veilgrid run six-bus --json > /dev/null 2>&1
 
 check: $(READY)  ## formatting, lint, types, directions of imports
@@ -54,19 +54,19 @@ fast: $(READY)  ## tests but those that take more than ten seconds
 	$(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile -m "not slow"
 
 sim: $(READY)  ## long simulations with liars; SEEDS=850 of the ledger, TRIALS=10000 of secure computation
-	$(BIN)/python tests/ledger/ledger_sweep.py --seeds $(SEEDS)
-	$(BIN)/python tests/mpc/mpc_malice.py --trials $(TRIALS)
-	$(BIN)/python tests/mpc/mpc_naming.py --trials $(TRIALS)
-	$(BIN)/python tests/simulation/committee_sweep.py --seeds $(SEEDS)
-	$(BIN)/python tests/simulation/day_sweep.py --seeds $(DAYS)
+	$(BIN)/python -m tests.support.ledger_sweep --seeds $(SEEDS)
+	$(BIN)/python -m tests.support.mpc_malice --trials $(TRIALS)
+	$(BIN)/python -m tests.support.mpc_naming --trials $(TRIALS)
+	$(BIN)/python -m tests.support.committee_sweep --seeds $(SEEDS)
+	$(BIN)/python -m tests.support.day_sweep --seeds $(DAYS)
 
 SEALED_DAYS ?= 200
 FIRST ?= 0
 fuzz-sealed: $(READY)  ## SEALED_DAYS=200 sealed days from seed FIRST=0 on: any weather, losses, a corrupt party, a lying site
-	$(BIN)/python -m tests.sealed.sealed_fuzz --seeds $(SEALED_DAYS) --first $(FIRST) $(if $(MODE),--mode $(MODE))
+	$(BIN)/python -m tests.support.sealed_fuzz --seeds $(SEALED_DAYS) --first $(FIRST) $(if $(MODE),--mode $(MODE))
 
 every-day: $(READY)  ## all bundled days, or FOLDERS, sealed on different processors, also with tight limits
-	$(BIN)/python tests/e2e/sealed_every_day.py $(FOLDERS)
+	$(BIN)/python -m tests.support.sealed_every_day $(FOLDERS)
 
 TIGHT ?= ../shared/scenarios/yingkou-2023-11-09
 misreport: $(READY)  ## what a site gains by its best bid: six-bus, the bundled day, TIGHT with impedances times 3
@@ -83,10 +83,10 @@ days: $(READY)  ## ROW days in a row by three organisations, with outages, a wro
 	VEILGRID_DAYS=$(ROW) $(BIN)/python -m pytest -q -s tests/e2e/test_three_organisations.py -k days
 
 committee: $(READY)  ## five organisations and 2,000 sources for ten minutes, a party killed (root); or as LOAD says
-	$(BIN)/python tests/e2e/committee_under_load.py $(or $(LOAD),--kill)
+	$(BIN)/python -m tests.support.committee_under_load $(or $(LOAD),--kill)
 
 cluster: $(READY)  ## 200 feeders of 7 days, alone and on two Dask workers of which one is killed
-	$(BIN)/python tests/e2e/feeders_on_cluster.py
+	$(BIN)/python -m tests.support.feeders_on_cluster
 
 client: $(INSTALLED)  ## pack `veilgrid send` for gateways into out/veilgrid-send.pyz
 	$(BIN)/python tools/client.py out/veilgrid-send.pyz
@@ -98,8 +98,8 @@ latency: $(READY)  ## LATENCY_DAY sealed with its processes 0.5 and 20 ms apart,
 
 nightly: check  ## every test, drawn anew, then simulations from seeds not tried before
 	HYPOTHESIS_PROFILE=default $(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile
-	$(BIN)/python tests/ledger/ledger_sweep.py --seeds $(SEEDS) --first-seed $$(date +%Y%m%d)0000
-	$(BIN)/python tests/mpc/mpc_malice.py --trials $(TRIALS) --first-seed $$(date +%Y%m%d)0000
+	$(BIN)/python -m tests.support.ledger_sweep --seeds $(SEEDS) --first-seed $$(date +%Y%m%d)0000
+	$(BIN)/python -m tests.support.mpc_malice --trials $(TRIALS) --first-seed $$(date +%Y%m%d)0000
 
 bench: $(READY)  ## timings beside a central solver and MPyC, and of the ledger
 	$(BIN)/veilgrid bench dispatch

@@ -6,7 +6,7 @@ import os
 import pytest
 from hypothesis import HealthCheck, settings
 
-from veilgrid.runtime.tuning import tune
+from veilgrid.runtime.gc_tuning import tune
 
 tune()
 # Several files are tested at a time: threads that wait by spinning would starve the others.

@@ -179,7 +179,7 @@ def test_public_functions_and_classes_say_what_they_do() -> None:
 def test_settings_named_in_pages_exist() -> None:
     """A module path in backticks, such as `grid/site.py`, is a file of the package."""
     rooms = "|".join(path.parent.name for path in SOURCE.glob("*/__init__.py"))
-    pattern = re.compile(rf"`((?:{rooms})/\w+\.py)`")
+    pattern = re.compile(rf"`((?:{rooms})/[\w/]+\.py)`")
     for page in PAGES:
         named = pattern.findall(page.read_text(encoding="utf-8"))
         gone = [name for name in named if not (SOURCE / name).exists()]

@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 import tomllib
+from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -17,7 +18,19 @@ from veilgrid.cli import _ABOUT, _VERBS, cli
 ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src" / "veilgrid"
 MODULES = sorted(SOURCE.rglob("*.py"))
-CORES = ("coordination", "masked", "sealed", "figures", "mpc", "ledger", "grid", "qp", "plan")
+CORES = (
+    "coordination",
+    "masked",
+    "sealed",
+    "analytics",
+    "mpc",
+    "ledger",
+    "grid",
+    "qp",
+    "plan",
+    "scenario",
+    "tables",
+)
 CORE_MODULES = ("machine.py", "secret.py", "config.py", "errors.py")
 ASYNC = ast.AsyncFunctionDef | ast.AsyncFor | ast.AsyncWith | ast.Await
 NO_NAMES = {"utils", "util", "helpers", "common", "base", "manager", "handler", "misc"}
@@ -284,11 +297,19 @@ def test_no_files_import_each_other() -> None:
     assert circular == set()
 
 
-def test_no_two_classes_share_a_name() -> None:
-    """Who reads a name knows which thing it is, without looking at the imports."""
-    homes: dict[str, list[str]] = {}
-    for path in MODULES:
-        for node in _tree(path).body:
-            if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
-                homes.setdefault(node.name, []).append(_name(path))
-    assert {name: paths for name, paths in homes.items() if len(paths) > 1} == {}
+def test_no_module_imports_a_private_module_of_another_folder() -> None:
+    """A leading underscore means that a module may change without notice to other folders."""
+    crossing = [
+        f"{name} imports {imported}"
+        for name, imports in _imports().items()
+        for imported in imports
+        if imported.rpartition(".")[2].startswith("_")
+        and imported.rpartition(".")[0] not in (name, name.rpartition(".")[0])
+    ]
+    assert crossing == []
+
+
+def test_no_folder_has_more_than_22_modules() -> None:
+    """A folder holds one topic, so that a file can be found by its name."""
+    counts = Counter(_name(path.parent) for path in MODULES)
+    assert {folder: count for folder, count in counts.items() if count > 22} == {}

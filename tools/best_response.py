@@ -22,19 +22,19 @@ from typing import Final
 import numpy as np
 from misreport import POWERS, Reckoned, Study, add_workers, print_each, tightened
 
-from veilgrid.coordination.certify import certify
+from veilgrid.coordination.baselines import alone, central
 from veilgrid.coordination.loop import plan_exchange
+from veilgrid.coordination.optimality_gap import certify
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.public_day import SETTINGS
-from veilgrid.coordination.reference import alone, central
+from veilgrid.coordination.public.public_day import SETTINGS
 from veilgrid.errors import InputError
 from veilgrid.grid.day import Day
-from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.grid.scenario import Scenario
 from veilgrid.grid.site import Site, Span
 from veilgrid.plan.settlement import MICRO, settle
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 FREE_OF_FUEL: Final = ("pv", "wind", "battery")
 """Kinds of devices whose costs an operator can know without asking."""

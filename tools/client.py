@@ -20,7 +20,7 @@ main(words if words[:1] == ["send"] else ["send", *words])
 
 def pack(target: Path) -> None:
     """Write the modules of ours that the verb loads."""
-    importlib.import_module("veilgrid.cli._send")
+    importlib.import_module("veilgrid.cli.analytics.send")
     root = Path(sys.modules["veilgrid"].__file__).parents[1]
     own = [one for name, one in sys.modules.items() if name.partition(".")[0] == "veilgrid"]
     target.parent.mkdir(parents=True, exist_ok=True)

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import numpy as np
 
-from veilgrid.grid.device import Battery, Device, Generator, Wind
-from veilgrid.grid.folders import save_scenario
-from veilgrid.grid.import_pandapower import ImportChoices
-from veilgrid.grid.import_simbench import SimbenchGrid, from_simbench, open_simbench
+from veilgrid.grid.devices import Battery, Device, Generator, Wind
 from veilgrid.grid.network import Branch, Bus
-from veilgrid.grid.scenario import Scenario
+from veilgrid.scenario.folders import save_scenario
+from veilgrid.scenario.importers.pandapower import ImportChoices
+from veilgrid.scenario.importers.simbench import SimbenchGrid, from_simbench, open_simbench
+from veilgrid.scenario.scenario import Scenario
 
 CODE = "1-MV-rural--2-sw"
 FEEDERS_LEFT_OUT = ("MV1.101_Feeder3", "MV1.101_Feeder6", "MV1.101_Feeder7")

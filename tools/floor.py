@@ -21,19 +21,19 @@ from statistics import median
 
 from nacl.signing import VerifyKey
 
-from veilgrid.coordination.public_day import SETTINGS
-from veilgrid.deploy.sealed_processes import run_sealed
-from veilgrid.grid.folders import open_scenario
+from veilgrid.bench.mpc import measured
+from veilgrid.coordination.public.public_day import SETTINGS
+from veilgrid.deploy.local.sealed import run_sealed
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.mpc import client
 from veilgrid.mpc.engine import Engine
+from veilgrid.mpc.inputs import client
 from veilgrid.mpc.prss import derive_keys, keyring_of
-from veilgrid.mpc.workload import Workload, lockstep, program_of
-from veilgrid.runtime.tuning import tune
-from veilgrid.sealed.day import plan_sealed
+from veilgrid.mpc.session.workload import Workload, lockstep, program_of
+from veilgrid.runtime.gc_tuning import tune
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed.scheme import plan_sealed
 from veilgrid.secret import Secret, SystemRandomness
 from veilgrid.signature import Signer, canonical
-from veilgrid.study.bench_mpc import measured
 
 RUNS = 5
 CUT_OFF = (25, 1)

@@ -22,19 +22,19 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.coordination.certify import certify
-from veilgrid.coordination.exchange import ExchangeSettings
+from veilgrid.coordination.baselines import central
+from veilgrid.coordination.coordinator import ExchangeSettings
 from veilgrid.coordination.loop import plan_exchange
+from veilgrid.coordination.optimality_gap import certify
 from veilgrid.coordination.outcome import Coordination, RunStatus
-from veilgrid.coordination.public_day import SETTINGS
-from veilgrid.coordination.reference import central
+from veilgrid.coordination.public.public_day import SETTINGS
 from veilgrid.errors import invariant
 from veilgrid.grid.day import Day
-from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.scenario import Scenario
 from veilgrid.grid.site import Site
-from veilgrid.runtime.jobs import Workers, check_workers, each
+from veilgrid.runtime.pool import Workers, check_workers, each
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 VARIANTS: Final = (
     replace(SETTINGS, gap_max=SETTINGS.gap_max / 10.0),

@@ -13,11 +13,11 @@ from veilgrid import _kernel_cache
 if TYPE_CHECKING:
     from veilgrid.coordination.outcome import RunStatus
     from veilgrid.errors import Finding, InputError, ScenarioError, VeilgridError
-    from veilgrid.grid.folders import bundled_scenarios, open_scenario, save_scenario
     from veilgrid.grid.lindistflow import Limits
-    from veilgrid.grid.scenario import Scenario
-    from veilgrid.plan.day import plan_day
     from veilgrid.plan.day_plan import DayPlan
+    from veilgrid.plan.pipeline import plan_day
+    from veilgrid.scenario.folders import bundled_scenarios, open_scenario, save_scenario
+    from veilgrid.scenario.scenario import Scenario
 
 __all__ = [
     "DayPlan",
@@ -40,13 +40,13 @@ _HOMES = {
     "InputError": "veilgrid.errors",
     "Limits": "veilgrid.grid.lindistflow",
     "RunStatus": "veilgrid.coordination.outcome",
-    "Scenario": "veilgrid.grid.scenario",
+    "Scenario": "veilgrid.scenario.scenario",
     "ScenarioError": "veilgrid.errors",
     "VeilgridError": "veilgrid.errors",
-    "bundled_scenarios": "veilgrid.grid.folders",
-    "open_scenario": "veilgrid.grid.folders",
-    "plan_day": "veilgrid.plan.day",
-    "save_scenario": "veilgrid.grid.folders",
+    "bundled_scenarios": "veilgrid.scenario.folders",
+    "open_scenario": "veilgrid.scenario.folders",
+    "plan_day": "veilgrid.plan.pipeline",
+    "save_scenario": "veilgrid.scenario.folders",
 }
 
 

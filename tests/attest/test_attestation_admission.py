@@ -10,7 +10,7 @@ import pytest
 
 from veilgrid.attest.policy import Policy, Program, Revoked
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attested import EXPIRED, PolicyAssessor, quote_by
+from veilgrid.deploy.attestation import EXPIRED, PolicyAssessor, quote_by
 from veilgrid.secret import Secret, SeededRandomness
 
 KEY = bytes(range(32))

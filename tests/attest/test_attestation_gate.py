@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
+from veilgrid.attest.challenge import _WAITING_MAX, ANSWER_MAX_S, VALID_S, Gate
 from veilgrid.attest.evidence import Evidence, EvidenceRefused, binding
-from veilgrid.attest.gate import _WAITING_MAX, ANSWER_MAX_S, VALID_S, Gate
 from veilgrid.attest.policy import Policy, Program, Revoked
 from veilgrid.attest.software import SoftwareProvider
 from veilgrid.machine import NodeId

@@ -12,8 +12,8 @@ from click.testing import CliRunner
 from veilgrid.cli import cli
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.keys import KeyFolder
+from veilgrid.deploy.node.role import provider_of
 from veilgrid.deploy.settings import ProcessEntry, read_deployment, read_settings
-from veilgrid.deploy.work import provider_of
 from veilgrid.errors import ConfigError, InputError, SetupError
 from veilgrid.signature import verify
 

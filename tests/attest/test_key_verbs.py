@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
-from evidence_samples import SAMPLES
 
+from tests.support.evidence_samples import SAMPLES
 from veilgrid.attest.evidence import encode
-from veilgrid.certificate import Credentials
 from veilgrid.cli import cli
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError, VeilgridError
+from veilgrid.pki import Credentials
 
 COUNTS = {"operator": 1, "site": 1, "party": 3}
 NONCE = "0123456789abcdef" * 2

@@ -8,7 +8,8 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from made_up_platforms import (
+
+from tests.support.made_up_platforms import (
     BOUND,
     CHIP,
     NOW_S,
@@ -18,7 +19,6 @@ from made_up_platforms import (
     chip,
     number,
 )
-
 from veilgrid.attest import amd, nitro
 from veilgrid.attest.evidence import Evidence, Forged
 from veilgrid.attest.policy import Policy

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import msgspec
 import pytest
-from evidence_samples import SAMPLES, Sample, policy, sev_snp, sev_snp_debug, tdx
 
+from tests.support.evidence_samples import SAMPLES, Sample, policy, sev_snp, sev_snp_debug, tdx
 from veilgrid.attest import amd, nitro
 from veilgrid.attest.evidence import Evidence, EvidenceRefused, Forged, decode, encode
 from veilgrid.attest.policy import Minimum, Policy, Revoked

@@ -9,9 +9,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from sealed.sealed_days import small
+from tests.support.sealed_days import small
 from veilgrid.cli import main
-from veilgrid.grid.folders import open_scenario, save_scenario
+from veilgrid.scenario.folders import open_scenario, save_scenario
 
 
 def call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, str, str]:

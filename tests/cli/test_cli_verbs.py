@@ -8,13 +8,13 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from command import call, parsed
 
-from veilgrid.cli._day import _schemes
-from veilgrid.deploy.operation import is_wanted
-from veilgrid.grid.folders import open_scenario, save_scenario
+from tests.support.command import call, parsed
+from veilgrid.cli.run import _schemes
+from veilgrid.deploy.node.main import is_wanted
 from veilgrid.plan.schemes import SCHEMES
-from veilgrid.sealed.ledger_message import Recorded
+from veilgrid.scenario.folders import open_scenario, save_scenario
+from veilgrid.sealed.ledger.messages import Recorded
 
 NUMBER = (int, float)
 CERTIFICATE = {"accepted": bool, "primal": NUMBER, "dual": NUMBER, "gap": NUMBER}
@@ -362,7 +362,7 @@ def test_compare_sets_the_schemes_side_by_side(capsys, tmp_path) -> None:
 
 def test_compare_of_a_large_day_leaves_slow_schemes_out_and_says_so(capsys, monkeypatch) -> None:
     """A bare `compare` of the bundled day would otherwise run for many minutes."""
-    monkeypatch.setattr("veilgrid.cli._day._SETPOINTS_MAX", 100)
+    monkeypatch.setattr("veilgrid.cli.run._SETPOINTS_MAX", 100)
     code, out, err = call(capsys, "compare", "six-bus", "--no-attacks", "--json")
     found = parsed(out)
     ran = [row["scheme"] for row in found["schemes"]]

@@ -9,8 +9,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from veilgrid.cli import cli
-from veilgrid.cli._followed import Followed, added, in_file, number_in
-from veilgrid.deploy.committee_work import agreed_of
+from veilgrid.committee.server.node import agreed_of
+from veilgrid.deploy.devices.meter_inputs import Followed, added, in_file, number_in
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError
 from veilgrid.source.sender import read_invitation

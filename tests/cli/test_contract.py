@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from sealed.sealed_days import small
+from tests.support.sealed_days import small
 from veilgrid.cli import cli
-from veilgrid.coordination.exchange import ExchangeSettings
+from veilgrid.coordination.coordinator import ExchangeSettings
 from veilgrid.coordination.loop import plan_exchange
-from veilgrid.coordination.neighbour import NeighbourSettings, plan_neighbour
+from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
 from veilgrid.errors import InputError
-from veilgrid.grid.folders import open_scenario, save_scenario
 from veilgrid.plan.schemes import SCHEMES
+from veilgrid.scenario.folders import open_scenario, save_scenario
 
 NUMBER, TEXT, FLAG = (int, float), (str,), (bool,)
 RUN = {

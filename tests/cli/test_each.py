@@ -7,9 +7,9 @@ import dask.dataframe as dd
 import duckdb
 import pandas as pd
 import pytest
-from command import call, parsed
 
-from veilgrid.grid.folders import bundled_scenarios
+from tests.support.command import call, parsed
+from veilgrid.scenario.folders import bundled_scenarios
 
 SIX = bundled_scenarios()["six-bus"]
 

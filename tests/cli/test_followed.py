@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from veilgrid.cli._followed import Access, Followed, on_web
+from veilgrid.deploy.devices.meter_inputs import Access, Followed, on_web
 from veilgrid.errors import InputError, SetupError
 
 

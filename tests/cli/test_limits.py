@@ -3,17 +3,17 @@
 from pathlib import Path
 
 import pytest
-from command import call
 
-from veilgrid.cli import _aggregate, _capacity, _market
+from tests.support.command import call
+from veilgrid.cli.analytics import aggregate, capacity, market
 
 
 @pytest.mark.parametrize(
     ("verb", "module", "name", "header"),
     [
-        ("aggregate", _aggregate, "INPUTS_MAX", "source,value,tier,lower,upper"),
-        ("capacity", _capacity, "INPUTS_MAX", "device,capacity_kw,failure_probability"),
-        ("market", _market, "ORDERS_MAX", "participant,side,price,quantity"),
+        ("aggregate", aggregate, "INPUTS_MAX", "source,value,tier,lower,upper"),
+        ("capacity", capacity, "INPUTS_MAX", "device,capacity_kw,failure_probability"),
+        ("market", market, "ORDERS_MAX", "participant,side,price,quantity"),
     ],
 )
 def test_too_many_rows_are_refused_with_the_limit(

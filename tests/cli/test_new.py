@@ -4,11 +4,11 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from command import call, parsed
 
+from tests.support.command import call, parsed
 from veilgrid.errors import ScenarioError
-from veilgrid.grid.beginning import BEGINNINGS
-from veilgrid.grid.scenario import Scenario
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.scenario.templates import BEGINNINGS
 
 DAYS = {"2026-05-04": 24, "2026-03-29": 23, "2026-10-25": 25}
 """Length of some days in Berlin."""

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from command import call, parsed
 
-from sealed.sealed_days import small
+from tests.support.command import call, parsed
+from tests.support.sealed_days import small
 from veilgrid.cli import cli
-from veilgrid.grid.folders import open_scenario, save_scenario
+from veilgrid.scenario.folders import open_scenario, save_scenario
 
 WORD = "colour"
 """A column that no device has: it is ignored, and that has to be said."""

@@ -3,7 +3,8 @@
 from pathlib import Path
 
 import pytest
-from command import call, parsed
+
+from tests.support.command import call, parsed
 
 BIDS = """participant,side,{price},{quantity}
 anna,sell,0.10,5

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from veilgrid.coordination.accelerate import GuardedAnderson
+from veilgrid.coordination.anderson import GuardedAnderson
 
 
 def test_acceleration_that_forgot_starts_with_plain_steps() -> None:

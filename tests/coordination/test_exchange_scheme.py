@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from admm_oracle import OPTIMA, in_other_units, shuffled, tightened, yingkou
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from strategies import scenarios
-from veilgrid.coordination.certify import certify, turnover
-from veilgrid.coordination.exchange import (
+from tests.support.admm_oracle import OPTIMA, in_other_units, shuffled, tightened, yingkou
+from tests.support.strategies import scenarios
+from veilgrid.coordination.baselines import central
+from veilgrid.coordination.coordinator import (
     DEARER,
     Balance,
     Coordinator,
@@ -22,15 +22,15 @@ from veilgrid.coordination.exchange import (
     StopRule,
 )
 from veilgrid.coordination.loop import plan_exchange
+from veilgrid.coordination.optimality_gap import certify, turnover
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
-from veilgrid.coordination.reference import central
 from veilgrid.coordination.site_step import SiteAnswer
-from veilgrid.grid.device import Battery, Wind
-from veilgrid.grid.folders import open_scenario
+from veilgrid.grid.devices import Battery, Wind
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Branch, Bus, BusId, Network
-from veilgrid.grid.scenario import Scenario
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 
 def planned(scenario: Scenario, **more):

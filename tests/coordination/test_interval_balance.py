@@ -5,12 +5,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from veilgrid.coordination.accelerate import BALANCE_FACTOR, IntervalBalance
-from veilgrid.coordination.exchange import Balance, ExchangeSettings
+from veilgrid.coordination.anderson import BALANCE_FACTOR, IntervalBalance
+from veilgrid.coordination.coordinator import Balance, ExchangeSettings
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.network_step import NetworkStep
-from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.scenario.folders import open_scenario
 
 
 @given(seed=st.integers(0, 2**32 - 1))

@@ -9,17 +9,17 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from scipy import optimize
 
-from strategies import scenarios
-from veilgrid.coordination._neighbour_local import polygon, polygon_minimum
-from veilgrid.coordination.doubles import floats_of
-from veilgrid.coordination.neighbour import NeighbourSettings, plan_neighbour
+from tests.support.strategies import scenarios
+from veilgrid.coordination.baselines import central
+from veilgrid.coordination.neighbour.local_problem import polygon, polygon_minimum
+from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
 from veilgrid.coordination.outcome import Progress, RunStatus
-from veilgrid.coordination.reference import central
+from veilgrid.coordination.public.float_bytes import floats_of
 from veilgrid.errors import InputError
-from veilgrid.grid.device import Battery
+from veilgrid.grid.devices import Battery
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import BusId
-from veilgrid.grid.scenario import Scenario
+from veilgrid.scenario.scenario import Scenario
 
 YINGKOU = Path(__file__).parents[3] / "shared" / "scenarios"
 OPTIMA = {"06": 39593.86, "07": 44202.52, "08": 44781.68, "09": 39014.01}

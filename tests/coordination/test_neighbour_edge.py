@@ -6,14 +6,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from veilgrid.coordination._neighbour_edge import EdgeNeighbours
-from veilgrid.coordination.neighbour import EdgeCopies, EdgeSettings, plan_neighbour
+from veilgrid.coordination.baselines import central
+from veilgrid.coordination.neighbour.consensus import EdgeNeighbours
+from veilgrid.coordination.neighbour.scheme import EdgeCopies, EdgeSettings, plan_neighbour
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
-from veilgrid.coordination.reference import central
 from veilgrid.errors import InvariantError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.scenario import Scenario
+from veilgrid.scenario.scenario import Scenario
 
 YINGKOU = Path(__file__).parents[3] / "shared" / "scenarios" / "yingkou-2023-11-09"
 FAST = EdgeSettings(growth=1.15, memory=30, iteration_count_max=400)

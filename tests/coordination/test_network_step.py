@@ -8,18 +8,18 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 from scipy import sparse
 
-from strategies import networks, scenarios
-from veilgrid.coordination.certify import bound_from_prices, certify, cheapest_answer
+from tests.support.strategies import networks, scenarios
+from veilgrid.bench.dispatch import copies
+from veilgrid.coordination.baselines import central
 from veilgrid.coordination.network_step import NetworkStep, box_dual
+from veilgrid.coordination.optimality_gap import bound_from_prices, certify, cheapest_answer
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.reference import central
-from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import POLYGON_SIDES, Correction, Flows, Limits, flows
 from veilgrid.grid.network import Network
-from veilgrid.grid.scenario import Scenario
 from veilgrid.qp.problem import QuadraticProgram, SolveStatus
 from veilgrid.qp.solve import SolveSettings, solve
-from veilgrid.study.bench_dispatch import copies
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 seeds = st.integers(0, 2**32 - 1)
 

@@ -4,21 +4,29 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from admm_oracle import ALONE, OPTIMA, full_solution, in_other_units, scale_of, shuffled, tightened
-from admm_oracle import yingkou as read
 from hypothesis import given, settings
 from scipy import sparse
 
-from strategies import scenarios
+from tests.support.admm_oracle import (
+    ALONE,
+    OPTIMA,
+    full_solution,
+    in_other_units,
+    scale_of,
+    shuffled,
+    tightened,
+)
+from tests.support.admm_oracle import yingkou as read
+from tests.support.strategies import scenarios
+from veilgrid.coordination.baselines import alone, central, least_violation, stack
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.reference import alone, central, least_violation, stack
 from veilgrid.errors import InputError
-from veilgrid.grid.device import Battery
-from veilgrid.grid.folders import open_scenario
+from veilgrid.grid.devices import Battery
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.scenario import Scenario
 from veilgrid.qp.problem import QuadraticProgram, SolveStatus
 from veilgrid.qp.solve import solve
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 
 @given(scenario=scenarios(has_limits=True))

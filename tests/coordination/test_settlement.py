@@ -4,18 +4,18 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from admm_oracle import tightened
 from hypothesis import assume, given, reject, settings
 from hypothesis import strategies as st
 
-from strategies import scenarios
-from veilgrid.coordination.certify import DayCertificate, certify, certify_alone, turnover
+from tests.support.admm_oracle import tightened
+from tests.support.strategies import scenarios
+from veilgrid.coordination.baselines import alone, central
+from veilgrid.coordination.optimality_gap import DayCertificate, certify, certify_alone, turnover
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.reference import alone, central
-from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.scenario import Scenario
 from veilgrid.plan.settlement import MICRO, micro, settle, settle_alone
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 
 def settled(scenario: Scenario):

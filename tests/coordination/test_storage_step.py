@@ -4,11 +4,11 @@ import numpy as np
 from hypothesis import assume, event, given, settings
 from hypothesis import strategies as st
 
-from strategies import devices, horizons
+from tests.support.strategies import devices, horizons
 from veilgrid.coordination.site_step import SiteStep
 from veilgrid.coordination.storage_step import StorageStep, form_of
 from veilgrid.grid.contract import Charges, charged
-from veilgrid.grid.device import Battery, Generator
+from veilgrid.grid.devices import Battery, Generator
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId
 from veilgrid.grid.site import Site

@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from veilgrid.deploy.device_reports import DeviceState, Reports, Step, laid_over, read_reports
-from veilgrid.deploy.device_reports import write_reports as write
-from veilgrid.deploy.device_topics import Schedule, announced, planned_day, setpoints, taken
+from veilgrid.deploy.devices.mqtt_topics import Schedule, announced, planned_day, setpoints, taken
+from veilgrid.deploy.telemetry import DeviceState, Reports, Step, laid_over, read_reports
+from veilgrid.deploy.telemetry import write_reports as write
 from veilgrid.errors import InputError
-from veilgrid.grid.folders import open_scenario
+from veilgrid.scenario.folders import open_scenario
 
 START = datetime(2026, 5, 4, tzinfo=UTC)
 BATTERY = Schedule(

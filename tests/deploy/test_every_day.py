@@ -10,9 +10,9 @@ import httpx
 import msgspec
 import numpy as np
 import pytest
-from tests.grid.test_table import workbook
 
-from veilgrid.coordination.reference import central
+from tests.tables.test_table import workbook
+from veilgrid.coordination.baselines import central
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.day_files import (
     at_gate_closure,
@@ -21,20 +21,20 @@ from veilgrid.deploy.day_files import (
     measured_in,
     reports_folder,
 )
-from veilgrid.deploy.device_agent import AgreedPlans, DeviceAgent
-from veilgrid.deploy.device_http import device_handler
-from veilgrid.deploy.metered import settle_past_days, settled
-from veilgrid.deploy.operation import EveryDay, Options
-from veilgrid.deploy.past import begun, with_past
+from veilgrid.deploy.devices.agent import AgreedPlans, DeviceAgent
+from veilgrid.deploy.devices.http import device_handler
+from veilgrid.deploy.gate_closure import Turn, findings, following, present
+from veilgrid.deploy.node.health import Board, ThreadServer
+from veilgrid.deploy.node.imbalance_settlement import settle_past_days, settled
+from veilgrid.deploy.node.intraday_replan import begun, with_past
+from veilgrid.deploy.node.main import EveryDay, Options
+from veilgrid.deploy.node.role import planned
 from veilgrid.deploy.settings import DeploymentFile, Settings, read_settings
-from veilgrid.deploy.status import Board, ThreadServer
-from veilgrid.deploy.turns import Turn, findings, following, present
-from veilgrid.deploy.work import planned
 from veilgrid.errors import InputError
 from veilgrid.grid.day import Day
-from veilgrid.grid.device import Battery, HeatPump
-from veilgrid.grid.folders import open_scenario
+from veilgrid.grid.devices import Battery, HeatPump
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.scenario.folders import open_scenario
 
 FIRST = Turn(0.0, "2026-06-01")
 SECOND = Turn(1.0, "2026-06-02")

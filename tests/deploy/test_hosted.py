@@ -11,11 +11,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from free_ports import free_ports
+from tests.support.free_ports import free_ports
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.hosted import Manners, Part, serve
+from veilgrid.deploy.node.health import Board, StatusServer, ask_health
+from veilgrid.deploy.node.serve import Manners, Part, serve
 from veilgrid.deploy.settings import Settings, read_settings
-from veilgrid.deploy.status import Board, StatusServer, ask_health
 from veilgrid.errors import OtherRun, SetupError, Unreachable
 from veilgrid.machine import START, Decide, Effect, Event, Persist, TimerFired
 

@@ -8,7 +8,7 @@ import pytest
 from veilgrid.attest.evidence import binding, encode
 from veilgrid.attest.policy import development_policy
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attested import HERE, PolicyAssessor
+from veilgrid.deploy.attestation import HERE, PolicyAssessor
 from veilgrid.secret import SystemRandomness
 
 

@@ -12,9 +12,9 @@ import pytest
 from click.testing import CliRunner
 
 from veilgrid.cli import cli
-from veilgrid.deploy.check import check_files
-from veilgrid.deploy.joining import take_in
-from veilgrid.deploy.known import known_of
+from veilgrid.deploy.enrolment import take_in
+from veilgrid.deploy.node.sealed_inputs import known_of
+from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError
 

@@ -9,9 +9,9 @@ from click.testing import CliRunner, Result
 import veilgrid
 from veilgrid.cli import cli
 from veilgrid.deploy import next_day
-from veilgrid.deploy.known import known_of
+from veilgrid.deploy.node.role import day_of
+from veilgrid.deploy.node.sealed_inputs import known_of
 from veilgrid.deploy.settings import read_deployment, read_settings
-from veilgrid.deploy.work import day_of
 from veilgrid.errors import InputError, SetupError
 
 

@@ -3,7 +3,6 @@
 import json
 import shutil
 import struct
-import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -13,15 +12,12 @@ import numpy as np
 import pytest
 from click.testing import CliRunner, Result
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "simulation"))
-
-from small_day import small_scenario
-
 import veilgrid
+from tests.support.small_day import small_scenario
 from veilgrid.cli import cli
-from veilgrid.coordination.packing import pack_public
-from veilgrid.coordination.public_day import PublicDay, costs_alone
-from veilgrid.deploy.known import known_of
+from veilgrid.coordination.public.public_day import PublicDay, costs_alone
+from veilgrid.coordination.public.serialise import pack_public
+from veilgrid.deploy.node.sealed_inputs import known_of
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError, SetupError
 from veilgrid.grid.lindistflow import Limits

@@ -19,9 +19,9 @@ from selenium.webdriver import Chrome, ChromeOptions, ChromeService
 from selenium.webdriver.common.by import By
 from selenium.webdriver.support.ui import WebDriverWait
 
-from veilgrid.grid.folders import open_scenario, save_scenario
-from veilgrid.grid.scenario import BUNDLED_DAY
-from veilgrid.web.guard import Bounds
+from veilgrid.scenario.folders import open_scenario, save_scenario
+from veilgrid.scenario.scenario import BUNDLED_DAY
+from veilgrid.web.middleware import Bounds
 
 BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
 SCREENS = ((1280, 800), (390, 844))

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from veilgrid.grid.acflow import electrical_check
-from veilgrid.grid.folders import open_scenario
-from veilgrid.grid.scenario import BUNDLED_DAY
+from veilgrid.grid.ac_power_flow import electrical_check
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import BUNDLED_DAY
 
 SCRIPT = Path(sys.executable).parent / "veilgrid"
 LONG = ("simbench-rural-2016-07-18", "--coordination", "published")

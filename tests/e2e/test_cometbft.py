@@ -1,20 +1,16 @@
 """Four validators of CometBFT with our application each, and SIGKILL; where CometBFT is there."""
 
-import sys
 from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from cometbft_day import DAY, GENESIS, SIGNERS, coordination_of, course
-
+from tests.support.cometbft_day import DAY, GENESIS, SIGNERS, coordination_of, course
 from veilgrid.deploy.cometbft import engine as module
 from veilgrid.deploy.cometbft.engine import HOW, LocalNet, configured, find_engine
 from veilgrid.errors import RunAborted, SetupError
-from veilgrid.ledger.message import Batch, Notary, Request, encode, signed_request
-from veilgrid.ledger.operation import Done, Refused, decode_result
-from veilgrid.ledger.service import Service
+from veilgrid.ledger.day.operations import Done, Refused, decode_result
+from veilgrid.ledger.pbft.messages import Batch, Notary, Request, encode, signed_request
+from veilgrid.ledger.pbft.service import Service
 
 NEEDS = pytest.mark.skipif(find_engine() is None, reason=f"CometBFT is not installed: {HOW}")
 NOTARY = Notary(GENESIS.digest())
@@ -37,9 +33,9 @@ def test_a_day_ends_the_same_with_a_validator_killed_on_the_way(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The same application on both: a service fed by hand agrees with four under the engine."""
-    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent))
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
     day, own = requests(), Service(coordination_of(GENESIS), GENESIS, 64, 128)
-    with LocalNet(GENESIS, application="cometbft_day:coordination_of") as engine:
+    with LocalNet(GENESIS, application="tests.support.cometbft_day:coordination_of") as engine:
         engine.start()
         for number, one in enumerate(day):
             if number == 5:

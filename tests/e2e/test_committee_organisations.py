@@ -26,17 +26,17 @@ import numpy as np
 import pytest
 from click.testing import CliRunner
 
-from free_ports import free_ports
-from veilgrid.certificate import trusting
+from tests.support.free_ports import free_ports
 from veilgrid.cli import cli
-from veilgrid.deploy.hosted import journal_path
+from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
+from veilgrid.deploy.node.health import ask_health
+from veilgrid.deploy.node.serve import journal_path
 from veilgrid.deploy.settings import read_settings
-from veilgrid.deploy.status import ask_health
 from veilgrid.errors import SetupError
-from veilgrid.figures.committee_message import CoordinatorRecord, PartyRecord
+from veilgrid.pki import trusting
+from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.simulator import canary_forms
-from veilgrid.runtime.wire import Codec
 from veilgrid.source.sender import Result, Sender, read_invitation
 
 COUNT = 30

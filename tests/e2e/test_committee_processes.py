@@ -6,12 +6,16 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from committee_sum import LAYOUT, mailbox_of, program_of
 
+from tests.support.committee_sum import LAYOUT, mailbox_of, program_of
+from veilgrid.analytics.aggregate import program
+from veilgrid.analytics.aggregate.query import Question, Source
 from veilgrid.errors import InputError
-from veilgrid.figures import rounds
-from veilgrid.figures.aggregate import Question, Source
-from veilgrid.figures.secure_round import (
+from veilgrid.machine import NodeId
+from veilgrid.mpc.inputs.gateways import gateways_of
+from veilgrid.mpc.session.coordinator import CommitteeReport
+from veilgrid.mpc.session.messages import Outcome
+from veilgrid.mpc.session.run_local import (
     COORDINATOR,
     PROCESSES,
     Committee,
@@ -22,16 +26,11 @@ from veilgrid.figures.secure_round import (
     round_specs,
     secure_round,
 )
-from veilgrid.machine import NodeId
-from veilgrid.mpc.coordinator import CommitteeReport
-from veilgrid.mpc.gateways import gateways_of
-from veilgrid.mpc.rounds import Outcome
 from veilgrid.runtime.journal import _FILE_HEADER as EMPTY_JOURNAL
-from veilgrid.runtime.local import Deployment, ProcessSpec
 from veilgrid.runtime.simulator import canary_forms
+from veilgrid.runtime.supervisor.supervisor import Deployment, ProcessSpec
 
-HERE = Path(__file__).parent
-PATHS = [HERE, HERE.parent / "simulation"]
+PATHS = [Path(__file__).parents[2]]
 SECRETS = {"ada": 771_234_567, "bob": 772_345_678, "eve": 773_456_789}
 TIMING = Timing(patience_ns=2_000_000_000, patience_count=1)
 P2 = NodeId("party-2")
@@ -51,7 +50,9 @@ def played(
 ) -> tuple[SecureResult, CommitteeReport]:
     """Run a round whose second party deviates, or to which something is done."""
     specs = [
-        replace(spec, factory=f"committee_liars:{factory}") if factory and spec.node == P2 else spec
+        replace(spec, factory=f"tests.support.committee_liars:{factory}")
+        if factory and spec.node == P2
+        else spec
         for spec in specs_of(n, degree)
     ]
     with Deployment(specs, import_paths=PATHS, folder=folder) as deployment:
@@ -118,8 +119,8 @@ def test_a_killed_party_that_is_started_again_is_back_for_the_next_round(tmp_pat
 
 def test_a_round_of_processes_gives_what_one_process_gives() -> None:
     sources = tuple(Source(name, "household", 0, 10) for name in SECRETS)
-    told = rounds.AggregateRound(question=Question(function="variance"), sources=sources)
-    task = NamedProgram(rounds.program_of, told, rounds.mailbox_of)
+    told = program.AggregateRound(question=Question(function="variance"), sources=sources)
+    task = NamedProgram(program.program_of, told, program.mailbox_of)
     plan = told.plan()
     (gateway,) = gateways_of(len(SECRETS), plan.layout.size)
     names, inputs = [gateway], {gateway: plan.encode([3.0, 4.5, 7.0]).reshape(-1)}
@@ -133,4 +134,4 @@ def test_a_round_of_processes_gives_what_one_process_gives() -> None:
     seeded = Committee.fresh(3, 1, b"e2e", 7)
     with pytest.raises(InputError, match="one process only"):
         secure_round(seeded, names, inputs, task, processes=True)
-    assert "committee_liars" not in sys.modules
+    assert "tests.support.committee_liars" not in sys.modules

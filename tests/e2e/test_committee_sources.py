@@ -23,18 +23,18 @@ import pytest
 from paho.mqtt import client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
-from free_ports import free_ports
-from veilgrid.cli._market_orders import read_orders
-from veilgrid.deploy.hosted import journal_path
+from tests.support.free_ports import free_ports
+from veilgrid.analytics.market.run import play
+from veilgrid.cli.analytics._read_orders import read_orders
+from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
+from veilgrid.committee.multiplexer import QuestionRecord
+from veilgrid.deploy.node.health import ask_health
+from veilgrid.deploy.node.serve import journal_path
 from veilgrid.deploy.settings import read_settings
-from veilgrid.deploy.status import ask_health
 from veilgrid.errors import SetupError
-from veilgrid.figures.committee_message import CoordinatorRecord, PartyRecord
-from veilgrid.figures.committee_several import QuestionRecord
-from veilgrid.figures.market_figure import play
+from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.simulator import canary_forms
-from veilgrid.runtime.wire import Codec
 
 BROKER = shutil.which("mosquitto", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 VEILGRID = [sys.executable, "-m", "veilgrid"]

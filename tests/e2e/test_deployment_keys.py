@@ -8,15 +8,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from node_machines import MESSAGES, Vote
 
+from tests.support.node_machines import MESSAGES, Vote
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.keys import KeyFolder, Step
 from veilgrid.deploy.settings import read_settings
 from veilgrid.machine import NodeId
-from veilgrid.runtime._link import LinkLimits
+from veilgrid.runtime.codec import Codec
+from veilgrid.runtime.link import LinkLimits
 from veilgrid.runtime.transport import Endpoint
-from veilgrid.runtime.wire import Codec
 
 NAMES = (NodeId("party-1"), NodeId("party-2"))
 STEPS: tuple[Step, ...] = ("introduce", "switch", "retire")

@@ -17,8 +17,8 @@ import pytest
 from paho.mqtt import client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
-from veilgrid.grid.folders import open_scenario, save_scenario
-from veilgrid.grid.scenario import Scenario
+from veilgrid.scenario.folders import open_scenario, save_scenario
+from veilgrid.scenario.scenario import Scenario
 
 BROKER = shutil.which("mosquitto", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 VEILGRID = [sys.executable, "-c", "from veilgrid.cli import main; main()"]

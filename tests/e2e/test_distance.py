@@ -9,15 +9,15 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from test_node import MACHINES, agreeing, spec
 
-from sealed.sealed_days import small
+from tests.e2e.test_node import MACHINES, agreeing, spec
+from tests.support.sealed_days import small
+from veilgrid.bench.latency import check_model, predicted
+from veilgrid.bench.network_namespaces import Namespaces, apart
 from veilgrid.errors import SetupError
 from veilgrid.machine import NodeId
-from veilgrid.runtime.local import Deployment, run_in_process, run_processes
-from veilgrid.runtime.namespaces import Namespaces, apart
-from veilgrid.runtime.wiring import Relays
-from veilgrid.study.bench_distance import check_model, predicted
+from veilgrid.runtime.supervisor.supervisor import Deployment, run_in_process, run_processes
+from veilgrid.runtime.supervisor.wiring import Relays
 
 WAYS = ("relays", "namespaces")
 NOBODY = 65534
@@ -82,7 +82,7 @@ def test_without_the_rights_one_is_told_what_to_do() -> None:
     code = (
         "import os\n"
         "from veilgrid.errors import SetupError\n"
-        "from veilgrid.runtime.namespaces import Namespaces\n"
+        "from veilgrid.bench.network_namespaces import Namespaces\n"
         f"if os.geteuid() == 0: os.setresuid({NOBODY}, {NOBODY}, {NOBODY})\n"
         "try:\n"
         "    with Namespaces(['a', 'b'], 0.0): pass\n"

@@ -4,12 +4,12 @@ from typing import Any
 
 import msgspec
 
-from veilgrid.ledger.export import Archive, check_export
-from veilgrid.ledger.message import Accusation, Anchored, CaughtUp, Confirmed, Diverged
+from veilgrid.ledger.pbft.export import Archive, check_export
+from veilgrid.ledger.pbft.messages import Accusation, Anchored, CaughtUp, Confirmed, Diverged
 from veilgrid.ledger.workload import Load, configuration_of
 from veilgrid.machine import NodeId
-from veilgrid.runtime.local import Deployment, ProcessSpec
-from veilgrid.runtime.signing import load_signer
+from veilgrid.runtime.audit_log import load_signer
+from veilgrid.runtime.supervisor.supervisor import Deployment, ProcessSpec
 
 OUTCOMES = Confirmed | Anchored | CaughtUp | Accusation | Diverged
 VALIDATORS = [NodeId(f"validator-{index}") for index in range(1, 5)]
@@ -19,8 +19,8 @@ COUNT = 300
 
 def specs() -> list[ProcessSpec]:
     common: dict[str, Any] = {
-        "messages": "veilgrid.ledger.message:MESSAGES",
-        "records": "veilgrid.ledger.journalled:RECORDS",
+        "messages": "veilgrid.ledger.pbft.messages:MESSAGES",
+        "records": "veilgrid.ledger.pbft.wal_records:RECORDS",
         "compute_threads": 0,
     }
     return [

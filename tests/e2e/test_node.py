@@ -10,21 +10,22 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from node_machines import Vote
 
+from tests.support.node_machines import Vote
 from veilgrid.errors import RunAborted, SetupError
 from veilgrid.machine import NodeId
-from veilgrid.runtime import _forked, local
-from veilgrid.runtime.local import (
+from veilgrid.runtime.audit_log import read_audit
+from veilgrid.runtime.supervisor import fork_server
+from veilgrid.runtime.supervisor import supervisor as local
+from veilgrid.runtime.supervisor.supervisor import (
     Deployment,
     ProcessSpec,
     run_in_process,
     run_processes,
 )
-from veilgrid.runtime.signing import read_audit
 
-MACHINES = Path(__file__).parents[1] / "runtime"
-MESSAGES = "node_machines:MESSAGES"
+MACHINES = Path(__file__).parents[2]
+MESSAGES = "tests.support.node_machines:MESSAGES"
 SUM_OF_20 = 210
 
 
@@ -35,7 +36,7 @@ class Stray(msgspec.Struct, frozen=True, tag=True):
 def spec(node: str, factory: str, arguments: object = None, **more: object) -> ProcessSpec:
     return ProcessSpec(
         node=NodeId(node),
-        factory=f"node_machines:{factory}",
+        factory=f"tests.support.node_machines:{factory}",
         messages=MESSAGES,
         arguments=arguments,
         **more,  # type: ignore[arg-type]
@@ -50,7 +51,7 @@ def agreeing(count: int, rounds: int, length: int = 0) -> list[ProcessSpec]:
 def counting(count: int, **more: object) -> list[ProcessSpec]:
     asking = {"answerer": "counter", "count": count, "length": 0}
     return [
-        spec("counter", "counter", records="node_machines:RECORDS", **more),
+        spec("counter", "counter", records="tests.support.node_machines:RECORDS", **more),
         spec("client", "client", asking),
     ]
 
@@ -191,7 +192,7 @@ def test_processes_are_the_supervisors_own_whoever_loads_their_libraries(
         pids = [deployment.pid(NodeId(f"p{index}")) for index in range(3)]
         parents = {int(Path(f"/proc/{pid}/stat").read_text().split()[3]) for pid in pids}
         assert parents == {os.getpid()}
-        for template in _forked._kept.values():
+        for template in fork_server._kept.values():
             os.kill(template._process.pid, signal.SIGKILL)
         deployment.kill(NodeId("p0"))
         deployment.restart(NodeId("p0"))
@@ -202,10 +203,9 @@ def test_processes_end_when_their_supervisor_dies(tmp_path: Path) -> None:
     """Nobody should find parties of last week's run on his machine."""
     code = f"""
 import sys, time
-sys.path.insert(0, {str(Path(__file__).parent)!r})
 sys.path.insert(0, {str(MACHINES)!r})
-from test_node import agreeing, MACHINES
-from veilgrid.runtime.local import Deployment
+from tests.e2e.test_node import agreeing, MACHINES
+from veilgrid.runtime.supervisor.supervisor import Deployment
 from pathlib import Path
 deployment = Deployment(agreeing(2, 10**9), folder=Path({str(tmp_path)!r}), import_paths=[MACHINES])
 deployment.start()

@@ -6,19 +6,19 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from node_machines import SHARING, Sharing
 
-from veilgrid.certificate import Authority
+from tests.support.node_machines import SHARING, Sharing
 from veilgrid.errors import RunAborted
 from veilgrid.machine import Decide, NodeId, Persist, Received, Send, TimerFired
-from veilgrid.runtime.local import Deployment, ProcessSpec, run_in_process
-from veilgrid.runtime.signing import AuditLog
+from veilgrid.pki import Authority
+from veilgrid.runtime.audit_log import AuditLog
+from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.simulator import canary_forms
+from veilgrid.runtime.supervisor.supervisor import Deployment, ProcessSpec, run_in_process
 from veilgrid.runtime.transport import Endpoint, Peer
-from veilgrid.runtime.wire import Codec
 from veilgrid.secret import Secret, SystemRandomness
 
-MACHINES = Path(__file__).parents[1] / "runtime"
+MACHINES = Path(__file__).parents[2]
 READINGS = [771_234_567_891, 772_345_678_912, 773_456_789_123]
 NODES = [NodeId(f"p{index}") for index in range(3)]
 FORMS = [form for reading in READINGS for form in canary_forms(reading)]
@@ -112,9 +112,9 @@ def sharing_specs(factory: str = "sharing", **more: Any) -> list[ProcessSpec]:
     return [
         ProcessSpec(
             node=node,
-            factory=f"node_machines:{factory}",
-            messages="node_machines:SHARING",
-            records="node_machines:Kept",
+            factory=f"tests.support.node_machines:{factory}",
+            messages="tests.support.node_machines:SHARING",
+            records="tests.support.node_machines:Kept",
             arguments={"reading": reading},
             **more,
         )
@@ -177,8 +177,8 @@ def test_an_error_that_quotes_its_input_is_printed_without_it() -> None:
 def test_wrong_arguments_are_refused_without_repeating_them() -> None:
     spec = ProcessSpec(
         node=NODES[0],
-        factory="node_machines:sharing",
-        messages="node_machines:SHARING",
+        factory="tests.support.node_machines:sharing",
+        messages="tests.support.node_machines:SHARING",
         arguments={"reading": str(READINGS[0])},
     )
     with pytest.raises(Exception, match="are not") as caught:

@@ -15,15 +15,15 @@ from typing import Any
 
 import msgspec
 import pytest
-from node_machines import MESSAGES, Ping, Vote
 
-from veilgrid.certificate import Authority, Credentials
+from tests.support.node_machines import MESSAGES, Ping, Vote
 from veilgrid.errors import FrameTooLarge, HandshakeFailed, OtherRun, SetupError, Unreachable
 from veilgrid.machine import NodeId
-from veilgrid.runtime import wire
-from veilgrid.runtime._link import LinkLimits, Run
+from veilgrid.pki import Authority, Credentials
+from veilgrid.runtime import codec
+from veilgrid.runtime.codec import Codec, pack_header
+from veilgrid.runtime.link import LinkLimits, Run
 from veilgrid.runtime.transport import Endpoint, Peer
-from veilgrid.runtime.wire import Codec, pack_header
 
 A, B, C = NodeId("a"), NodeId("b"), NodeId("c")
 AUTHORITY = Authority.create()
@@ -378,12 +378,12 @@ async def raw(credentials: Credentials, port: int) -> tuple[Any, Any]:
 
 def hello(incarnation: bytes, peer_incarnation: bytes = bytes(16), delivered: int = 0) -> bytes:
     body = msgspec.msgpack.encode((incarnation, peer_incarnation, delivered))
-    return pack_header(wire.HELLO, len(body)) + body
+    return pack_header(codec.HELLO, len(body)) + body
 
 
 def data(sequence: int, message: Any, acknowledged: int = 0) -> bytes:
     body = CODEC.encode(message)
-    return pack_header(wire.DATA, len(body), sequence, acknowledged) + body
+    return pack_header(codec.DATA, len(body), sequence, acknowledged) + body
 
 
 @pytest.mark.parametrize(
@@ -394,10 +394,10 @@ def data(sequence: int, message: Any, acknowledged: int = 0) -> bytes:
         ("a gap in the sequence", hello(b"i" * 16) + data(2, Vote(1, 1))),
         ("acknowledging the future", hello(b"i" * 16) + data(1, Vote(1, 1), 7)),
         ("an unknown kind", hello(b"i" * 16) + b"\x00\x00\x00\x12\x01\x09" + bytes(16)),
-        ("a body that is no message", hello(b"i" * 16) + pack_header(wire.DATA, 1, 1) + b"\xc1"),
+        ("a body that is no message", hello(b"i" * 16) + pack_header(codec.DATA, 1, 1) + b"\xc1"),
         ("no hello at all", b"GET / HTTP/1.1\r\n\r\n" + bytes(100)),
-        ("a huge hello is announced", pack_header(wire.HELLO, 10_000)),
-        ("a huge hello", pack_header(wire.HELLO, 10_000) + bytes(10_000)),
+        ("a huge hello is announced", pack_header(codec.HELLO, 10_000)),
+        ("a huge hello", pack_header(codec.HELLO, 10_000) + bytes(10_000)),
     ],
 )
 def test_a_peer_that_breaks_the_rules_is_cut_and_the_machine_hears_nothing(

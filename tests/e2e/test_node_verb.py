@@ -15,14 +15,10 @@ from typing import Any
 
 import pytest
 
-from free_ports import free_ports
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "simulation"))
-
-from small_day import LIGHT, small_day, small_scenario
-
+from tests.support.free_ports import free_ports
+from tests.support.small_day import LIGHT, small_day, small_scenario
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.coordination.reference import central
+from veilgrid.coordination.baselines import central
 from veilgrid.deploy.cometbft.engine import HOW, find_engine
 from veilgrid.grid.lindistflow import Limits
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from veilgrid.grid.folders import open_scenario, save_scenario
+from veilgrid.scenario.folders import open_scenario, save_scenario
 
 SCRIPT = Path(sys.executable).parent / "veilgrid"
 TIMEOUT_S = 300.0

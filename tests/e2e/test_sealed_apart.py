@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from sealed.sealed_days import small
+from tests.support.sealed_days import small
+from veilgrid.coordination.baselines import central
 from veilgrid.coordination.outcome import Interrupted, Progress
-from veilgrid.coordination.reference import central
-from veilgrid.deploy.sealed_processes import ByProcesses
-from veilgrid.grid.folders import save_scenario
+from veilgrid.deploy.local.sealed import ByProcesses
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.export import check_export
-from veilgrid.plan.day import plan_day
+from veilgrid.ledger.pbft.export import check_export
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.scenario.folders import save_scenario
 
 SCENARIO = small(4, low=0.97)
 SCRIPT = Path(sys.executable).parent / "veilgrid"

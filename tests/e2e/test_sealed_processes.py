@@ -5,20 +5,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from sealed.sealed_days import small
-from veilgrid.coordination.public_day import SETTINGS, PublicDay
-from veilgrid.deploy.sealed_processes import Crew, sealed_specs
-from veilgrid.deploy.sealed_watched import Gathered, Told
+from tests.support.sealed_days import small
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
+from veilgrid.deploy.local.progress import Gathered, Told
+from veilgrid.deploy.local.sealed import Crew, sealed_specs
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
-from veilgrid.runtime.local import Deployment
-from veilgrid.sealed.day import SITES
-from veilgrid.sealed.message import Collected, DayEnded, Stopped
-from veilgrid.sealed.sites_kept import SiteOutcome
+from veilgrid.runtime.supervisor.supervisor import Deployment
+from veilgrid.sealed.messages import Collected, DayEnded, Stopped
+from veilgrid.sealed.scheme import SITES
+from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.secret import SystemRandomness
 
-HERE = Path(__file__).parent
+ROOT = Path(__file__).parents[2]
 VICTIM = NodeId("party-2")
 
 
@@ -32,7 +32,7 @@ def deployed(day: Day, factory: str = "", **more: Any) -> Deployment:
     specs = sealed_specs(day, public, crew)
     if factory:
         specs = [replace(s, factory=factory) if s.node == VICTIM else s for s in specs]
-    return Deployment(specs, import_paths=[HERE])
+    return Deployment(specs, import_paths=[ROOT])
 
 
 def is_over(deployment: Deployment) -> bool:
@@ -74,7 +74,9 @@ def test_a_day_goes_on_after_a_party_and_the_sites_were_killed_at_once() -> None
 
 
 def test_a_party_that_signs_a_wrong_share_is_named() -> None:
-    with deployed(DAY, "sealed_liar:build_liar", patience_ns=4_000_000_000) as deployment:
+    with deployed(
+        DAY, "tests.support.sealed_liar:build_liar", patience_ns=4_000_000_000
+    ) as deployment:
         deployment.start()
         found = ended(deployment)
     assert isinstance(found, Stopped)

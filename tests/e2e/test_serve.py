@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from veilgrid.cli import cli
-from veilgrid.deploy.status import Board, StatusServer
+from veilgrid.deploy.node.health import Board, StatusServer
 
 SERVE = [sys.executable, "-m", "veilgrid", "serve"]
 

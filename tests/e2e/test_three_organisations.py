@@ -19,13 +19,10 @@ from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "simulation"))
-
-from small_day import small_scenario
-
+from tests.support.small_day import small_scenario
+from veilgrid.bench.network_namespaces import Namespaces
 from veilgrid.errors import SetupError
 from veilgrid.machine import NodeId
-from veilgrid.runtime.namespaces import Namespaces
 
 pytestmark = pytest.mark.slow
 COMMAND = [sys.executable, "-m", "veilgrid"]

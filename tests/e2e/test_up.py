@@ -13,20 +13,17 @@ from pathlib import Path
 import httpx
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "simulation"))
-
-from small_day import small_day
-
-from sealed.sealed_days import small
-from veilgrid.cli._up_shown import dashboard
-from veilgrid.coordination.reference import central
-from veilgrid.deploy.masked_processes import Size, deployed
+from tests.support.sealed_days import small
+from tests.support.small_day import small_day
+from veilgrid.cli.deploy._up_progress import dashboard
+from veilgrid.coordination.baselines import central
+from veilgrid.deploy.local.masked import Size, deployed
 from veilgrid.grid.day import Day
-from veilgrid.grid.folders import open_scenario, save_scenario
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day_client import Patience
+from veilgrid.ledger.day.client import Patience
 from veilgrid.machine import NodeId
-from veilgrid.masked.message import DayResult
+from veilgrid.masked.messages import DayResult
+from veilgrid.scenario.folders import open_scenario, save_scenario
 
 QUICK = Patience(worker_ns=1_000_000_000, again_ns=500_000_000, view_ns=1_500_000_000)
 

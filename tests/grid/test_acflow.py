@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from strategies import networks
-from veilgrid.grid.acflow import ac_flow, electrical_check
+from tests.support.strategies import networks
+from veilgrid.grid.ac_power_flow import ac_flow, electrical_check
 from veilgrid.grid.lindistflow import flows
 from veilgrid.grid.network import Network
 
@@ -156,7 +156,7 @@ def test_small_demands_agree_with_lindistflow(network: Network, seed: int) -> No
 
 
 def _feeder(**limits) -> Network:
-    from test_network import _network
+    from tests.grid.test_network import _network
 
     return dataclasses.replace(_network(("a", "b"), ("b", "c")), **limits)
 

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from strategies import networks
-from veilgrid.grid.acflow import ac_flow
-from veilgrid.grid.correction import corrected, margin_pu, rating_share, with_whole_ratings
+from tests.support.strategies import networks
+from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.lindistflow import Limits, flows
+from veilgrid.grid.loss_margins import corrected, margin_pu, rating_share, with_whole_ratings
 from veilgrid.grid.network import Branch, Bus, BusId, Network
 
 seeds = st.integers(0, 2**32 - 1)

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from strategies import DRAWERS, devices, horizons
-from veilgrid.grid.device import (
+from tests.support.strategies import DRAWERS, devices, horizons
+from veilgrid.grid.devices import (
     DEVICE_KINDS,
     Battery,
     ElectricVehicleCharger,

@@ -6,7 +6,7 @@ import numpy as np
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strategies import networks
+from tests.support.strategies import networks
 from veilgrid.grid.lindistflow import Correction, Limits, charging_injection, flows
 from veilgrid.grid.network import Branch, Bus, BusId, Network
 

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from hypothesis import given
 
-from strategies import networks
+from tests.support.strategies import networks
 from veilgrid.errors import InvariantError
 from veilgrid.grid.network import Branch, Bus, BusId, Network
 

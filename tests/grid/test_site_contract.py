@@ -8,15 +8,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scipy.optimize import Bounds, LinearConstraint, milp
 
-from strategies import scenarios
+from tests.support.strategies import scenarios
 from veilgrid.errors import ScenarioError
 from veilgrid.grid.contract import Contract
-from veilgrid.grid.device import Battery, Photovoltaic
-from veilgrid.grid.folders import open_scenario
+from veilgrid.grid.devices import Battery, Photovoltaic
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Branch, Bus, BusId, Network
-from veilgrid.grid.scenario import Scenario
-from veilgrid.plan.day import plan_day
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 MONEY = st.integers(0, 400).map(float)
 

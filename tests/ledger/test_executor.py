@@ -6,11 +6,18 @@ from typing import Any
 
 import msgspec
 
-from veilgrid.ledger.executor import ENGINE, Executor
-from veilgrid.ledger.export import check_export, exported
-from veilgrid.ledger.journalled import Ordered
-from veilgrid.ledger.message import Batch, Checkpoint, Configuration, Member, Notary, signed_request
-from veilgrid.ledger.service import CHECKPOINT_OPERATION
+from veilgrid.ledger.pbft.executor import ENGINE, Executor
+from veilgrid.ledger.pbft.export import check_export, exported
+from veilgrid.ledger.pbft.messages import (
+    Batch,
+    Checkpoint,
+    Configuration,
+    Member,
+    Notary,
+    signed_request,
+)
+from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION
+from veilgrid.ledger.pbft.wal_records import Ordered
 from veilgrid.ledger.workload import tally_of
 from veilgrid.machine import NodeId, Persist, Received, Send
 from veilgrid.secret import Secret

@@ -9,11 +9,10 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from ledger_world import GENESIS, REPLICAS, SIGNERS, cheap_verify
 
-from veilgrid.ledger.application import DayApplication
-from veilgrid.ledger.message import Accusation, Notary, encode
-from veilgrid.ledger.operation import (
+from tests.support.ledger_world import GENESIS, REPLICAS, SIGNERS, cheap_verify
+from veilgrid.ledger.day.application import DayApplication
+from veilgrid.ledger.day.operations import (
     Absent,
     Admit,
     Announce,
@@ -41,8 +40,9 @@ from veilgrid.ledger.operation import (
     seal_of,
     subject_of,
 )
-from veilgrid.ledger.service import Context
-from veilgrid.ledger.state import SCORE_MAX, LedgerState, Roles
+from veilgrid.ledger.day.state import SCORE_MAX, LedgerState, Roles
+from veilgrid.ledger.pbft.messages import Accusation, Notary, encode
+from veilgrid.ledger.pbft.service import Context
 
 DAY = "2026-06-01"
 VALIDATORS = tuple(map(str, REPLICAS))

@@ -7,21 +7,21 @@ from typing import Any
 import msgspec
 import pytest
 from click.testing import CliRunner
-from ledger_world import FAST, REPLICAS, Register, real_signer
 
+from tests.support.ledger_world import FAST, REPLICAS, Register, real_signer
 from veilgrid.cli import cli
 from veilgrid.errors import InputError
-from veilgrid.ledger.client import Client
-from veilgrid.ledger.export import (
+from veilgrid.ledger.pbft.client import Client
+from veilgrid.ledger.pbft.export import (
     Archive,
     check_export,
     consistency_proof,
     exported,
     inclusion_proof,
 )
-from veilgrid.ledger.message import MESSAGES, Configuration, Member
-from veilgrid.ledger.replica import Replica
-from veilgrid.ledger.service import CHECKPOINT_OPERATION, Record
+from veilgrid.ledger.pbft.messages import MESSAGES, Configuration, Member
+from veilgrid.ledger.pbft.replica import Replica
+from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, Record
 from veilgrid.machine import NodeId
 from veilgrid.runtime.simulator import CALM, World
 

@@ -8,8 +8,9 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from ledger_cast import NOTARY, honest, signed
-from ledger_world import (
+
+from tests.support.ledger_cast import NOTARY, honest, signed
+from tests.support.ledger_world import (
     CLIENTS,
     FAST,
     GENESIS,
@@ -25,10 +26,8 @@ from ledger_world import (
     members,
     real_signer,
 )
-
-from veilgrid.ledger.client import Client, Submit
-from veilgrid.ledger.journalled import RECORDS
-from veilgrid.ledger.message import (
+from veilgrid.ledger.pbft.client import Client, Submit
+from veilgrid.ledger.pbft.messages import (
     MESSAGES,
     NOTHING_DIGEST,
     OPERATION_COUNT_MAX,
@@ -57,9 +56,10 @@ from veilgrid.ledger.message import (
     lineage_end,
     signed_request,
 )
-from veilgrid.ledger.replica import Replica
-from veilgrid.ledger.service import CHECKPOINT_OPERATION, Change, configure_operation
-from veilgrid.ledger.view_change import selected
+from veilgrid.ledger.pbft.replica import Replica
+from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, Change, configure_operation
+from veilgrid.ledger.pbft.view_change import selected
+from veilgrid.ledger.pbft.wal_records import RECORDS
 from veilgrid.machine import START, Decide, NodeId, Persist, Received, Send, TimerFired
 from veilgrid.runtime.simulator import CALM, World, tampered
 

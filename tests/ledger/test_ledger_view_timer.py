@@ -3,10 +3,10 @@
 from typing import Any
 
 import pytest
-from ledger_cast import honest, signed
-from ledger_world import CLIENTS, FAST, GENESIS, REPLICAS, SIGNERS, cheap_verify
 
-from veilgrid.ledger.message import (
+from tests.support.ledger_cast import honest, signed
+from tests.support.ledger_world import CLIENTS, FAST, GENESIS, REPLICAS, SIGNERS, cheap_verify
+from veilgrid.ledger.pbft.messages import (
     Batch,
     Commit,
     NewView,
@@ -18,7 +18,7 @@ from veilgrid.ledger.message import (
     batch_digest,
     signed_request,
 )
-from veilgrid.ledger.replica import Replica
+from veilgrid.ledger.pbft.replica import Replica
 from veilgrid.machine import START, Effect, NodeId, Received, Send, SetTimer, TimerFired
 
 R0, R1, R2, R3 = REPLICAS

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from veilgrid.ledger.merkle import (
+from veilgrid.ledger.pbft.merkle import (
     EMPTY_ROOT,
     MerkleTree,
     consistency_holds,

@@ -6,9 +6,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scipy import linalg
 
-from veilgrid.masked._active import CHANGED_MAX, ActiveSystem
-from veilgrid.masked.dense import DenseSolver
-from veilgrid.masked.mask import MaskedProblem
+from veilgrid.masked.masking._active_set import CHANGED_MAX, ActiveSystem
+from veilgrid.masked.masking.dense_solver import DenseSolver
+from veilgrid.masked.masking.transform import MaskedProblem
 
 
 def drawn_system(seed: int):
@@ -75,7 +75,7 @@ def test_a_problem_without_a_factor_is_solved_by_the_interior_point(
     def no_pivot(*_: object) -> None:
         raise linalg.LinAlgError
 
-    monkeypatch.setattr("veilgrid.masked.dense.ActiveSystem", no_pivot)
+    monkeypatch.setattr("veilgrid.masked.masking.dense_solver.ActiveSystem", no_pivot)
     solver = DenseSolver(problem)
     solver.begin(np.array([0, 1]))
     found = solver.solve(problem.linear)

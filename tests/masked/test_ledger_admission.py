@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from veilgrid.ledger.day_client import AGAIN, LedgerAgreement
-from veilgrid.ledger.day_message import Challenge, Shown
-from veilgrid.ledger.evidence import Attested, AttestingValidator, Judgement
-from veilgrid.ledger.operation import Admit
-from veilgrid.ledger.state import LedgerState
+from veilgrid.ledger.day.attestation import Attested, AttestingValidator, Judgement
+from veilgrid.ledger.day.client import AGAIN, LedgerAgreement
+from veilgrid.ledger.day.messages import Challenge, Shown
+from veilgrid.ledger.day.operations import Admit
+from veilgrid.ledger.day.state import LedgerState
 from veilgrid.machine import Effect, Event, NodeId, Received, Send, TimerFired
 
 NONCE = bytes(range(32))

@@ -8,15 +8,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scipy import optimize, sparse
 
-from veilgrid.masked.dense import (
+from veilgrid.masked.masking.dense_solver import (
     DenseSolution,
     DenseSolver,
     certificate,
     is_acceptable,
     quantised,
 )
-from veilgrid.masked.leak import is_redundant, opposite_pairs, slacks
-from veilgrid.masked.mask import (
+from veilgrid.masked.masking.transform import (
     CONDITION,
     EVERY_OPTION,
     MaskOptions,
@@ -27,6 +26,7 @@ from veilgrid.masked.mask import (
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import SolveSettings, solve
 from veilgrid.secret import SeededRandomness
+from veilgrid.study.leakage.unmasking import is_redundant, opposite_pairs, slacks
 
 OPTIONS = {
     "plain": MaskOptions(),

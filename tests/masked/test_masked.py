@@ -10,25 +10,21 @@ import numpy as np
 import pytest
 from scipy import sparse
 
-from veilgrid.coordination.certify import certify, turnover
-from veilgrid.coordination.exchange import ExchangeSettings, Metric
+from veilgrid.coordination.baselines import central
+from veilgrid.coordination.coordinator import ExchangeSettings, Metric
 from veilgrid.coordination.loop import without
 from veilgrid.coordination.network_step import INNER_MAX
+from veilgrid.coordination.optimality_gap import certify, turnover
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
-from veilgrid.coordination.reference import central
 from veilgrid.errors import RunAborted
-from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.scenario import Scenario
-from veilgrid.masked.day import Watched, plan_masked
-from veilgrid.masked.dense import DenseSolution, DenseSolver, quantised
-from veilgrid.masked.deployment import MaskedCast
+from veilgrid.masked.assembly import MaskedCast
 from veilgrid.masked.in_memory import MaskedSettings
-from veilgrid.masked.leak import slacks
-from veilgrid.masked.mask import EVERY_OPTION
-from veilgrid.masked.mask_site import site_form
-from veilgrid.masked.message import ProblemData, Solved
-from veilgrid.masked.open_ledger import LedgerRun, plan_refusal, signed_plan
+from veilgrid.masked.masking.dense_solver import DenseSolution, DenseSolver, quantised
+from veilgrid.masked.masking.site_problem import site_form
+from veilgrid.masked.masking.transform import EVERY_OPTION
+from veilgrid.masked.messages import ProblemData, Solved
+from veilgrid.masked.scheme import Watched, plan_masked
 from veilgrid.masked.task import (
     CLAIM_DOMAIN,
     Council,
@@ -44,13 +40,17 @@ from veilgrid.masked.task import (
     with_linear,
 )
 from veilgrid.masked.validator import GAP_ACCEPTED, judge_kernel, recomputed_rent
+from veilgrid.masked.variants.plain_ledger import LedgerRun, plan_refusal, signed_plan
 from veilgrid.masked.worker import problem_of
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import SolveSettings, solve
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
-from veilgrid.study.simulated_cast import cast_of
-from veilgrid.study.simulated_faults import Liar
+from veilgrid.study.leakage.unmasking import slacks
+from veilgrid.study.simulation.adversaries import cast_of
+from veilgrid.study.simulation.faults import Liar
 
 YINGKOU = Path(__file__).parents[3] / "shared" / "scenarios"
 SIX = open_scenario("six-bus")

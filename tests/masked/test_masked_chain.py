@@ -7,18 +7,17 @@ import msgspec
 import numpy as np
 import pytest
 
-from masked.test_masked import LIAR, SIX, six_bus, watched_run, without_choice
-from masked.test_masked import SHORT as FEW
-from masked.test_masked_neighbour import SHORT
-from veilgrid.coordination.exchange import Metric
+from tests.masked.test_masked import LIAR, SIX, six_bus, watched_run, without_choice
+from tests.masked.test_masked import SHORT as FEW
+from tests.masked.test_masked_neighbour import SHORT
+from veilgrid.coordination.baselines import central
+from veilgrid.coordination.coordinator import Metric
 from veilgrid.coordination.outcome import Progress, RunStatus
-from veilgrid.coordination.reference import central
 from veilgrid.coordination.site_step import SiteAnswer
 from veilgrid.errors import RunAborted
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day_client import client_of
-from veilgrid.ledger.export import ExportFile, check_export
-from veilgrid.ledger.operation import (
+from veilgrid.ledger.day.client import client_of
+from veilgrid.ledger.day.operations import (
     Absent,
     Approve,
     Operation,
@@ -30,14 +29,15 @@ from veilgrid.ledger.operation import (
     Solve,
     Verdict,
 )
-from veilgrid.ledger.service import SYSTEM, Record
-from veilgrid.masked._published_pool import Misconduct
-from veilgrid.masked.day import plan_masked
-from veilgrid.masked.message import AgreedPayments
-from veilgrid.masked.open_ledger import LedgerRun, RecordedSites, plain_chain
-from veilgrid.masked.published import plan_masked_published
+from veilgrid.ledger.pbft.export import ExportFile, check_export
+from veilgrid.ledger.pbft.service import SYSTEM, Record
+from veilgrid.masked.messages import AgreedPayments
+from veilgrid.masked.scheme import plan_masked
 from veilgrid.masked.task import Council
-from veilgrid.plan.day import plan_day
+from veilgrid.masked.variants._worker_pool import Misconduct
+from veilgrid.masked.variants.masked_consensus import plan_masked_published
+from veilgrid.masked.variants.plain_ledger import LedgerRun, RecordedSites, plain_chain
+from veilgrid.plan.pipeline import plan_day
 from veilgrid.secret import SeededRandomness
 
 

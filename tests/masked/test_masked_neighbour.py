@@ -8,32 +8,33 @@ import numpy as np
 import pytest
 from scipy import sparse
 
-from masked.test_masked import LIAR, SIX, gap_to_central, liars, plain_answers, yingkou
-from veilgrid.coordination import _neighbour_site, site_step
-from veilgrid.coordination._neighbour_local import Targets
-from veilgrid.coordination.exchange import Balance, ExchangeState, Metric
+from tests.masked.test_masked import LIAR, SIX, gap_to_central, liars, plain_answers, yingkou
+from veilgrid.coordination import site_step
+from veilgrid.coordination.coordinator import Balance, ExchangeState, Metric
 from veilgrid.coordination.loop import Ask, LocalSites, coordinate, without
-from veilgrid.coordination.neighbour import EdgeSettings, NeighbourSettings, plan_neighbour
+from veilgrid.coordination.neighbour import _site
+from veilgrid.coordination.neighbour.local_problem import Targets
+from veilgrid.coordination.neighbour.scheme import EdgeSettings, NeighbourSettings, plan_neighbour
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.coordination.site_step import SiteAnswer
 from veilgrid.errors import InputError, RunAborted
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.export import check_export
-from veilgrid.masked._published_pool import Misconduct
-from veilgrid.masked.day import Watched, plan_masked
-from veilgrid.masked.dense import DenseSolution
+from veilgrid.ledger.pbft.export import check_export
 from veilgrid.masked.in_memory import MaskedSettings
-from veilgrid.masked.leak import slacks
-from veilgrid.masked.mask import EVERY_OPTION, MaskOptions
-from veilgrid.masked.published import EdgeWatched, plan_masked_published
+from veilgrid.masked.masking.dense_solver import DenseSolution
+from veilgrid.masked.masking.transform import EVERY_OPTION, MaskOptions
+from veilgrid.masked.scheme import Watched, plan_masked
 from veilgrid.masked.task import WorkerSolution
+from veilgrid.masked.variants._worker_pool import Misconduct
+from veilgrid.masked.variants.masked_consensus import EdgeWatched, plan_masked_published
 from veilgrid.plan import schemes
-from veilgrid.plan.day import plan_day
+from veilgrid.plan.pipeline import plan_day
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import RepeatedSolver, SolveSettings, solve
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.simulated_cast import cast_of
-from veilgrid.study.simulated_faults import Liar
+from veilgrid.study.leakage.unmasking import slacks
+from veilgrid.study.simulation.adversaries import cast_of
+from veilgrid.study.simulation.faults import Liar
 
 PLAIN = MaskOptions()
 SHORT = EdgeSettings(iteration_count_max=12, local_tolerance=1e-12)
@@ -125,7 +126,7 @@ def test_the_published_form_has_the_iterates_of_unmasked_neighbours(
     options: MaskOptions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Copies, averages, residuals: were one off, so would be all after it."""
-    monkeypatch.setattr(_neighbour_site, "BACKEND", "clarabel")  # the exacter oracle
+    monkeypatch.setattr(_site, "BACKEND", "clarabel")  # the exacter oracle
     day, limits, outcome, _, _ = published(options)
     plain = plan_neighbour(day, limits, SHORT)
     ours = [(entry.primal, entry.cost) for entry in outcome.coordination.history]

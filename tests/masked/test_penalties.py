@@ -3,19 +3,19 @@
 import pytest
 from msgspec.structs import replace
 
-from veilgrid.coordination.doubles import octets_of
-from veilgrid.grid.folders import open_scenario
-from veilgrid.ledger.day_view import TaskView
+from veilgrid.coordination.public.float_bytes import octets_of
+from veilgrid.ledger.day.view import TaskView
 from veilgrid.machine import Compute, Received
-from veilgrid.masked.edge import EdgeDevice
-from veilgrid.masked.mask import MaskOptions
-from veilgrid.masked.mask_site import site_form
-from veilgrid.masked.message import NEAR, Solved
+from veilgrid.masked.edge_device import EdgeDevice
+from veilgrid.masked.masking.site_problem import site_form
+from veilgrid.masked.masking.transform import MaskOptions
+from veilgrid.masked.messages import NEAR, Solved
 from veilgrid.masked.task import Claim, stiffened
 from veilgrid.masked.worker import ProblemCache
+from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.simulated_day import agreement_for, day_builds
-from veilgrid.study.simulated_faults import Faults
+from veilgrid.study.simulation.day import agreement_for, day_builds
+from veilgrid.study.simulation.faults import Faults
 
 DAY = open_scenario("six-bus").day()
 

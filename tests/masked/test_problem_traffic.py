@@ -2,13 +2,13 @@
 
 import msgspec
 
-from veilgrid.grid.folders import open_scenario
-from veilgrid.ledger.day_client import AGAIN
+from veilgrid.ledger.day.client import AGAIN
 from veilgrid.machine import START, Compute, Computed, Received, Send, TimerFired
-from veilgrid.masked.deployment import agreement_of
-from veilgrid.masked.message import FetchProblem, ProblemData
+from veilgrid.masked.assembly import agreement_of
+from veilgrid.masked.messages import FetchProblem, ProblemData
 from veilgrid.masked.site import EdgeDevices
-from veilgrid.runtime.signing import fresh_signer
+from veilgrid.runtime.audit_log import fresh_signer
+from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import SeededRandomness
 
 

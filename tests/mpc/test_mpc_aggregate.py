@@ -10,9 +10,9 @@ import pytest
 from click.testing import CliRunner
 from scipy import stats
 
-from veilgrid.cli._aggregate import aggregate
-from veilgrid.figures.source_history import RoundHistory
-from veilgrid.figures.trust import Standing
+from veilgrid.analytics.reputation.store import RoundHistory
+from veilgrid.analytics.reputation.weights import Standing
+from veilgrid.cli.analytics.aggregate import aggregate
 
 ROWS = """source,value,tier,lower,upper
 a,1.5,household,0,10

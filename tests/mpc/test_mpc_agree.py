@@ -4,15 +4,15 @@ from typing import Any
 
 import numpy as np
 import pytest
-from mpc_committee import names_of, parties_of, run
-from test_mpc_party import Liar
 
+from tests.mpc.test_mpc_party import Liar
+from tests.support.mpc_committee import names_of, parties_of, run
 from veilgrid.machine import Machine, NodeId
-from veilgrid.mpc._round import Round, together
-from veilgrid.mpc.field import BINARY_FIELD, PRIME_FIELD
-from veilgrid.mpc.message import Aborted, Finished
-from veilgrid.mpc.party import Party
-from veilgrid.mpc.verify import _OPENED, _width
+from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME_FIELD
+from veilgrid.mpc.messages import Aborted, Finished
+from veilgrid.mpc.multiplication_check import _OPENED, _width
+from veilgrid.mpc.party.party import Party
+from veilgrid.mpc.rounds import Round, together
 
 SQUARES = [25, 9]
 FOUND = [[5, -3], [0, 1], SQUARES, [625, 81]]

@@ -4,13 +4,13 @@ from functools import partial
 from typing import Any
 
 import pytest
-from mpc_committee import Bending, names_of, on_shares, parties_of, run
 
-from veilgrid.mpc import Aborted, Engine, Program, Shares, Steps, circuit
-from veilgrid.mpc._among import are_among
-from veilgrid.mpc.bounded import not_negative
-from veilgrid.mpc.circuit import lost_max, signs_of_parts
-from veilgrid.mpc.field import PRIME, PRIME_FIELD, Words
+from tests.support.mpc_committee import Bending, names_of, on_shares, parties_of, run
+from veilgrid.mpc import Aborted, Engine, Program, Shares, Steps, boolean
+from veilgrid.mpc._membership import are_among
+from veilgrid.mpc.boolean import lost_max, signs_of_parts
+from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, Words
+from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.mpc.prss import Stream
 
 BOUND = 2**20 - 1
@@ -19,7 +19,7 @@ computed = partial(on_shares, bound=BOUND)
 
 @pytest.fixture(autouse=True)
 def short_way_for_any_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(circuit, "SUMMANDS_MIN", 0)
+    monkeypatch.setattr(boolean, "SUMMANDS_MIN", 0)
 
 
 def signs_and_gates(mpc: Engine, x: Shares) -> Steps[tuple[list[bool], int]]:

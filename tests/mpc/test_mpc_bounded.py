@@ -6,16 +6,22 @@ from typing import Any
 
 import numpy as np
 import pytest
-from mpc_committee import parties_of, run
 
-from veilgrid.mpc import Engine, Finished, Steps, circuit
-from veilgrid.mpc.bounded import DRAWS, GROUP_MAX, BoundedVector, not_negative, out_of_range
-from veilgrid.mpc.field import PRIME, PRIME_FIELD, encode
+from tests.support.mpc_committee import parties_of, run
+from veilgrid.mpc import Engine, Finished, Steps, boolean
+from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, encode
+from veilgrid.mpc.inputs.range_proofs import (
+    DRAWS,
+    GROUP_MAX,
+    BoundedVector,
+    not_negative,
+    out_of_range,
+)
 
 
 @pytest.fixture(autouse=True, params=[0, 2**60], ids=["low places first", "all places"])
 def either_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(circuit, "SUMMANDS_MIN", request.param)
+    monkeypatch.setattr(boolean, "SUMMANDS_MIN", request.param)
 
 
 def vector(rng: random.Random, count: int) -> list[int]:

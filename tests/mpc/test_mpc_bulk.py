@@ -7,16 +7,16 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from mpc_committee import TestSigner, parties_of, run
 from nacl.public import PrivateKey
 
+from tests.support.mpc_committee import TestSigner, parties_of, run
 from veilgrid.errors import InputError
 from veilgrid.machine import NodeId
-from veilgrid.mpc import client
-from veilgrid.mpc.bulk import BulkBatch, BulkMailbox, bulk_intake, plain_batch
-from veilgrid.mpc.layout import Equal, Layout, Number, OneHot, Scaled, Spike
-from veilgrid.mpc.message import Aborted, Finished, Submission
-from veilgrid.mpc.plain import Plain
+from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.inputs import client
+from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, bulk_intake, plain_batch
+from veilgrid.mpc.inputs.layout import Equal, Layout, Number, OneHot, Scaled, Spike
+from veilgrid.mpc.messages import Aborted, Finished, Submission
 from veilgrid.secret import Secret, SeededRandomness
 
 SESSION = b"bulk"
@@ -238,7 +238,7 @@ def test_a_seed_that_no_honest_party_can_read_is_found_whoever_says_so_too(
 
     Then the input has no shares, and nothing that it goes into could be computed again.
     """
-    from test_mpc_party import Liar
+    from tests.mpc.test_mpc_party import Liar
 
     layout = histogram()
     inputs = inputs_of(layout, np.clip(VALUES, 2, 20))
@@ -292,7 +292,7 @@ def test_small_batches_open_nothing() -> None:
 
 
 def test_a_party_that_bends_a_share_is_named_and_no_client_is() -> None:
-    from test_mpc_party import Denying, Liar
+    from tests.mpc.test_mpc_party import Denying, Liar
 
     layout = histogram()
     inputs = inputs_of(layout, np.clip(VALUES, 2, 20))

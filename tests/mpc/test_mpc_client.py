@@ -5,15 +5,16 @@ from typing import Any
 import msgspec
 import numpy as np
 import pytest
-from mpc_committee import TestSigner, names_of, parties_of, run
 from nacl.public import PrivateKey
 
+from tests.support.mpc_committee import TestSigner, names_of, parties_of, run
 from veilgrid.machine import START, Effect, Event, NodeId, Send, TimerFired
-from veilgrid.mpc import client, message
-from veilgrid.mpc.bulk import BulkMailbox, bulk_intake
-from veilgrid.mpc.field import PRIME_FIELD, decode, words_of
-from veilgrid.mpc.layout import Layout, Number
-from veilgrid.mpc.message import Finished
+from veilgrid.mpc import messages
+from veilgrid.mpc.field.fields import PRIME_FIELD, decode, words_of
+from veilgrid.mpc.inputs import client
+from veilgrid.mpc.inputs.batch import BulkMailbox, bulk_intake
+from veilgrid.mpc.inputs.layout import Layout, Number
+from veilgrid.mpc.messages import Finished
 from veilgrid.mpc.prss import client_words
 from veilgrid.runtime.simulator import NoSecretOnWire, World
 from veilgrid.secret import Secret, SeededRandomness
@@ -39,7 +40,7 @@ class Round:
     def bits(self, value: int) -> list[int]:
         return self.layout.encode({"value": [value]})[0].tolist()
 
-    def submission(self, name: str, bits: list[int], seed: int = 1) -> message.Submission:
+    def submission(self, name: str, bits: list[int], seed: int = 1) -> messages.Submission:
         return client.submit(
             SESSION,
             name,
@@ -50,13 +51,13 @@ class Round:
             randomness=SeededRandomness(seed),
         )
 
-    def signed_again(self, submission: message.Submission, **changes: Any) -> message.Submission:
+    def signed_again(self, submission: messages.Submission, **changes: Any) -> messages.Submission:
         changed = msgspec.structs.replace(submission, signature=b"", **changes)
         payload = msgspec.msgpack.encode(changed)
         signature = self.signers[submission.client].sign(client.DOMAIN, payload)
         return msgspec.structs.replace(changed, signature=signature)
 
-    def accept(self, submission: message.Submission, parties: Any = None) -> list[str]:
+    def accept(self, submission: messages.Submission, parties: Any = None) -> list[str]:
         chosen = range(1, self.n + 1) if parties is None else parties
         return [self.mailboxes[i - 1].accept(submission) for i in chosen]
 
@@ -143,7 +144,7 @@ def test_unreadable_share_is_shown_by_another_member_of_its_set() -> None:
 
 def test_party_that_changes_its_share_of_an_input_is_named() -> None:
     """A party cannot blame a client, nor bend its input."""
-    from test_mpc_party import Denying, Liar
+    from tests.mpc.test_mpc_party import Denying, Liar
 
     sent = Round(3, 1, 3)
     for name in sent.enrolled:
@@ -173,7 +174,7 @@ def test_party_that_changes_its_share_of_an_input_is_named() -> None:
 class Sender:
     """A client: sends its one message to every party."""
 
-    def __init__(self, submission: message.Submission) -> None:
+    def __init__(self, submission: messages.Submission) -> None:
         self.submission = submission
 
     def handle(self, event: Event) -> list[Effect]:
@@ -206,7 +207,7 @@ def test_no_frame_shows_an_input() -> None:
         machines[NodeId(f"send {name}")] = Sender(submission)
     checker = NoSecretOnWire({"input": secret, "product": 3 * secret})
     builds = {name: (lambda _, one=machine: one) for name, machine in machines.items()}
-    world = World(builds, 1, messages=message.Message, checkers=[checker])
+    world = World(builds, 1, messages=messages.Message, checkers=[checker])
     world.run(100_000)
     assert checker.frame_count > 100
     assert all(machines[name].state.engine.product_count for name in names_of(3))
@@ -265,7 +266,7 @@ def test_clients_of_one_process_each_share_their_own_input_behind_their_own_seed
     assert client.submit_each(b"2", []) == []
 
 
-def left_of(submission: message.Submission, seeds: dict[Any, bytes]) -> list[int]:
+def left_of(submission: messages.Submission, seeds: dict[Any, bytes]) -> list[int]:
     """Return what who has some seeds reads of a message."""
     total = PRIME_FIELD.from_words(words_of(submission.correction))
     for members, seed in seeds.items():

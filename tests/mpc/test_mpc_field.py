@@ -12,10 +12,8 @@ from hypothesis import strategies as st
 from mpyc import finfields, thresha
 
 from veilgrid.errors import InputError
-from veilgrid.mpc import _binary, _jit, _prime
-from veilgrid.mpc._bulk import column_sums
-from veilgrid.mpc._points import in_a_row, lagrange, octal_spike, octal_weights, spike, weights
-from veilgrid.mpc.field import (
+from veilgrid.mpc.field import binary, jit, prime
+from veilgrid.mpc.field.fields import (
     BINARY_FIELD,
     BOUND_MAX,
     PRIME,
@@ -29,6 +27,15 @@ from veilgrid.mpc.field import (
     octal_inverse,
     octal_times,
 )
+from veilgrid.mpc.field.lagrange import (
+    in_a_row,
+    lagrange,
+    octal_spike,
+    octal_weights,
+    spike,
+    weights,
+)
+from veilgrid.mpc.inputs._batch_kernels import column_sums
 from veilgrid.mpc.prss import Stream, client_words, derive_keys, keyring_of
 from veilgrid.mpc.shamir import open_shares, share
 from veilgrid.secret import SeededRandomness
@@ -66,13 +73,13 @@ def common_divisor(a: int, b: int) -> int:
 def test_prime_kernels_agree_with_integers(pairs: list[tuple[int, int]]) -> None:
     """A wrong carry would show up as a wrong sum of somebody's money."""
     a, b = PRIME_FIELD.vector(x for x, _ in pairs), PRIME_FIELD.vector(y for _, y in pairs)
-    assert PRIME_FIELD.numbers(_prime.add(a, b)) == [(x + y) % PRIME for x, y in pairs]
-    assert PRIME_FIELD.numbers(_prime.subtract(a, b)) == [(x - y) % PRIME for x, y in pairs]
-    assert PRIME_FIELD.numbers(_prime.multiply(a, b)) == [x * y % PRIME for x, y in pairs]
+    assert PRIME_FIELD.numbers(prime.add(a, b)) == [(x + y) % PRIME for x, y in pairs]
+    assert PRIME_FIELD.numbers(prime.subtract(a, b)) == [(x - y) % PRIME for x, y in pairs]
+    assert PRIME_FIELD.numbers(prime.multiply(a, b)) == [x * y % PRIME for x, y in pairs]
     total = sum(x * y for x, y in pairs) % PRIME
     assert PRIME_FIELD.numbers(PRIME_FIELD.inner(a, b)) == [total]
     out = a.copy()
-    _prime.accumulate(out, PRIME_FIELD.vector([pairs[0][0]]), b)
+    prime.accumulate(out, PRIME_FIELD.vector([pairs[0][0]]), b)
     assert PRIME_FIELD.numbers(out) == [(x + pairs[0][0] * y) % PRIME for x, y in pairs]
 
 
@@ -85,7 +92,7 @@ def test_sums_of_products_of_any_words_are_exact(pairs: list[tuple[int, int]], t
     factors, words = (PRIME_FIELD.vector(side) for side in zip(*pairs * times, strict=True))
     right = [times * sum(x * y for x, y in pairs) % PRIME]
     blocks = words.reshape(-1, 1, 2)
-    for found in (_prime.combine(factors, blocks), column_sums(blocks, 0, 1, factors)):
+    for found in (prime.combine(factors, blocks), column_sums(blocks, 0, 1, factors)):
         assert PRIME_FIELD.numbers(found) == right
         assert int(found[0, 1]) < 2**63
 
@@ -97,7 +104,7 @@ small = st.one_of(st.integers(-3, 3), st.sampled_from([2**30 - 1, 2**30, 1 - 2**
 def test_small_multiples_of_any_words_are_exact(pairs: list[tuple[int, int]], times: int) -> None:
     """Their factors take one word, and signs are complements."""
     factors = encode(x for x, _ in pairs * times)
-    found = _prime.combine(
+    found = prime.combine(
         factors, PRIME_FIELD.vector(y for _, y in pairs * times).reshape(-1, 1, 2)
     )
     assert PRIME_FIELD.numbers(found) == [times * sum(x * y for x, y in pairs) % PRIME]
@@ -138,7 +145,7 @@ def test_binary_product_agrees_with_long_multiplication(a: int, b: int) -> None:
 @given(a=st.integers(0, 2**64 - 1), b=st.integers(0, 2**64 - 1))
 def test_portable_carryless_product_needs_no_special_instruction(a: int, b: int) -> None:
     """Processors without the instruction must compute the same."""
-    low, high = _jit.carryless_portable(np.uint64(a), np.uint64(b))
+    low, high = jit.carryless_portable(np.uint64(a), np.uint64(b))
     assert int(low) | int(high) << 64 == carryless(a, b)
 
 
@@ -148,7 +155,7 @@ def test_portable_inner_products_of_sums_need_no_special_instruction() -> None:
     expected = 0
     for x, y in zip((a[0, 1:] ^ a[2, 1:]).tolist(), (b[0, 1:] ^ b[2, 1:]).tolist(), strict=True):
         expected ^= carryless(x, y)
-    low, high = _jit.crossed_portable(a, b, 1, 15, 3)
+    low, high = jit.crossed_portable(a, b, 1, 15, 3)
     assert int(low) | int(high) << 64 == expected
 
 
@@ -207,7 +214,7 @@ def test_bit_sliced_products_agree_with_the_table() -> None:
     rng = np.random.Generator(np.random.PCG64(3))
     a, b = rng.integers(0, 2**63, (2, 5, 3), dtype=np.uint64)
     product = np.zeros_like(a)
-    _binary.octal_accumulate(product, np.uint64(1), a, b, np.zeros_like(a))
+    binary.octal_accumulate(product, np.uint64(1), a, b, np.zeros_like(a))
 
     def element(planes: np.ndarray, word: int, bit: int) -> int:
         return sum((int(planes[word, k]) >> bit & 1) << k for k in range(3))

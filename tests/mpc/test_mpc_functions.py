@@ -10,15 +10,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from veilgrid.errors import InputError
-from veilgrid.mpc import noise, order, policy
-from veilgrid.mpc._points import key_sets
-from veilgrid.mpc._shares import Shares, concatenate, public_matrix
+from veilgrid.mpc import comparison, noise
+from veilgrid.mpc.cleartext import Plain
 from veilgrid.mpc.engine import CheckFailed, Engine
-from veilgrid.mpc.field import encode
-from veilgrid.mpc.plain import Plain
+from veilgrid.mpc.field.fields import encode
+from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.prss import derive_keys, keyring_of
+from veilgrid.mpc.session import threshold
+from veilgrid.mpc.session.workload import lockstep
 from veilgrid.mpc.shamir import share
-from veilgrid.mpc.workload import lockstep
+from veilgrid.mpc.shares import Shares, concatenate, public_matrix
 from veilgrid.secret import SeededRandomness
 
 BOUND = 2**40 - 1
@@ -67,11 +68,11 @@ def arithmetic(mpc: Any, x: Shares) -> Any:
 
 def comparisons(mpc: Any, x: Shares) -> Any:
     reverse = x[::-1]
-    below = yield from order.less(mpc, x, reverse)
-    same = yield from order.equal(mpc, x, reverse)
-    chosen = yield from order.select(mpc, below, x, reverse)
-    clipped = yield from order.clip(mpc, x, mpc.constant([-5]), mpc.constant([2**30]))
-    least, most = yield from order.minimum_maximum(mpc, x)
+    below = yield from comparison.less(mpc, x, reverse)
+    same = yield from comparison.equal(mpc, x, reverse)
+    chosen = yield from comparison.select(mpc, below, x, reverse)
+    clipped = yield from comparison.clip(mpc, x, mpc.constant([-5]), mpc.constant([2**30]))
+    least, most = yield from comparison.minimum_maximum(mpc, x)
     return (yield from mpc.open(concatenate([below, same, chosen, clipped, least, most])))
 
 
@@ -85,13 +86,13 @@ def shifts(mpc: Any, x: Shares) -> Any:
 
 
 def sorting(mpc: Any, x: Shares) -> Any:
-    rising = yield from order.sort(mpc, x)
+    rising = yield from comparison.sort(mpc, x)
     return (yield from mpc.open(rising))
 
 
 def middle(mpc: Any, x: Shares) -> Any:
     ranks = [1, (len(x) + 1) // 2, len(x)]
-    found = yield from order.by_rank(mpc, (x + BOUND).claim(2**41 - 1), ranks, 41)
+    found = yield from comparison.by_rank(mpc, (x + BOUND).claim(2**41 - 1), ranks, 41)
     return (yield from mpc.open(found - BOUND))
 
 
@@ -188,23 +189,23 @@ def test_noise_is_discrete_gaussian_and_of_nobodys_choosing() -> None:
 def test_a_refusal_says_what_would_work() -> None:
     """Comparisons above half need fewer who may collude or more parties; at most 7 there are."""
     with pytest.raises(InputError, match=r"use degree 2 or less, or 7 parties"):
-        policy.check(5, 3, "median")
+        threshold.check(5, 3, "median")
     with pytest.raises(InputError, match=r"use degree 3 or less\)"):
-        policy.check(7, 4, "median")
+        threshold.check(7, 4, "median")
 
 
 @pytest.mark.parametrize("n", range(3, 8))
 def test_policy_speaks_before_any_input_is_taken(n: int) -> None:
     """The default of a linear function is a supermajority; products need 2 degree < n."""
-    assert policy.linear_degree(n) + 1 >= 2 * n / 3
-    policy.check(n, policy.linear_degree(n), "sum", checked_inputs=False)
-    policy.check(n, policy.default_degree(n, "median"), "median")
+    assert threshold.linear_degree(n) + 1 >= 2 * n / 3
+    threshold.check(n, threshold.linear_degree(n), "sum", checked_inputs=False)
+    threshold.check(n, threshold.default_degree(n, "median"), "median")
     with pytest.raises(InputError, match=r"use degree"):
-        policy.check(n, n - 1, "median")
+        threshold.check(n, n - 1, "median")
     with pytest.raises(InputError, match=r"need multiplications"):
-        policy.check(n, n - 1, "variance")
+        threshold.check(n, n - 1, "variance")
     with pytest.raises(InputError, match=r"expected 1"):
-        policy.check(n, n, "sum")
+        threshold.check(n, n, "sum")
 
 
 def signs(dropped: int) -> Callable[..., Any]:

@@ -5,12 +5,13 @@ from contextlib import nullcontext
 import numpy as np
 import pytest
 
-from veilgrid.mpc import Engine, Steps, _binary, _gates, verify
-from veilgrid.mpc.arithmetic import CheckFailed
-from veilgrid.mpc.field import BINARY_FIELD as FIELD
-from veilgrid.mpc.field import octal_basis
+from veilgrid.mpc import Engine, Steps, gate_check, multiplication_check
+from veilgrid.mpc.field import binary
+from veilgrid.mpc.field.fields import BINARY_FIELD as FIELD
+from veilgrid.mpc.field.fields import octal_basis
+from veilgrid.mpc.interface import CheckFailed
 from veilgrid.mpc.prss import derive_keys, keyring_of
-from veilgrid.mpc.workload import lockstep
+from veilgrid.mpc.session.workload import lockstep
 
 
 @pytest.mark.parametrize("count", [1, 3, 700])
@@ -19,18 +20,18 @@ def test_sums_of_the_first_fold_are_those_of_every_gate_in_the_large_field(count
     x, y, z = draw.integers(0, 2**64, (3, count, 3), np.uint64)
     alpha, beta, delta, row = (draw.integers(0, 2**63, n, np.uint64) for n in (count, 8, 8, 8))
     weights = FIELD.multiply(alpha.repeat(8), np.tile(beta, count))
-    a, b, c = (_binary.lift(one, basis).reshape(-1, 8).T.copy() for one in (x, y, z))
-    sums = _gates.gram(x, y, z, alpha, beta, basis)
+    a, b, c = (binary.lift(one, basis).reshape(-1, 8).T.copy() for one in (x, y, z))
+    sums = gate_check.gram(x, y, z, alpha, beta, basis)
     assert sums[-1].tolist() == [FIELD.inner(weights, block)[0] for block in c]
     products = FIELD.multiply(FIELD.combine(FIELD.multiply(row, delta), a), FIELD.combine(row, b))
-    assert _gates.at_points(sums, delta, row[np.newaxis]) == FIELD.inner(weights, products)
+    assert gate_check.at_points(sums, delta, row[np.newaxis]) == FIELD.inner(weights, products)
 
 
 @pytest.mark.parametrize(("first", "count"), [(0, 1), (0, 64), (0, 128), (50, 30), (70, 5)])
 def test_bit_planes_hold_the_bits_of_each_number(first: int, count: int) -> None:
     values = np.random.default_rng(1).integers(0, 2**64, (150, 2), np.uint64)
     bits = np.unpackbits(values.view(np.uint8), axis=1, bitorder="little")
-    planes = _binary.slice_bits(values, first, count).view(np.uint8)
+    planes = binary.slice_bits(values, first, count).view(np.uint8)
     found = np.unpackbits(planes, axis=1, bitorder="little")
     assert np.array_equal(found[:, :150], bits.T[first : first + count])
     assert not found[:, 150:].any()
@@ -40,8 +41,8 @@ def test_bit_planes_hold_the_bits_of_each_number(first: int, count: int) -> None
 def test_a_check_in_pieces_finds_one_wrong_gate_wherever_it_is(
     monkeypatch: pytest.MonkeyPatch, wrong: int | None
 ) -> None:
-    monkeypatch.setattr(verify, "_IN_PIECES", 1000)
-    monkeypatch.setattr(verify, "_PIECE", 64)
+    monkeypatch.setattr(multiplication_check, "_IN_PIECES", 1000)
+    monkeypatch.setattr(multiplication_check, "_PIECE", 64)
 
     def gates(mpc: Engine) -> Steps[None]:
         results = yield from mpc.both(*(mpc.source.octal_random(1001) for _ in range(2)))

@@ -4,9 +4,9 @@ from typing import Any
 
 import numpy as np
 import pytest
-from mpc_committee import TestSigner, parties_of, run
 from nacl.public import PrivateKey
-from test_mpc_bulk import (
+
+from tests.mpc.test_mpc_bulk import (
     COUNT,
     SESSION,
     VALUES,
@@ -16,13 +16,13 @@ from test_mpc_bulk import (
     in_the_clear,
     inputs_of,
 )
-from test_mpc_party import Denying, Liar
-
+from tests.mpc.test_mpc_party import Denying, Liar
+from tests.support.mpc_committee import TestSigner, parties_of, run
 from veilgrid.machine import NodeId
-from veilgrid.mpc import bulk, client, gateways
-from veilgrid.mpc.gateways import GatewayMailbox, gateways_of
-from veilgrid.mpc.layout import Layout
-from veilgrid.mpc.message import Aborted, Finished
+from veilgrid.mpc.inputs import batch, client, gateways
+from veilgrid.mpc.inputs.gateways import GatewayMailbox, gateways_of
+from veilgrid.mpc.inputs.layout import Layout
+from veilgrid.mpc.messages import Aborted, Finished
 from veilgrid.secret import Secret, SeededRandomness
 
 
@@ -76,7 +76,7 @@ def _small(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> N
     """Three gateways for nine clients, and checks that look at two clients at a time."""
     monkeypatch.setattr(gateways, "ELEMENTS_MAX", 3 * histogram().size)
     monkeypatch.setattr(gateways, "KEPT_MAX", 0 if request.param != "kept" else 1 << 25)
-    monkeypatch.setattr(bulk, "_ELEMENTS", 2 * histogram().size)
+    monkeypatch.setattr(batch, "_ELEMENTS", 2 * histogram().size)
 
 
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from veilgrid.bench.mpc import measured
+from veilgrid.bench.scaling import BEGIN, END, PICTURE, SIZES, drawing, start_up, table, update
 from veilgrid.errors import InputError
-from veilgrid.mpc.workload import Workload
-from veilgrid.study.bench_growth import BEGIN, END, PICTURE, SIZES, drawing, start_up, table, update
-from veilgrid.study.bench_mpc import measured
+from veilgrid.mpc.session.workload import Workload
 
 SVG = "{http://www.w3.org/2000/svg}"
 START = {

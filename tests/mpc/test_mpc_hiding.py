@@ -6,14 +6,14 @@ from typing import Any
 import numpy as np
 import pytest
 
-from veilgrid.mpc._round import Incoming, Round, together
-from veilgrid.mpc._shares import Shares
-from veilgrid.mpc.bounded import not_negative
 from veilgrid.mpc.engine import CheckFailed, Engine
-from veilgrid.mpc.field import PRIME, PRIME_FIELD, Field, Words, encode
+from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, Field, Words, encode
+from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.mpc.prss import Keyring, derive_keys, keyring_of
+from veilgrid.mpc.rounds import Incoming, Round, together
+from veilgrid.mpc.session.workload import lockstep
 from veilgrid.mpc.shamir import share
-from veilgrid.mpc.workload import lockstep
+from veilgrid.mpc.shares import Shares
 from veilgrid.secret import SeededRandomness
 
 SECRETS = [0, 1, 5, 22, 37, 43, 58, 63]

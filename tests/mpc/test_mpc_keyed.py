@@ -5,13 +5,21 @@ from typing import Any
 import msgspec
 import numpy as np
 import pytest
-from mpc_committee import TestSigner
 from nacl.public import PrivateKey
-from test_mpc_bulk import COUNT, SESSION, VALUES, Committee, histogram, in_the_clear, inputs_of
 
+from tests.mpc.test_mpc_bulk import (
+    COUNT,
+    SESSION,
+    VALUES,
+    Committee,
+    histogram,
+    in_the_clear,
+    inputs_of,
+)
+from tests.support.mpc_committee import TestSigner
 from veilgrid.errors import InvariantError
-from veilgrid.mpc import client, keyed
-from veilgrid.mpc.message import Submission
+from veilgrid.mpc.inputs import client, registered_keys
+from veilgrid.mpc.messages import Submission
 from veilgrid.secret import Secret, SeededRandomness
 
 SCOPE = b"monday"
@@ -23,10 +31,10 @@ class Registered(Committee):
     def __init__(self, n: int, degree: int, layout: Any, fallback: Any = None) -> None:
         super().__init__(n, degree, layout, fallback)
         public = [bytes(box.public_key) for box in self.boxes]
-        self.said: dict[str, keyed.Registration] = {}
-        self.keys: dict[str, keyed.ClientKeys] = {}
+        self.said: dict[str, registered_keys.Registration] = {}
+        self.keys: dict[str, registered_keys.ClientKeys] = {}
         for row, name in enumerate(self.names):
-            self.said[name], self.keys[name] = keyed.register(
+            self.said[name], self.keys[name] = registered_keys.register(
                 SCOPE,
                 name,
                 degree=degree,
@@ -36,19 +44,23 @@ class Registered(Committee):
             )
         self.mailboxes = [self.mailbox(party, SESSION) for party in range(1, n + 1)]
 
-    def admitted(self, party: int, said: keyed.Registration) -> keyed.PartyKeys | None:
+    def admitted(
+        self, party: int, said: registered_keys.Registration
+    ) -> registered_keys.PartyKeys | None:
         enrolled = client.Enrolled(self.signers[said.client].verify_key)
         key = Secret(bytes(self.boxes[party - 1]))
-        return keyed.admit(said, SCOPE, enrolled, party, self.n, self.degree, key)
+        return registered_keys.admit(said, SCOPE, enrolled, party, self.n, self.degree, key)
 
-    def mailbox(self, party: int, session: bytes, without: str = "") -> keyed.KeyedMailbox:
+    def mailbox(
+        self, party: int, session: bytes, without: str = ""
+    ) -> registered_keys.KeyedMailbox:
         enrolled = {name: client.Enrolled(one.verify_key) for name, one in self.signers.items()}
         keys = {
             name: found
             for name, said in self.said.items()
             if name != without and (found := self.admitted(party, said)) is not None
         }
-        return keyed.KeyedMailbox(
+        return registered_keys.KeyedMailbox(
             party,
             self.n,
             self.degree,
@@ -61,7 +73,7 @@ class Registered(Committee):
 
     def submission(self, row: int, elements: np.ndarray, **changes: Any) -> Submission:
         name = self.names[row]
-        made = keyed.submit_keyed(SESSION, name, elements.tolist(), self.keys[name])
+        made = registered_keys.submit_keyed(SESSION, name, elements.tolist(), self.keys[name])
         return msgspec.structs.replace(made, **changes)
 
 
@@ -136,7 +148,7 @@ def test_different_masters_for_members_of_a_set_are_made_good_or_found_out() -> 
     public = [bytes(box.public_key) for box in committee.boxes]
     name = committee.names[6]
     signer: TestSigner = committee.signers[name]
-    made, _ = keyed.register(
+    made, _ = registered_keys.register(
         SCOPE,
         name,
         degree=1,
@@ -149,7 +161,7 @@ def test_different_masters_for_members_of_a_set_are_made_good_or_found_out() -> 
     sealed = client.SealedBox(PrivateKey(bytes(committee.boxes[1])).public_key).encrypt(octets)
     boxes = [committee.said[name].boxes[0], sealed, committee.said[name].boxes[2]]
     plain = msgspec.structs.replace(made, boxes=boxes, signature=b"")
-    signature = signer.sign(keyed.DOMAIN, msgspec.msgpack.encode(plain))
+    signature = signer.sign(registered_keys.DOMAIN, msgspec.msgpack.encode(plain))
     committee.said[name] = msgspec.structs.replace(plain, signature=signature)
     committee.mailboxes[1] = committee.mailbox(2, SESSION)
     committee.fill(inputs)
@@ -171,7 +183,7 @@ def test_registrations_are_signed_for_their_scope_and_need_an_honest_majority() 
     ):
         assert committee.admitted(1, msgspec.structs.replace(said, **changed)) is None
     with pytest.raises(InvariantError, match="majority"):
-        keyed.register(
+        registered_keys.register(
             SCOPE,
             "a",
             degree=2,

@@ -5,12 +5,20 @@ from typing import Any
 
 import numpy as np
 import pytest
-from mpc_malice import SIZES, Deviation, campaign, compare, product, right_answer, trial
 
-from veilgrid.mpc._round import Round
+from tests.support.mpc_malice import (
+    SIZES,
+    Deviation,
+    campaign,
+    compare,
+    product,
+    right_answer,
+    trial,
+)
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field import PRIME_FIELD, Words, encode
+from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode
 from veilgrid.mpc.prss import derive_keys, keyring_of
+from veilgrid.mpc.rounds import Round
 from veilgrid.mpc.shamir import share
 from veilgrid.secret import SystemRandomness
 
@@ -78,7 +86,7 @@ def view(secret: int, leak: str, run: int) -> Words:
 
 
 def _heard(rounds: list[Round], receiver: int) -> list[Any]:
-    from veilgrid.mpc._round import EMPTY, Incoming
+    from veilgrid.mpc.rounds import EMPTY, Incoming
 
     return [Incoming(one.shared, one.private[receiver] if one.private else EMPTY) for one in rounds]
 

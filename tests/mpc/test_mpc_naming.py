@@ -1,10 +1,10 @@
 """A part of the sweep of mpc_naming.py, and what it found."""
 
 import pytest
-from mpc_naming import campaign, cheap_signatures, party_of, played, trial
 
+from tests.support.mpc_naming import campaign, cheap_signatures, party_of, played, trial
 from veilgrid.machine import START, NodeId, Received, Send, TimerFired
-from veilgrid.mpc.message import DisputeFinding, Passed, Said
+from veilgrid.mpc.messages import DisputeFinding, Passed, Said
 
 
 def test_nobody_honest_is_named_and_somebody_corrupt_is() -> None:

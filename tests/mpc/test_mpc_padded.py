@@ -4,19 +4,19 @@ from typing import Any
 
 import numpy as np
 import pytest
-from mpc_committee import parties_of, run
-from test_mpc_bulk import COUNT, SESSION, VALUES, Committee, histogram, inputs_of
-from test_mpc_party import Denying, Liar
 
+from tests.mpc.test_mpc_bulk import COUNT, SESSION, VALUES, Committee, histogram, inputs_of
+from tests.mpc.test_mpc_party import Denying, Liar
+from tests.support.mpc_committee import parties_of, run
 from veilgrid.machine import NodeId
-from veilgrid.mpc import client
-from veilgrid.mpc.bulk import bulk_intake
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field import PRIME_FIELD
-from veilgrid.mpc.message import Aborted, Finished
-from veilgrid.mpc.padded import carried, open_padded, read_padded, taken_up
+from veilgrid.mpc.field.fields import PRIME_FIELD
+from veilgrid.mpc.inputs import client
+from veilgrid.mpc.inputs.batch import bulk_intake
+from veilgrid.mpc.inputs.private_output import carried, open_padded, read_padded, taken_up
+from veilgrid.mpc.messages import Aborted, Finished
 from veilgrid.mpc.prss import derive_keys, keyring_of
-from veilgrid.mpc.workload import lockstep
+from veilgrid.mpc.session.workload import lockstep
 from veilgrid.secret import Secret, SeededRandomness
 
 

@@ -7,19 +7,19 @@ from typing import Any
 
 import msgspec
 import pytest
-from mpc_committee import names_of, parties_of, run
 
+from tests.support.mpc_committee import names_of, parties_of, run
 from veilgrid.machine import Effect, Event, Machine, NodeId, Send
-from veilgrid.mpc import engine, message, order
-from veilgrid.mpc.message import Aborted, Finished, Said, private_statement, statement
-from veilgrid.mpc.party import Party
+from veilgrid.mpc import comparison, engine, messages
+from veilgrid.mpc.messages import Aborted, Finished, Said, private_statement, statement
+from veilgrid.mpc.party.party import Party
 from veilgrid.runtime.simulator import CALM, Replaying, Rushing, Silent, Tampering, Weather, World
 
 RIGHT = [4, 9, 25, 81]
 
 
 def program(mpc: Any) -> Any:
-    rising = yield from order.sort(mpc, mpc.constant([5, 3, -2, 9]))
+    rising = yield from comparison.sort(mpc, mpc.constant([5, 3, -2, 9]))
     squares = yield from mpc.multiply(rising, rising)
     return (yield from mpc.open(squares))
 
@@ -76,7 +76,7 @@ class Denying:
         return [self._denied(effect) for effect in self._machine.handle(event)]
 
     def _denied(self, effect: Effect) -> Effect:
-        if not isinstance(effect, Send) or not isinstance(effect.message, message.DisputeFinding):
+        if not isinstance(effect, Send) or not isinstance(effect.message, messages.DisputeFinding):
             return effect
         found, party = effect.message, self._party
         if found.step != 1:
@@ -176,7 +176,7 @@ def test_a_lie_in_prepared_comparisons_is_named() -> None:
     values = [(7 * k) % 41 for k in range(40)]
 
     def long_sort(mpc: Any) -> Any:
-        rising = yield from order.sort(mpc, mpc.constant(values))
+        rising = yield from comparison.sort(mpc, mpc.constant(values))
         return (yield from mpc.open(rising))
 
     for number in (5, 60, 100):
@@ -256,7 +256,7 @@ def test_false_alarm_names_who_raised_it() -> None:
                 self._is_done = True
                 party = self._party
                 text = statement(party.session, 5, party.number, b"alarm")
-                alarm = message.Alarm(party.session, 5, party.number, party.sign(text))
+                alarm = messages.Alarm(party.session, 5, party.number, party.sign(text))
                 effects = [*effects, *(Send(peer, alarm) for peer in party.parties)]
             return effects
 
@@ -271,7 +271,7 @@ def test_any_weather_ends_right_or_names_nobody_as_cheater(seed: int) -> None:
     weather = CALM if seed == 0 else Weather.draw(rng, crashed_max=0)
     machines = parties_of(3, 1, program, seed=seed, patience_ns=500_000_000, patience_count=40)
     builds = {name: (lambda _, one=machine: one) for name, machine in machines.items()}
-    world = World(builds, seed, weather, messages=message.Message)
+    world = World(builds, seed, weather, messages=messages.Message)
     world.run(200_000, until=lambda w: all(w.decided(name) for name in machines))
     for name in machines:
         for outcome in world.decided(name):

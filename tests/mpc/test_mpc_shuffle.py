@@ -6,16 +6,16 @@ from typing import Any
 
 import numpy as np
 import pytest
-from mpc_committee import parties_of, run
 from scipy.stats import chisquare
-from test_mpc_functions import BOUND, on_shares, sorting
-from test_mpc_party import Liar
 
+from tests.mpc.test_mpc_functions import BOUND, on_shares, sorting
+from tests.mpc.test_mpc_party import Liar
+from tests.support.mpc_committee import parties_of, run
 from veilgrid.machine import NodeId
-from veilgrid.mpc import Aborted, Engine, Shares, concatenate, order, shuffle
-from veilgrid.mpc.arithmetic import CheckFailed
+from veilgrid.mpc import Aborted, Engine, Shares, comparison, concatenate, shuffle
+from veilgrid.mpc.interface import CheckFailed
 from veilgrid.mpc.prss import derive_keys, keyring_of
-from veilgrid.mpc.workload import lockstep
+from veilgrid.mpc.session.workload import lockstep
 
 
 @pytest.mark.parametrize("count", [1, 33, 1000, 5000])
@@ -69,7 +69,7 @@ def test_a_party_that_knows_all_keys_but_one_sees_every_order_alike(values: list
     for unknown in range(60):
         keys = {**sets, (2, 3): bytes([unknown])}, pairs
         engines = [Curious(keyring_of(i, 3, 1, keys, b""), lambda: bytes(32)) for i in (1, 2, 3)]
-        lockstep([order.sample_sort(one, one.constant(values)) for one in engines])
+        lockstep([comparison.sample_sort(one, one.constant(values)) for one in engines])
     assert len(seen) == 6
     assert chisquare(np.array(list(seen.values()))).pvalue > 1e-3
 

@@ -4,12 +4,12 @@ from collections import deque
 from typing import Any
 
 import pytest
-from mpc_committee import parties_of
 
+from tests.support.mpc_committee import parties_of
 from veilgrid.machine import START, Effect, Event, NodeId, Received, Send, TimerFired
-from veilgrid.mpc._state import PendingMessage
-from veilgrid.mpc.message import AskAgain, Relay, Said
-from veilgrid.mpc.party import Party
+from veilgrid.mpc.messages import AskAgain, Relay, Said
+from veilgrid.mpc.party.party import Party
+from veilgrid.mpc.party.state import PendingMessage
 
 LATECOMER, GAVE_UP, WITNESS = NodeId("p1"), NodeId("p2"), NodeId("p3")
 

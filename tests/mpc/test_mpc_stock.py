@@ -7,11 +7,11 @@ from typing import Any
 
 import numpy as np
 import pytest
-from mpc_committee import Bending, names_of, on_shares, parties_of, run
 
-from veilgrid.mpc import Aborted, Engine, Finished, NextStage, Shares, Steps, stock
-from veilgrid.mpc.field import PRIME, decode
-from veilgrid.mpc.padded import handed_over
+from tests.support.mpc_committee import Bending, names_of, on_shares, parties_of, run
+from veilgrid.mpc import Aborted, Engine, Finished, NextStage, Shares, Steps, preprocessing
+from veilgrid.mpc.field.fields import PRIME, decode
+from veilgrid.mpc.inputs.private_output import handed_over
 
 WIDEST = 2**78 - 1
 computed = partial(on_shares, bound=WIDEST)
@@ -60,7 +60,9 @@ def test_truncation_is_the_exact_floor(n: int, shift: int) -> None:
 
 def test_no_element_of_the_field_that_is_far_below_zero_passes_for_above() -> None:
     def anyhow(mpc: Engine, x: Shares) -> Steps[list[int]]:
-        return (yield from mpc.open_signs((yield from mpc.signs_anyhow(x, stock.UNSEEN_BITS))))[0]
+        return (
+            yield from mpc.open_signs((yield from mpc.signs_anyhow(x, preprocessing.UNSEEN_BITS)))
+        )[0]
 
     values = [one for one in numbers(125) if not -(2**47) < one < 0] + [-(PRIME // 2)] * 20
     assert computed(from_stock(anyhow), values) == [int(one < 0) for one in values]
@@ -114,8 +116,10 @@ def test_what_opens_is_uniform_and_no_mask_serves_twice(value: int) -> None:
 
 def test_wires_without_masks_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
     """The control of the test above."""
-    usual = stock._terms
-    monkeypatch.setattr(stock, "_terms", lambda *given: (yield from usual(*given)) * np.uint64(0))
+    usual = preprocessing._terms
+    monkeypatch.setattr(
+        preprocessing, "_terms", lambda *given: (yield from usual(*given)) * np.uint64(0)
+    )
     assert np.abs(ones_by_wire(opened_by_equal_numbers(0)[1]) - 0.5).max() > 0.3
 
 

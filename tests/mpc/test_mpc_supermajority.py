@@ -5,15 +5,15 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from mpc_committee import names_of, parties_of, run
-from test_mpc_party import Liar
 
+from tests.mpc.test_mpc_party import Liar
+from tests.support.mpc_committee import names_of, parties_of, run
 from veilgrid.errors import InputError
 from veilgrid.machine import Machine, NodeId
-from veilgrid.mpc import policy
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.field import PRIME_FIELD, encode
-from veilgrid.mpc.message import Aborted, Finished
+from veilgrid.mpc.field.fields import PRIME_FIELD, encode
+from veilgrid.mpc.messages import Aborted, Finished
+from veilgrid.mpc.session import threshold
 
 RIGHT = [5, 7]
 ROUND_COUNT = 4  # two for keys, one to compare what was heard, one to open
@@ -108,6 +108,6 @@ def shifting_alone(members: tuple[int, ...]) -> Callable[[int], Any]:
 @pytest.mark.parametrize("n", range(3, 8))
 def test_no_function_runs_where_a_wrong_share_would_go_unnoticed(n: int) -> None:
     """With degree ``n - 1`` every set of shares fits some polynomial."""
-    policy.check(n, max(n - 2, 1), "sum", checked_inputs=False)
+    threshold.check(n, max(n - 2, 1), "sum", checked_inputs=False)
     with pytest.raises(InputError, match=f"use degree {n - 2} or less"):
-        policy.check(n, n - 1, "sum", checked_inputs=False)
+        threshold.check(n, n - 1, "sum", checked_inputs=False)

@@ -5,18 +5,18 @@ from dataclasses import replace
 import pytest
 from hypothesis import given, reject, settings
 
-from strategies import scenarios
-from veilgrid.coordination.certify import turnover
+from tests.support.strategies import scenarios
+from veilgrid.coordination.baselines import alone, central
+from veilgrid.coordination.optimality_gap import turnover
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.reference import alone, central
 from veilgrid.grid.day import Day
-from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.grid.scenario import Scenario
-from veilgrid.plan.alone import alone_in_network
-from veilgrid.plan.day import plan_day
+from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.settlement import settle
+from veilgrid.plan.standalone import alone_in_network
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 
 def apart(day: Day, setpoints: list[Floats]) -> float:

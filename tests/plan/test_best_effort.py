@@ -7,13 +7,13 @@ import pytest
 
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.grid.contract import Contract
-from veilgrid.grid.device import ElectricVehicleCharger
-from veilgrid.grid.folders import open_scenario
+from veilgrid.grid.devices import ElectricVehicleCharger
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Branch, Bus, BusId, Network
-from veilgrid.grid.scenario import Scenario
 from veilgrid.plan.best_effort import plan_best_effort
-from veilgrid.plan.day import plan_day
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 HOME = BusId("home")
 

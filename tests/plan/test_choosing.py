@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from device_oracle import least_cost
 
-from veilgrid.coordination.choice import violation
-from veilgrid.coordination.reference import central, with_own_choices
+from tests.support.device_oracle import least_cost
+from veilgrid.coordination.baselines import central, with_own_choices
+from veilgrid.coordination.integer_choices import violation
 from veilgrid.grid.contract import Contract
-from veilgrid.grid.device import (
+from veilgrid.grid.devices import (
     Battery,
     ElectricVehicleCharger,
     FlexibleLoad,
@@ -17,12 +17,12 @@ from veilgrid.grid.device import (
     HeatPump,
     Photovoltaic,
 )
-from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Branch, Bus, BusId, Network
-from veilgrid.grid.scenario import Scenario
-from veilgrid.plan.day import plan_day
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 
 def _battery(draw: np.random.Generator, name: str, bus: BusId, count: int) -> Battery:

@@ -8,8 +8,8 @@ import pytest
 
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.grid.horizon import Horizon
-from veilgrid.grid.import_pandapower import ImportChoices, from_pandapower
-from veilgrid.plan.day import plan_day
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.scenario.importers.pandapower import ImportChoices, from_pandapower
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")

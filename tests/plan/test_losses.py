@@ -4,10 +4,10 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 
-from strategies import scenarios
-from veilgrid.grid.folders import open_scenario
-from veilgrid.grid.scenario import Scenario
+from tests.support.strategies import scenarios
 from veilgrid.plan.losses import losses
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 
 @pytest.mark.parametrize("interval", [0, 40, 72])

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
-from veilgrid.coordination.reference import alone, central
-from veilgrid.grid.folders import open_scenario
+from veilgrid.coordination.baselines import alone, central
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.plan.settlement import MICRO, make_whole, settle
+from veilgrid.scenario.folders import open_scenario
 
 GAINS = st.lists(st.integers(-(10**15), 10**15) | st.integers(-3, 3), min_size=1, max_size=60)
 RENT = st.integers(-3, 10**15) | st.integers(-3, 3)

@@ -3,11 +3,11 @@
 import pytest
 
 from veilgrid import InputError, Limits, open_scenario, plan_day
-from veilgrid.coordination import network_step, reference
-from veilgrid.deploy.sealed_processes import run_sealed
+from veilgrid.bench.dispatch import copies
+from veilgrid.coordination import baselines, network_step
+from veilgrid.deploy.local.sealed import run_sealed
 from veilgrid.plan.schemes import SCHEMES
-from veilgrid.sealed import scope
-from veilgrid.study.bench_dispatch import copies
+from veilgrid.sealed import size_limits
 
 
 @pytest.mark.parametrize("scheme", ["central", "exchange"])
@@ -15,9 +15,9 @@ def test_equal_feeders_cost_as_many_times_as_one(
     scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, four = (copies(open_scenario("six-bus"), count).day() for count in (1, 4))
-    least = one.cost(reference.central(one, Limits.of(one.network)).setpoints)
+    least = one.cost(baselines.central(one, Limits.of(one.network)).setpoints)
     monkeypatch.setattr(network_step, "BUSES_PER_ROW", 4)
-    monkeypatch.setattr(reference, "SITES_PER_ROW", 2)
+    monkeypatch.setattr(baselines, "SITES_PER_ROW", 2)
     limits = Limits.of(four.network)
     plan = SCHEMES[scheme](four, limits, None, None).setpoints
     assert four.cost(plan) == pytest.approx(4 * least, rel=1e-4)
@@ -26,8 +26,8 @@ def test_equal_feeders_cost_as_many_times_as_one(
 
 def test_sealed_says_at_the_start_what_it_cannot_do(monkeypatch: pytest.MonkeyPatch) -> None:
     day = open_scenario("six-bus").day()
-    assert "99.5" in scope.shortcomings(day)[0]
-    monkeypatch.setattr(scope, "SIZE_MAX", 5 * 24)
+    assert "99.5" in size_limits.shortcomings(day)[0]
+    monkeypatch.setattr(size_limits, "SIZE_MAX", 5 * 24)
     with pytest.raises(InputError, match="has 6 buses; sealed plans 5 at most"):
         plan_day(day, "sealed")
     with pytest.raises(InputError, match="has 6 buses; sealed plans 5 at most"):

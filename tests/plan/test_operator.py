@@ -5,16 +5,16 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from veilgrid.cli._summary import summary_of
+from veilgrid.coordination.baselines import central
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
-from veilgrid.coordination.reference import central
 from veilgrid.errors import InputError
-from veilgrid.grid.acflow import electrical_check
-from veilgrid.grid.folders import open_scenario
+from veilgrid.grid.ac_power_flow import electrical_check
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.scenario import Scenario
-from veilgrid.plan.day import REPLAN_COUNT_MAX, plan_day
+from veilgrid.plan.pipeline import REPLAN_COUNT_MAX, plan_day
 from veilgrid.plan.schemes import EXPOSED, SCHEMES
+from veilgrid.report.summary import summary_of
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 from veilgrid.secret import SeededRandomness
 
 LOW = 0.992

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from test_best_effort import HOME, street
 
+from tests.plan.test_best_effort import HOME, street
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.grid.device import ElectricVehicleCharger
-from veilgrid.plan.day import plan_day
+from veilgrid.grid.devices import ElectricVehicleCharger
+from veilgrid.plan.pipeline import plan_day
 
 
 @pytest.mark.parametrize("scheme", ["exchange", "ledger"])

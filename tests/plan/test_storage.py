@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 import veilgrid
-from veilgrid.plan.storage import begun_after, stored_at_end
+from veilgrid.plan.carry_over import begun_after, stored_at_end
 
 
 @pytest.fixture(scope="module")

@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scipy import sparse
 
-from veilgrid.coordination.reference import stack
-from veilgrid.grid.device import Battery
+from veilgrid.coordination.baselines import stack
+from veilgrid.grid.devices import Battery
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId
 from veilgrid.grid.site import Site

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from scipy import sparse
 
 from veilgrid.errors import InvariantError
-from veilgrid.qp.explain import elastic
+from veilgrid.qp.infeasibility import elastic
 from veilgrid.qp.problem import Certificate, QuadraticProgram, Solution, SolveStatus
 from veilgrid.qp.solve import BACKENDS, RepeatedSolver, SolveSettings, solve
 

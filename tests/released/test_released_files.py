@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+from veilgrid.analytics.dp.budget import open_budget
+from veilgrid.analytics.market.store import MarketHistory
+from veilgrid.analytics.reputation.store import RoundHistory
 from veilgrid.cli import cli
-from veilgrid.deploy.hosted import Part, journal_path
-from veilgrid.deploy.parts import work_of
+from veilgrid.deploy.node.role_wiring import work_of
+from veilgrid.deploy.node.serve import Part, journal_path
 from veilgrid.deploy.settings import read_settings
-from veilgrid.figures.budget import open_budget
-from veilgrid.figures.market_history import MarketHistory
-from veilgrid.figures.source_history import RoundHistory
-from veilgrid.ledger.export import check_export
+from veilgrid.ledger.pbft.export import check_export
+from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
-from veilgrid.runtime.wire import Codec
 
 HERE = Path(__file__).parent
 

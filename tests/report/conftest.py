@@ -7,13 +7,13 @@ import numpy as np
 import pytest
 
 from veilgrid.coordination.outcome import Coordination, Progress, RunStatus
-from veilgrid.grid.device import Battery, Generator, HeatPump, Photovoltaic
+from veilgrid.grid.devices import Battery, Generator, HeatPump, Photovoltaic
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Branch, Bus, BusId, Network
-from veilgrid.grid.scenario import Scenario
 from veilgrid.plan.settlement import MICRO, Account
 from veilgrid.plan.tables import tables_of
 from veilgrid.report.results import RunRecord
+from veilgrid.scenario.scenario import Scenario
 
 
 def make_scenario(

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from veilgrid.grid.network import Branch, Bus, BusId, Network
-from veilgrid.report.feeder import electrical_distance, place, reading_order
+from veilgrid.report.plots.feeder_layout import electrical_distance, place, reading_order
 
 
 def network_of(parents: list[int]) -> Network:

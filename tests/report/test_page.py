@@ -12,10 +12,10 @@ import plotly.graph_objects as go
 import pytest
 from plotly.offline import get_plotlyjs
 
-from veilgrid.report.figures import _peak
 from veilgrid.report.page import PICTURES, render, render_compare
-from veilgrid.report.plot import View, packed
-from veilgrid.report.words import EXPOSED, SCHEMES, certificate, saving_percent
+from veilgrid.report.plots.charts import _peak
+from veilgrid.report.plots.style import View, packed
+from veilgrid.report.text import EXPOSED, SCHEMES, certificate, saving_percent
 
 NAMES = {"feeder", "voltage", "dispatch", "prices", "convergence", "savings", "batteries",
          "loading"}  # fmt: skip

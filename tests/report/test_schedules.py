@@ -7,9 +7,9 @@ import pandas as pd
 import pytest
 
 import veilgrid
-from veilgrid.cli._summary import record_of, summary_of
 from veilgrid.errors import InputError
 from veilgrid.report.results import RunRecord, read_run, write_run
+from veilgrid.report.summary import record_of, summary_of
 
 
 @pytest.fixture(scope="module")

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from veilgrid.certificate import Authority, Credentials, Identity, identity_of
 from veilgrid.errors import HandshakeFailed, SetupError
 from veilgrid.machine import NodeId
+from veilgrid.pki import Authority, Credentials, Identity, identity_of
 from veilgrid.secret import Secret
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from node_machines import MESSAGES, RECORDS, Add, Added, Broken, Counter, Vote, triple
 
+from tests.support.node_machines import MESSAGES, RECORDS, Add, Added, Broken, Counter, Vote, triple
 from veilgrid.errors import InvariantError, SetupError, Unreachable
 from veilgrid.machine import (
     Compute,
@@ -26,10 +26,10 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
+from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.driver import Driver, run_guarded
 from veilgrid.runtime.journal import Journal
-from veilgrid.runtime.local import run_machines
-from veilgrid.runtime.wire import Codec
+from veilgrid.runtime.supervisor.supervisor import run_machines
 from veilgrid.secret import SeededRandomness, SystemRandomness
 
 ME, PEER = NodeId("me"), NodeId("peer")
@@ -377,7 +377,7 @@ def test_machines_in_one_process_wait_for_time_only_when_nothing_else_is_left() 
 def test_starting_a_node_does_not_load_what_only_others_need() -> None:
     """The start of a process is paid for by everybody who waits for a command."""
     code = (
-        "import sys, veilgrid.runtime.process\n"
+        "import sys, veilgrid.runtime.supervisor.child\n"
         "print([m for m in ('numpy', 'numba', 'cryptography', 'nacl', 'click') "
         "if m in sys.modules])"
     )

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from veilgrid.errors import Finding, InputError, SetupError
-from veilgrid.runtime.jobs import Workers, check_workers, each
+from veilgrid.runtime.pool import Workers, check_workers, each
 
 
 def squared(number: int) -> int:

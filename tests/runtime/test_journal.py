@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from node_machines import RECORDS, Add, Vote
 
+from tests.support.node_machines import RECORDS, Add, Vote
 from veilgrid.errors import InvariantError, JournalCorrupt, SetupError
+from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
-from veilgrid.runtime.wire import Codec
 from veilgrid.secret import Secret
 
 CODEC = Codec(RECORDS)

@@ -14,7 +14,7 @@ from nacl.signing import VerifyKey
 
 from veilgrid.errors import InputError, InvariantError, SetupError
 from veilgrid.machine import NodeId
-from veilgrid.runtime.signing import (
+from veilgrid.runtime.audit_log import (
     AuditLog,
     AuditUnwritable,
     fresh_signer,

@@ -8,11 +8,11 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from node_machines import MESSAGES, Added, Ping, Pong, Vote
 
+from tests.support.node_machines import MESSAGES, Added, Ping, Pong, Vote
 from veilgrid.errors import FrameTooLarge, InvariantError, SetupError
-from veilgrid.runtime import wire
-from veilgrid.runtime.wire import Codec, Frame, FrameReader, MalformedFrame, pack_header
+from veilgrid.runtime import codec as wire
+from veilgrid.runtime.codec import Codec, Frame, FrameReader, MalformedFrame, pack_header
 from veilgrid.secret import Secret
 
 VECTORS = json.loads((Path(__file__).parents[1] / "vectors" / "wire.json").read_text())

@@ -6,11 +6,12 @@ from typing import Any
 
 import pytest
 
+from tests.support.sealed_days import cast_for, small
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attested import PolicyAssessor, quote_by
-from veilgrid.deploy.attested_day import software_files
+from veilgrid.deploy.attestation import PolicyAssessor, quote_by
+from veilgrid.deploy.attested_roles import software_files
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day_message import Challenge, Shown
+from veilgrid.ledger.day.messages import Challenge, Shown
 from veilgrid.machine import (
     START,
     Compute,
@@ -24,13 +25,11 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.sealed.admission import HELD_MAX, Admitting, asked_of
+from veilgrid.sealed.attestation import HELD_MAX, Admitting, asked_of
 from veilgrid.sealed.keys import AGENT_NODE, SITES
-from veilgrid.sealed.message import DayEnded, Stopped
-from veilgrid.sealed.sites_kept import SiteOutcome
+from veilgrid.sealed.messages import DayEnded, Stopped
+from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.secret import SystemRandomness
-
-from .sealed_days import cast_for, small
 
 DAY = small(1).day()
 LIMITS = Limits.of(DAY.network)

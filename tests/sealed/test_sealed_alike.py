@@ -12,17 +12,16 @@ from typing import Any
 import numpy as np
 import pytest
 
-from veilgrid.coordination.public_day import PublicDay
-from veilgrid.coordination.register import Register
-from veilgrid.grid.folders import open_scenario
+from tests.support.sealed_days import Ended, cast_for, run_cast, small
+from veilgrid.coordination.public.public_day import PublicDay
+from veilgrid.coordination.public.public_parameters import Register
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.mpc.engine import OTHER_NUMBERS
-from veilgrid.mpc.message import DisputeFinding, Said
-from veilgrid.sealed.step_dual import public_of
-from veilgrid.sealed.step_set import ActiveSet, changed
-
-from .sealed_days import Ended, cast_for, run_cast, small
+from veilgrid.mpc.messages import DisputeFinding, Said
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed.iteration.active_set import ActiveSet, changed
+from veilgrid.sealed.iteration.dual import public_of
 
 KERNELS = ("Haswell", "Sandybridge", "Nehalem")
 """Of the library that multiplies matrices: each stands for another processor."""

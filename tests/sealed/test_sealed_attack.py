@@ -4,16 +4,15 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.sealed_days import small
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
-from veilgrid.plan.day import plan_day
 from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.pipeline import plan_day
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.attack import attack_plan
-from veilgrid.study.attack_setting import AttackOutcome
-from veilgrid.study.sealed_liars import play
-
-from .sealed_days import small
+from veilgrid.study.attacks.cases import attack_plan
+from veilgrid.study.attacks.sealed_adversaries import play
+from veilgrid.study.attacks.setting import AttackOutcome
 
 SCENARIO = small(2)
 DAY = SCENARIO.day()

@@ -6,16 +6,15 @@ from typing import Any
 import numpy as np
 import pytest
 
+from tests.support.sealed_days import small
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.mpc import circuit, prepared
-from veilgrid.mpc.field import PRIME_FIELD, decode, encode, octets_of, words_of
+from veilgrid.mpc import boolean, comparison_masks
+from veilgrid.mpc.field.fields import PRIME_FIELD, decode, encode, octets_of, words_of
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.audit_padded import attack_padded, known_pads, padded_elements
-from veilgrid.study.audit_sealed import SealedAudit, audit_sealed
-from veilgrid.study.audit_statistics import tell_padded_apart, tell_shares_apart, tell_words_apart
-from veilgrid.study.audit_views import RecordedViews, RecordingParty, record
-
-from .sealed_days import small
+from veilgrid.study.leakage.private_outputs import attack_padded, known_pads, padded_elements
+from veilgrid.study.leakage.sealed import SealedAudit, audit_sealed
+from veilgrid.study.leakage.statistics import tell_padded_apart, tell_shares_apart, tell_words_apart
+from veilgrid.study.leakage.views import RecordedViews, RecordingParty, record
 
 DAY = small(2).day()
 LIMITS = Limits.of(DAY.network)
@@ -205,9 +204,9 @@ class Leaky:
 
 def test_short_masks_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
     """A comparison whose mask is too short opens the number that it compares."""
-    split, masks = circuit._split, prepared.draw
-    monkeypatch.setattr(circuit, "_split", lambda engine, *rest: split(Leaky(engine), *rest))
-    monkeypatch.setattr(prepared, "draw", lambda engine, *rest: masks(Leaky(engine), *rest))
+    split, masks = boolean._split, comparison_masks.draw
+    monkeypatch.setattr(boolean, "_split", lambda engine, *rest: split(Leaky(engine), *rest))
+    monkeypatch.setattr(comparison_masks, "draw", lambda engine, *rest: masks(Leaky(engine), *rest))
     draw = SeededRandomness(6)
     views = [record(one, LIMITS, draw) for one in (DAY, OTHER)]
     heard = [one.parties[0].hidden() for one in views]

@@ -5,28 +5,27 @@ from dataclasses import dataclass, replace
 import numpy as np
 import pytest
 
+from tests.sealed.test_sealed_step import prices_of
+from tests.support.sealed_days import small
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.public_day import SETTINGS, PublicDay, plans_alone
-from veilgrid.coordination.register import power_steps
-from veilgrid.coordination.shape import Shape
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, plans_alone
+from veilgrid.coordination.public.public_parameters import power_steps
+from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.grid.day import Day
-from veilgrid.grid.device import Photovoltaic
+from veilgrid.grid.devices import Photovoltaic
 from veilgrid.grid.lindistflow import Limits, flows
-from veilgrid.grid.scenario import Scenario
-from veilgrid.mpc.field import decode
-from veilgrid.mpc.plain import Plain
-from veilgrid.sealed.bid import bid_of, parts_of, proof_of
-from veilgrid.sealed.certificate import SealedCertificate, certify
-from veilgrid.sealed.kkt import COST_BITS
-from veilgrid.sealed.sites_solve import cheapest
-from veilgrid.sealed.stack import Stack
-from veilgrid.sealed.step import network_step
-from veilgrid.sealed.step_dual import StepResult
-from veilgrid.sealed.step_set import ActiveSet
-
-from .sealed_days import small
-from .test_sealed_step import prices_of
+from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.field.fields import decode
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.iteration.active_set import ActiveSet
+from veilgrid.sealed.iteration.dual import StepResult
+from veilgrid.sealed.iteration.network_step import network_step
+from veilgrid.sealed.proofs.bid import bid_of, parts_of, proof_of
+from veilgrid.sealed.proofs.kkt import COST_BITS
+from veilgrid.sealed.proofs.optimality import SealedCertificate, certify
+from veilgrid.sealed.proofs.proof_layout import Stack
+from veilgrid.sealed.site._local_solver import cheapest
 
 
 @dataclass

@@ -8,21 +8,25 @@ import msgspec
 import numpy as np
 import pytest
 
+from tests.support.sealed_days import run_day, setpoints_of, small
+from veilgrid.coordination.baselines import central
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.packing import pack_public, pack_site, unpack_public, unpack_site
-from veilgrid.coordination.public_day import PublicDay, plans_alone
-from veilgrid.coordination.reference import central
+from veilgrid.coordination.public.public_day import PublicDay, plans_alone
+from veilgrid.coordination.public.serialise import (
+    pack_public,
+    pack_site,
+    unpack_public,
+    unpack_site,
+)
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.scenario import Scenario
-from veilgrid.mpc.message import Said, Submission
+from veilgrid.mpc.messages import Said, Submission
 from veilgrid.runtime.simulator.checker import canary_forms
-from veilgrid.sealed.bid import bid_of
-from veilgrid.sealed.day import plan_sealed
-from veilgrid.sealed.message import Notice
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.messages import Notice
+from veilgrid.sealed.proofs.bid import bid_of
+from veilgrid.sealed.scheme import plan_sealed
 from veilgrid.secret import SeededRandomness
-
-from .sealed_days import run_day, setpoints_of, small
 
 YINGKOU = Path(__file__).parents[3] / "shared" / "scenarios" / "yingkou-2023-11-09"
 
@@ -37,7 +41,7 @@ OPENED = {
     "site_gap": {"site_gap"},
     "infeasibility": {"unproved", "is_unmet", "unmet"},
 }
-"""By kind of task, what may open to all: the table of sealed/program.py."""
+"""By kind of task, what may open to all: the table of sealed/iteration/program.py."""
 
 
 @pytest.mark.parametrize(

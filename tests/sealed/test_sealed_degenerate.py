@@ -5,23 +5,22 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from veilgrid.coordination.certify import turnover
+from tests.support.sealed_days import small
+from veilgrid.coordination.baselines import central
 from veilgrid.coordination.loop import plan_exchange
+from veilgrid.coordination.optimality_gap import turnover
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.public_day import SETTINGS, PublicDay
-from veilgrid.coordination.reference import central
-from veilgrid.grid.device import Generator
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
+from veilgrid.grid.devices import Generator
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.scenario import Scenario
-from veilgrid.mpc.field import decode
-from veilgrid.mpc.plain import Plain
-from veilgrid.sealed.day import plan_sealed
-from veilgrid.sealed.program import Tolerances
-from veilgrid.sealed.step_dual import ENTRY_MAX, Duals
-from veilgrid.sealed.step_set import FREE, ActiveSet
+from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.field.fields import decode
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.iteration.active_set import FREE, ActiveSet
+from veilgrid.sealed.iteration.dual import ENTRY_MAX, Duals
+from veilgrid.sealed.iteration.program import Tolerances
+from veilgrid.sealed.scheme import plan_sealed
 from veilgrid.secret import SeededRandomness
-
-from .sealed_days import small
 
 
 def with_impedances(scenario: Scenario, near_pu: float, far_pu: float) -> Scenario:

@@ -3,11 +3,11 @@
 import pytest
 
 from veilgrid.machine import NodeId, Received
-from veilgrid.mpc.message import Said, Submission
-from veilgrid.sealed.early import Early
+from veilgrid.mpc.messages import Said, Submission
+from veilgrid.sealed.iteration.inputs import AGENT, BID, client_of
 from veilgrid.sealed.keys import AGENT_NODE
-from veilgrid.sealed.message import Agreement
-from veilgrid.sealed.shared_inputs import AGENT, BID, client_of
+from veilgrid.sealed.messages import Agreement
+from veilgrid.sealed.party._early_messages import Early
 
 PARTIES = tuple(NodeId(f"party-{k}") for k in (1, 2, 3))
 HOMES = {0: NodeId("site-1"), 1: NodeId("site-2"), 2: NodeId("site-2")}

@@ -6,17 +6,16 @@ from typing import Any
 import numpy as np
 import pytest
 
-from veilgrid.coordination.public_day import PublicDay
-from veilgrid.coordination.register import power_steps
-from veilgrid.grid.acflow import ac_flow
+from tests.support.sealed_days import Ended, run_day, small
+from veilgrid.coordination.public.public_day import PublicDay
+from veilgrid.coordination.public.public_parameters import power_steps
+from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.scenario import Scenario
-from veilgrid.mpc.plain import Plain
-from veilgrid.sealed import settle
-from veilgrid.sealed.electrical import electrical_check, out_of_reach
-from veilgrid.sealed.record import is_sound, verdict_of
-
-from .sealed_days import Ended, run_day, small
+from veilgrid.mpc.cleartext import Plain
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.ledger.record import is_sound, verdict_of
+from veilgrid.sealed.proofs import settlement
+from veilgrid.sealed.proofs.ac_power_flow import electrical_check, out_of_reach
 
 
 def impeded(factor: float) -> Scenario:
@@ -81,7 +80,7 @@ def test_what_is_far_too_large_is_not_even_tried(monkeypatch: pytest.MonkeyPatch
         swept.append(1)
         return (yield from electrical_check(*arguments, **more))
 
-    monkeypatch.setattr(settle, "electrical_check", sweeps)
+    monkeypatch.setattr(settlement, "electrical_check", sweeps)
     assert ran(greedy(40.0, 5.0)).public["certificate"]["electrical"]["untried"]
     assert not swept
     assert not ran(small(1)).public["certificate"]["electrical"].get("untried")

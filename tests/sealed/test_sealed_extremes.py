@@ -4,18 +4,17 @@ from dataclasses import replace
 
 import pytest
 
-from veilgrid.coordination.exchange import Retry
-from veilgrid.coordination.public_day import SETTINGS, PublicDay
-from veilgrid.coordination.register import POWER_BITS, POWER_MAX
+from tests.sealed.test_sealed_liars import ANSWER, on, plus
+from tests.support.sealed_days import run_day, small
+from veilgrid.coordination.coordinator import Retry
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
+from veilgrid.coordination.public.public_parameters import POWER_BITS, POWER_MAX
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.mpc.field import BOUND_MAX
+from veilgrid.mpc.field.fields import BOUND_MAX
 from veilgrid.sealed import schedule
-from veilgrid.sealed.kinds import SITE_GAP, Task
-from veilgrid.sealed.program import AMOUNT_BITS, CLAIM_MAX, NARROW_PRICE
+from veilgrid.sealed.iteration.program import AMOUNT_BITS, CLAIM_MAX, NARROW_PRICE
 from veilgrid.sealed.schedule import CONVERGED, TaskSchedule
-
-from .sealed_days import run_day, small
-from .test_sealed_liars import ANSWER, on, plus
+from veilgrid.sealed.task_kinds import SITE_GAP, Task
 
 SCENARIO = small(2, rating=0.55, low=0.97)
 DAY, LIMITS = SCENARIO.day(), Limits.of(SCENARIO.network)

@@ -2,12 +2,11 @@
 
 import pytest
 
+from tests.support.sealed_fuzz import trial
+from tests.support.sealed_world import World
 from veilgrid.machine import NodeId, Received
-from veilgrid.sealed.day import SITES
-from veilgrid.sealed.message import Stopped
-
-from .sealed_fuzz import trial
-from .sealed_world import World
+from veilgrid.sealed.messages import Stopped
+from veilgrid.sealed.scheme import SITES
 
 SEEDS = (2, 6, 10, 15)
 """Any weather; corrupt parties that bend all they say; sites that say twice that they are back."""
@@ -15,7 +14,7 @@ SEEDS = (2, 6, 10, 15)
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_sealed_day_ends_as_it_should_whatever_its_seed_brings(seed: int) -> None:
-    """Replay: ``python -m tests.sealed.sealed_fuzz --first SEED --seeds 1``."""
+    """Replay: ``python -m tests.support.sealed_fuzz --first SEED --seeds 1``."""
     assert trial(seed) == []
 
 

@@ -11,20 +11,19 @@ from typing import Any
 import numpy as np
 import pytest
 
+from tests.support.sealed_days import cast_for, small
 from veilgrid.coordination.network_step import NetworkStep
-from veilgrid.coordination.register import POWER_BITS
+from veilgrid.coordination.public.public_parameters import POWER_BITS
 from veilgrid.grid.day import Day
-from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import Effect
-from veilgrid.sealed import step_dual
-from veilgrid.sealed.day import step_in_memory
-from veilgrid.sealed.kinds import STATE
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed.iteration import dual
+from veilgrid.sealed.iteration.active_set_check import EVERYTHING
 from veilgrid.sealed.schedule import TaskSchedule
-from veilgrid.sealed.sites import SiteGroup
-from veilgrid.sealed.step_slack import EVERYTHING
-
-from .sealed_days import cast_for, small
+from veilgrid.sealed.scheme import step_in_memory
+from veilgrid.sealed.site.site import SiteGroup
+from veilgrid.sealed.task_kinds import STATE
 
 
 class Compared(SiteGroup):
@@ -84,7 +83,7 @@ def test_prices_are_those_of_the_plain_step_in_every_iteration(
 ) -> None:
     """With limits that bind, a refused plan, narrowed limits and penalties that change."""
     monkeypatch.setattr(TaskSchedule, "looks", property(lambda _: EVERYTHING))
-    monkeypatch.setattr(step_dual, "FRESH_GRAIN", 0)
+    monkeypatch.setattr(dual, "FRESH_GRAIN", 0)
     monkeypatch.setattr(
         TaskSchedule, "_grain", 0
     )  # Prices as exact as they are before they are rounded.

@@ -9,12 +9,12 @@ import pytest
 from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, SealedBox
 
-from veilgrid.coordination.accelerate import IntervalBalance
-from veilgrid.coordination.public_day import PublicDay
-from veilgrid.coordination.register import POWER_BITS, Register
-from veilgrid.coordination.shape import Shape
+from tests.support.sealed_days import SITES, Change, Ended, cast_for, run_cast, run_day, small
+from veilgrid.coordination.anderson import IntervalBalance
+from veilgrid.coordination.public.public_day import PublicDay
+from veilgrid.coordination.public.public_parameters import POWER_BITS, Register
+from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.grid.day import Day
-from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import (
     START,
@@ -27,29 +27,29 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.mpc.field import PRIME, PRIME_FIELD
-from veilgrid.mpc.message import Submission
-from veilgrid.sealed import schedule, step_dual
-from veilgrid.sealed.bid import parts_of
-from veilgrid.sealed.day_keys import KEYS
-from veilgrid.sealed.kinds import ANSWER, STATE
-from veilgrid.sealed.message import Began, BidsCommitted, DayEnded, DayKey, Notice
-from veilgrid.sealed.party import SealedParty
-from veilgrid.sealed.program import NOT_BID
+from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD
+from veilgrid.mpc.messages import Submission
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed import schedule
+from veilgrid.sealed.ephemeral_keys import KEYS
+from veilgrid.sealed.iteration import dual as step_dual
+from veilgrid.sealed.iteration.active_set import FREE, ActiveSet
+from veilgrid.sealed.iteration.inputs import BID, client_of
+from veilgrid.sealed.iteration.program import NOT_BID
+from veilgrid.sealed.messages import Began, BidsCommitted, DayEnded, DayKey, Notice
+from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.proofs.bid import parts_of
 from veilgrid.sealed.schedule import COARSEST, TaskSchedule
-from veilgrid.sealed.shared_inputs import BID, client_of
-from veilgrid.sealed.step_set import FREE, ActiveSet
+from veilgrid.sealed.task_kinds import ANSWER, STATE
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.audit_insiders import (
+from veilgrid.study.leakage.insiders import (
     Remembering,
     attack_dispute,
     attack_total,
     between,
     play_up_to,
 )
-from veilgrid.study.audit_score import Target
-
-from .sealed_days import SITES, Change, Ended, cast_for, run_cast, run_day, small
+from veilgrid.study.leakage.score import Target
 
 
 def register_of(day: Day) -> Register:

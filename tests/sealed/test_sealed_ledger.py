@@ -9,13 +9,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from veilgrid.coordination.public_day import SETTINGS, PublicDay
+from tests.support.sealed_days import cast_for, small
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day_client import LedgerAgreement
-from veilgrid.ledger.day_message import ClientRecord
-from veilgrid.ledger.day_replica import DayReplica
-from veilgrid.ledger.export import check_export
-from veilgrid.ledger.operation import ProposeIteration
+from veilgrid.ledger.day.client import LedgerAgreement
+from veilgrid.ledger.day.messages import ClientRecord
+from veilgrid.ledger.day.operations import ProposeIteration
+from veilgrid.ledger.day.replica import DayReplica
+from veilgrid.ledger.pbft.export import check_export
 from veilgrid.machine import (
     START,
     Compute,
@@ -30,18 +31,12 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.mpc.client import submit_with_seeds
-from veilgrid.mpc.message import Submission
-from veilgrid.sealed.believed import WORDS
-from veilgrid.sealed.day import AGENT_NODE, SITES
+from veilgrid.mpc.inputs.client import submit_with_seeds
+from veilgrid.mpc.messages import Submission
+from veilgrid.sealed.iteration.inputs import BID
+from veilgrid.sealed.iteration.inputs import client_of as party_client
 from veilgrid.sealed.keys import SiteKeys
-from veilgrid.sealed.ledger import (
-    RecordingSites,
-    SealedOperator,
-    SealedValidator,
-    TellingParty,
-)
-from veilgrid.sealed.ledger_message import (
+from veilgrid.sealed.ledger.messages import (
     KEPT,
     PLEDGE_DOMAIN,
     WIRE,
@@ -54,19 +49,23 @@ from veilgrid.sealed.ledger_message import (
     is_genuine,
     pledged,
 )
-from veilgrid.sealed.message import Stopped
-from veilgrid.sealed.paying import AS_PAID, NOT_SHOWN, OTHERWISE, PayingOperator
-from veilgrid.sealed.record import commitment_of, verdict_of
+from veilgrid.sealed.ledger.payment_check import AS_PAID, NOT_SHOWN, OTHERWISE, PayingOperator
+from veilgrid.sealed.ledger.record import commitment_of, verdict_of
+from veilgrid.sealed.ledger.roles import (
+    RecordingSites,
+    SealedOperator,
+    SealedValidator,
+    TellingParty,
+)
+from veilgrid.sealed.messages import Stopped
+from veilgrid.sealed.quorum import WORDS
 from veilgrid.sealed.schedule import TaskSchedule
-from veilgrid.sealed.settlement_agent import AgentRecord, SettlementAgent
-from veilgrid.sealed.shared_inputs import BID
-from veilgrid.sealed.shared_inputs import client_of as party_client
-from veilgrid.sealed.sites import SiteGroup
-from veilgrid.sealed.sites_kept import Proved, SiteOutcome
+from veilgrid.sealed.scheme import AGENT_NODE, SITES
+from veilgrid.sealed.site.journal_records import Proved, SiteOutcome
+from veilgrid.sealed.site.settlement_agent import AgentRecord, SettlementAgent
+from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
-
-from .sealed_days import cast_for, small
 
 DAY = small(1).day()
 LIMITS = Limits.of(DAY.network)

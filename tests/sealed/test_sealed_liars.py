@@ -6,16 +6,24 @@ from typing import Any
 import numpy as np
 import pytest
 
+from tests.support.sealed_days import (
+    SETTINGS,
+    SITES,
+    Change,
+    Ended,
+    LiarGroup,
+    run_day,
+    setpoints_of,
+    small,
+)
 from veilgrid.coordination.site_step import SiteSteps
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
-from veilgrid.mpc.field import PRIME
-from veilgrid.mpc.message import Said, Submission
-from veilgrid.sealed import day as sealed_day
-from veilgrid.sealed.message import Notice
-from veilgrid.sealed.program import AMOUNT_BITS
-
-from .sealed_days import SETTINGS, SITES, Change, Ended, LiarGroup, run_day, setpoints_of, small
+from veilgrid.mpc.field.fields import PRIME
+from veilgrid.mpc.messages import Said, Submission
+from veilgrid.sealed import scheme as sealed_day
+from veilgrid.sealed.iteration.program import AMOUNT_BITS
+from veilgrid.sealed.messages import Notice
 
 SCENARIO = small(2)
 DAY, LIMITS = SCENARIO.day(), Limits.of(SCENARIO.network)

@@ -7,6 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from tests.support.sealed_days import Ended, run_day, small
+from tests.support.sealed_world import DAY, LIMITS, VICTIM, World
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import (
     Decide,
@@ -17,11 +19,10 @@ from veilgrid.machine import (
     Received,
     Send,
 )
-from veilgrid.mpc.client import DOMAIN
-from veilgrid.mpc.message import Relay, Said, Submission
-from veilgrid.sealed.attempts import RETURNS_MAX
+from veilgrid.mpc.inputs.client import DOMAIN
+from veilgrid.mpc.messages import Relay, Said, Submission
 from veilgrid.sealed.keys import AGENT_NODE, SITES
-from veilgrid.sealed.message import (
+from veilgrid.sealed.messages import (
     Began,
     BidsCommitted,
     DayEnded,
@@ -30,10 +31,8 @@ from veilgrid.sealed.message import (
     Rejoined,
     Stopped,
 )
-from veilgrid.sealed.sites_kept import SiteOutcome
-
-from .sealed_days import Ended, run_day, small
-from .sealed_world import DAY, LIMITS, VICTIM, World
+from veilgrid.sealed.party.attempts import RETURNS_MAX
+from veilgrid.sealed.site.journal_records import SiteOutcome
 
 
 @pytest.fixture(scope="module")

@@ -7,15 +7,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from veilgrid.mpc.field import decode
-from veilgrid.mpc.plain import Plain
+from tests.sealed.test_sealed_certificate import Prepared, prepared_of
+from tests.support.sealed_days import small
+from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.field.fields import decode
 from veilgrid.plan.settlement import MICRO, make_whole, micro
-from veilgrid.sealed.bid import parts_of
-from veilgrid.sealed.kkt import COST_BITS
-from veilgrid.sealed.make_whole import AMOUNT_BITS, Paid, made_whole
-
-from .sealed_days import small
-from .test_sealed_certificate import Prepared, prepared_of
+from veilgrid.sealed.proofs.bid import parts_of
+from veilgrid.sealed.proofs.kkt import COST_BITS
+from veilgrid.sealed.proofs.make_whole import AMOUNT_BITS, Paid, made_whole
 
 UP = 2 ** (COST_BITS + 1 - AMOUNT_BITS)
 """From steps of payments to the scale of the certificate."""

@@ -9,12 +9,11 @@ from types import ModuleType
 import numpy as np
 import pytest
 
-from veilgrid.coordination.public_day import costs_alone
-from veilgrid.grid.folders import open_scenario
+from tests.support.sealed_days import small
+from veilgrid.coordination.public.public_day import costs_alone
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.scenario import Scenario
-
-from .sealed_days import small
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
 
 GAS, OIL = 3, 4
 TOOLS = Path(__file__).parents[2] / "tools"

@@ -6,13 +6,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from veilgrid.coordination.accelerate import GuardedAnderson
-from veilgrid.coordination.public_day import PublicDay
+from tests.support.sealed_days import small
+from veilgrid.coordination.anderson import GuardedAnderson
+from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.sealed.mixing import BACK, MIX, PLAIN, MixingMemory, MixingRule, Mixture
+from veilgrid.sealed.anderson import BACK, MIX, PLAIN, MixingMemory, MixingRule, Mixture
 from veilgrid.sealed.schedule import TaskSchedule
-
-from .sealed_days import small
 
 
 def drifting(rng: np.random.Generator, size: int) -> tuple[np.ndarray, np.ndarray]:

@@ -3,13 +3,12 @@
 import msgspec
 import pytest
 
+from tests.support.sealed_fuzz import trial
+from tests.support.sealed_world import World
 from veilgrid.machine import Decide, Effect, NodeId, Received, Send, TimerFired
-from veilgrid.sealed.message import Stopped
-from veilgrid.sealed.party import SealedParty
-from veilgrid.sealed.stopping import author_of, signed
-
-from .sealed_fuzz import trial
-from .sealed_world import World
+from veilgrid.sealed.messages import Stopped
+from veilgrid.sealed.party.abort import author_of, signed
+from veilgrid.sealed.party.party import SealedParty
 
 SEEDS = (2025, 2030, 2091, 2111, 2116)
 """Corrupt parties whose word that they stopped reached one honest party and not the other: one of
@@ -20,7 +19,7 @@ ONE, TWO, THREE = (NodeId(f"party-{number}") for number in (1, 2, 3))
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nobody_is_named_for_beginning_again_alone(seed: int) -> None:
-    """Replay: ``python -m tests.sealed.sealed_fuzz --first SEED --seeds 1``."""
+    """Replay: ``python -m tests.support.sealed_fuzz --first SEED --seeds 1``."""
     assert trial(seed) == []
 
 

@@ -7,23 +7,22 @@ import msgspec
 import numpy as np
 import pytest
 
+from tests.support.sealed_days import Ended, run_day, setpoints_of, small
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.public_day import PublicDay
-from veilgrid.coordination.register import power_steps
-from veilgrid.grid.acflow import ac_flow
-from veilgrid.grid.acflow import electrical_check as checked
-from veilgrid.grid.correction import corrected
+from veilgrid.coordination.public.public_day import PublicDay
+from veilgrid.coordination.public.public_parameters import power_steps
+from veilgrid.grid.ac_power_flow import ac_flow
+from veilgrid.grid.ac_power_flow import electrical_check as checked
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits, flows
-from veilgrid.grid.scenario import Scenario
-from veilgrid.mpc.plain import Plain
-from veilgrid.plan.day import plan_day
-from veilgrid.sealed.electrical import electrical_check
-from veilgrid.sealed.message import Notice
-from veilgrid.sealed.narrowing import narrowed
+from veilgrid.grid.loss_margins import corrected
+from veilgrid.mpc.cleartext import Plain
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.messages import Notice
+from veilgrid.sealed.proofs.ac_power_flow import electrical_check
+from veilgrid.sealed.proofs.loss_margins import narrowed
 from veilgrid.secret import SeededRandomness
-
-from .sealed_days import Ended, run_day, setpoints_of, small
 
 CERTIFIED = {
     *("failed", "unlike", "is_close", "exceeded", "cost", "gap", "rent", "exchange_cost"),

@@ -7,14 +7,17 @@ from typing import Any
 import numpy as np
 import pytest
 
-from veilgrid.cli._audit import audit_summary
-from veilgrid.coordination.public_day import PublicDay
-from veilgrid.grid.acflow import ac_flow
+from tests.sealed.test_sealed_narrowing import REFUSED, STEP
+from tests.support.sealed_days import small
+from veilgrid.cli.audit import audit_summary
+from veilgrid.coordination.public.public_day import PublicDay
+from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits, flows
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.audit import Audit
-from veilgrid.study.audit_opened import (
+from veilgrid.study.leakage.audit import Audit
+from veilgrid.study.leakage.ground_truth import demands_of
+from veilgrid.study.leakage.revealed_values import (
     VOLTAGES,
     attack_equations,
     attack_losses,
@@ -22,12 +25,8 @@ from veilgrid.study.audit_opened import (
     attack_signs,
     voltage_equations,
 )
-from veilgrid.study.audit_score import Recovered, is_told_by_half
-from veilgrid.study.audit_truth import demands_of
-from veilgrid.study.audit_views import RecordedViews, record
-
-from .sealed_days import small
-from .test_sealed_narrowing import REFUSED, STEP
+from veilgrid.study.leakage.score import Recovered, is_told_by_half
+from veilgrid.study.leakage.views import RecordedViews, record
 
 GAS, OIL, LAST, PARENT = 3, 4, 4, 3
 

@@ -9,20 +9,20 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
+from tests.support.sealed_days import Ended, cast_for, run_cast, run_day, setpoints_of, small
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import START, NodeId, Received, TimerFired
-from veilgrid.mpc import Party, _accusation
-from veilgrid.mpc._accusation import Recomputed, recompute
-from veilgrid.mpc._round import Round
-from veilgrid.mpc.field import PRIME, PRIME_FIELD, words_of
-from veilgrid.mpc.message import DisputeFinding, Said, Sealed, SealingAccusation
-from veilgrid.sealed import day as sealed_day
-from veilgrid.sealed.day import SITES
-from veilgrid.sealed.message import Notice
-from veilgrid.sealed.party import SealedParty
-from veilgrid.study.sealed_liars import DeviantParty
-
-from .sealed_days import Ended, cast_for, run_cast, run_day, setpoints_of, small
+from veilgrid.mpc import Party
+from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, words_of
+from veilgrid.mpc.messages import DisputeFinding, Said, Sealed, SealingAccusation
+from veilgrid.mpc.party import _accusation
+from veilgrid.mpc.party._accusation import Recomputed, recompute
+from veilgrid.mpc.rounds import Round
+from veilgrid.sealed import scheme as sealed_day
+from veilgrid.sealed.messages import Notice
+from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.scheme import SITES
+from veilgrid.study.attacks.sealed_adversaries import DeviantParty
 
 LIAR = NodeId("party-2")
 SCENARIO = small(2)

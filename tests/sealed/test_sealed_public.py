@@ -5,15 +5,14 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from veilgrid.coordination.public_day import PublicDay
-from veilgrid.coordination.shape import Shape
-from veilgrid.grid.device import Device, ElectricVehicleCharger, FlexibleLoad
+from tests.support.sealed_days import run_day, small
+from veilgrid.coordination.public.public_day import PublicDay
+from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.grid.devices import Device, ElectricVehicleCharger, FlexibleLoad
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import BusId
-from veilgrid.grid.scenario import Scenario
-from veilgrid.sealed.bid import bid_of
-
-from .sealed_days import run_day, small
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.proofs.bid import bid_of
 
 
 def car(start: int, end: int) -> Device:

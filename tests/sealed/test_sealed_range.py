@@ -6,15 +6,15 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import pytest
 
-from veilgrid.coordination.public_day import PublicDay
-from veilgrid.coordination.register import POWER_BITS, PRICE_ACCEPTED_MAX, STATE_MAX
+from tests.support.sealed_days import Change, run_day, small
+from veilgrid.coordination.public.public_day import PublicDay
+from veilgrid.coordination.public.public_parameters import POWER_BITS, PRICE_ACCEPTED_MAX, STATE_MAX
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.sealed import program, schedule
-from veilgrid.sealed.kinds import STATE
-from veilgrid.sealed.mixing import MIX, Mixture
-from veilgrid.sealed.sites_own import OwnSites
-
-from .sealed_days import Change, run_day, small
+from veilgrid.sealed import schedule
+from veilgrid.sealed.anderson import MIX, Mixture
+from veilgrid.sealed.iteration import program
+from veilgrid.sealed.site._private_state import OwnSites
+from veilgrid.sealed.task_kinds import STATE
 
 SCENARIO = small(2, rating=0.55, low=0.97)
 DAY, LIMITS = SCENARIO.day(), Limits.of(SCENARIO.network)

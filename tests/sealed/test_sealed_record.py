@@ -6,13 +6,12 @@ import json
 import msgspec
 import pytest
 
+from tests.support.sealed_days import small
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.export import check_export
-from veilgrid.sealed.day import plan_sealed
-from veilgrid.sealed.record import SealedChain, commitment_of, digest_of_opened
+from veilgrid.ledger.pbft.export import check_export
+from veilgrid.sealed.ledger.record import SealedChain, commitment_of, digest_of_opened
+from veilgrid.sealed.scheme import plan_sealed
 from veilgrid.secret import SeededRandomness
-
-from .sealed_days import small
 
 DAY = small(1).day()
 PAYMENTS = {"s": 0, "a": 123_456_789, "b": -7_654_321, "c": 55_443_322, "d": 1_234_567}

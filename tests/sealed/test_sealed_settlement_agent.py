@@ -5,12 +5,15 @@ from typing import Any
 import msgspec
 import pytest
 
+from tests.support.sealed_days import Ended, run_day, small
+from tests.support.sealed_world import VICTIM, World
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
-from veilgrid.mpc.message import Submission
-from veilgrid.plan.day import plan_day
+from veilgrid.mpc.messages import Submission
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.sealed.iteration.inputs import AGENT
 from veilgrid.sealed.keys import AGENT_NODE, SITES
-from veilgrid.sealed.message import (
+from veilgrid.sealed.messages import (
     Again,
     Collected,
     Collecting,
@@ -19,12 +22,8 @@ from veilgrid.sealed.message import (
     Notice,
     Stopped,
 )
-from veilgrid.sealed.settlement_agent import balanced
-from veilgrid.sealed.shared_inputs import AGENT
+from veilgrid.sealed.site.settlement_agent import balanced
 from veilgrid.secret import SeededRandomness
-
-from .sealed_days import Ended, run_day, small
-from .sealed_world import VICTIM, World
 
 SCENARIO = small(1)
 DAY, LIMITS = SCENARIO.day(), Limits.of(SCENARIO.network)

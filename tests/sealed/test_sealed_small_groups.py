@@ -4,10 +4,9 @@ from dataclasses import replace
 
 import numpy as np
 
+from tests.support.sealed_days import small
 from veilgrid.grid.day import Day
-from veilgrid.sealed.small_groups import small_groups
-
-from .sealed_days import small
+from veilgrid.sealed.disclosure_check import small_groups
 
 
 def rated(**ratings: float) -> Day:

@@ -5,19 +5,19 @@ from typing import Any, ClassVar
 import msgspec
 import pytest
 
-from veilgrid.grid.folders import open_scenario
+from tests.sealed.test_sealed_liars import LIAR, Pretender
+from tests.support.sealed_days import Change, LiarGroup, run_day, small
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.sealed import day as sealed_day
-from veilgrid.sealed import program, schedule
-from veilgrid.sealed.kinds import ANSWER, STATE
-from veilgrid.sealed.message import Notice
-from veilgrid.sealed.sites import SiteGroup
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed import schedule
+from veilgrid.sealed import scheme as sealed_day
+from veilgrid.sealed.iteration import program
+from veilgrid.sealed.messages import Notice
+from veilgrid.sealed.site.site import SiteGroup
+from veilgrid.sealed.task_kinds import ANSWER, STATE
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.audit_insiders import play_up_to
-from veilgrid.study.sealed_liars import play_lie
-
-from .sealed_days import Change, LiarGroup, run_day, small
-from .test_sealed_liars import LIAR, Pretender
+from veilgrid.study.attacks.sealed_adversaries import play_lie
+from veilgrid.study.leakage.insiders import play_up_to
 
 STRANGE = "its state is not what its bid makes of its prices"
 TIGHT = small(2, rating=0.55, low=0.97)

@@ -5,14 +5,13 @@ from dataclasses import replace
 import msgspec
 import pytest
 
+from tests.support.sealed_days import small
 from veilgrid.coordination.outcome import Coordination, RunStatus
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.sealed.day import plan_sealed
-from veilgrid.sealed.start import Start
+from veilgrid.sealed.scheme import plan_sealed
+from veilgrid.sealed.warm_start import Start
 from veilgrid.secret import SeededRandomness
-
-from .sealed_days import small
 
 
 def planned(day: Day, start: object = None) -> Coordination:

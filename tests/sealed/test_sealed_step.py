@@ -7,18 +7,28 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from strategies import networks
+from tests.support.strategies import networks
 from veilgrid.coordination.network_step import NetworkStep, NetworkTarget
-from veilgrid.coordination.register import FACTOR_BITS, POWER_BITS, Register, power_steps
-from veilgrid.grid.folders import open_scenario
+from veilgrid.coordination.public.public_parameters import (
+    FACTOR_BITS,
+    POWER_BITS,
+    Register,
+    power_steps,
+)
 from veilgrid.grid.lindistflow import Correction, Limits, flows
 from veilgrid.grid.network import Network
-from veilgrid.mpc.field import decode
-from veilgrid.mpc.plain import Plain
-from veilgrid.sealed import step
-from veilgrid.sealed.step import PASSES_MAX, exceeded_among, limit_checks, network_step
-from veilgrid.sealed.step_dual import FRESH_GRAIN, StepResult
-from veilgrid.sealed.step_set import ActiveSet
+from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.field.fields import decode
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed.iteration import network_step as step
+from veilgrid.sealed.iteration.active_set import ActiveSet
+from veilgrid.sealed.iteration.dual import FRESH_GRAIN, StepResult
+from veilgrid.sealed.iteration.network_step import (
+    PASSES_MAX,
+    exceeded_among,
+    limit_checks,
+    network_step,
+)
 
 SCALE = 2.0 ** (POWER_BITS + FACTOR_BITS)
 SHADOW_PRICE_MAX = 2e4

@@ -2,11 +2,11 @@
 
 import numpy as np
 
-from veilgrid.coordination.register import factors
-from veilgrid.grid.folders import open_scenario
+from veilgrid.coordination.public.public_parameters import factors
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.mpc.field import Words, decode, encode_words
-from veilgrid.sealed.tree_sums import downwards, lossless_drops, upwards
+from veilgrid.mpc.field.fields import Words, decode, encode_words
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed.iteration.tree_sums import downwards, lossless_drops, upwards
 
 TREE = Limits.of(open_scenario().network).tree
 BEHIND = TREE.subtree.toarray().astype(np.int64).astype(object)

@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-import veilgrid.sealed.party
-from sealed.sealed_days import cast_for, run_day, small
+import veilgrid.sealed.party.party
+from tests.support.sealed_days import cast_for, run_day, small
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import START, Compute, Computed, Decide, Received, Send, TimerFired
 from veilgrid.mpc import Party
 from veilgrid.sealed.keys import AGENT_NODE, SITES
-from veilgrid.sealed.message import DayEnded, Stopped
+from veilgrid.sealed.messages import DayEnded, Stopped
 
 DAYS = {
     "converged": small(2).day(),
@@ -78,7 +78,7 @@ def test_what_was_heard_in_a_task_is_gone_with_it(monkeypatch: pytest.MonkeyPatc
             alive.add(self)
             most = max(most, len(alive))
 
-    monkeypatch.setattr(veilgrid.sealed.party, "Party", Counted)
+    monkeypatch.setattr(veilgrid.sealed.party.party, "Party", Counted)
     scenario = small(1)
     gc.collect()
     gc.disable()

@@ -8,29 +8,28 @@ from typing import Any
 import numpy as np
 import pytest
 
+from tests.support.sealed_days import small
 from veilgrid.cli import main
-from veilgrid.coordination.public_day import PublicDay
-from veilgrid.coordination.register import power_steps
-from veilgrid.grid.acflow import electrical_check as checked
-from veilgrid.grid.folders import save_scenario
+from veilgrid.coordination.public.public_day import PublicDay
+from veilgrid.coordination.public.public_parameters import power_steps
+from veilgrid.grid.ac_power_flow import electrical_check as checked
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.mpc import Shares, Steps
-from veilgrid.mpc.plain import Plain
-from veilgrid.sealed.electrical import electrical_check
-from veilgrid.sealed.step import UNMET_BITS, excess_of
+from veilgrid.mpc.cleartext import Plain
+from veilgrid.scenario.folders import save_scenario
+from veilgrid.sealed.iteration.network_step import UNMET_BITS, excess_of
+from veilgrid.sealed.proofs.ac_power_flow import electrical_check
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.audit_limits import (
+from veilgrid.study.leakage.ground_truth import is_unmet, relieved, stand_of
+from veilgrid.study.leakage.limits import (
     AMOUNTS,
     attack_limits,
     extreme_equations,
     unmet_equations,
 )
-from veilgrid.study.audit_opened import OTHERS, attack_equations
-from veilgrid.study.audit_padded import attack_padded
-from veilgrid.study.audit_truth import is_unmet, relieved, stand_of
-from veilgrid.study.audit_views import RecordedViews, record
-
-from .sealed_days import small
+from veilgrid.study.leakage.private_outputs import attack_padded
+from veilgrid.study.leakage.revealed_values import OTHERS, attack_equations
+from veilgrid.study.leakage.views import RecordedViews, record
 
 GAS, STEP = 3, 2.0**-UNMET_BITS
 PLAIN = small(2, low=0.98)

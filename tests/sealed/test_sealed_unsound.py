@@ -7,23 +7,23 @@ import numpy as np
 import pytest
 from scipy.optimize import nnls
 
-from veilgrid.coordination.public_day import SETTINGS
-from veilgrid.coordination.shape import Shape
+from tests.sealed.test_sealed_certificate import Prepared, prepared_of, with_inverter
+from tests.sealed.test_sealed_step import prices_of
+from tests.support.sealed_days import Change, run_day, small
+from veilgrid.coordination.public.public_day import SETTINGS
+from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.grid.day import Day
-from veilgrid.grid.device import ElectricVehicleCharger
+from veilgrid.grid.devices import ElectricVehicleCharger
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import BusId
 from veilgrid.grid.site import Site
-from veilgrid.mpc.field import decode
-from veilgrid.sealed import program, schedule
-from veilgrid.sealed.bid import bid_of, parts_of, proof_of
-from veilgrid.sealed.certificate import SealedCertificate
-from veilgrid.sealed.kkt import COST_BITS
-from veilgrid.sealed.sites_solve import cheapest
-
-from .sealed_days import Change, run_day, small
-from .test_sealed_certificate import Prepared, prepared_of, with_inverter
-from .test_sealed_step import prices_of
+from veilgrid.mpc.field.fields import decode
+from veilgrid.sealed import schedule
+from veilgrid.sealed.iteration import program
+from veilgrid.sealed.proofs.bid import bid_of, parts_of, proof_of
+from veilgrid.sealed.proofs.kkt import COST_BITS
+from veilgrid.sealed.proofs.optimality import SealedCertificate
+from veilgrid.sealed.site._local_solver import cheapest
 
 SUN, STORE, GAS, OIL = 1, 2, 3, 4
 """The buses with the sun, the battery and two generators."""

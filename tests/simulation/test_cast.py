@@ -6,11 +6,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from broadcast import MESSAGES, Broadcast, Echo, Initial, Ready
 from hypothesis import given
 from hypothesis import strategies as st
-from node_machines import Added, Ping, Pong, Vote
 
+from tests.support.broadcast import MESSAGES, Broadcast, Echo, Initial, Ready
+from tests.support.node_machines import Added, Ping, Pong, Vote
 from veilgrid.machine import (
     Compute,
     Computed,
@@ -25,7 +25,7 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.runtime.local import run_machines
+from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.simulator import (
     Replaying,
     Rushing,
@@ -40,7 +40,7 @@ from veilgrid.runtime.simulator import (
     sweep,
     tampered,
 )
-from veilgrid.runtime.wire import Codec
+from veilgrid.runtime.supervisor.supervisor import run_machines
 
 NODES = [NodeId(f"n{index}") for index in range(4)]
 LIAR, HONEST = NODES[0], NODES[1:]

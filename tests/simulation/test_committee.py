@@ -7,10 +7,18 @@ from typing import Any
 
 import msgspec
 import pytest
-from committee_world import COORDINATOR, SECOND_NS, SECRETS, Committees, Liar, Wrap, right
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.committee_world import (
+    COORDINATOR,
+    SECOND_NS,
+    SECRETS,
+    Committees,
+    Liar,
+    Wrap,
+    right,
+)
 from veilgrid.machine import (
     START,
     Effect,
@@ -23,10 +31,10 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.mpc import prss
-from veilgrid.mpc.committee import CommitteeMember, digest_of_result
-from veilgrid.mpc.coordinator import CommitteeReport
-from veilgrid.mpc.message import Said
-from veilgrid.mpc.rounds import (
+from veilgrid.mpc.messages import Said
+from veilgrid.mpc.session.coordinator import CommitteeReport
+from veilgrid.mpc.session.member import CommitteeMember, digest_of_result
+from veilgrid.mpc.session.messages import (
     Call,
     Entered,
     Exclusion,
@@ -409,9 +417,10 @@ def trial(seed: int) -> str:
 
 
 def test_members_of_the_cast_in_any_weather_get_nothing_wrong_accepted() -> None:
-    """40 seeds; one more: `python -m veilgrid.runtime.simulator test_committee:trial --seed N
-    --import-path
-    tests/simulation`."""
+    """Runs 40 seeds. To replay one of them:
+
+    python -m veilgrid.runtime.simulator tests.simulation.test_committee:trial --seed N
+    """
     names = {trial(seed) for seed in range(40)}
     assert names == {*CAST, "nobody"}
 

@@ -1,28 +1,23 @@
 """A masked day of the whole system ends right in any weather, beside liars, after crashes."""
 
-import sys
-from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from small_day import small_day, small_scenario
-
-from veilgrid.coordination.reference import central
+from tests.support.small_day import small_day, small_scenario
+from veilgrid.coordination.baselines import central
 from veilgrid.errors import ConfigError
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day_client import client_of
+from veilgrid.ledger.day.client import client_of
 from veilgrid.machine import NodeId
-from veilgrid.masked.day import plan_masked
-from veilgrid.masked.message import CHEAPEST, MESSAGES, DayResult, MaskSeed, StepEnded
+from veilgrid.masked.messages import CHEAPEST, MESSAGES, DayResult, MaskSeed, StepEnded
+from veilgrid.masked.scheme import plan_masked
 from veilgrid.runtime.in_memory import InMemory
 from veilgrid.runtime.simulator import Violation
 from veilgrid.runtime.simulator.world import MILLISECOND_NS, World
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.simulated_day import (
+from veilgrid.study.simulation.day import (
     STEP_MAX,
     MaskSeeds,
     MoneyAndPower,
@@ -31,7 +26,7 @@ from veilgrid.study.simulated_day import (
     result_of,
     simulate_day,
 )
-from veilgrid.study.simulated_faults import Crash, Faults, Liar, WeatherFaults, check_faults
+from veilgrid.study.simulation.faults import Crash, Faults, Liar, WeatherFaults, check_faults
 
 DAY = small_day()
 STORM = WeatherFaults(

@@ -3,28 +3,24 @@
 import logging
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, ClassVar
 
 import msgspec
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from small_day import small_day
-
+from tests.support.small_day import small_day
 from veilgrid.attest.policy import Policy, Program, Revoked
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attested import PolicyAssessor, quote_by
+from veilgrid.deploy.attestation import PolicyAssessor, quote_by
 from veilgrid.errors import ConfigError
-from veilgrid.ledger.evidence import Assessor, Quote
-from veilgrid.ledger.operation import Admit, decode_operation
-from veilgrid.ledger.service import Record
+from veilgrid.ledger.day.attestation import Assessor, Quote
+from veilgrid.ledger.day.operations import Admit, decode_operation
+from veilgrid.ledger.pbft.service import Record
 from veilgrid.machine import NodeId
 from veilgrid.secret import Secret, SeededRandomness
-from veilgrid.study import simulated_day as simulated
-from veilgrid.study.simulated_evidence import rehearsed
-from veilgrid.study.simulated_faults import (
+from veilgrid.study.simulation import day as simulated
+from veilgrid.study.simulation.evidence import rehearsed
+from veilgrid.study.simulation.faults import (
     EVIDENCE,
     Crash,
     Faults,

@@ -10,18 +10,15 @@ from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "ledger"))
-
-from ledger_mutations import MUTATIONS
-from ledger_runs import (
+from tests.support.ledger_mutations import MUTATIONS
+from tests.support.ledger_runs import (
     SIMULATIONS,
     ledger_world,
     with_all_honest,
     with_lying_checkpoint,
     with_twins,
 )
-from ledger_world import REPLICAS
-
+from tests.support.ledger_world import REPLICAS
 from veilgrid.runtime.simulator import CALM, Violation, World, replay_command, sweep
 
 ROOT = Path(__file__).parents[2]
@@ -94,9 +91,8 @@ def test_a_quorum_of_two_survives_honest_weather() -> None:
 @pytest.mark.parametrize("late", [0, 1])
 def test_a_crash_at_any_persist_point_loses_nothing(late: int) -> None:
     """A power cut may come just before or just after each record is durable."""
-    from ledger_world import answered, checkers, execution, ledger_builds
-
-    from veilgrid.ledger.message import MESSAGES
+    from tests.support.ledger_world import answered, checkers, execution, ledger_builds
+    from veilgrid.ledger.pbft.messages import MESSAGES
 
     for node in (REPLICAS[0], REPLICAS[2]):
         for point in range(40):
@@ -125,7 +121,8 @@ def test_a_run_repeats_exactly() -> None:
 def test_a_failing_seed_says_how_to_replay_it() -> None:
     """Whoever sees it red needs one command."""
     assert replay_command(with_twins, 7).startswith(
-        "python -m veilgrid.runtime.simulator ledger_runs:with_twins --seed 7 --import-path"
+        "python -m veilgrid.runtime.simulator tests.support.ledger_runs:with_twins --seed 7"
+        " --import-path"
     )
 
 
@@ -151,7 +148,7 @@ def test_a_sweep_that_finds_something_names_seed_commit_and_command() -> None:
 
 def test_nights_are_long_enough() -> None:
     """10,000 seeds and a million steps beside twins, by what `make nightly` passes on."""
-    import ledger_sweep
+    from tests.support import ledger_sweep
 
     recipe = (ROOT / "Makefile").read_text(encoding="utf-8")
     seeds = re.search(r"^SEEDS \?= (\d+)$", recipe, flags=re.MULTILINE)

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from node_machines import (
+
+from tests.support.node_machines import (
     MESSAGES,
     Add,
     Added,
@@ -23,7 +24,6 @@ from node_machines import (
     Ping,
     Vote,
 )
-
 from veilgrid.errors import InvariantError
 from veilgrid.machine import (
     START,
@@ -122,8 +122,7 @@ def test_the_same_seed_takes_the_same_steps_in_another_process() -> None:
     """Hash randomisation, memory addresses and the order of sets must not leak in."""
     command = [*replay_command(any_weather, 11).split()[1:]]
     root = Path(__file__).parents[2]
-    path = os.path.relpath(Path(__file__).parent, root)
-    command[-1] = path
+    command[-1] = "."
     reports = []
     for hash_seed in ("1", "2"):
         done = subprocess.run(
@@ -132,7 +131,7 @@ def test_the_same_seed_takes_the_same_steps_in_another_process() -> None:
             env={
                 **os.environ,
                 "PYTHONHASHSEED": hash_seed,
-                "PYTHONPATH": f"src{os.pathsep}tests/runtime",
+                "PYTHONPATH": "src",
             },
             capture_output=True,
             text=True,
@@ -203,8 +202,13 @@ def test_the_replay_of_a_failing_seed_fails_and_says_so() -> None:
     root = Path(__file__).parents[2]
     done = subprocess.run(
         [
-            *(sys.executable, "-m", "veilgrid.runtime.simulator", "test_world:forgetful_counter"),
-            *("--seed", "1", "--import-path", "tests/simulation", "--import-path", "tests/runtime"),
+            *(
+                sys.executable,
+                "-m",
+                "veilgrid.runtime.simulator",
+                "tests.simulation.test_world:forgetful_counter",
+            ),
+            *("--seed", "1", "--import-path", "."),
         ],
         cwd=root,
         env={**os.environ, "PYTHONPATH": "src"},

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from veilgrid.errors import Unreachable
-from veilgrid.runtime.signing import fresh_signer
-from veilgrid.source import excerpt
-from veilgrid.source import message as wire
+from veilgrid.runtime.audit_log import fresh_signer
+from veilgrid.source import messages as wire
+from veilgrid.source import result_page
 from veilgrid.source import sender as module
 
 PARTIES = [fresh_signer() for _ in range(3)]
@@ -79,16 +79,18 @@ def test_of_a_long_figure_a_source_believes_its_own_signed_pages(
     sender, coordinator = both
     rejected = [{"source": name, "reason": "left out"} for name in ("s", *map(str, range(5000)))]
     whole = json.dumps({"committee": "c", "round": 1, "value": 2, "rejected": rejected}).encode()
-    summary, pages = excerpt.paged(whole)
+    summary, pages = result_page.paged(whole)
     signers = PARTIES[: 1 if lie == "one signer" else 2]
-    signed = {f"p{k}": one.sign(excerpt.SUMMARY, summary).hex() for k, one in enumerate(signers)}
+    signed = {
+        f"p{k}": one.sign(result_page.SUMMARY, summary).hex() for k, one in enumerate(signers)
+    }
     line = msgspec.json.encode(wire.SignedFigure(msgspec.Raw(summary), signed)).decode()
     ask = coordinator.ask
 
     def answered(method: str, path: str, message: Any, *more: Any) -> Any:
         if not isinstance(message, wire.Reading):
             return ask(method, path, message, *more)
-        own, other = excerpt.pages_for(pages, "s", wire.mark_of(message.submission.correction))
+        own, other = result_page.pages_for(pages, "s", wire.mark_of(message.submission.correction))
         bent = {
             "another page": pages[pages.index(own) - 1],
             "a changed page": own.replace('"s"', '"t"'),

@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 from nacl.public import PrivateKey
 
-from veilgrid.figures.aggregate import Source, plan_of
-from veilgrid.figures.committee_terms import Agreed, CommitteeFile, SourceEntry
-from veilgrid.figures.trust import TrustSettings
+from veilgrid.analytics.aggregate.query import Source, plan_of
+from veilgrid.analytics.reputation.weights import TrustSettings
+from veilgrid.committee.config import Agreed, CommitteeFile, SourceEntry
 from veilgrid.machine import NodeId
-from veilgrid.mpc import keyed
-from veilgrid.mpc.rounds import Terms
+from veilgrid.mpc.inputs import registered_keys
+from veilgrid.mpc.session.messages import Terms
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
 from veilgrid.source import sharing
@@ -65,7 +65,7 @@ def test_keys_and_messages_are_octet_by_octet_those_of_registered_clients(
     said, masters, codes = sharing.register(
         b"scope", "meter", degree, boxes, signer, SeededRandomness(7).octets
     )
-    theirs, keys = keyed.register(
+    theirs, keys = registered_keys.register(
         b"scope",
         "meter",
         degree=degree,
@@ -75,10 +75,10 @@ def test_keys_and_messages_are_octet_by_octet_those_of_registered_clients(
     )
     assert keys.masters == Secret(masters)
     assert keys.codes == Secret(codes)
-    admitted = keyed.admit(
-        msgspec.convert(said, keyed.Registration, from_attributes=True),
+    admitted = registered_keys.admit(
+        msgspec.convert(said, registered_keys.Registration, from_attributes=True),
         b"scope",
-        keyed.Enrolled(signer.verify_key),
+        registered_keys.Enrolled(signer.verify_key),
         1,
         n,
         degree,
@@ -88,7 +88,7 @@ def test_keys_and_messages_are_octet_by_octet_those_of_registered_clients(
     assert theirs.scope == said.scope
     elements = [0, 1, 1, -5, 2**52]
     own = sharing.submission_of(b"session", "meter", elements, masters, codes)
-    other = keyed.submit_keyed(b"session", "meter", elements, keys)
+    other = registered_keys.submit_keyed(b"session", "meter", elements, keys)
     assert msgspec.to_builtins(own) == msgspec.to_builtins(other)
 
 

@@ -1,6 +1,6 @@
 """What others need to write a client of their own: tests/vectors/, from fixed keys.
 
-`python tests/source/test_source_vectors.py` writes the files anew: source.json for readings,
+`python -m tests.source.test_source_vectors` writes the files anew: source.json for readings,
 order.json for what is different in a market.
 """
 
@@ -13,7 +13,7 @@ from nacl.public import PrivateKey, SealedBox
 
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer, canonical, verify
-from veilgrid.source import message as wire
+from veilgrid.source import messages as wire
 from veilgrid.source import sharing
 
 PATH = Path(__file__).parents[1] / "vectors" / "source.json"

@@ -6,21 +6,21 @@ import numpy as np
 import pytest
 from threadpoolctl import threadpool_limits
 
-from masked.test_masked import yingkou
-from veilgrid.coordination.reference import central
+from tests.masked.test_masked import yingkou
+from veilgrid.coordination.baselines import central
 from veilgrid.grid.day import Day
-from veilgrid.grid.folders import open_scenario
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.masked.mask import draw_mask
-from veilgrid.masked.mask_site import site_form
-from veilgrid.plan.day import plan_day
+from veilgrid.masked.masking.site_problem import site_form
+from veilgrid.masked.masking.transform import draw_mask
 from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.attack import ATTACKED, CASES, attack_plan, default_site
-from veilgrid.study.audit import AUDITED, audit
-from veilgrid.study.audit_masked import _link
-from veilgrid.study.audit_public import Sizes, audit_public, shape_from
-from veilgrid.study.audit_score import EXACT
+from veilgrid.study.attacks.cases import ATTACKED, CASES, attack_plan, default_site
+from veilgrid.study.leakage.audit import AUDITED, audit
+from veilgrid.study.leakage.masked import _link
+from veilgrid.study.leakage.outsider import Sizes, audit_public, shape_from
+from veilgrid.study.leakage.score import EXACT
 
 EXPECTED = {
     "dishonest-site": dict.fromkeys(("neighbour", "exchange"), "succeeded"),
@@ -63,7 +63,7 @@ def test_each_case_ends_as_it_must_under_each_scheme(case: str, scheme: str) -> 
 
 def test_verification_is_what_prevents_the_dispatcher(monkeypatch: pytest.MonkeyPatch) -> None:
     """With a council that waves everything through, the favoured plan must get recorded."""
-    monkeypatch.setattr("veilgrid.masked.open_ledger.plan_refusal", lambda *_: "")
+    monkeypatch.setattr("veilgrid.masked.variants.plain_ledger.plan_refusal", lambda *_: "")
     found = attack_plan(honest("six-bus", "ledger"), "colluding-dispatcher", SeededRandomness(1))
     assert found.outcome == "succeeded"
     assert found.culprit is None

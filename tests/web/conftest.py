@@ -3,13 +3,13 @@
 from pathlib import Path
 
 import pytest
-from web_client import CAPACITY
 
-from veilgrid.cli._summary import record_of, summary_of
-from veilgrid.grid.folders import open_scenario
-from veilgrid.plan.day import plan_day
+from tests.support.web_client import CAPACITY
+from veilgrid.plan.pipeline import plan_day
 from veilgrid.report.results import RunRecord, write_run
 from veilgrid.report.round_page import render_capacity, write_page
+from veilgrid.report.summary import record_of, summary_of
+from veilgrid.scenario.folders import open_scenario
 
 
 @pytest.fixture(scope="session")

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import httpx
 import pytest
-from web_client import application, get, talk
 
+from tests.support.web_client import application, get, talk
 from veilgrid.errors import InputError
 from veilgrid.secret import Secret
-from veilgrid.web.feed import SOURCES_MAX, Event, EventFeed, follow
-from veilgrid.web.guard import Bounds
+from veilgrid.web.events import SOURCES_MAX, Event, EventFeed, follow
+from veilgrid.web.middleware import Bounds
 
 
 def _data(text: str) -> list[dict[str, object]]:

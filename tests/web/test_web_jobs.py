@@ -10,12 +10,12 @@ from pathlib import Path
 
 import httpx
 import pytest
-from web_client import TOKEN, WAITS, application, findings, get, job_command, talk
 
+from tests.support.web_client import TOKEN, WAITS, application, findings, get, job_command, talk
 from veilgrid.web.app import create_app
-from veilgrid.web.feed import EventFeed
-from veilgrid.web.guard import Bounds
+from veilgrid.web.events import EventFeed
 from veilgrid.web.jobs import JobOrder, Jobs
+from veilgrid.web.middleware import Bounds
 
 KEY = {"authorization": f"Bearer {TOKEN}"}
 ORDER = {"scenario": "six-bus", "scheme": "central"}
@@ -310,7 +310,7 @@ def test_scenarios_of_runs_can_be_planned_again(folder: Path) -> None:
 
 def test_the_planning_process_writes_a_run_and_ends_with_its_server(folder: Path) -> None:
     """The real command, as `serve` starts it."""
-    from veilgrid.cli._serve import _command
+    from veilgrid.cli.serve import _command
 
     app = application(folder, bounds=BOUNDS)
     app.state.web.jobs._command = _command

@@ -8,11 +8,11 @@ from urllib.parse import urlsplit
 
 import httpx
 import pytest
-from web_client import TOKEN, application, findings, get, raw_get, talk
 
+from tests.support.web_client import TOKEN, application, findings, get, raw_get, talk
 from veilgrid.report.results import RunRecord
 from veilgrid.web.app import create_app
-from veilgrid.web.guard import POLICY, Bounds
+from veilgrid.web.middleware import POLICY, Bounds
 
 CANARY = "canary-c0ffee-4b1d"
 
@@ -252,7 +252,7 @@ def test_names_with_tags_stay_text(folder: Path) -> None:
 def test_a_server_for_other_machines_asks_for_the_token_to_read(folder: Path) -> None:
     """On an open address results are not public."""
     from veilgrid.secret import Secret
-    from veilgrid.web.guard import Token
+    from veilgrid.web.middleware import Token
 
     app = create_app(folder, hosts=["127.0.0.1"], reader=Token(Secret(TOKEN)))
     none, wrong, health = (
@@ -300,7 +300,7 @@ def test_too_many_too_large_and_too_long_are_refused(folder: Path) -> None:
 
 def test_what_an_address_may_ask_grows_back() -> None:
     """A limit that never ends is an outage."""
-    from veilgrid.web.guard import Guard
+    from veilgrid.web.middleware import Guard
 
     now = 0.0
     guard = Guard(lambda *_: None, Bounds(requests_per_s=2.0, burst_count=3), [], None, lambda: now)  # type: ignore[arg-type,return-value]

@@ -8,14 +8,14 @@ from typing import Any
 import httpx
 import pandas as pd
 import pytest
-from web_client import TOKEN, WAITS, application, get, talk
 
-from veilgrid.cli._summary import record_of, summary_of
-from veilgrid.grid.folders import open_scenario
-from veilgrid.grid.scenario import Scenario
-from veilgrid.plan.day import plan_day
+from tests.support.web_client import TOKEN, WAITS, application, get, talk
+from veilgrid.plan.pipeline import plan_day
 from veilgrid.report.results import write_run
-from veilgrid.web.feed import Event, EventFeed
+from veilgrid.report.summary import record_of, summary_of
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.web.events import Event, EventFeed
 
 FORM = {"scenario": "six-bus", "scheme": "central", "name": "mine"}
 

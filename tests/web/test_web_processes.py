@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from web_client import application, get
 
+from tests.support.web_client import application, get
 from veilgrid.cli import cli
+from veilgrid.deploy.node.health import STATES, Board, StatusServer
 from veilgrid.deploy.settings import read_settings
-from veilgrid.deploy.status import STATES, Board, StatusServer
 from veilgrid.errors import InputError
-from veilgrid.source.message import FIGURE
+from veilgrid.source.messages import FIGURE
 from veilgrid.web.processes import ProcessWatch
 
 Running = dict[str, tuple[Board, StatusServer]]

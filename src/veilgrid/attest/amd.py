@@ -4,8 +4,8 @@ import struct
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from veilgrid.attest.chain import fingerprint, parsed, problems_of
 from veilgrid.attest.evidence import OK, Evidence, Forged, QuoteContents
+from veilgrid.attest.x509_chain import fingerprint, parsed, problems_of
 
 if TYPE_CHECKING:
     from cryptography import x509

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from veilgrid.attest.chain import fingerprint, moment, parsed_all, problems_of, window
 from veilgrid.attest.evidence import OK, Evidence, Forged, Kind, QuoteContents
+from veilgrid.attest.x509_chain import fingerprint, moment, parsed_all, problems_of, window
 from veilgrid.errors import SetupError
 
 if TYPE_CHECKING:

@@ -4,8 +4,8 @@ import io
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from veilgrid.attest.chain import fingerprint, parsed, problems_of
 from veilgrid.attest.evidence import OK, Evidence, Forged, QuoteContents
+from veilgrid.attest.x509_chain import fingerprint, parsed, problems_of
 from veilgrid.errors import SetupError
 
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ from typing import Final, Literal, Protocol
 import msgspec
 
 from veilgrid.attest.evidence import BINDING_LENGTH, OK, Evidence, Forged, QuoteContents
-from veilgrid.certificate import write_private
 from veilgrid.errors import SetupError, invariant
+from veilgrid.pki import write_private
 from veilgrid.secret import Secret
 from veilgrid.signature import KEY_LENGTH, Signer, verify
 

@@ -8,34 +8,34 @@ from typing import Any
 
 import click
 
-from veilgrid.cli._interrupt import blocked
+from veilgrid.cli.interrupt import blocked
 from veilgrid.errors import InvariantError, SetupError, VeilgridError
-from veilgrid.runtime.tuning import tune
+from veilgrid.runtime.gc_tuning import tune
 
 _VERBS = {
-    "run": "veilgrid.cli._day:run",
-    "compare": "veilgrid.cli._day:compare",
-    "attack": "veilgrid.cli._attack:attack",
-    "audit": "veilgrid.cli._audit:audit",
-    "report": "veilgrid.cli._day:report",
-    "new": "veilgrid.cli._new:new",
-    "import": "veilgrid.cli._import:import_",
-    "aggregate": "veilgrid.cli._aggregate:aggregate",
-    "committee": "veilgrid.cli._committee:committee",
-    "send": "veilgrid.cli._send:send",
-    "sensitivity": "veilgrid.cli._sensitivity:sensitivity",
-    "capacity": "veilgrid.cli._capacity:capacity",
-    "market": "veilgrid.cli._market:market",
-    "bench": "veilgrid.cli._bench:bench",
-    "simulate": "veilgrid.cli._simulate:simulate",
-    "up": "veilgrid.cli._up:up",
-    "node": "veilgrid.cli._node:node",
-    "verify": "veilgrid.cli._verify:verify",
-    "init": "veilgrid.cli._init:init",
-    "join": "veilgrid.cli._join:join",
-    "key": "veilgrid.cli._key:key",
-    "serve": "veilgrid.cli._serve:serve",
-    "devices": "veilgrid.cli._devices:devices",
+    "run": "veilgrid.cli.run:run",
+    "compare": "veilgrid.cli.run:compare",
+    "attack": "veilgrid.cli.attack:attack",
+    "audit": "veilgrid.cli.audit:audit",
+    "report": "veilgrid.cli.run:report",
+    "new": "veilgrid.cli.new:new",
+    "import": "veilgrid.cli.import_:import_",
+    "aggregate": "veilgrid.cli.analytics.aggregate:aggregate",
+    "committee": "veilgrid.cli.analytics.committee:committee",
+    "send": "veilgrid.cli.analytics.send:send",
+    "sensitivity": "veilgrid.cli.analytics.sensitivity:sensitivity",
+    "capacity": "veilgrid.cli.analytics.capacity:capacity",
+    "market": "veilgrid.cli.analytics.market:market",
+    "bench": "veilgrid.cli.bench:bench",
+    "simulate": "veilgrid.cli.simulate:simulate",
+    "up": "veilgrid.cli.deploy.up:up",
+    "node": "veilgrid.cli.deploy.node:node",
+    "verify": "veilgrid.cli.verify:verify",
+    "init": "veilgrid.cli.deploy.init:init",
+    "join": "veilgrid.cli.deploy.join:join",
+    "key": "veilgrid.cli.deploy.key:key",
+    "serve": "veilgrid.cli.serve:serve",
+    "devices": "veilgrid.cli.deploy.devices:devices",
 }
 """Where each verb lives; loaded when it is called, so that help and errors come at once."""
 

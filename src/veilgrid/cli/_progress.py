@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from rich.console import Console
 from rich.status import Status
 
-from veilgrid.cli._interrupt import blocked
+from veilgrid.cli.interrupt import blocked
 from veilgrid.coordination.outcome import Interrupted, Progress, ProgressSink
 
 LINE_INTERVAL_S = 5.0

@@ -15,14 +15,14 @@ from typing import Any
 
 import msgspec
 
-from veilgrid.cli._summary import is_wanted, record_of, summary_of
 from veilgrid.coordination.outcome import Progress
-from veilgrid.deploy.sealed_processes import ByProcesses
+from veilgrid.deploy.local.sealed import ByProcesses
 from veilgrid.errors import InputError, VeilgridError
-from veilgrid.grid.folders import open_scenario
-from veilgrid.plan.day import plan_day
+from veilgrid.plan.pipeline import plan_day
 from veilgrid.report.results import write_run
-from veilgrid.web.feed import Event
+from veilgrid.report.summary import is_wanted, record_of, summary_of
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.web.events import Event
 
 TELL_INTERVAL_S = 0.1
 """Iterations that follow each other faster are told in part."""

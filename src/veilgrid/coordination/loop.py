@@ -13,7 +13,9 @@ from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 
-from veilgrid.coordination.exchange import (
+from veilgrid.coordination._traffic_model import traffic
+from veilgrid.coordination.baselines import least_violation, site_findings
+from veilgrid.coordination.coordinator import (
     Coordinator,
     ExchangeSettings,
     ExchangeState,
@@ -22,7 +24,6 @@ from veilgrid.coordination.exchange import (
     Retry,
     StopRule,
 )
-from veilgrid.coordination.exchange_message import traffic
 from veilgrid.coordination.network_step import NetworkTarget
 from veilgrid.coordination.outcome import (
     Coordination,
@@ -31,7 +32,6 @@ from veilgrid.coordination.outcome import (
     ProgressSink,
     RunStatus,
 )
-from veilgrid.coordination.reference import least_violation, site_findings
 from veilgrid.coordination.site_step import SiteAnswer, SiteSteps
 from veilgrid.errors import InputError
 from veilgrid.grid.day import Day

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 from scipy import sparse
 
-from veilgrid.coordination.reference import stack, unstack
+from veilgrid.coordination.baselines import stack, unstack
 from veilgrid.coordination.storage_step import StorageStep, StoreForm, form_of
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site

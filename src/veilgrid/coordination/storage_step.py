@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination._storage_pass import Stores, answer_stores
-from veilgrid.grid.device import (
+from veilgrid.coordination._storage_kernel import Stores, answer_stores
+from veilgrid.grid.devices import (
     Battery,
     ElectricVehicleCharger,
     FlexibleLoad,

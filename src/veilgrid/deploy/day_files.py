@@ -15,21 +15,21 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.deploy.device_reports import (
+from veilgrid.deploy.gate_closure import Turn, day_before
+from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.telemetry import (
     DeviceState,
     laid_over,
     read_reports,
     read_states,
     table_in,
 )
-from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.turns import Turn, day_before
 from veilgrid.errors import InputError, SetupError
-from veilgrid.grid._table import Notes
-from veilgrid.grid.dated import on_date, tables_among
-from veilgrid.grid.folders import open_scenario
-from veilgrid.grid.scenario import Scenario
-from veilgrid.plan.storage import begun_with
+from veilgrid.plan.carry_over import begun_with
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.for_date import on_date, tables_among
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.tables.reader import Notes
 
 ENERGY: Final = "energy.csv"
 _PLANS, _DATA, _MEASURED = "plans", "data", "measured.json"
@@ -76,7 +76,7 @@ def keep_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
     """Remember a turn's plan: the next one begins where it ends."""
     if settings.turn is None or settings.me.role != "site":
         return
-    from veilgrid.certificate import write_private
+    from veilgrid.pki import write_private
 
     folder = settings.state_folder / _PLANS
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
-from veilgrid.certificate import VALID_DAYS, Authority, write_private, write_public
 from veilgrid.deploy.settings import (
     DEPLOYMENT,
     DeploymentFile,
@@ -16,7 +15,8 @@ from veilgrid.deploy.settings import (
     read_settings,
 )
 from veilgrid.errors import Finding, InputError, SetupError
-from veilgrid.runtime.signing import fresh_signer
+from veilgrid.pki import VALID_DAYS, Authority, write_private, write_public
+from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.secret import Secret
 from veilgrid.signature import KEY_LENGTH, Signer
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from cryptography import x509
 
     from veilgrid.attest.software import SoftwareProvider
-    from veilgrid.deploy.joining import RequestedProcess, SigningRequest
+    from veilgrid.deploy.enrolment import RequestedProcess, SigningRequest
 
 Step = Literal["introduce", "switch", "retire"]
 RENEW_DAYS: Final = 7.0
@@ -261,7 +261,7 @@ class KeyFolder:
 
     def _asked(self) -> "dict[str, RequestedProcess]":
         """Return the processes whose keys organisations made themselves."""
-        from veilgrid.deploy.joining import requests_in
+        from veilgrid.deploy.enrolment import requests_in
 
         found = requests_in(self.folder)
         return {one.entry.node: one for request in found for one in request.processes}

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from veilgrid.certificate import write_private, write_public
 from veilgrid.deploy.settings import DEPLOYMENT, DeploymentFile, read_deployment
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.pki import write_private, write_public
 
 REGISTER: Final = "register.day"
 QUESTION: Final = "committee.toml"

@@ -17,12 +17,11 @@ import msgspec
 
 from veilgrid.attest.policy import POLICY_HEAD, development_policy
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.certificate import VALID_DAYS, Authority, write_private, write_public
-from veilgrid.deploy.attested import HERE
-from veilgrid.deploy.joining import REQUESTS, SigningRequest, pack, read_request
+from veilgrid.deploy.attestation import HERE
+from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, pack, read_request
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.next_day import DATA, REGISTER, write_data
-from veilgrid.deploy.services import write_services
+from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
     DEPLOYMENT,
     FORMAT,
@@ -36,6 +35,7 @@ from veilgrid.deploy.settings import (
     read_settings,
 )
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.pki import VALID_DAYS, Authority, write_private, write_public
 
 PORT_MAX: Final = 65_535
 _ROOT: Final = "keys/software.root"

@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 import msgspec
 
-from veilgrid.certificate import Credentials
 from veilgrid.config import load
-from veilgrid.deploy import turns
+from veilgrid.deploy import gate_closure
+from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.mqtt import DISCOVERY, PREFIX, Broker, broker_at
-from veilgrid.deploy.turns import Turn
 from veilgrid.errors import ConfigError, Finding, SetupError
 from veilgrid.machine import NodeId
-from veilgrid.runtime.signing import load_signer
+from veilgrid.pki import Credentials
+from veilgrid.runtime.audit_log import load_signer
 from veilgrid.runtime.transport import Peer
 from veilgrid.secret import Secret
 from veilgrid.signature import KEY_LENGTH, Signer
@@ -494,7 +494,7 @@ def _broken(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
     yield from _broken_register(deployment, where)
     if deployment.ledger == "cometbft":
         yield from engine_findings(deployment.process, f"{where}, key ledger")
-    yield from turns.findings(deployment, where)
+    yield from gate_closure.findings(deployment, where)
     if not 1 <= deployment.patience_s <= 3600:
         problem = f"is {deployment.patience_s:g}"
         yield Finding(f"{where}, key patience_s", problem, "1 … 3600 seconds")

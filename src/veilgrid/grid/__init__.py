@@ -1,1 +1,1 @@
-"""Physics as data and equations: no solver, no protocol."""
+"""Network and device models, and the power flow."""

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 from scipy import sparse
 
-from veilgrid.grid._block import Block, Builder, assembled
+from veilgrid.grid.constraints import Block, Builder, assembled
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.site import Site

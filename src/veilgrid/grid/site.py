@@ -9,8 +9,8 @@ from typing import NewType
 import numpy as np
 from scipy import sparse
 
-from veilgrid.grid._block import assembled
-from veilgrid.grid.device import Device
+from veilgrid.grid.constraints import assembled
+from veilgrid.grid.devices import Device
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 

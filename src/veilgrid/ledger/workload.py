@@ -5,11 +5,11 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.ledger.client import Client
-from veilgrid.ledger.message import Configuration, Executed, Member, digest_of, encode
-from veilgrid.ledger.replica import Replica
-from veilgrid.ledger.service import Context
-from veilgrid.ledger.settings import ReplicaSettings
+from veilgrid.ledger.pbft.client import Client
+from veilgrid.ledger.pbft.messages import Configuration, Executed, Member, digest_of, encode
+from veilgrid.ledger.pbft.replica import Replica
+from veilgrid.ledger.pbft.service import Context
+from veilgrid.ledger.pbft.settings import ReplicaSettings
 from veilgrid.machine import Decide, Effect, Event, NodeId
 from veilgrid.signature import Signs
 

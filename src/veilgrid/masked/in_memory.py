@@ -11,19 +11,19 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.coordination.exchange import ExchangeSettings, ExchangeState
-from veilgrid.coordination.public_day import PublicDay
+from veilgrid.coordination.coordinator import ExchangeSettings, ExchangeState
+from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.errors import RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day_client import Patience, client_of
-from veilgrid.ledger.export import Archive
-from veilgrid.ledger.operation import Refused, decode_result
-from veilgrid.ledger.service import Record
+from veilgrid.ledger.day.client import Patience, client_of
+from veilgrid.ledger.day.operations import Refused, decode_result
+from veilgrid.ledger.pbft.export import Archive
+from veilgrid.ledger.pbft.service import Record
 from veilgrid.machine import Machine, NodeId
-from veilgrid.masked.deployment import MaskedCast, agreement_of, penalties_of
-from veilgrid.masked.mask import MaskOptions
-from veilgrid.masked.message import AgreedPayments, AskCheckpoint, DayResult
+from veilgrid.masked.assembly import MaskedCast, agreement_of, penalties_of
+from veilgrid.masked.masking.transform import MaskOptions
+from veilgrid.masked.messages import AgreedPayments, AskCheckpoint, DayResult
 from veilgrid.masked.operator import Fallback
 from veilgrid.masked.session import Session
 from veilgrid.masked.site import EdgeDevices

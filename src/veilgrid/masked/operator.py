@@ -6,13 +6,13 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.coordination.doubles import floats_of, octets_of
-from veilgrid.coordination.exchange import ExchangeState
-from veilgrid.coordination.public_day import PublicDay
+from veilgrid.coordination.coordinator import ExchangeState
+from veilgrid.coordination.public.float_bytes import floats_of, octets_of
+from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.errors import invariant
-from veilgrid.grid.acflow import ac_flow
+from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.network import Floats
-from veilgrid.ledger.day_client import (
+from veilgrid.ledger.day.client import (
     AGAIN,
     LedgerAgreement,
     LedgerClient,
@@ -20,7 +20,7 @@ from veilgrid.ledger.day_client import (
     client_of,
     send_all,
 )
-from veilgrid.ledger.operation import (
+from veilgrid.ledger.day.operations import (
     CloseBids,
     CloseDay,
     OpenDay,
@@ -40,9 +40,9 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.masked.edge import RegisteredBid, SitePrices
-from veilgrid.masked.mask import QUANTUM, RecoveryRows, linear_digest
-from veilgrid.masked.message import (
+from veilgrid.masked.edge_device import RegisteredBid, SitePrices
+from veilgrid.masked.masking.transform import QUANTUM, RecoveryRows, linear_digest
+from veilgrid.masked.messages import (
     CHEAPEST,
     NEAR,
     TARIFF,

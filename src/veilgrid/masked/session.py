@@ -8,8 +8,7 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.coordination.doubles import floats_of, octets_of
-from veilgrid.coordination.exchange import (
+from veilgrid.coordination.coordinator import (
     Balance,
     Coordinator,
     ExchangeState,
@@ -19,13 +18,14 @@ from veilgrid.coordination.exchange import (
 )
 from veilgrid.coordination.loop import Ask, Loop
 from veilgrid.coordination.outcome import Progress, RunStatus
-from veilgrid.coordination.public_day import PublicDay
+from veilgrid.coordination.public.float_bytes import floats_of, octets_of
+from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.site_step import SiteAnswer
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats
-from veilgrid.ledger.day_client import LedgerAgreement, bus_of
-from veilgrid.masked.edge import RegisteredBid, SitePrices
-from veilgrid.masked.message import (
+from veilgrid.ledger.day.client import LedgerAgreement, bus_of
+from veilgrid.masked.edge_device import RegisteredBid, SitePrices
+from veilgrid.masked.messages import (
     CHEAPEST,
     VOID,
     AnswersReceived,

@@ -7,11 +7,11 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.coordination.accelerate import IntervalBalance
-from veilgrid.coordination.doubles import floats_of, octets_of
+from veilgrid.coordination.anderson import IntervalBalance
+from veilgrid.coordination.public.float_bytes import floats_of, octets_of
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
-from veilgrid.ledger.day_client import (
+from veilgrid.ledger.day.client import (
     AGAIN,
     LedgerAgreement,
     LedgerClient,
@@ -19,7 +19,7 @@ from veilgrid.ledger.day_client import (
     client_of,
     send_all,
 )
-from veilgrid.ledger.operation import Announce, Bid
+from veilgrid.ledger.day.operations import Announce, Bid
 from veilgrid.machine import (
     START,
     Compute,
@@ -33,10 +33,10 @@ from veilgrid.machine import (
     Send,
     TimerFired,
 )
-from veilgrid.masked.edge import EdgeDevice, SitePrices, agrees
-from veilgrid.masked.mask import NO_OPTION, MaskedProblem, MaskOptions, linear_digest
-from veilgrid.masked.mask_site import site_form
-from veilgrid.masked.message import (
+from veilgrid.masked.edge_device import EdgeDevice, SitePrices, agrees
+from veilgrid.masked.masking.site_problem import site_form
+from veilgrid.masked.masking.transform import NO_OPTION, MaskedProblem, MaskOptions, linear_digest
+from veilgrid.masked.messages import (
     NEAR,
     TARIFF,
     BidDigests,

@@ -16,8 +16,8 @@ from weakref import WeakValueDictionary
 import msgspec
 import numpy as np
 
-from veilgrid.coordination.accelerate import BALANCE_FACTOR
-from veilgrid.masked.dense import (
+from veilgrid.coordination.anderson import BALANCE_FACTOR
+from veilgrid.masked.masking.dense_solver import (
     DUAL_MAX,
     GAP_MAX,
     PRIMAL_MAX,
@@ -25,7 +25,7 @@ from veilgrid.masked.dense import (
     DenseSolver,
     certificate,
 )
-from veilgrid.masked.mask import MaskedProblem, linear_digest
+from veilgrid.masked.masking.transform import MaskedProblem, linear_digest
 from veilgrid.qp.problem import Floats
 from veilgrid.signature import Signs, verify
 

@@ -6,15 +6,13 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.coordination.doubles import floats_of
 from veilgrid.coordination.network_step import INNER_MAX, NetworkStep
-from veilgrid.coordination.public_day import PublicDay
+from veilgrid.coordination.public.float_bytes import floats_of
+from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.grid.lindistflow import flows
 from veilgrid.grid.network import Floats
-from veilgrid.ledger.day_client import LedgerAgreement, bus_of, send_all
-from veilgrid.ledger.day_replica import DayReplica
-from veilgrid.ledger.day_view import TaskView
-from veilgrid.ledger.operation import (
+from veilgrid.ledger.day.client import LedgerAgreement, bus_of, send_all
+from veilgrid.ledger.day.operations import (
     Absent,
     Approve,
     Late,
@@ -23,6 +21,8 @@ from veilgrid.ledger.operation import (
     Verdict,
     subject_of,
 )
+from veilgrid.ledger.day.replica import DayReplica
+from veilgrid.ledger.day.view import TaskView
 from veilgrid.machine import (
     Compute,
     Computed,
@@ -35,9 +35,9 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.masked.dense import DenseSolution
-from veilgrid.masked.mask import MaskedProblem, linear_digest
-from veilgrid.masked.message import (
+from veilgrid.masked.masking.dense_solver import DenseSolution
+from veilgrid.masked.masking.transform import MaskedProblem, linear_digest
+from veilgrid.masked.messages import (
     NEAR,
     TARIFF,
     AgreedPayments,

@@ -7,11 +7,11 @@ from weakref import WeakValueDictionary
 
 import numpy as np
 
-from veilgrid.coordination.accelerate import IntervalBalance
-from veilgrid.coordination.doubles import doubles_in, floats_of
-from veilgrid.ledger.day_client import AGAIN, LedgerAgreement, LedgerClient, bus_of, send_all
-from veilgrid.ledger.day_view import TaskView
-from veilgrid.ledger.operation import Solve
+from veilgrid.coordination.anderson import IntervalBalance
+from veilgrid.coordination.public.float_bytes import doubles_in, floats_of
+from veilgrid.ledger.day.client import AGAIN, LedgerAgreement, LedgerClient, bus_of, send_all
+from veilgrid.ledger.day.operations import Solve
+from veilgrid.ledger.day.view import TaskView
 from veilgrid.machine import (
     START,
     Compute,
@@ -25,9 +25,9 @@ from veilgrid.machine import (
     Send,
     TimerFired,
 )
-from veilgrid.masked.dense import DenseSolution
-from veilgrid.masked.mask import MaskedProblem, linear_digest
-from veilgrid.masked.message import (
+from veilgrid.masked.masking.dense_solver import DenseSolution
+from veilgrid.masked.masking.transform import MaskedProblem, linear_digest
+from veilgrid.masked.messages import (
     Closed,
     FetchProblem,
     FetchSolved,

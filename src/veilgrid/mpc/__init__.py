@@ -1,12 +1,7 @@
 """Secure computation between 3 to 7 parties, any minority of them malicious [mpc 0]."""
 
-from veilgrid.mpc._round import Steps, together
-from veilgrid.mpc._shares import Shares, concatenate, public_matrix
-from veilgrid.mpc._state import NextStage, Program
-from veilgrid.mpc.client import Enrolled, Mailbox, submit
-from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.message import Aborted, Finished, Message, Submission
-from veilgrid.mpc.order import (
+from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.comparison import (
     Mpc,
     by_rank,
     clip,
@@ -16,8 +11,13 @@ from veilgrid.mpc.order import (
     select,
     sort,
 )
-from veilgrid.mpc.party import Party
-from veilgrid.mpc.plain import Plain
+from veilgrid.mpc.engine import Engine
+from veilgrid.mpc.inputs.client import Enrolled, Mailbox, submit
+from veilgrid.mpc.messages import Aborted, Finished, Message, Submission
+from veilgrid.mpc.party.party import Party
+from veilgrid.mpc.party.state import NextStage, Program
+from veilgrid.mpc.rounds import Steps, together
+from veilgrid.mpc.shares import Shares, concatenate, public_matrix
 
 __all__ = [
     "Aborted",

@@ -1,7 +1,7 @@
 """A party's side of a secure computation: what functions are written with [mpc 4].
 
 Functions are plain generators: ``product = yield from mpc.multiply(a, b)``. They run unchanged
-with :class:`Engine` on shares and with :class:`~veilgrid.mpc.plain.Plain` on numbers.
+with :class:`Engine` on shares and with :class:`~veilgrid.mpc.cleartext.Plain` on numbers.
 """
 
 import hashlib
@@ -12,14 +12,15 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.errors import invariant
-from veilgrid.mpc import _binary, circuit, prepared, stock
-from veilgrid.mpc._points import constants, key_sets, octal_parity, octal_weights, weights
-from veilgrid.mpc._round import EMPTY, Round, Steps, others_than_most, together
-from veilgrid.mpc._shares import Shares, check_bound, concatenate
-from veilgrid.mpc.arithmetic import CheckFailed, ShareSource
-from veilgrid.mpc.field import BINARY_FIELD, PRIME_FIELD, Field, Words, decode, encode
+from veilgrid.mpc import boolean, comparison_masks, preprocessing
+from veilgrid.mpc.field import binary
+from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME_FIELD, Field, Words, decode, encode
+from veilgrid.mpc.field.lagrange import constants, key_sets, octal_parity, octal_weights, weights
+from veilgrid.mpc.interface import CheckFailed, ShareSource
+from veilgrid.mpc.multiplication_check import ProductClaim, verify_all
+from veilgrid.mpc.rounds import EMPTY, Round, Steps, others_than_most, together
 from veilgrid.mpc.shamir import open_shares
-from veilgrid.mpc.verify import ProductClaim, verify_all
+from veilgrid.mpc.shares import Shares, check_bound, concatenate
 
 KING_WORDS: Final = 1 << 13
 """A vector of at least that many words is opened through kings: fewer octets, one round more."""
@@ -54,7 +55,7 @@ class Engine:
         self.products: list[ProductClaim] = []
         self.gates: list[tuple[Words, Words, Words]] = []
         self.product_count = self.gate_count = 0
-        self.stock = stock.NO_STOCK
+        self.stock = preprocessing.NO_STOCK
         self._pending = {"products": 0, "gates": 0}
         self._running = 0
         self._is_settled = True
@@ -219,7 +220,7 @@ class Engine:
         count = left.shape[0]
         mask = self.source.octal_random(count)
         said = self.source.octal_zero(count)
-        _binary.octal_accumulate(said, self._octal_weight, left, right, mask)
+        binary.octal_accumulate(said, self._octal_weight, left, right, mask)
         if not self.by_kings(said.size):
             incoming = yield Round(said.reshape(-1), label="and")
             opened = self._xor([one.shared for one in incoming])
@@ -257,55 +258,58 @@ class Engine:
     def is_negative(self, x: Shares, dropped: int = 0) -> Steps[Shares]:
         """Return 1 where an element is below zero; without ``dropped`` bits also just above."""
         if drawn := self._drawn(len(x)):
-            bits = yield from stock.negative_bits(self, x, drawn)
-            return (yield from circuit.numbers_of(self, bits[np.newaxis], len(x), drawn.twins))
-        return (yield from circuit.is_negative(self, x, dropped))
+            bits = yield from preprocessing.negative_bits(self, x, drawn)
+            return (yield from boolean.numbers_of(self, bits[np.newaxis], len(x), drawn.twins))
+        return (yield from boolean.is_negative(self, x, dropped))
 
     def stock_up(self, count: int, times: int) -> Steps[None]:
         """See to it that so many comparisons are in stock, for several times if any are made.
 
         They are drawn by whatever compares few numbers next. Nothing may run beside this.
         """
-        if self.n <= stock.PARTIES_MAX and len(self.stock) < count <= stock.BATCH_MAX:
-            self.stock = yield from stock.made(self, count * times, self.stock)
+        if (
+            self.n <= preprocessing.PARTIES_MAX
+            and len(self.stock) < count <= preprocessing.BATCH_MAX
+        ):
+            self.stock = yield from preprocessing.made(self, count * times, self.stock)
 
-    def _drawn(self, count: int) -> stock.Drawn | None:
-        if not 0 < count <= min(len(self.stock), stock.BATCH_MAX):
+    def _drawn(self, count: int) -> preprocessing.Drawn | None:
+        if not 0 < count <= min(len(self.stock), preprocessing.BATCH_MAX):
             return None
         drawn, self.stock = self.stock.drawn(self.source, count)
         return drawn
 
     def where_negative(
-        self, x: Shares, values: Shares, masks: "prepared.Masks | None" = None
+        self, x: Shares, values: Shares, masks: "comparison_masks.Masks | None" = None
     ) -> Steps[Shares]:
         """Return ``values`` where ``x`` is below zero, else 0."""
         if masks is not None:
-            return (yield from prepared.where_negative(self, x, values, masks))
-        return (yield from circuit.where_negative(self, x, values))
+            return (yield from comparison_masks.where_negative(self, x, values, masks))
+        return (yield from boolean.where_negative(self, x, values))
 
     def prepare(
         self, sizes: Sequence[int], like: Shares, *, is_beside: bool = False
-    ) -> "Steps[list[prepared.Masks] | list[None]]":
+    ) -> "Steps[list[comparison_masks.Masks] | list[None]]":
         """Make masks for comparisons of so many numbers like ``like``, one after the other.
 
         Where something else runs beside it, few comparisons are worth its rounds as well.
         """
-        if (not is_beside and len(sizes) < prepared.STAGES_MIN) or not sizes:
+        if (not is_beside and len(sizes) < comparison_masks.STAGES_MIN) or not sizes:
             return [None] * len(sizes)
-        return (yield from prepared.prepare(self, sizes, circuit.magnitude_bits(like)))
+        return (yield from comparison_masks.prepare(self, sizes, boolean.magnitude_bits(like)))
 
     def is_zero(self, x: Shares) -> Steps[Shares]:
         """Return 1 where an element is zero, else 0."""
-        return (yield from circuit.is_zero(self, x))
+        return (yield from boolean.is_zero(self, x))
 
     def truncate(self, x: Shares, shift: int) -> Steps[Shares]:
         """Divide by two to the ``shift`` and round down."""
-        return (yield from circuit.truncate(self, x, shift))
+        return (yield from boolean.truncate(self, x, shift))
 
     def truncate_bounded(self, x: Shares, shift: int) -> Steps[Shares]:
         """Do the same, from the stock if there is one; then only bounded numbers are hidden."""
         sets = len(key_sets(self.n, self.degree))
-        if sets * len(x) > min(len(self.stock), stock.BATCH_MAX):
+        if sets * len(x) > min(len(self.stock), preprocessing.BATCH_MAX):
             return (yield from self.truncate(x, shift))
         most = (yield from self.truncate_nearly(x, shift)) + sets // 2
         rests = [x - (most - step) * 2**shift for step in range(sets)]
@@ -315,49 +319,49 @@ class Engine:
 
     def truncate_nearly(self, x: Shares, shift: int) -> Steps[Shares]:
         """Divide by two to the ``shift`` in one round, off by a few steps."""
-        return (yield from circuit.truncate_nearly(self, x, shift))
+        return (yield from boolean.truncate_nearly(self, x, shift))
 
     def open_negative(self, x: Shares, dropped: int = 0) -> Steps[list[int]]:
         """Open which elements are below zero; near zero only without ``dropped`` low bits."""
         return (yield from self.open_signs((yield from self.signs(x, dropped))))[0]
 
-    def signs(self, x: Shares, dropped: int = 0) -> Steps[circuit.SignBits]:
+    def signs(self, x: Shares, dropped: int = 0) -> Steps[boolean.SignBits]:
         """Find the same, to be opened together with others."""
         if drawn := self._drawn(len(x)):
-            bits = yield from stock.negative_bits(self, x, drawn)
-            return circuit.SignBits(bits, np.zeros(len(x), bool))
-        return (yield from circuit.signs(self, x, dropped))
+            bits = yield from preprocessing.negative_bits(self, x, drawn)
+            return boolean.SignBits(bits, np.zeros(len(x), bool))
+        return (yield from boolean.signs(self, x, dropped))
 
-    def signs_anyhow(self, x: Shares, dropped: int = 0) -> Steps[circuit.SignBits]:
+    def signs_anyhow(self, x: Shares, dropped: int = 0) -> Steps[boolean.SignBits]:
         """Find the same of elements that only honest clients keep within their bound."""
-        if dropped >= stock.UNSEEN_BITS and (drawn := self._drawn(len(x))):
-            bits = yield from stock.upper_half(self, x.data, drawn)
-            return circuit.SignBits(bits, np.zeros(len(x), bool))
-        return (yield from circuit.signs_anyhow(self, x, x.bound, dropped))
+        if dropped >= preprocessing.UNSEEN_BITS and (drawn := self._drawn(len(x))):
+            bits = yield from preprocessing.upper_half(self, x.data, drawn)
+            return boolean.SignBits(bits, np.zeros(len(x), bool))
+        return (yield from boolean.signs_anyhow(self, x, x.bound, dropped))
 
-    def open_signs(self, *found: circuit.SignBits) -> Steps[list[list[int]]]:
+    def open_signs(self, *found: boolean.SignBits) -> Steps[list[list[int]]]:
         """Open which elements are below zero, for several vectors after one check."""
-        return (yield from circuit.open_signs(self, found))
+        return (yield from boolean.open_signs(self, found))
 
     def is_any_negative(self, *parts: tuple[Shares, int]) -> Steps[bool]:
         """Open whether :meth:`is_negative` finds any element, in vectors with dropped bits each."""
         used = [(x, dropped) for x, dropped in parts if len(x)]
-        bits = yield from together(*(circuit.negative_bits(self, *one) for one in used))
+        bits = yield from together(*(boolean.negative_bits(self, *one) for one in used))
         nobody = [np.zeros(len(x), bool) for x, _ in used]
-        found = [circuit.SignBits.public([]), *map(circuit.SignBits, bits, nobody)]
-        return (yield from circuit.is_any_negative(self, found))
+        found = [boolean.SignBits.public([]), *map(boolean.SignBits, bits, nobody)]
+        return (yield from boolean.is_any_negative(self, found))
 
     def decompose(self, x: Shares, bits: int) -> Steps[list[Shares]]:
         """Return the low bits of non-negative elements, lowest first."""
-        return (yield from circuit.decompose(self, x, bits))
+        return (yield from boolean.decompose(self, x, bits))
 
     def random_bits(self, count: int) -> Steps[Shares]:
         """Return random bits that nobody knows."""
-        return (yield from circuit.random_bits(self, count))
+        return (yield from boolean.random_bits(self, count))
 
     def below_public(self, thresholds: Sequence[int], bits: int, count: int) -> Steps[Shares]:
         """Draw numbers that nobody knows; return which limits each stays below, by draw."""
-        return (yield from circuit.below_public(self, thresholds, bits, count))
+        return (yield from boolean.below_public(self, thresholds, bits, count))
 
     # -- public numbers -------------------------------------------------------------------------
 
@@ -391,7 +395,7 @@ class Engine:
         incoming = yield Round(np.ascontiguousarray(data).reshape(-1), label="masked bits")
         shares = np.array([one.shared for one in incoming])
         rows = np.array(octal_parity(self.n, self.degree), np.uint64)
-        totals = [_binary.octal_combine(row, shares) for row in rows]
+        totals = [binary.octal_combine(row, shares) for row in rows]
         if any(map(np.count_nonzero, totals[1:])):
             raise CheckFailed("shares of a masked opening of bits contradict each other")
         self._stays_agreed(was_agreed)

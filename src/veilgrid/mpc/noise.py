@@ -9,9 +9,9 @@ from decimal import Context, Decimal
 from functools import cache
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.mpc._round import Steps
-from veilgrid.mpc._shares import Shares
-from veilgrid.mpc.order import Mpc
+from veilgrid.mpc.comparison import Mpc
+from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.shares import Shares
 
 DRAW_BITS = 62
 """Each probability is rounded to a multiple of 2**-62."""

@@ -14,9 +14,9 @@ import numpy as np
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from veilgrid.errors import invariant
-from veilgrid.mpc import _binary
-from veilgrid.mpc._points import constants, key_sets, octal_spike, spike, spikes
-from veilgrid.mpc.field import PRIME_FIELD, Field, Words, words_of
+from veilgrid.mpc.field import binary
+from veilgrid.mpc.field.fields import PRIME_FIELD, Field, Words, words_of
+from veilgrid.mpc.field.lagrange import constants, key_sets, octal_spike, spike, spikes
 
 Members = tuple[int, ...]
 
@@ -150,7 +150,7 @@ class Keyring:
     def known_elements(self, members: Members, elements: Words) -> Words:
         """Return this party's share of bit-sliced elements of GF(8) that an own set knows."""
         factor = np.array([octal_spike(self.n, members, self.me)], np.uint64)
-        return _binary.octal_combine(factor, elements.reshape(1, -1)).reshape(elements.shape)
+        return binary.octal_combine(factor, elements.reshape(1, -1)).reshape(elements.shape)
 
     def constant(self, vector: Words) -> Words:
         """Return this party's share of something public."""
@@ -191,7 +191,7 @@ class Keyring:
 
     def octal_random(self, count: int) -> Words:
         """Return bit-sliced shares of ``64 count`` uniform elements of GF(8)."""
-        return _binary.octal_combine(self._octal_spikes, _next_of(self._sets, 3 * count))
+        return binary.octal_combine(self._octal_spikes, _next_of(self._sets, 3 * count))
 
     def octal_zero(self, count: int) -> Words:
         """Return bit-sliced parts that add up to zero over all parties."""

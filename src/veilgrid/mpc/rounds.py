@@ -1,301 +1,162 @@
-"""What is said about the rounds of a committee, and what proves that a call is right [mpc 11].
+"""What a secure computation says and hears in one round [mpc 4.2]."""
 
-Messages, journal records, and the rule by which signed verdicts prove somebody faulty.
-"""
-
-import hashlib
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from itertools import combinations
-from typing import Any, Final
+from collections.abc import Generator, Mapping, Sequence
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
+import numpy as np
 
-from veilgrid.machine import NodeId
-from veilgrid.mpc import policy
-from veilgrid.mpc.message import Message as Inner
-from veilgrid.signature import Signs, verify
+from veilgrid.mpc.field.fields import Words
 
-CALL_DOMAIN: Final = "mpc/1/call"
-VERDICT_DOMAIN: Final = "mpc/1/verdict"
-MEMBERS_MIN: Final = 3
-_AS_STORED: Final = {"party_index": "seat"}
+T = TypeVar("T")
 
 
-class RoundVerdict(msgspec.Struct, frozen=True, tag="Verdict", rename=_AS_STORED):
-    """How a round ended for one member, signed.
+class Round(msgspec.Struct, frozen=True):
+    """Words for everyone, and words for one party each.
 
     Attributes
     ----------
-    party_index : 1..7
-        Of the member in the committee.
-    kind
-        ``finished``, ``cheated`` or ``silent`` (of ``culprits``), ``refused`` (the function found
-        its input unusable), ``left`` (the member restarted in the round).
-    digest
-        SHA-256 of the encoded result, or of the reason; empty if there is neither.
-    culprits
-        Party indices.
+    shared
+        Flat words that every party gets alike.
+    lengths
+        Words expected of each party; None means as many as own.
+    private
+        Flat words for each party, the own included; None means none.
+    private_length
+        Words expected from each party in its private section.
+    label
+        What the round is for; it appears in accusations and profiles.
     """
 
-    session: bytes
-    number: int
-    party_index: int
-    kind: str
-    digest: bytes
-    culprits: list[int]
-    signature: bytes = b""
+    shared: Words
+    lengths: tuple[int, ...] | None = None
+    private: tuple[Words, ...] | None = None
+    private_length: int = 0
+    label: str = "open"
+    sections: tuple[tuple[str, tuple[int, ...]], ...] = ()
+
+    def parts(self, n: int) -> tuple[tuple[str, tuple[int, ...]], ...]:
+        """Return label and words of each party for each of the rounds that were put together."""
+        return self.sections or ((self.label, self.lengths or (self.shared.size,) * n),)
 
 
-class Exclusion(msgspec.Struct, frozen=True, tag=True):
-    """The verdicts on one round: they prove who was faulty in it to everybody."""
-
-    number: int
-    members: list[int]
-    degree: int
-    verdicts: list[RoundVerdict]
+KEY_SHARES: Final = "key shares"
 
 
-class Call(msgspec.Struct, frozen=True, tag=True):
-    """The coordinator calls a round.
+class Spoken(Protocol):
+    """What one party said, as octets."""
 
-    Attributes
-    ----------
-    number
-        Of the round; larger than any before.
-    task
-        Which of the results that are wanted it is for; the same one again after a failure.
-    members
-        Indices of the parties that take part, rising.
-    degree
-        Of all sharings of this round.
-    exclusions
-        Why the others do not.
+    @property
+    def shared(self) -> bytes: ...
+    @property
+    def private(self) -> bytes: ...
+
+
+def misshapen(spoken: Round | None, said: Mapping[int, Spoken], me: int) -> tuple[int, ...]:
+    """Return who said more or fewer words than the round asks for.
+
+    Keys are left out: who got none that fits its commitment complains of it openly [mpc 3.2].
     """
-
-    committee: bytes
-    number: int
-    task: int
-    members: list[int]
-    degree: int
-    exclusions: list[Exclusion]
-    signature: bytes = b""
-
-
-class Sent(msgspec.Struct, frozen=True, tag=True):
-    """A gateway has sent what its clients have for a round; ``missing`` send nothing."""
-
-    session: bytes
-    missing: list[str]
+    wrong = []
+    for number, one in said.items() if spoken is not None else ():
+        size = spoken.shared.size if spoken.lengths is None else spoken.lengths[number - 1]  # type: ignore[union-attr]
+        is_open = number == me or spoken.label == KEY_SHARES  # type: ignore[union-attr]
+        is_private_right = is_open or len(one.private) == 8 * spoken.private_length  # type: ignore[union-attr]
+        if len(one.shared) != 8 * size or not is_private_right:
+            wrong.append(number)
+    return tuple(wrong)
 
 
-class Present(msgspec.Struct, frozen=True, tag=True, rename=_AS_STORED):
-    """A member that was left out, or restarted, is there for rounds after ``last``."""
+class Incoming(msgspec.Struct, frozen=True):
+    """What one party said in a round."""
 
-    party_index: int
-    last: int
-
-
-class Close(msgspec.Struct, frozen=True, tag=True):
-    """No more rounds will be called."""
-
-    committee: bytes
+    shared: Words
+    private: Words
 
 
-Message = Inner | Call | RoundVerdict | Sent | Present | Close
+Steps = Generator[Round, list[Incoming], T]
+"""A secure computation: one ``yield`` a round, its result at the end."""
+
+EMPTY = np.empty(0, np.uint64)
 
 
-class Entered(msgspec.Struct, frozen=True, tag=True):
-    """Journal: from here on the member takes part in no round up to ``number``."""
-
-    number: int
-    session: bytes
-    members: list[int]
-    proven: list[int]
-
-
-class Ended(msgspec.Struct, frozen=True, tag=True):
-    """Journal: how a round ended."""
-
-    verdict: RoundVerdict
+def others_than_most(said: Sequence[Words], degree: int) -> tuple[int, ...] | None:
+    """Return who says something else than more than ``degree`` parties; ``None`` if all agree."""
+    octets = [words.tobytes() for words in said]
+    if len(set(octets)) == 1:
+        return None
+    believed = [one for one in octets if octets.count(one) > degree]
+    if len(set(believed)) != 1:
+        return ()
+    return tuple(number for number, one in enumerate(octets, 1) if one != believed[0])
 
 
-Record = Entered | Ended
+def together(*steps: Steps[Any]) -> Steps[tuple[Any, ...]]:
+    """Run computations side by side: what they say in one step travels in one round."""
+    results: list[Any] = [None] * len(steps)
+    waiting: dict[int, Round] = {}
+    for index in range(len(steps)):
+        _advance(steps, index, None, waiting, results)
+    while waiting:
+        if len(waiting) == 1:
+            index, spoken = waiting.popitem()
+            _advance(steps, index, (yield spoken), waiting, results)
+            continue
+        order = sorted(waiting)
+        rounds = [waiting[index] for index in order]
+        incoming = yield _merged(rounds)
+        waiting.clear()
+        for index, part in zip(order, _split(rounds, incoming), strict=True):
+            _advance(steps, index, part, waiting, results)
+    return tuple(results)
 
 
-class Outcome(msgspec.Struct, frozen=True, tag=True):
-    """What a member tells the world of one round.
-
-    Attributes
-    ----------
-    kind, reason
-        As in :class:`RoundVerdict`, and in words.
-    result
-        What the function returned; None if the round did not finish.
-    culprits
-        Names of who cheated or was silent, as this member found.
-    """
-
-    number: int
-    task: int
-    kind: str
-    result: Any
-    reason: str
-    culprits: list[str]
-    members: list[str]
-    degree: int
+def _advance(
+    steps: Sequence[Steps[Any]],
+    index: int,
+    incoming: list[Incoming] | None,
+    waiting: dict[int, Round],
+    results: list[Any],
+) -> None:
+    try:
+        waiting[index] = next(steps[index]) if incoming is None else steps[index].send(incoming)
+    except StopIteration as stop:
+        results[index] = stop.value
 
 
-@dataclass(frozen=True, slots=True)
-class Terms:
-    """What all agreed on before the first round.
-
-    Attributes
-    ----------
-    committee
-        Name of this committee and its purpose; differs between any two.
-    parties
-        All members ever, in order; the first has index 1.
-    degree
-        With all of them.
-    degree_min
-        No round runs at a lower one.
-    is_linear
-        The function multiplies nothing and inputs are not validated, so that degrees of up to
-        two thirds are possible.
-    """
-
-    committee: bytes
-    parties: tuple[NodeId, ...]
-    degree: int
-    degree_min: int = 1
-    is_linear: bool = False
-
-    def degree_of(self, count: int) -> int:
-        """Return the degree of a round with ``count`` members."""
-        largest = policy.linear_degree(count) if self.is_linear else policy.product_degree(count)
-        return self.degree if count == len(self.parties) else min(self.degree, largest)
-
-    def is_possible(self, count: int) -> bool:
-        """Return whether a round may run with ``count`` members."""
-        return count >= MEMBERS_MIN and self.degree_of(count) >= self.degree_min
-
-    def session(self, number: int, members: Sequence[int], degree: int) -> bytes:
-        """Return the session of a round: nothing said in it counts in another."""
-        text = b"veilgrid round %d:%s|%d|%d|" % (
-            len(self.committee),
-            self.committee,
-            number,
-            degree,
+def _merged(rounds: list[Round]) -> Round:
+    n = next((len(one.lengths) for one in rounds if one.lengths is not None), 0)
+    sections = tuple(part for one in rounds for part in one.parts(n or 7))
+    lengths = tuple(sum(sizes[i] for _, sizes in sections) for i in range(n)) if n else None
+    private: tuple[Words, ...] | None = None
+    telling = [one for one in rounds if one.private is not None]
+    if telling:
+        n = len(telling[0].private or ())
+        private = tuple(
+            np.concatenate([(one.private or ())[i] for one in telling]) for i in range(n)
         )
-        return hashlib.sha256(text + bytes(members)).digest()
-
-    def names(self, members: Iterable[int]) -> tuple[NodeId, ...]:
-        """Return the names of parties by their indices."""
-        return tuple(self.parties[party_index - 1] for party_index in members)
-
-
-def signed_call(call: Call, signer: Signs) -> Call:
-    """Return the call with the coordinator's signature."""
-    return msgspec.structs.replace(call, signature=signer.sign(CALL_DOMAIN, _unsigned(call)))
-
-
-def signed_verdict(verdict: RoundVerdict, signer: Signs) -> RoundVerdict:
-    """Return the verdict with the member's signature."""
-    signature = signer.sign(VERDICT_DOMAIN, _unsigned(verdict))
-    return msgspec.structs.replace(verdict, signature=signature)
-
-
-def is_signed(verdict: RoundVerdict, key: bytes) -> bool:
-    """Return whether the member with this key gave the verdict."""
-    return verify(key, VERDICT_DOMAIN, _unsigned(verdict), verdict.signature)
-
-
-def _unsigned(message: Call | RoundVerdict) -> bytes:
-    return msgspec.msgpack.encode(msgspec.structs.replace(message, signature=b""))
-
-
-def surely_faulty(
-    members: Sequence[int], degree: int, accusations: Iterable[tuple[int, int]]
-) -> set[int]:
-    """Return who is faulty whoever is believed, if at most ``degree`` members are [mpc 11.3].
-
-    Of the two ends of an accusation one is faulty: an honest member accuses nobody who was honest
-    and in time. So the faulty ones cover all accusations; who is in every cover of at most
-    ``degree`` members is proved. A member that accuses itself has left.
-    """
-    edges = set(accusations)
-    covers = [
-        set(some)
-        for size in range(degree + 1)
-        for some in combinations(members, size)
-        if all(a in some or b in some for a, b in edges)
-    ]
-    return set.intersection(*covers) if covers else set()
-
-
-def accusations_of(verdicts: Iterable[RoundVerdict], kinds: Sequence[str]) -> set[tuple[int, int]]:
-    """Return (accuser, accused) for verdicts of these kinds; who left accuses itself."""
-    edges = set()
-    for verdict in verdicts:
-        if verdict.kind == "left" and "silent" in kinds:
-            edges.add((verdict.party_index, verdict.party_index))
-        elif verdict.kind in kinds:
-            edges |= {(verdict.party_index, culprit) for culprit in verdict.culprits}
-    return edges
-
-
-def faults(exclusion: Exclusion) -> tuple[set[int], set[int]]:
-    """Return who was faulty in a round, and who of them is proved to have cheated."""
-    members, degree, given = exclusion.members, exclusion.degree, exclusion.verdicts
-    faulty = surely_faulty(members, degree, accusations_of(given, ("cheated", "silent")))
-    cheated = surely_faulty(members, degree, accusations_of(given, ("cheated",)))
-    return faulty, cheated
-
-
-def is_genuine(exclusion: Exclusion, terms: Terms, keys: Mapping[NodeId, bytes]) -> bool:
-    """Return whether every verdict is of this round, of a member of it, and signed."""
-    indices = [verdict.party_index for verdict in exclusion.verdicts]
-    if len(set(indices)) != len(indices) or not set(indices) <= set(exclusion.members):
-        return False
-    session = terms.session(exclusion.number, exclusion.members, exclusion.degree)
-    return all(
-        verdict.session == session
-        and verdict.number == exclusion.number
-        and set(verdict.culprits) <= set(exclusion.members)
-        and is_signed(verdict, keys[terms.parties[verdict.party_index - 1]])
-        for verdict in exclusion.verdicts
+    return Round(
+        np.concatenate([one.shared for one in rounds]),
+        lengths,
+        private,
+        sum(one.private_length for one in rounds),
+        "+".join(one.label for one in rounds),
+        sections,
     )
 
 
-def refusal(
-    call: Call, terms: Terms, coordinator_key: bytes, keys: Mapping[NodeId, bytes]
-) -> tuple[str, set[int]]:
-    """Return why a call is refused (empty if it is not), and who is proved to have cheated."""
-    everyone = set(range(1, len(terms.parties) + 1))
-    members = set(call.members)
-    if not verify(coordinator_key, CALL_DOMAIN, _unsigned(call), call.signature):
-        return "not signed by the coordinator", set()
-    if call.committee != terms.committee or sorted(members) != call.members:
-        return "not a call of this committee", set()
-    if not members <= everyone or not terms.is_possible(len(members)):
-        return "too few members for the degree", set()
-    if call.degree != terms.degree_of(len(members)):
-        return "not the degree that was agreed on", set()
-    out: set[int] = set()
-    proven: set[int] = set()
-    for exclusion in call.exclusions:
-        if not set(exclusion.members) <= everyone or exclusion.number >= call.number:
-            return "a reason for leaving somebody out does not stand", set()
-        if exclusion.degree != terms.degree_of(len(exclusion.members)):
-            return "a reason for leaving somebody out does not stand", set()
-        if not is_genuine(exclusion, terms, keys):
-            return "a reason for leaving somebody out does not stand", set()
-        faulty, cheated = faults(exclusion)
-        out |= faulty
-        proven |= cheated
-    if not everyone - members <= out:
-        return "somebody is left out without a reason", set()
-    if proven & members:
-        return "somebody who cheated takes part", set()
-    return "", proven
+def _split(rounds: list[Round], incoming: list[Incoming]) -> list[list[Incoming]]:
+    parts: list[list[Incoming]] = [[] for _ in rounds]
+    for party, one in enumerate(incoming):
+        at, private_at = 0, 0
+        for part, spoken in zip(parts, rounds, strict=True):
+            size = spoken.shared.size if spoken.lengths is None else spoken.lengths[party]
+            part.append(
+                Incoming(
+                    one.shared[at : at + size],
+                    one.private[private_at : private_at + spoken.private_length],
+                )
+            )
+            at += size
+            private_at += spoken.private_length
+    return parts

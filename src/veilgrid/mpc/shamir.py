@@ -12,8 +12,8 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.errors import Finding, InputError, invariant
-from veilgrid.mpc._points import constants, lagrange, parity, place
-from veilgrid.mpc.field import PRIME_FIELD, Field, Words
+from veilgrid.mpc.field.fields import PRIME_FIELD, Field, Words
+from veilgrid.mpc.field.lagrange import constants, lagrange, parity, place
 from veilgrid.secret import Randomness
 
 PARTY_COUNT_MIN, PARTY_COUNT_MAX = 3, 7

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from veilgrid.mpc._points import key_sets
-from veilgrid.mpc._round import Steps
-from veilgrid.mpc._shares import Shares
-from veilgrid.mpc.arithmetic import Arithmetic
+from veilgrid.mpc.field.lagrange import key_sets
+from veilgrid.mpc.interface import Arithmetic
+from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.shares import Shares
 
 
 def shuffle(engine: Arithmetic, vectors: Sequence[Shares]) -> Steps[list[Shares]]:

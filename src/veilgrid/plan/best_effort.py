@@ -14,14 +14,14 @@ import numpy as np
 from scipy import sparse
 
 from veilgrid.coordination.outcome import RunStatus
-from veilgrid.grid._block import assembled
+from veilgrid.grid.constraints import assembled
 from veilgrid.grid.day import Day
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.grid.scenario import Scenario
 from veilgrid.grid.site import Site
-from veilgrid.plan.day import plan_day
 from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.scenario.scenario import Scenario
 
 WISH_PRICE: Final = 30.0
 LOAD_PRICE: Final = 300.0
@@ -97,7 +97,7 @@ def plan_best_effort(day: Day | Scenario, scheme: str = "exchange", **options: A
     Parameters
     ----------
     day, scheme, options
-        As of :func:`veilgrid.plan.day.plan_day`. What is lacking is found in the open, by one
+        As of :func:`veilgrid.plan.pipeline.plan_day`. What is lacking is found in the open, by one
         central plan; only the rest is planned under the scheme.
     """
     day = day.day() if isinstance(day, Scenario) else day

@@ -4,17 +4,17 @@ import importlib
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from veilgrid.coordination.certify import DayCertificate
+from veilgrid.coordination.optimality_gap import DayCertificate
 from veilgrid.coordination.outcome import (
     Coordination,
     RunStatus,
 )
 from veilgrid.errors import Finding
-from veilgrid.grid.acflow import ElectricalCheck
-from veilgrid.grid.correction import margin_pu
+from veilgrid.grid.ac_power_flow import ElectricalCheck
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.plan.obstacles import Obstacle, obstacles
+from veilgrid.grid.loss_margins import margin_pu
+from veilgrid.plan.infeasibility import Obstacle, obstacles
 from veilgrid.plan.settlement import Settlement
 
 if TYPE_CHECKING:
@@ -136,7 +136,7 @@ class DayPlan:
             The report has no such picture, or this day gives it nothing to show.
         """
         # Reports are made of plans: what draws stands above this module and is looked up by name.
-        return importlib.import_module("veilgrid.report.drawn").drawn(self, picture)
+        return importlib.import_module("veilgrid.report.plots.plotly_figure").drawn(self, picture)
 
 
 def plan_cost(scheme: str, day: Day, outcome: Coordination) -> float:

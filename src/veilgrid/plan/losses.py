@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from veilgrid.grid.acflow import ac_flow
+from veilgrid.grid.ac_power_flow import ac_flow
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 

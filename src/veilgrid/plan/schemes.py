@@ -3,22 +3,22 @@
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
+from veilgrid.coordination.baselines import alone, central
 from veilgrid.coordination.loop import plan_exchange
-from veilgrid.coordination.neighbour import NeighbourSettings, plan_neighbour
+from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
 from veilgrid.coordination.outcome import (
     Coordination,
     Interrupted,
     ProgressSink,
 )
-from veilgrid.coordination.reference import alone, central
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.masked.day import plan_masked
 from veilgrid.masked.in_memory import MaskedSettings
-from veilgrid.masked.open_ledger import LedgerRun, plan_neighbour_ledger
-from veilgrid.masked.published import PUBLISHED, plan_masked_published
-from veilgrid.sealed.day import Incarnation, plan_sealed
+from veilgrid.masked.scheme import plan_masked
+from veilgrid.masked.variants.masked_consensus import PUBLISHED, plan_masked_published
+from veilgrid.masked.variants.plain_ledger import LedgerRun, plan_neighbour_ledger
+from veilgrid.sealed.scheme import Incarnation, plan_sealed
 from veilgrid.secret import Randomness, SystemRandomness
 
 EXPOSED = {

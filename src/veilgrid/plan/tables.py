@@ -9,7 +9,7 @@ import pandas as pd
 
 from veilgrid.coordination.outcome import Coordination
 from veilgrid.errors import invariant
-from veilgrid.grid.acflow import AcState, ac_flow
+from veilgrid.grid.ac_power_flow import AcState, ac_flow
 from veilgrid.grid.day import Day
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats

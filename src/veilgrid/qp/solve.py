@@ -14,7 +14,7 @@ import numpy as np
 from scipy import sparse
 
 from veilgrid.errors import SolverFailed, invariant
-from veilgrid.qp._boxed import BoxedForm
+from veilgrid.qp._piqp_form import BoxedForm
 from veilgrid.qp.problem import Floats, QuadraticProgram, Solution, SolveStatus
 
 _CLARABEL_STATUS = {

@@ -7,7 +7,7 @@ from typing import Any, Final
 import pandas as pd
 
 from veilgrid.report.page import _page
-from veilgrid.report.words import money
+from veilgrid.report.text import money
 
 SHOWN: Final = 200
 """Rows of each table on the page; the data set has them all."""
@@ -19,7 +19,7 @@ def summary_of_feeders(days: pd.DataFrame, failed: Mapping[str, str]) -> dict[st
     Parameters
     ----------
     days
-        One row a feeder and day: see :mod:`veilgrid.report.data_set`.
+        One row a feeder and day: see :mod:`veilgrid.report.parquet`.
     failed
         By feeder without any result, why.
     """

@@ -10,21 +10,22 @@ import numpy as np
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from plotly.offline import get_plotlyjs
 
-from veilgrid.grid.scenario import Scenario
 from veilgrid.plan.tables import Tables
-from veilgrid.report import figures, words
-from veilgrid.report.feeder import common_limits, feeder, voltage_band
-from veilgrid.report.plot import Picture, View, axis, fixed, layout, names_axis, plain, safe
+from veilgrid.report import text as words
+from veilgrid.report.plots import charts
+from veilgrid.report.plots.feeder_layout import common_limits, feeder, voltage_band
+from veilgrid.report.plots.style import Picture, View, axis, fixed, layout, names_axis, plain, safe
+from veilgrid.scenario.scenario import Scenario
 
 PICTURES = (
-    figures.dispatch,
-    figures.savings,
-    figures.batteries,
-    figures.prices,
+    charts.dispatch,
+    charts.savings,
+    charts.batteries,
+    charts.prices,
     feeder,
     voltage_band,
-    figures.loading,
-    figures.convergence,
+    charts.loading,
+    charts.convergence,
 )
 """What is planned and what it is worth, then the network, then how the plan came about."""
 BARS = (
@@ -87,7 +88,7 @@ def run_words(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) ->
 
 def run_pictures(view: View) -> list[Picture]:
     """Draw all pictures of a run that have a subject."""
-    chosen = [draw for draw in PICTURES if view.scheme != "alone" or draw is not figures.savings]
+    chosen = [draw for draw in PICTURES if view.scheme != "alone" or draw is not charts.savings]
     return [picture for draw in chosen if (picture := draw(view)) is not None]
 
 

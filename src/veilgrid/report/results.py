@@ -27,11 +27,11 @@ import pandas as pd
 import pyarrow
 
 from veilgrid.errors import Finding, InputError, SetupError, invariant
-from veilgrid.grid.scenario import Scenario
 from veilgrid.plan.tables import COLUMNS, Tables, starts_of
 from veilgrid.report import page
 from veilgrid.report.file_names import file_names
 from veilgrid.report.schedules import device_schedule, site_schedules
+from veilgrid.scenario.scenario import Scenario
 
 FORMAT = "veilgrid run folder"
 VERSION = 1

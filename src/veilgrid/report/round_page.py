@@ -11,8 +11,8 @@ import numpy.typing as npt
 from veilgrid.errors import SetupError
 from veilgrid.grid.network import Floats
 from veilgrid.report.page import _page
-from veilgrid.report.plot import Picture, axis, layout, plain
-from veilgrid.report.round_words import (
+from veilgrid.report.plots.style import Picture, axis, layout, plain
+from veilgrid.report.round_text import (
     market_title,
     network_words,
     promise,

@@ -10,15 +10,20 @@ from pathlib import Path
 from typing import Any
 
 from veilgrid.machine import NodeId
-from veilgrid.runtime import _measure
-from veilgrid.runtime._measure import ANSWERER, MESSAGES, Payload, TransferTask
+from veilgrid.runtime import _transport_workload
+from veilgrid.runtime._transport_workload import ANSWERER, MESSAGES, Payload, TransferTask
+from veilgrid.runtime.audit_log import fresh_signer
+from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
-from veilgrid.runtime.local import ProcessResult, ProcessSpec, run_in_process, run_processes
-from veilgrid.runtime.signing import fresh_signer
-from veilgrid.runtime.wire import Codec
+from veilgrid.runtime.supervisor.supervisor import (
+    ProcessResult,
+    ProcessSpec,
+    run_in_process,
+    run_processes,
+)
 from veilgrid.signature import verify
 
-_MODULE = "veilgrid.runtime._measure"
+_MODULE = "veilgrid.runtime._transport_workload"
 
 
 def _spec(node: str, factory: str, task: TransferTask) -> ProcessSpec:
@@ -47,7 +52,7 @@ def _round_trip(length: int, rounds: int) -> float:
     return results[0].seconds / rounds
 
 
-def _stream(length: int, rounds: int) -> _measure.TransferCost:
+def _stream(length: int, rounds: int) -> _transport_workload.TransferCost:
     def run(task: TransferTask) -> list[ProcessResult]:
         specs = [_spec("stream", "stream", task), _spec(ANSWERER, "answerer", task)]
         return run_processes(specs)
@@ -55,7 +60,7 @@ def _stream(length: int, rounds: int) -> _measure.TransferCost:
     start = sum(result.processor_seconds for result in run(TransferTask(1, 0, is_answered=False)))
     results = run(TransferTask(rounds, length, is_answered=False))
     used = sum(result.processor_seconds for result in results)
-    return _measure.TransferCost(results[0].seconds, used - start)
+    return _transport_workload.TransferCost(results[0].seconds, used - start)
 
 
 def _exchange(parties: int, length: int, rounds: int) -> tuple[float, float]:
@@ -117,13 +122,13 @@ def measure(tries: int) -> list[dict[str, Any]]:
     ]
 
 
-def _asyncio(length: int, count: int) -> _measure.TransferCost:
-    return _measure.asyncio_cost(length * count, length)
+def _asyncio(length: int, count: int) -> _transport_workload.TransferCost:
+    return _transport_workload.asyncio_cost(length * count, length)
 
 
 def _bulk(
     what: str,
-    function: Callable[[int, int], _measure.TransferCost],
+    function: Callable[[int, int], _transport_workload.TransferCost],
     length: int,
     count: int,
     tries: int,

@@ -25,7 +25,7 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.runtime.wire import HEADER_LENGTH, Codec
+from veilgrid.runtime.codec import HEADER_LENGTH, Codec
 
 
 class InMemory:

@@ -28,7 +28,7 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.errors import JournalCorrupt, SetupError, invariant
-from veilgrid.runtime.wire import Codec, MalformedFrame
+from veilgrid.runtime.codec import Codec, MalformedFrame
 from veilgrid.secret import Secret
 
 _MAGIC: Final = b"VGJRNL1\n"

@@ -23,7 +23,6 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from veilgrid.certificate import Credentials, Identity, identity_of
 from veilgrid.errors import (
     FrameTooLarge,
     HandshakeFailed,
@@ -34,8 +33,9 @@ from veilgrid.errors import (
     invariant,
 )
 from veilgrid.machine import NodeId
-from veilgrid.runtime import wire
-from veilgrid.runtime._link import (
+from veilgrid.pki import Credentials, Identity, identity_of
+from veilgrid.runtime import codec as wire
+from veilgrid.runtime.link import (
     Bucket,
     Connection,
     Deliver,
@@ -117,7 +117,7 @@ class Endpoint:
         Roles admitted without being in the directory; they must dial.
     audit
         Told who connected, who was refused and why a connection ended;
-        :meth:`veilgrid.runtime.signing.AuditLog.write` fits.
+        :meth:`veilgrid.runtime.audit_log.AuditLog.write` fits.
     run
         What this process takes part in; peers in another one are refused.
     """

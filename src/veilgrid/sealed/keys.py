@@ -8,7 +8,7 @@ from typing import Final
 from nacl.public import PrivateKey
 
 from veilgrid.machine import NodeId
-from veilgrid.sealed.message import Agreement
+from veilgrid.sealed.messages import Agreement
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer, Signs
 

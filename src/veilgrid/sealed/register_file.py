@@ -12,14 +12,14 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from veilgrid.coordination.packing import pack_public, unpack_public
-from veilgrid.coordination.public_day import SETTINGS, PublicDay
-from veilgrid.coordination.shape import Shape
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
+from veilgrid.coordination.public.serialise import pack_public, unpack_public
+from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.errors import ConfigError, Finding
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.grid.scenario import Scenario
-from veilgrid.sealed.scope import check_size
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.size_limits import check_size
 
 FORMAT: Final = 1
 

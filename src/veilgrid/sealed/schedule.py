@@ -11,13 +11,19 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.coordination.accelerate import IntervalBalance
-from veilgrid.coordination.exchange import Balance, ExchangeSettings, Retry
-from veilgrid.coordination.public_day import PublicDay
-from veilgrid.coordination.register import POWER_BITS, Register
-from veilgrid.coordination.shape import Shape
+from veilgrid.coordination.anderson import IntervalBalance
+from veilgrid.coordination.coordinator import Balance, ExchangeSettings, Retry
+from veilgrid.coordination.public.public_day import PublicDay
+from veilgrid.coordination.public.public_parameters import POWER_BITS, Register
+from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.errors import invariant
-from veilgrid.sealed.kinds import (
+from veilgrid.sealed.anderson import MIX, PLAIN, MixingRule, Mixture
+from veilgrid.sealed.iteration.active_set import AT_LOW, ActiveSet, changes
+from veilgrid.sealed.iteration.active_set_check import Looks
+from veilgrid.sealed.iteration.inputs import AGENT
+from veilgrid.sealed.iteration.program import Binding, Tolerances
+from veilgrid.sealed.proofs.loss_margins import REFUSALS_MAX, narrowed
+from veilgrid.sealed.task_kinds import (
     ANSWER,
     BIDS,
     CERTIFICATE,
@@ -29,12 +35,6 @@ from veilgrid.sealed.kinds import (
     STATE,
     Task,
 )
-from veilgrid.sealed.mixing import MIX, PLAIN, MixingRule, Mixture
-from veilgrid.sealed.narrowing import REFUSALS_MAX, narrowed
-from veilgrid.sealed.program import Binding, Tolerances
-from veilgrid.sealed.shared_inputs import AGENT
-from veilgrid.sealed.step_set import AT_LOW, ActiveSet, changes
-from veilgrid.sealed.step_slack import Looks
 
 COARSEST: Final = 2.0**-5
 """Price units; the steps in which prices open at first."""

@@ -17,10 +17,10 @@ from nacl.signing import VerifyKey
 from veilgrid.errors import ConfigError, Finding, HandshakeFailed, SetupError, Unreachable
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
-from veilgrid.source import message as wire
-from veilgrid.source.excerpt import SUMMARY, excerpt_of
-from veilgrid.source.line import REQUEST_S, Line
-from veilgrid.source.own_keys import OwnKeys, RegisteredKeys
+from veilgrid.source import messages as wire
+from veilgrid.source.https import REQUEST_S, Line
+from veilgrid.source.key_file import OwnKeys, RegisteredKeys
+from veilgrid.source.result_page import SUMMARY, excerpt_of
 from veilgrid.source.sharing import (
     award_of,
     elements_of,

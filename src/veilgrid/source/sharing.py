@@ -1,7 +1,7 @@
 """A source's reading in shares: its keys for the parties, and its one message a round.
 
-The same octets as :mod:`veilgrid.mpc.keyed` makes with arrays, for one source at a time; a test
-compares the two, and tests/vectors/source.json fixes both.
+The same octets as :mod:`veilgrid.mpc.inputs.registered_keys` makes with arrays, for one source at a
+time; a test compares the two, and tests/vectors/source.json fixes both.
 """
 
 import hashlib
@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from nacl.public import PublicKey, SealedBox
 
 from veilgrid.signature import Signs
-from veilgrid.source.message import OrderForm, ReadingForm, SourceRegistration, SourceSubmission
+from veilgrid.source.messages import OrderForm, ReadingForm, SourceRegistration, SourceSubmission
 
 PRIME: Final = 2**127 - 1
 Members = tuple[int, ...]

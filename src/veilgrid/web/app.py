@@ -5,7 +5,7 @@
 
 A route under ``/api`` returns a structure of :mod:`veilgrid.web.model` as JSON; the page beside it
 renders the same structure. ``feed.publish(event)`` shows an event to everybody who looks
-(:mod:`veilgrid.web.feed`); pass ``events=PATH`` to follow a file of events.
+(:mod:`veilgrid.web.events`); pass ``events=PATH`` to follow a file of events.
 """
 
 import asyncio
@@ -31,15 +31,15 @@ from starlette.responses import RedirectResponse, Response, StreamingResponse
 from starlette.routing import Route
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.report import words
+from veilgrid.report import text as words
 from veilgrid.report.file_names import file_names
 from veilgrid.report.page import asset, embedded
-from veilgrid.report.plot import fixed
+from veilgrid.report.plots.style import fixed
 from veilgrid.web.catalogue import Catalogue, Missing
 from veilgrid.web.committee import committee_view
-from veilgrid.web.feed import HEARTBEAT_S, EventFeed, follow
-from veilgrid.web.guard import HEADERS, REPORT_POLICY, UPLOAD, Bounds, Guard, Token, bearer
+from veilgrid.web.events import HEARTBEAT_S, EventFeed, follow
 from veilgrid.web.jobs import Command, Job, Jobs, QueueFull, order_of
+from veilgrid.web.middleware import HEADERS, REPORT_POLICY, UPLOAD, Bounds, Guard, Token, bearer
 from veilgrid.web.model import Chart, Health, Scenarios, Version
 from veilgrid.web.processes import LOOK_INTERVAL_S, ProcessWatch
 from veilgrid.web.upload import FILE_COUNT_MAX, files_of, keep

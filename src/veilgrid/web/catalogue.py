@@ -17,16 +17,17 @@ import msgspec
 import pandas as pd
 
 from veilgrid.errors import Finding, InputError, VeilgridError
-from veilgrid.grid.folders import bundled_scenarios
 from veilgrid.plan.tables import COLUMNS
-from veilgrid.report import page, words
-from veilgrid.report.clock import clock
-from veilgrid.report.figures import site_schedule
-from veilgrid.report.plot import Picture, View
+from veilgrid.report import page
+from veilgrid.report import text as words
+from veilgrid.report.plots.charts import site_schedule
+from veilgrid.report.plots.style import Picture, View
 from veilgrid.report.results import MARKER, REPORT, SUMMARY, RunRecord, damage, read_run
 from veilgrid.report.results import SCENARIO as OWN_SCENARIO
-from veilgrid.report.round_words import figure_words, market_title, promise
+from veilgrid.report.round_text import figure_words, market_title, promise
 from veilgrid.report.schedules import heading, site_schedules
+from veilgrid.report.time_format import clock
+from veilgrid.scenario.folders import bundled_scenarios
 from veilgrid.web.model import (
     Card,
     Chart,

@@ -5,11 +5,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.deploy.committee_check import check_lines
-from veilgrid.deploy.committee_figures import figure_in, last_lines, why_withheld
+from veilgrid.committee.server.results_log import figure_in, last_lines, why_withheld
+from veilgrid.committee.server.verify_results import check_lines
+from veilgrid.deploy.node.health import FIGURES_MAX
 from veilgrid.deploy.settings import DEPLOYMENT, read_deployment
-from veilgrid.deploy.status import FIGURES_MAX
-from veilgrid.report.plot import axis, layout
+from veilgrid.report.plots.style import axis, layout
 from veilgrid.web.model import Card, Chart, CommitteeView
 
 _NAMED_MAX: Final = 5

@@ -2,8 +2,8 @@
 
 A process keeps the listener answering while a solver works, can be ended whatever it does, and
 takes nothing along when it crashes. It writes events to its standard output, one JSON object a
-line (see :mod:`veilgrid.web.feed`), and ends when its standard input closes, so that none outlives
-the server.
+line (see :mod:`veilgrid.web.events`), and ends when its standard input closes, so that none
+outlives the server.
 """
 
 import asyncio
@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.web.feed import OVER, Event, EventFeed
-from veilgrid.web.guard import Bounds
+from veilgrid.web.events import OVER, Event, EventFeed
+from veilgrid.web.middleware import Bounds
 
 KEEP_COUNT = 100
 """So many ended jobs are remembered."""

@@ -15,7 +15,8 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from veilgrid.deploy.joining import REQUEST, REQUESTS, read_request
+from veilgrid.deploy.enrolment import REQUEST, REQUESTS, read_request
+from veilgrid.deploy.node.health import ask_health, split
 from veilgrid.deploy.settings import (
     COMMITTEE,
     DEPLOYMENT,
@@ -23,9 +24,8 @@ from veilgrid.deploy.settings import (
     read_deployment,
     read_settings,
 )
-from veilgrid.deploy.status import ask_health, split
 from veilgrid.errors import Finding, InputError, SetupError
-from veilgrid.web.guard import is_loopback
+from veilgrid.web.middleware import is_loopback
 from veilgrid.web.model import Process, Processes, Waiting
 
 LOOK_INTERVAL_S: Final = 3.0

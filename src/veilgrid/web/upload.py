@@ -8,8 +8,8 @@ from typing import Final
 from starlette.datastructures import FormData, UploadFile
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.grid.folders import save_scenario
-from veilgrid.grid.scenario import Scenario
+from veilgrid.scenario.folders import save_scenario
+from veilgrid.scenario.scenario import Scenario
 from veilgrid.web.jobs import NAME
 
 FILE_COUNT_MAX: Final = 60

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cometbft_ledger import GENESIS
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.cometbft_ledger import GENESIS
 from veilgrid.deploy.cometbft import abci
 from veilgrid.deploy.cometbft.chain import Chain
 from veilgrid.deploy.cometbft.server import serve

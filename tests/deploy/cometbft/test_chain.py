@@ -3,11 +3,11 @@
 from typing import Any
 
 import pytest
-from cometbft_ledger import CLIENTS, GENESIS, NOTARY, SIGNERS, request, transaction
-from ledger_runs import ledger_world
-from ledger_world import GENESIS as POOL
-from ledger_world import REPLICAS, Register, cheap_verify
 
+from tests.support.cometbft_ledger import CLIENTS, GENESIS, NOTARY, SIGNERS, request, transaction
+from tests.support.ledger_runs import ledger_world
+from tests.support.ledger_world import GENESIS as POOL
+from tests.support.ledger_world import REPLICAS, Register, cheap_verify
 from veilgrid.deploy.cometbft import abci
 from veilgrid.deploy.cometbft.chain import (
     ACCEPT,
@@ -19,9 +19,9 @@ from veilgrid.deploy.cometbft.chain import (
     Chain,
     chain_id_of,
 )
-from veilgrid.ledger.journalled import Accepted, Committed, Installed
-from veilgrid.ledger.message import NOTHING_DIGEST, Batch, encode, signed_request
-from veilgrid.ledger.service import CHECKPOINT_OPERATION, Service, configure_operation
+from veilgrid.ledger.pbft.messages import NOTHING_DIGEST, Batch, encode, signed_request
+from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, Service, configure_operation
+from veilgrid.ledger.pbft.wal_records import Accepted, Committed, Installed
 from veilgrid.ledger.workload import CountingApplication
 
 

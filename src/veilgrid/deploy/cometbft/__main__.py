@@ -14,8 +14,8 @@ import msgspec
 
 from veilgrid.deploy.cometbft.chain import Chain
 from veilgrid.deploy.cometbft.server import serve
-from veilgrid.ledger.message import Configuration
-from veilgrid.runtime._control import load_name
+from veilgrid.ledger.pbft.messages import Configuration
+from veilgrid.runtime.supervisor.control import load_name
 
 TALLY = "veilgrid.ledger.workload:tally_of"
 

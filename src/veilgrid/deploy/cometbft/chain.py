@@ -1,7 +1,7 @@
 """The ledger behind ABCI: requests and blocks in, the same service as a replica's [ledger 11.1].
 
-A transaction is a signed :class:`~veilgrid.ledger.message.Request`. A block that has some is the
-next sequence; one without changes nothing, so that CometBFT does not make blocks for ever.
+A transaction is a signed :class:`~veilgrid.ledger.pbft.messages.Request`. A block that has some is
+the next sequence; one without changes nothing, so that CometBFT does not make blocks for ever.
 """
 
 import hashlib
@@ -11,9 +11,8 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.deploy.cometbft import abci
-from veilgrid.ledger.executor import INTERVAL
-from veilgrid.ledger.journalled import Ordered
-from veilgrid.ledger.message import (
+from veilgrid.ledger.pbft.executor import INTERVAL
+from veilgrid.ledger.pbft.messages import (
     BATCH_LENGTH_MAX,
     BATCH_REQUEST_COUNT_MAX,
     CLIENT_WINDOW,
@@ -27,7 +26,8 @@ from veilgrid.ledger.message import (
     is_bounded,
     keys_of,
 )
-from veilgrid.ledger.service import CHECKPOINT_OPERATION, SYSTEM, Application, Service
+from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, SYSTEM, Application, Service
+from veilgrid.ledger.pbft.wal_records import Ordered
 from veilgrid.signature import verify as verify_ed25519
 
 ACCEPT: Final = 1
@@ -65,7 +65,7 @@ class Chain:
     genesis
         Whose keys sign requests; its digest names the ledger.
     application
-        What is replicated: the same as under :class:`~veilgrid.ledger.replica.Replica`.
+        What is replicated: the same as under :class:`~veilgrid.ledger.pbft.replica.Replica`.
     verify
         ed25519; a test may pass something cheaper.
     day

@@ -20,7 +20,7 @@ from typing import Any, Final
 from veilgrid.deploy.cometbft.abci import BLOCK_LENGTH_MAX
 from veilgrid.deploy.cometbft.chain import chain_id_of
 from veilgrid.errors import RunAborted, SetupError
-from veilgrid.ledger.message import Configuration, encode
+from veilgrid.ledger.pbft.messages import Configuration, encode
 
 BINARY: Final = "cometbft"
 SERIES: Final = "0.38."

@@ -14,21 +14,21 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.certificate import write_private
 from veilgrid.deploy.cometbft.abci import BLOCK_LENGTH_MAX
 from veilgrid.deploy.cometbft.chain import Chain, chain_id_of, node_id_of
 from veilgrid.deploy.cometbft.engine import TUNED, Rpc, end_of, needed_engine
 from veilgrid.deploy.cometbft.server import serve
-from veilgrid.deploy.hosted import Part, journal_path
+from veilgrid.deploy.node.serve import Part, journal_path
 from veilgrid.deploy.settings import ENGINE_PORT, Settings
 from veilgrid.errors import RunAborted, SetupError
-from veilgrid.ledger.day_client import LedgerAgreement
-from veilgrid.ledger.day_replica import application_of
-from veilgrid.ledger.executor import ENGINE
-from veilgrid.ledger.message import Request, encode
+from veilgrid.ledger.day.client import LedgerAgreement
+from veilgrid.ledger.day.replica import application_of
+from veilgrid.ledger.pbft.executor import ENGINE
+from veilgrid.ledger.pbft.messages import Request, encode
 from veilgrid.machine import Effect, Event, Machine, Received, Send
-from veilgrid.runtime._forked import ends_with_parent
-from veilgrid.runtime.member import NodeProcess
+from veilgrid.pki import write_private
+from veilgrid.runtime.node import NodeProcess
+from veilgrid.runtime.supervisor.fork_server import ends_with_parent
 
 _WAITING_MAX: Final = 20_000
 """Requests on their way to the engine; clients repeat those for which there is no room."""

@@ -1,6 +1,6 @@
 """Run machines in a deterministic simulation: one queue, one seed, any weather [runtime 8]."""
 
-from veilgrid.runtime.simulator.cast import (
+from veilgrid.runtime.simulator.adversaries import (
     Replaying,
     Rushing,
     Silent,

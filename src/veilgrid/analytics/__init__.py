@@ -1,0 +1,1 @@
+"""Private analytics: aggregates, differential privacy, firm capacity and a market."""

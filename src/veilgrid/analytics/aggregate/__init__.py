@@ -1,0 +1,1 @@
+"""Robust statistics of private meter readings."""

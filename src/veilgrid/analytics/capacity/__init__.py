@@ -1,0 +1,1 @@
+"""Firm capacity of a fleet at a given confidence level."""

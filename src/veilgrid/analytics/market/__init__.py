@@ -1,0 +1,1 @@
+"""A double auction with private orders."""

@@ -1,0 +1,71 @@
+"""What a round's price would have been if one seller had asked what others ask [figures 6.6].
+
+Who holds all orders finds it from running sums of both sides, without clearing the round anew for
+each seller.
+"""
+
+from bisect import bisect_left
+from fractions import Fraction
+from math import ceil, floor
+
+import numpy as np
+
+from veilgrid.analytics.market.auction import REDUCTION, Mask
+from veilgrid.mpc.inputs.layout import Integers
+
+
+class Curves:
+    """Demand and supply by price.
+
+    Parameters
+    ----------
+    ticks, quantities : (order,)
+        Prices, and the weighted steps that count.
+    is_buy : (order,)
+    rule
+        :data:`~veilgrid.analytics.market.auction.UNIFORM` or
+        :data:`~veilgrid.analytics.market.auction.REDUCTION`.
+    """
+
+    def __init__(self, ticks: Integers, quantities: Integers, is_buy: Mask, rule: str) -> None:
+        self._ticks, self._quantities, self._rule = ticks, quantities, rule
+        self._prices, places = np.unique(ticks, return_inverse=True)
+        sides = []
+        for side in (is_buy, ~is_buy):
+            at = np.zeros(len(self._prices) + 1, np.int64)
+            np.add.at(at, places[side] + 1, quantities[side])
+            sides.append(np.cumsum(at))
+        self._bought, self._sold = sides
+
+    def price_if(self, rows: Integers, asked: Fraction) -> Fraction | None:
+        """Return the price, in ticks, if these orders of a seller asked ``asked``.
+
+        None where nobody would trade.
+        """
+        own, sizes = self._ticks[rows], self._quantities[rows]
+        moved, demand = int(sizes.sum()), int(self._bought[-1])
+
+        def up_to(sums: Integers, tick: int) -> int:
+            return int(sums[np.searchsorted(self._prices, tick, side="right")])
+
+        def supply(tick: int, *, has_moved: bool) -> int:
+            rest = up_to(self._sold, tick) - int(sizes[own <= tick].sum())
+            return rest + moved * has_moved
+
+        def merged(price: Fraction | int) -> int:
+            tick = floor(price)
+            return up_to(self._bought, tick) + supply(tick, has_moved=asked <= price)
+
+        edges = []
+        for needed in (demand, demand + 1):
+            place = bisect_left(self._prices, needed, key=lambda tick: merged(int(tick)))
+            reached = [Fraction(int(tick)) for tick in self._prices[place : place + 1]]
+            edges.append(min([asked, *reached] if merged(asked) >= needed else reached or [asked]))
+        low, high = edges
+        if self._rule == REDUCTION:
+            sold = supply(ceil(high) - 1, has_moved=asked < high)
+            return high if min(demand - up_to(self._bought, floor(high)), sold) > 0 else None
+        first = ceil(low) - 1 if low == high else floor(low)
+        bought = demand - up_to(self._bought, first)
+        sold = supply(floor(low), has_moved=asked <= low)
+        return (low + high) / 2 if min(bought, sold) > 0 else None

@@ -1,0 +1,68 @@
+"""Rounds of a market and the weights of its participants [figures 6.9]."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from veilgrid.analytics.reputation.sqlite import HistoryFile
+
+_TABLES: Final = """
+CREATE TABLE IF NOT EXISTS round (
+    number INTEGER PRIMARY KEY AUTOINCREMENT,
+    bids TEXT NOT NULL,
+    state TEXT NOT NULL CHECK (state IN ('reserved', 'done', 'failed')),
+    result TEXT
+);
+CREATE TABLE IF NOT EXISTS weight (participant TEXT PRIMARY KEY, weight REAL NOT NULL);
+CREATE TABLE IF NOT EXISTS member (participant TEXT PRIMARY KEY);
+CREATE TABLE IF NOT EXISTS flag (
+    round INTEGER NOT NULL REFERENCES round (number),
+    participant TEXT NOT NULL, kind TEXT NOT NULL,
+    PRIMARY KEY (round, participant, kind)
+);
+"""
+
+
+class MarketHistory(HistoryFile):
+    """The memory of one market."""
+
+    version, tables, kind = 4101, _TABLES, "a market"
+    reserving = "INSERT INTO round (bids, state) VALUES (?, 'reserved')"
+
+    def weights(self) -> dict[str, float]:
+        """Return everybody's weight after the last whole round; who is not there has one."""
+        return dict(self._rows("SELECT participant, weight FROM weight"))
+
+    def members(self) -> set[str]:
+        """Return who took part in the last whole round."""
+        return {name for (name,) in self._rows("SELECT participant FROM member")}
+
+    def complete(
+        self,
+        number: int,
+        result: Mapping[str, Any],
+        members: Iterable[str],
+        flags: Iterable[tuple[str, str]],
+        weights: Mapping[str, float],
+    ) -> None:
+        """Write a round's result, members, flags and all new weights at once.
+
+        A round that is not reserved any more is left as it is: nothing counts twice.
+        """
+        with self._completed(number, result) as is_counted:
+            if not is_counted:
+                return
+            write = self._database.executemany
+            write(
+                "INSERT INTO flag VALUES (?, ?, ?)", [(number, *one) for one in sorted(set(flags))]
+            )
+            self._database.execute("DELETE FROM member")
+            write("INSERT INTO member VALUES (?)", [(name,) for name in sorted(set(members))])
+            write("INSERT OR REPLACE INTO weight VALUES (?, ?)", list(weights.items()))
+
+    def rounds(self) -> list[tuple[int, str, str]]:
+        """Return number, name of the bids and state of all rounds, oldest first."""
+        return self._rows("SELECT number, bids, state FROM round ORDER BY number")
+
+    def flags(self) -> list[tuple[int, str, str]]:
+        """Return round, participant and kind of all flags, oldest first."""
+        return self._rows("SELECT round, participant, kind FROM flag ORDER BY round, participant")

@@ -1,0 +1,1 @@
+"""Reputation weights of data sources."""

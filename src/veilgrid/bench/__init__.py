@@ -1,0 +1,1 @@
+"""Benchmarks. Only the `bench` command imports this package."""

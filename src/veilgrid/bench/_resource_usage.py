@@ -1,0 +1,64 @@
+"""What a command takes, in a process that has run a least one before.
+
+A start takes seconds and differs from run to run by as much as a small input takes, so that the
+difference of two processes says little.
+"""
+
+import json
+import resource
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import redirect_stdout
+from io import StringIO
+from typing import Final, NamedTuple
+
+from veilgrid.errors import SetupError
+
+_STARTER: Final = "import subprocess, sys; sys.exit(subprocess.call(sys.argv[1:]))"
+"""A small process in between: a child's largest size counts from that of who started it."""
+
+_CHILD: Final = (
+    "import sys; from veilgrid.cli import main; from veilgrid.bench._resource_usage import in_turn;"
+    "in_turn(main, sys.argv[1])"
+)
+
+
+class Usage(NamedTuple):
+    """What a command took: seconds of processor time, largest resident size in megabytes."""
+
+    seconds: float
+    megabytes: float
+
+
+def measured(arguments: Sequence[str], least: Sequence[str]) -> tuple[Usage, Usage]:
+    """Return what the least command takes from its start on, and what another takes more.
+
+    Raises
+    ------
+    SetupError
+        A command failed.
+    """
+    commands = json.dumps([least] if arguments == least else [least, least, arguments])
+    command = [sys.executable, "-c", _STARTER, sys.executable, "-c", _CHILD, commands]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - our own
+    if done.returncode:
+        raise SetupError(f"veilgrid {arguments[0]} failed: {done.stderr.strip()[-500:]}")
+    start, *later = (Usage(*json.loads(line)) for line in done.stdout.splitlines())
+    again, whole = later or (start, start)
+    seconds = (whole.seconds - again.seconds) - (again.seconds - start.seconds)
+    return start, Usage(seconds, whole.megabytes - start.megabytes)
+
+
+def in_turn(main: Callable[[list[str]], None], commands: str) -> None:
+    """Run commands, given as JSON; after each print what this process has taken so far."""
+    for arguments in json.loads(commands):
+        try:
+            with redirect_stdout(StringIO()) as answer:
+                main([*arguments, "--json"])
+        except SystemExit as ended:
+            if ended.code not in (0, 1) or not answer.getvalue().strip():
+                raise SystemExit(ended.code or 1) from None
+        used = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
+        seconds = sum(one.ru_utime + one.ru_stime for one in used)
+        print(json.dumps([seconds, max(one.ru_maxrss for one in used) * 1024 / 1e6]))

@@ -1,0 +1,121 @@
+"""How processor time and memory of plans, aggregates, capacity and market grow with their input."""
+
+import math
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from statistics import median
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.bench._resource_usage import Usage, measured
+from veilgrid.bench.dispatch import copies
+from veilgrid.scenario.folders import open_scenario, save_scenario
+
+FACTORS: Final = (1, 10, 100)
+"""Times the usual size."""
+
+USUAL: Final = {"plan": 60, "aggregate": 10_000, "capacity": 10_000, "market": 1_000}
+"""Sites of a feeder, sources, devices and orders."""
+
+GOAL: Final = 1.1
+"""Largest exponent of growth: 1 is in proportion."""
+
+REPEATED_S: Final = 30.0
+"""Seconds of processor time for which a command is run again and again; medians count."""
+
+
+def bench_growth(
+    kinds: Sequence[str] = tuple(USUAL),
+    factors: Sequence[int] = FACTORS,
+    told: Callable[[str], None] = lambda _: None,
+) -> list[dict[str, Any]]:
+    """Run each command on inputs of growing size, each in a process of its own.
+
+    The exponent says how time grows from one size to the next, once a least input and the time
+    that it takes are taken off both: 1 is in proportion, 2 with the square.
+
+    Raises
+    ------
+    SetupError
+        A command failed.
+    """
+    rows: list[dict[str, Any]] = []
+    with tempfile.TemporaryDirectory(prefix="veilgrid-growth-") as folder:
+        home = Path(folder)
+        for kind in kinds:
+            least = _command(kind, _least(kind), home)
+            measured(least, least)  # It may compile kernels.
+            before: tuple[int, Usage] | None = None
+            for factor in factors:
+                size = USUAL[kind] * factor
+                start, more = _typical(_command(kind, size, home), least)
+                row = {
+                    "what": f"{kind}, {size:,}",
+                    "kind": kind,
+                    "size": size,
+                    "processor_seconds": start.seconds + more.seconds,
+                    "memory_mb": start.megabytes + more.megabytes,
+                    "exponent": None,
+                    "memory_exponent": None,
+                }
+                if before is not None and before[0] > _least(kind):
+                    times = (size - _least(kind)) / (before[0] - _least(kind))
+                    for key, place in (("exponent", 0), ("memory_exponent", 1)):
+                        row[key] = _exponent(before[1][place], more[place], start[place], times)
+                rows.append(row)
+                before = size, more
+                told(f"{row['what']}: {row['processor_seconds']:.1f} s of processor time")
+    return rows
+
+
+def _exponent(small: float, large: float, start: float, times: float) -> float | None:
+    """Return the exponent of growth; None where the smaller input adds little to the start."""
+    return None if small < 0.1 * start else math.log(large / small, times)
+
+
+def _least(kind: str) -> int:
+    return USUAL[kind] if kind == "plan" else 300
+
+
+def _command(kind: str, size: int, home: Path) -> list[str]:
+    """Write the input of a command and return its arguments."""
+    path = home / f"{kind}-{size}"
+    if kind == "plan":
+        if not path.exists():
+            save_scenario(copies(open_scenario(), size // USUAL[kind]), path)
+        return ["run", str(path), "--scheme", "exchange"]
+    path.write_text("\n".join(_lines(kind, size)) + "\n", encoding="utf-8")
+    return [kind, str(path), *(["--function", "mean"] if kind == "aggregate" else [])]
+
+
+def _lines(kind: str, size: int) -> Iterator[str]:
+    """Yield the lines of a table; numbers are always the same."""
+    draw = np.random.Generator(np.random.PCG64(20261221))
+    if kind == "aggregate":
+        yield "source,value,tier,lower,upper"
+        for row, value in enumerate(draw.gamma(4.0, 0.5, size).clip(0, 20).round(3).tolist()):
+            yield f"m{row},{value},household,0,20"
+    elif kind == "capacity":
+        yield "device,capacity_kw,failure_probability"
+        sizes, chances = draw.choice([2, 3.5, 5, 7.5, 11], size), draw.choice([0.01, 0.05], size)
+        for row, one in enumerate(zip(sizes.tolist(), chances.tolist(), strict=True)):
+            yield f"d{row},{one[0]},{one[1]}"
+    else:
+        yield "participant,side,price,quantity"
+        is_buy = draw.random(size) < 0.5
+        prices = draw.normal(np.where(is_buy, 0.22, 0.18), 0.04).clip(0.01, 0.6).round(3)
+        amounts = draw.integers(1, 100, size) / 10
+        listed = zip(is_buy.tolist(), prices.tolist(), amounts.tolist(), strict=True)
+        for row, (buys, price, amount) in enumerate(listed):
+            yield f"p{row},{'buy' if buys else 'sell'},{price},{amount}"
+
+
+def _typical(arguments: Sequence[str], least: Sequence[str]) -> tuple[Usage, Usage]:
+    """Return what the least input takes, and what that of a command takes more."""
+    runs = [measured(arguments, least)]
+    while sum(start.seconds + more.seconds for start, more in runs) < REPEATED_S:
+        runs.append(measured(arguments, least))
+    start, more = (Usage(*map(median, zip(*one, strict=True))) for one in zip(*runs, strict=True))
+    return start, more

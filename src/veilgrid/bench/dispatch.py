@@ -1,0 +1,173 @@
+"""Times, memory and cost of schemes on copies of one feeder, beside a central operator."""
+
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from veilgrid.errors import SetupError
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import BusId, Network
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
+
+Row = dict[str, Any]
+
+SIZES = (60, 250, 1000)
+"""Sites of `bench dispatch`, reached by hanging copies of one feeder under its substation."""
+
+
+def copies(scenario: Scenario, count: int) -> Scenario:
+    """Hang ``count`` copies of a feeder under one substation."""
+    network = scenario.network
+    slack = network.slack_bus
+
+    def renamed(bus: BusId, copy: int) -> BusId:
+        return bus if bus == slack else BusId(f"{copy}.{bus}")
+
+    root = [bus.name for bus in network.buses].index(slack)
+    others = np.arange(len(network.buses)) != root
+    wide = Network(
+        buses=(
+            network.buses[root],
+            *(
+                replace(bus, name=renamed(bus.name, copy))
+                for copy in range(count)
+                for bus in network.buses
+                if bus.name != slack
+            ),
+        ),
+        branches=tuple(
+            replace(branch, parent=renamed(branch.parent, copy), child=renamed(branch.child, copy))
+            for copy in range(count)
+            for branch in network.branches
+        ),
+        base_mva=network.base_mva,
+        base_kv=network.base_kv,
+        slack_bus=slack,
+        slack_voltage_pu=network.slack_voltage_pu,
+        voltage_min_pu=network.voltage_min_pu,
+        voltage_max_pu=network.voltage_max_pu,
+        voltage_margin_pu=network.voltage_margin_pu,
+    )
+
+    def stacked(values: Any) -> Any:
+        return np.vstack([count * values[root], *([values[others]] * count)])
+
+    devices: list[Any] = [
+        replace(device, name=f"{copy}.{device.name}", bus=renamed(device.bus, copy))  # type: ignore[type-var]
+        for copy in range(count)
+        for device in scenario.devices
+    ]
+    return replace(
+        scenario,
+        name=f"{scenario.name} x {count}",
+        network=wide,
+        devices=tuple(devices),
+        load_p_mw=stacked(scenario.load_p_mw),
+        load_q_mvar=stacked(scenario.load_q_mvar),
+    )
+
+
+def measured(scenario: str, scheme: str, count: int) -> Row:
+    """Plan one day in this process; return seconds, peak memory, iterations and cost."""
+    import resource
+
+    from veilgrid.plan.day_plan import plan_cost
+    from veilgrid.plan.schemes import SCHEMES
+
+    warm = open_scenario("six-bus").day()
+    SCHEMES[scheme](warm, Limits.of(warm.network), None, None)
+    day = copies(open_scenario(scenario), count).day()
+    limits = Limits.of(day.network)
+    begin = time.perf_counter()
+    outcome = SCHEMES[scheme](day, limits, None, None)
+    seconds = time.perf_counter() - begin
+    return {
+        "sites": len(day.sites),
+        "seconds": seconds,
+        "memory_mib": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024.0,
+        "iterations": outcome.iteration_count,
+        "status": str(outcome.status),
+        "cost": plan_cost(scheme, day, outcome) if outcome.setpoints else None,
+    }
+
+
+def in_child(scenario: str, scheme: str, count: int, timeout_s: float) -> Row | None:
+    """Run :func:`measured` in a fresh process, so that its peak memory is its own."""
+    code = (
+        "import json, sys; from veilgrid.bench.dispatch import measured; "
+        "print(json.dumps(measured(sys.argv[1], sys.argv[2], int(sys.argv[3]))))"
+    )
+    try:
+        done = subprocess.run(  # noqa: S603 - our own interpreter and code
+            [sys.executable, "-c", code, scenario, scheme, str(count)],
+            capture_output=True,
+            text=True,
+            timeout=timeout_s,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        return None
+    if done.returncode != 0:
+        why = done.stderr.strip()[-500:]
+        if done.returncode < 0:
+            why = f"signal {-done.returncode} ended it; if memory ran out, leave this scheme out"
+        raise SetupError(f"benchmark of {scheme} failed: {why}")
+    found: Row = json.loads(done.stdout.splitlines()[-1])
+    return found
+
+
+def bench_dispatch(
+    scenario: str,
+    sizes: tuple[int, ...],
+    schemes: tuple[str, ...],
+    timeout_s: float,
+    tell: Callable[[str], None],
+) -> list[Row]:
+    """Time each scheme beside ``central`` at several sizes."""
+    feeder = len(open_scenario(scenario).network.buses) - 1
+    rows: list[Row] = []
+    for size in sizes:
+        count = max(1, round(size / feeder))
+        peer = in_child(scenario, "central", count, timeout_s)
+        if peer is None:
+            tell(f"central took more than {timeout_s:.0f} s at {size} sites")
+        beside = peer or {
+            "sites": count * feeder + 1,
+            "seconds": None,
+            "memory_mib": None,
+            "cost": None,
+        }
+        for scheme in schemes:
+            ours = peer if scheme == "central" else in_child(scenario, scheme, count, timeout_s)
+            rows.append(_row(scheme, ours, beside, timeout_s))
+            tell(f"{rows[-1]['what']}: {rows[-1]['status']}")
+    if all(row["ours"] is None and row["peer"] is None for row in rows):
+        raise SetupError(f"central took more than {timeout_s:.0f} s, and so did all others")
+    return rows
+
+
+def _row(scheme: str, ours: Row | None, peer: Row, timeout_s: float) -> Row:
+    what = f"{scheme}, {peer['sites']} sites"
+    blank = {"what": what, "peer": peer["seconds"], "unit": "s", "peer_name": "central"}
+    memory = {"peer_memory_mib": peer["memory_mib"]}
+    if ours is None:
+        nothing = {"ours": None, "ratio": None, "memory_mib": None, "iterations": None}
+        return {**blank, **memory, **nothing, "gap": None, "status": f"over {timeout_s:.0f} s"}
+    known = ours["cost"] is not None and bool(peer["cost"])
+    return {
+        **blank,
+        **memory,
+        "ours": ours["seconds"],
+        "ratio": peer["seconds"] and peer["seconds"] / ours["seconds"],
+        "memory_mib": ours["memory_mib"],
+        "iterations": ours["iterations"],
+        "gap": (ours["cost"] - peer["cost"]) / abs(peer["cost"]) if known else None,
+        "status": ours["status"],
+    }

@@ -1,0 +1,142 @@
+"""What ``run`` and ``compare`` print for a person: in 80 columns, in the words of the report."""
+
+from pathlib import Path
+
+import click
+from rich.console import Console
+from rich.table import Table
+
+from veilgrid.cli.attack import show_attacks
+from veilgrid.report import text
+from veilgrid.report.plots.feeder_layout import common_limits
+from veilgrid.report.summary import Summary
+from veilgrid.scenario.scenario import Scenario
+
+_APART = (
+    "processes of this machine, each with its own data alone; `veilgrid init` and `node` run them "
+    "on machines of several owners"
+)
+_TOGETHER = "one process, so that --seed repeats the run: whoever runs it could see all"
+
+
+def show_day(scenario: Scenario, summary: Summary, where: Path | None) -> None:
+    """Print what came out of a day, why there is no plan, and what to do next."""
+    console = Console(highlight=False)
+    title = f"{scenario.name}: scheme {summary['scheme']}, {summary['status']}"
+    table = Table(title=title, show_header=False, min_width=64)
+    table.add_column(style="bold", max_width=24)
+    table.add_column(overflow="fold")
+    for fact in _facts(scenario, summary):
+        table.add_row(fact.label, fact.value + (f"; {fact.detail}" if fact.detail else ""))
+    console.print(table)
+    for line in text.obstacles(summary, scenario.horizon):
+        console.print(f"  {line}", soft_wrap=True)
+    for line in _next_lines(summary, where):
+        console.print(line, soft_wrap=True)
+
+
+def _facts(scenario: Scenario, summary: Summary) -> list[text.Fact]:
+    period = text.period(scenario.horizon)
+    found = text.facts(summary, scenario.currency, period)
+    if summary["cost"] is not None:
+        checks = (
+            text.certificate(summary),
+            text.ac_check(summary, *common_limits(scenario.network)),
+        )
+        found += [check for check in checks if check is not None]
+    electrical = summary.get("opened", {}).get("electrical")
+    if electrical:
+        found.append(text.Fact(label="The same on shares", value=_on_shares(electrical)))
+    if summary["replans"]:
+        times = len(summary["replans"])
+        value = f"{times} time{'s' if times > 1 else ''}"
+        detail = "the AC power flow refused the first plan; voltages now keep up to "
+        detail += f"{summary['margin_pu']:.5f} pu from their limits"
+        found.append(text.Fact(label="Planned again", value=value, detail=detail))
+    found.append(text.Fact(label="Who sees what", value=summary["exposed"]))
+    if summary["scheme"] == "sealed":
+        by = _APART if summary.get("apart") else _TOGETHER
+        found.append(text.Fact(label="Played by", value=by))
+    return found
+
+
+def _on_shares(electrical: Summary) -> str:
+    """Say what the power flow on shares found."""
+    if electrical.get("untried"):
+        return f"not tried, far too much flows at {len(electrical['untried'])} places"
+    beyond = sum(len(electrical[kind]) for kind in ("low", "high", "over"))
+    verdict = "passed" if not beyond else f"{beyond} limits exceeded"
+    if electrical["moving"]:
+        verdict = f"{electrical['moving']} voltages have not settled"
+    return f"{verdict}, voltages {electrical['vm_min_pu']:.4f} to {electrical['vm_max_pu']:.4f} pu"
+
+
+def _next_lines(summary: Summary, where: Path | None) -> list[str]:
+    """Say where pictures and tables are, and what could be done next."""
+    scheme = summary["scheme"]
+    lines = [] if where is None else [f"report: {where} (pictures; tables beside it)"]
+    if summary["cost"] is None:
+        return lines
+    if where is None:
+        lines.append("next: add --out runs/today for schedules, tables and a report with pictures")
+    else:
+        lines.append(f"next: veilgrid serve {where.parent} shows what each site does, hour by hour")
+    if scheme == "sealed":
+        lines.append("next: --scheme exchange plans in seconds, by a coordinator who sees more")
+    elif scheme == "alone":
+        lines.append("next: --scheme exchange shows what planning together saves, and for whom")
+    else:
+        lines.append("next: --scheme sealed plans so that nobody sees a site's data, more slowly")
+    return lines
+
+
+def show_totals(totals: Summary, currency: str) -> None:
+    """Print what several days cost together."""
+    days = totals["days"]
+    if totals["cost"] is None:
+        lacking = [day["scenario"] for day in days if day["cost"] is None]
+        click.echo(f"{len(days)} days, without a plan: {', '.join(lacking)}")
+        return
+    saved, percent = totals["cost_alone"] - totals["cost"], totals["saving_percent"]
+    share = "" if percent is None else f" ({percent:.2f} %)"
+    click.echo(
+        f"{len(days)} days cost {text.money(totals['cost'], currency)}, planning together saves "
+        f"{text.money(saved, currency)}{share}"
+    )
+
+
+def tell_done(summary: Summary, number: str, currency: str) -> None:
+    """Say on stderr that one scheme is done, and what came of it."""
+    cost = "no plan" if summary["cost"] is None else f"{summary['cost']:,.2f} {currency}"
+    ends = [f"{found['case']} {found['outcome']}" for found in summary.get("attacks", ())]
+    told = [summary["status"], cost, f"{summary['seconds']:.1f} s", *ends]
+    click.echo(f"{number}, {summary['scheme']}: {', '.join(told)}", err=True)
+
+
+def show_comparison(comparison: Summary) -> None:
+    """Print schemes side by side, then who sees what and how attacks end."""
+    currency = comparison["currency"]
+    table = Table(title=f"{comparison['scenario']}: cost and saving in {currency}")
+    for title in ("scheme", "cost", "saved", "above best", "time", "ended"):
+        table.add_column(title, justify="left" if title in ("scheme", "ended") else "right")
+
+    def told(value: float | None, form: str, unit: str = "") -> str:
+        return "-" if value is None else format(value, f"z{form}") + unit
+
+    for row in comparison["schemes"]:
+        saved = None if row["cost"] is None else round(row["cost_alone"] - row["cost"], 2)
+        table.add_row(
+            row["scheme"],
+            told(row["cost"], ",.2f"),
+            told(saved, ",.2f"),
+            told(row["gap_percent"], ".4f", " %"),
+            told(row["seconds"], ".1f", " s"),
+            row["status"],
+        )
+    console = Console(highlight=False)
+    console.print(table)
+    console.print("saved: against everybody planning alone; best: what central finds")
+    console.print("who sees what:")
+    for row in comparison["schemes"]:
+        console.print(f"  {row['scheme']}: {row['exposed']}")
+    show_attacks(comparison, console)

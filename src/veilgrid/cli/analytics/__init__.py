@@ -1,0 +1,1 @@
+"""Commands for private analytics and the standing committee."""

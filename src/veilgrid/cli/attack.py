@@ -1,0 +1,180 @@
+"""``veilgrid attack``: the source paper's manipulations, carried out against a scheme."""
+
+import json
+from typing import Any
+
+import click
+from rich.console import Console
+from rich.table import Table
+
+from veilgrid.cli._progress import shown
+from veilgrid.cli.warnings import tell
+from veilgrid.coordination.outcome import Interrupted, Progress, ProgressSink, RunStatus
+from veilgrid.errors import Finding, InputError, RunAborted
+from veilgrid.grid.day import Day
+from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.report.summary import obstacle_summary
+from veilgrid.report.text import why_infeasible
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
+from veilgrid.secret import Randomness, SeededRandomness, SystemRandomness
+from veilgrid.study.attacks.cases import ATTACKED, CASES, PUBLISHED, attack_plan
+from veilgrid.study.attacks.setting import AttackResult
+
+DEFAULT_SCHEME = "masked"
+
+
+def randomness_of(seed: int | None) -> Randomness:
+    """Return the system's randomness, or a seed's for a run that can be repeated."""
+    return SystemRandomness() if seed is None else SeededRandomness(seed)
+
+
+def site_of(day: Day, name: str | None) -> int | None:
+    """Return the index of a site named by its bus; ``None`` stays ``None``."""
+    if name is None:
+        return None
+    names = [str(site.name) for site in day.sites]
+    if name not in names:
+        known = ", ".join(names[:8]) + (", ..." if len(names) > 8 else "")
+        raise InputError([Finding("--site", f"{name} is no bus", f"use one of {known}")])
+    return names.index(name)
+
+
+def all_or_nothing(progress: ProgressSink) -> ProgressSink:
+    """Let Ctrl-C end an attack without result: a run cut short would look like one that stalled."""
+
+    def sink(entry: Progress) -> None:
+        try:
+            progress(entry)
+        except Interrupted:
+            raise RunAborted("stopped by Ctrl-C; this attack has no outcome") from None
+
+    return sink
+
+
+def attack_summary(found: AttackResult) -> dict[str, Any]:
+    """Return the keys of ``attack --json`` [contract]."""
+    return {
+        "case": found.case,
+        "scheme": found.scheme,
+        "site": found.site,
+        "outcome": str(found.outcome),
+        "attacker_gain": found.attacker_gain,
+        "cost_change_percent": found.cost_change_percent,
+        "culprit": found.culprit,
+        "why": found.why,
+        "infeasible": [obstacle_summary(one) for one in found.obstacles],
+        "published": PUBLISHED[found.case],
+    }
+
+
+def attacks_on(plan: DayPlan, seed: int | None) -> list[dict[str, Any]]:
+    """Carry out all cases against the scheme of a plan; none without a plan or an attacker."""
+    has_attacker = any(index != plan.day.network.tree.root for index in plan.day.flexible)
+    if plan.settlement is None or plan.scheme not in ATTACKED or not has_attacker:
+        return []
+    found = []
+    for case in CASES:
+        with shown(f"{plan.day.name}, {plan.scheme}, {case}") as progress:
+            sink = all_or_nothing(progress)
+            result = attack_plan(plan, case, randomness_of(seed), progress=sink)
+            found.append(attack_summary(result))
+    return found
+
+
+def show_attacks(comparison: dict[str, Any], console: Console) -> None:
+    """Print the outcome of each attack under each scheme."""
+    rows = [row for row in comparison["schemes"] if row.get("attacks")]
+    if not rows:
+        return
+    currency = comparison["currency"]
+    table = Table(title=f"attacks: what the attacker gains and what it costs all, in {currency}")
+    table.add_column("scheme")
+    for case in CASES:
+        table.add_column(case)
+    for row in rows:
+        by_case = {found["case"]: found for found in row["attacks"]}
+        table.add_row(row["scheme"], *(_cell(by_case[case], row["cost"]) for case in CASES))
+    table.add_section()
+    table.add_row("published", *(PUBLISHED[case] for case in CASES))
+    console.print(table)
+
+
+def _cell(found: dict[str, Any], honest_cost: float) -> str:
+    gain = round(found["attacker_gain"], 2) + 0.0
+    change = round(_extra_cost(found["cost_change_percent"], honest_cost), 2) + 0.0
+    if not gain and not change:
+        return str(found["outcome"])
+    return f"{found['outcome']}: gains {gain:,.2f}, costs all {change:,.2f}"
+
+
+def _extra_cost(change_percent: float, honest_cost: float) -> float:
+    """Return what an attack costs the community, in its currency."""
+    return change_percent / 100.0 * (abs(honest_cost) or 1.0)
+
+
+@click.command("attack")
+@click.argument("scenario", default=BUNDLED_DAY)
+@click.option("--case", type=click.Choice(CASES), required=True, help="What is tried.")
+@click.option(
+    "--scheme",
+    type=click.Choice(ATTACKED),
+    default=DEFAULT_SCHEME,
+    show_default=True,
+    help="What it is tried on.",
+)
+@click.option("--site", help="Bus of the attacker. Default: who could gain most.")
+@click.option("--seed", type=click.IntRange(min=0), help="Of masks and keys.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def attack(
+    scenario: str, case: str, scheme: str, site: str | None, seed: int | None, as_json: bool
+) -> int:
+    """Attack SCENARIO under a scheme and say how that ended: see outcome."""
+    opened = open_scenario(scenario)
+    day = opened.day()
+    index = site_of(day, site)
+    remarks = tell(opened.remarks)
+    with shown(f"{opened.name}, {scheme}, {case}") as progress:
+        draw = randomness_of(seed)
+        sink = all_or_nothing(progress)
+        honest = plan_day(day, scheme, None, sink, draw)
+        found = attack_plan(honest, case, draw, index, sink)
+    if as_json:
+        click.echo(json.dumps({**attack_summary(found), "remarks": remarks}))
+    else:
+        _show(found, opened, honest.cost)
+    return 1 if honest.outcome.status is RunStatus.INFEASIBLE else 0
+
+
+_OUTCOMES = {
+    "succeeded": "the attacker is better off than if it were honest",
+    "prevented": "the attacker gains nothing",
+    "stalled": "there is no common plan, so everybody is left alone",
+    "contained": "the attacker is left out and gains nothing",
+}
+"""What each outcome means for the community."""
+
+
+def _show(found: AttackResult, opened: Scenario, honest_cost: float | None) -> None:
+    name, currency = opened.name, opened.currency
+    table = Table(title=f"{name}: {found.case} under {found.scheme}", show_header=False)
+    table.add_column(style="bold")
+    table.add_column(overflow="fold")
+    table.add_row("outcome", f"{found.outcome}: {_OUTCOMES[found.outcome]}")
+    table.add_row("attacker", f"site {found.site}")
+    gain = round(found.attacker_gain, 2) + 0.0
+    table.add_row(
+        "attacker loses" if gain < 0.0 else "attacker gains", f"{abs(gain):,.2f} {currency}"
+    )
+    if honest_cost is not None:
+        extra = round(_extra_cost(found.cost_change_percent, honest_cost), 2) + 0.0
+        side = "more" if extra >= 0.0 else "less"
+        table.add_row("costs the community", f"{abs(extra):,.2f} {currency} {side} than without it")
+    table.add_row("named", found.culprit or "nobody")
+    table.add_row("why", found.why)
+    table.add_row("published for Yingkou", PUBLISHED[found.case])
+    if found.obstacles:
+        entries = [obstacle_summary(one) for one in found.obstacles]
+        table.add_row("why no plan", "\n".join(why_infeasible(entries, opened.horizon)))
+    Console(highlight=False).print(table)

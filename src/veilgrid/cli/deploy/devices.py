@@ -1,0 +1,163 @@
+"""``veilgrid devices``: hand the set-points of a plan on to devices, and take their reports in."""
+
+import json
+import time
+from collections import deque
+from collections.abc import Sequence
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import click
+
+from veilgrid.cli.interrupt import asked_to_end
+from veilgrid.deploy.day_files import reports_folder
+from veilgrid.deploy.devices.agent import AgreedPlans, DeviceAgent, Plans
+from veilgrid.deploy.devices.http import device_handler
+from veilgrid.deploy.devices.meter_inputs import first_line
+from veilgrid.deploy.devices.mqtt_link import DeviceLink
+from veilgrid.deploy.devices.mqtt_topics import Schedule, schedules
+from veilgrid.deploy.mqtt import DISCOVERY, PREFIX, broker_at
+from veilgrid.deploy.node.health import ThreadServer
+from veilgrid.deploy.settings import read_settings
+from veilgrid.errors import Finding, InputError
+from veilgrid.report.results import read_run
+
+REPORTS = "reports"
+ONCE_S = 2.0
+_LOG_MAX = 1000
+_EXAMPLES = """\b
+Examples:
+  veilgrid run my-street --out runs/today
+  veilgrid devices runs/today --mqtt homeassistant.local
+  veilgrid run my-street --reported reports --out runs/tomorrow
+  veilgrid devices my-grid/nodes/site-1.toml --http 127.0.0.1:8384 --token-file token
+"""
+
+
+@click.command(epilog=_EXAMPLES)
+@click.argument("run", metavar="RUN", type=click.Path(path_type=Path))
+@click.option("--mqtt", metavar="HOST[:PORT]", help="Broker. Port 1883, TLS 8883.")
+@click.option("--http", metavar="HOST:PORT", help="Answer devices there; needs --token-file.")
+@click.option("--token-file", type=click.Path(path_type=Path), help="Its first line is the token.")
+@click.option("--site", "sites", multiple=True, help="Its devices only; may be repeated.")
+@click.option(
+    "--reports",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Folder for what devices report. Default: reports, or where the process reads them.",
+)
+@click.option("--user", help="Of the broker.")
+@click.option(
+    "--password-file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="With the user's password in its first line.",
+)
+@click.option(
+    "--authority",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Certificate authority of the broker; turns TLS on.",
+)
+@click.option("--prefix", default=PREFIX, show_default=True, help="With which topics begin.")
+@click.option("--discovery", default=DISCOVERY, show_default=True, help="Home Assistant's prefix.")
+@click.option("--once", is_flag=True, help="Publish, wait two seconds for reports, and end.")
+@click.option("--seed", type=int, help="Accepted by every verb; nothing here is random.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end.")
+def devices(
+    run: Path,
+    mqtt: str | None,
+    http: str | None,
+    token_file: Path | None,
+    sites: tuple[str, ...],
+    reports: Path | None,
+    user: str | None,
+    password_file: Path | None,
+    authority: Path | None,
+    prefix: str,
+    discovery: str,
+    once: bool,
+    seed: int | None,  # noqa: ARG001 - part of the contract
+    as_json: bool,
+) -> None:
+    """Tell each device what it does in the plan of RUN, by MQTT or HTTP, and take reports in.
+
+    RUN is a folder that `veilgrid run --out` wrote: then it ends with the planned day. Or it is
+    the file of a process of sites that plans every day, whose plans it follows until Ctrl-C. Home
+    Assistant finds the devices by itself.
+    """
+    if mqtt is None and http is None:
+        raise InputError([Finding("--mqtt, --http", "one of them is needed")])
+    if (http is None) != (token_file is None):
+        raise InputError([Finding("--http, --token-file", "one is nothing without the other")])
+    plans, usual, end = _of_process(run, sites) if run.is_file() else _of_run(run, sites, once)
+    told: deque[str] = deque(maxlen=_LOG_MAX)
+
+    def tell(line: str) -> None:
+        told.append(line)
+        click.echo(line, err=True)
+
+    agent = DeviceAgent(plans, reports or usual, tell)
+    if not agent.schedules():
+        tell("no plan is agreed on yet; devices hear of the first as soon as it is")
+    with asked_to_end() as is_asked, ExitStack() as held:
+        if http is not None and token_file is not None:
+            handler = device_handler(agent, first_line(token_file))
+            server = held.enter_context(ThreadServer(handler, http, "choose another --http"))
+            tell(f"set-points are at http://{server.address}/DEVICE/power")
+        last = datetime.now(UTC) + timedelta(seconds=ONCE_S) if once else end
+
+        def is_over() -> bool:
+            return is_asked() or datetime.now(UTC) >= last
+
+        if mqtt is not None:
+            names = {"prefix": prefix, "discovery": discovery}
+            DeviceLink(broker_at(mqtt, user, password_file, authority, **names), agent).run(is_over)
+        while not is_over():
+            time.sleep(0.2)
+        if is_asked():
+            tell("stopped; devices keep their last set-point")
+    if as_json:
+        listed = [one.device for one in agent.schedules()]
+        click.echo(
+            json.dumps({"devices": listed, "reports": str(reports or usual), "log": [*told]})
+        )
+
+
+def _of_run(folder: Path, sites: Sequence[str], is_once: bool) -> tuple[Plans, Path, datetime]:
+    """Return what is handed on, where reports usually go, and until when."""
+    record = read_run(folder)
+    found = schedules(record.scenario, record.tables.devices, sites)
+    _check(found, record.scenario.name, sites, is_once=is_once)
+    return lambda _: found, Path(REPORTS), _end(found)
+
+
+def _of_process(path: Path, sites: Sequence[str]) -> tuple[Plans, Path, datetime]:
+    """Return the same of a process of sites; it reads reports at each gate closure."""
+    settings = read_settings(path)
+    if settings.me.role != "site" or not settings.deployment.closes:
+        problem = "is no process of sites that plans every day"
+        raise InputError([Finding(str(path), problem, "see `veilgrid init --closes`")])
+    own = settings.me.buses
+    if strangers := [site for site in sites if site not in own]:
+        problem = f"{', '.join(strangers)}: not of this process"
+        raise InputError([Finding("--site", problem, f"its sites: {', '.join(own)}")])
+    return AgreedPlans(settings, sites), reports_folder(settings), datetime.max.replace(tzinfo=UTC)
+
+
+def _end(found: Sequence[Schedule]) -> datetime:
+    return max(one.starts[-1] + timedelta(minutes=one.minutes) for one in found)
+
+
+def _check(found: Sequence[Schedule], name: str, sites: Sequence[str], *, is_once: bool) -> None:
+    """Refuse what would wait for nothing."""
+    at = {one.site for one in found}
+    findings = [
+        Finding(f"--site {site}", f"has no device in {name}", f"sites with some: {sorted(at)}")
+        for site in sites
+        if site not in at
+    ]
+    if not found and not findings:
+        findings = [Finding(name, "has no planned device")]
+    if not findings and not is_once and _end(found) <= datetime.now(UTC):
+        findings = [Finding(name, f"ended at {_end(found):%Y-%m-%d %H:%M} UTC", "plan another day")]
+    if findings:
+        raise InputError(findings)

@@ -1,0 +1,72 @@
+"""``veilgrid join``: take part in a deployment of several organisations with keys of one's own."""
+
+import json
+from pathlib import Path
+
+import click
+
+from veilgrid.deploy.enrolment import make_request, take_in, told
+from veilgrid.deploy.service_files import write_services
+from veilgrid.deploy.settings import ROLES, Role
+from veilgrid.errors import Finding, InputError
+
+_ASKED = tuple(role for role in ROLES if role not in ("coordinator", "site"))
+
+
+@click.command()
+@click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("bundle", required=False, type=click.Path(path_type=Path))
+@click.option("--role", "roles", multiple=True, type=click.Choice(_ASKED), help="Of a process.")
+@click.option("--bus", "buses", multiple=True, help="A site of one's own; may be repeated.")
+@click.option("--name", help="Of the organisation. Default: the folder's name.")
+@click.option("--host", default="127.0.0.1", help="Where others reach it. Default: 127.0.0.1.")
+@click.option("--base-port", default=47_000, help="First port; others follow. Default: 47000.")
+@click.option("--up", "starts", is_flag=True, help="Start the processes at once, as `up DIR` does.")
+@click.option("--seed", type=int, help="Accepted by every verb; keys are never repeatable.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def join(
+    folder: Path,
+    bundle: Path | None,
+    roles: tuple[Role, ...],
+    buses: tuple[str, ...],
+    name: str | None,
+    host: str,
+    base_port: int,
+    starts: bool,
+    seed: int | None,  # noqa: ARG001 - part of the contract
+    as_json: bool,
+) -> int:
+    """Make keys in DIR and a request to join; later take the answer, BUNDLE, in.
+
+    The request goes to who runs `veilgrid init --request`; private keys stay in DIR.
+
+    Examples:
+      veilgrid join coop --role party --bus farm --bus mill --host 10.0.0.2
+
+      veilgrid join coop coop.bundle --up
+    """
+    if bundle is None:
+        if starts:
+            raise InputError([Finding("--up", "needs BUNDLE", "first send the request")])
+        organisation = name or folder.absolute().name
+        path = make_request(folder, organisation, roles, buses, host, base_port)
+        if as_json:
+            click.echo(json.dumps({"request": str(path)}))
+        else:
+            click.echo(f"wrote {path}: send it to who runs `veilgrid init --request`")
+            click.echo(f"private keys stay in {folder / 'keys'}; give them to nobody")
+        return 0
+    if roles or buses:
+        raise InputError([Finding("--role, --bus", "are for the request", "leave them out")])
+    entries = take_in(folder, bundle)
+    write_services(folder, [one.node for one in entries], folder.absolute())
+    if as_json:
+        click.echo(told(entries, folder))
+    else:
+        listed = ", ".join(one.node for one in entries)
+        click.echo(f"{folder} runs {listed}; `veilgrid up {folder}` starts them")
+    if not starts:
+        return 0
+    from veilgrid.deploy.node.supervise import run_host
+
+    return run_host(folder, (), lambda text: click.echo(text, err=True))

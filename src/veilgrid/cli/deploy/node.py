@@ -1,0 +1,146 @@
+"""``veilgrid node``: one process of a deployment on disk [deploy 3]."""
+
+import contextlib
+import json
+import logging
+import sys
+import time
+from pathlib import Path
+from typing import TextIO
+
+import click
+
+from veilgrid.deploy.settings import COMMITTEE, Settings, read_settings
+from veilgrid.errors import Finding, InputError, SetupError
+
+_log = logging.getLogger("veilgrid.node")
+
+
+@click.command()
+@click.argument("config", metavar="CONFIG.toml", type=click.Path(path_type=Path))
+@click.option("--wait", "wait_s", default=300.0, help="Seconds to wait for others. Default: 300.")
+@click.option("--once", is_flag=True, help="End when the day has ended, as --json does.")
+@click.option("--linger", "linger_s", default=10.0, help="Serve others so long then. Default: 10.")
+@click.option("--out", type=click.Path(path_type=Path), help="Folder for NODE.json, the result.")
+@click.option("--rehearse", default=0, help="Where gates close daily: plan so many days at once.")
+@click.option("--health", is_flag=True, help="Ask the process that runs how it is, and end.")
+@click.option("--seed", type=int, help="Accepted by every verb; real processes are not repeatable.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object when the day ended.")
+def node(
+    config: Path,
+    wait_s: float,
+    once: bool,
+    linger_s: float,
+    out: Path | None,
+    rehearse: int,
+    health: bool,
+    seed: int | None,  # noqa: ARG001 - part of the contract
+    as_json: bool,
+) -> int:
+    """Run one process of a deployment that `veilgrid init` has scaffolded.
+
+    CONFIG.toml is its file, DIR/nodes/NODE.toml. It waits for the others, plans the day with them
+    and goes on serving them; if the directory says when gates close, it plans every day. Killed and
+    started again, it goes on from its journal. SIGTERM ends it in order; SIGHUP makes it take up
+    new keys.
+
+    Examples:
+      veilgrid node my-grid/nodes/validator-1.toml
+
+      veilgrid node my-grid/nodes/site-1.toml --once --out plans
+    """
+    _check(wait_s, linger_s, rehearse)
+    settings = read_settings(config)
+    if health:
+        return _health(settings.file.status, as_json)
+    _log_to(sys.stderr if as_json else sys.stdout, settings.me.node)
+    if settings.deployment.scheme == COMMITTEE:
+        return _stand(settings, wait_s, out, has_end=once or as_json or rehearse > 0)
+    if rehearse and not settings.deployment.closes:
+        advice = "leave it out, or let `closes` in deployment.toml say when the gate closes"
+        raise InputError([Finding("--rehearse", "is for deployments that plan every day", advice)])
+    from veilgrid.deploy.node.health import Board, StatusServer
+    from veilgrid.deploy.node.main import EveryDay, OneDay, Options
+    from veilgrid.deploy.preflight import check_files
+
+    for remark in check_files(settings, time.time()):
+        _log.warning("%s", remark)
+    ends = once or as_json
+    options = Options(wait_s=wait_s, linger_s=linger_s, stays=not ends, out=out)
+    board = Board(settings.me.node, settings.me.role)
+    with contextlib.ExitStack() as held:
+        if settings.file.status:
+            try:
+                held.enter_context(StatusServer(board, settings.file.status))
+            except SetupError as error:
+                _log.error("%s; the day is planned all the same", error)
+        if settings.deployment.closes:
+            days = EveryDay(
+                lambda: read_settings(config), options, board, rehearse or (1 if ends else 0)
+            )
+            code, found = days.run(), days.found
+        else:
+            day = OneDay(settings, options, board)
+            code, found = day.run(), day.found
+    if as_json and found:
+        click.echo(json.dumps(found))
+    return code
+
+
+def _stand(settings: Settings, wait_s: float, out: Path | None, *, has_end: bool) -> int:
+    """Run a process of a committee until it is stopped."""
+    if has_end:
+        problem = "are for days, which end; a committee stands until it is stopped"
+        raise InputError([Finding("--once, --json, --rehearse", problem, "leave them out")])
+    from veilgrid.committee.server.node import CommitteeProcess
+    from veilgrid.deploy.node.health import Board, StatusServer
+    from veilgrid.deploy.preflight import check_files
+
+    for remark in check_files(settings, time.time()):
+        _log.warning("%s", remark)
+    board = Board(settings.me.node, settings.me.role)
+    with contextlib.ExitStack() as held:
+        if settings.file.status:
+            held.enter_context(StatusServer(board, settings.file.status))
+        return CommitteeProcess(settings, board, wait_s, out).run()
+
+
+def _check(wait_s: float, linger_s: float, rehearse: int) -> None:
+    given = (("--wait", wait_s), ("--linger", linger_s))
+    findings = [
+        Finding(name, f"is {value:g}", "0 … 86400 seconds")
+        for name, value in given
+        if not 0 <= value <= 86_400
+    ]
+    if not 0 <= rehearse <= 366:
+        findings.append(Finding("--rehearse", f"is {rehearse}", "1 … 366 days"))
+    if findings:
+        raise InputError(findings)
+
+
+def _log_to(stream: TextIO, name: str) -> None:
+    """Write lines with time, level and who; what links do is in the audit log."""
+    logging.basicConfig(
+        level=logging.INFO,
+        stream=stream,
+        format=f"%(asctime)s %(levelname)s {name}: %(message)s",
+        datefmt="%Y-%m-%dT%H:%M:%S%z",
+    )
+    logging.getLogger("veilgrid.runtime.transport").setLevel(logging.ERROR)
+
+
+def _health(address: str, as_json: bool) -> int:
+    """Ask a running process; 0 if it is well, 1 if it misses somebody, 3 if it does not answer."""
+    from veilgrid.deploy.node.health import ask_health
+
+    if not address:
+        raise SetupError("the process's file names no `status` address to ask")
+    is_well, told = ask_health(address)
+    if as_json:
+        click.echo(json.dumps(told))
+    else:
+        day = f", {told['day']}" if told["day"] else ""
+        click.echo(f"{told['node']}: {told['state']}{day}")
+        for reason in told["missing"].values():
+            click.echo(f"  - {reason}")
+    return 0 if is_well else 1

@@ -1,0 +1,172 @@
+"""``veilgrid import``: a scenario folder from another format."""
+
+import json
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import click
+
+from veilgrid.cli.warnings import tell
+from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.scenario.folders import save_scenario
+from veilgrid.scenario.importers.pandapower import ImportChoices, all_from_pandapower, read_net
+from veilgrid.scenario.importers.profiles import read_profiles
+from veilgrid.scenario.importers.simbench import from_simbench, open_simbench
+from veilgrid.scenario.scenario import Scenario
+
+Command = Callable[..., None]
+
+
+@click.group(name="import")
+def import_() -> None:
+    """Make a scenario folder from another format."""
+
+
+def _shared_options(command: Command) -> Command:
+    """Add the options that both formats take."""
+    for option in (
+        click.option("--json", "as_json", is_flag=True, help="Print one JSON object."),
+        click.option("--seed", type=int, help="Accepted by every verb; nothing here is random."),
+        click.option(
+            "--sell", type=float, help="Flat price for export, per MWh. Default: half of --buy."
+        ),
+        click.option("--buy", type=float, help="Flat price for import, per MWh. Default: 100."),
+        click.option("--currency", default="EUR", show_default=True, help="Of the prices."),
+        click.option("--name", help="Of the scenario. Default: from the source."),
+        click.option(
+            "--out",
+            type=click.Path(path_type=Path),
+            help="New folder for the scenario. Default: its name, in this folder.",
+        ),
+    ):
+        command = option(command)
+    return command
+
+
+@import_.command()
+@click.argument("code")
+@click.option("--day", required=True, help="First day, e.g. 2016-06-15; profiles are of 2016.")
+@click.option(
+    "--days", type=click.IntRange(1, 366), default=1, show_default=True, help="Length in days."
+)
+@_shared_options
+def simbench(code: str, day: str, days: int, as_json: bool, **options: Any) -> None:
+    """Import the SimBench grid CODE, e.g. 1-MV-rural--2-sw, with its profiles of one day or more.
+
+    Needs the extra: pip install "veilgrid[simbench]".
+    """
+
+    def build() -> list[Scenario]:
+        choices = _choices(options["name"] or f"{code}-{day}", options)
+        return [from_simbench(open_simbench(code), day, day_count=days, choices=choices)]
+
+    _run(build, options["out"], as_json)
+
+
+@import_.command()
+@click.argument("net", type=click.Path(path_type=Path))
+@click.option(
+    "--profiles",
+    type=click.Path(path_type=Path),
+    help="Table with a column for each load and sgen, by name or as 'load 3', in MW, of which the "
+    "first day is taken; or a folder with load_p_mw.csv, load_q_mvar.csv, sgen_p_mw.csv and "
+    "sgen_q_mvar.csv.",
+)
+@click.option(
+    "--time-zone", default="Europe/Berlin", show_default=True, help="Whose clocks profiles show."
+)
+@_shared_options
+def pandapower(
+    net: Path, profiles: Path | None, time_zone: str, as_json: bool, **options: Any
+) -> None:
+    """Import the pandapower net NET, a JSON file; its one operating point fills 24 hours.
+
+    With --profiles, loads and static generators vary as the tables say; others stay constant.
+
+    Needs the extra: pip install "veilgrid[pandapower]". Only import files whose origin you trust:
+    pandapower's JSON names Python classes to load.
+    """
+
+    def build() -> list[Scenario]:
+        opened = read_net(_contents(net).decode("utf-8", errors="replace"))
+        choices = _choices(options["name"] or net.stem, options)
+        if profiles is None:
+            return all_from_pandapower(opened, choices)
+        files = sorted(profiles.iterdir()) if profiles.is_dir() else [profiles]
+        contents = {file.name: _contents(file) for file in files if not file.is_dir()}
+        series, horizon, notes = read_profiles(opened, contents, time_zone)
+        found = all_from_pandapower(opened, replace(choices, profiles=series, horizon=horizon))
+        return [replace(one, remarks=(*notes.remarks, *one.remarks)) for one in found]
+
+    _run(build, options["out"], as_json)
+
+
+def _contents(file: Path) -> bytes:
+    try:
+        return file.read_bytes()
+    except OSError as error:
+        reason = error.strerror or str(error)
+        raise InputError([Finding(str(file), f"cannot be read: {reason}")]) from error
+
+
+def _choices(name: str, options: dict[str, Any]) -> ImportChoices:
+    """Take over what the options say of prices."""
+    buy, sell = options["buy"], options["sell"]
+    if buy is None and sell is not None:
+        raise InputError([Finding("option --sell", "is given without --buy")])
+    if buy is not None and sell is None:
+        sell = buy / 2.0
+    return ImportChoices(name=name, currency=options["currency"], buy=buy, sell=sell)
+
+
+def _run(build: Callable[[], list[Scenario]], out: Path | None, as_json: bool) -> None:
+    """Import, write a folder for each scenario and say what was simplified.
+
+    Several scenarios are folders side by side: ``out-1``, ``out-2`` and so on. An error ends the
+    program with its own exit code.
+    """
+    try:
+        scenarios = build()
+        folders = [
+            save_scenario(scenario, _folder(scenario, out, number if len(scenarios) > 1 else 0))
+            for number, scenario in enumerate(scenarios, start=1)
+        ]
+    except VeilgridError as error:
+        findings = error.findings if isinstance(error, InputError) else ()
+        if as_json:
+            found = findings or (Finding("import", str(error)),)
+            click.echo(json.dumps({"scenario": None, "scenarios": [], "findings": _listed(found)}))
+        click.echo(f"error: {error}", err=True)
+        sys.exit(error.exit_code)
+    remarks = tuple(dict.fromkeys(one for scenario in scenarios for one in scenario.remarks))
+    tell(remarks)
+    if as_json:
+        paths = [str(folder) for folder in folders]
+        answer = {"scenario": paths[0], "scenarios": paths, "findings": _listed(remarks)}
+        click.echo(json.dumps(answer))
+        return
+    for scenario, folder in zip(scenarios, folders, strict=True):
+        network, horizon = scenario.network, scenario.horizon
+        click.echo(
+            f"{scenario.name}: {len(network.buses)} buses, {len(scenario.devices)} devices, "
+            f"{horizon.interval_count} intervals of {horizon.interval_minutes} minutes"
+        )
+        click.echo(str(folder))
+        click.echo(f"next: veilgrid run {folder}", err=True)
+
+
+def _folder(scenario: Scenario, out: Path | None, number: int) -> Path:
+    """Return where a scenario goes; ``number`` > 0 if it is one of several."""
+    if out is None:
+        return Path(scenario.name)
+    return out.with_name(f"{out.name}-{number}") if number else out
+
+
+def _listed(findings: tuple[Finding, ...]) -> list[dict[str, str]]:
+    return [
+        {"where": finding.where, "problem": finding.problem, "advice": finding.advice}
+        for finding in findings
+    ]

@@ -1,0 +1,77 @@
+"""``veilgrid new``: a small scenario folder to start from."""
+
+import json
+from datetime import date, datetime, timedelta
+from pathlib import Path
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
+
+import click
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.scenario.folders import save_files
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.scenario.templates import BEGINNINGS, files_of
+from veilgrid.tables.diagnostics import meant
+
+_EXAMPLES = """\b
+Examples:
+  veilgrid new street my-street
+  veilgrid run my-street
+"""
+
+
+@click.command(epilog=_EXAMPLES)
+@click.argument("kind", type=click.Choice(list(BEGINNINGS)))
+@click.argument("folder", type=click.Path(path_type=Path))
+@click.option("--day", help="To plan, e.g. 2026-05-04. Default: tomorrow.")
+@click.option("--time-zone", default="Europe/Berlin", show_default=True, help="Of its clocks.")
+@click.option("--seed", type=int, help="Accepted by every verb; nothing here is random.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def new(
+    kind: str,
+    folder: Path,
+    day: str | None,
+    time_zone: str,
+    seed: int | None,  # noqa: ARG001 - part of the contract
+    as_json: bool,
+) -> None:
+    """Write a small scenario into the new FOLDER, to be changed by hand: a street or a feeder.
+
+    A street is six homes on a low-voltage transformer, a feeder five places at 20 kV. All tables
+    are in kW and local times, and say what they hold.
+    """
+    chosen = _day(day, time_zone)
+    name = folder.absolute().name
+    texts = files_of(
+        BEGINNINGS[kind],
+        name=json.dumps(name, ensure_ascii=False)[1:-1],
+        folder=str(folder),
+        day=chosen.isoformat(),
+        time_zone=time_zone,
+    )
+    files = {file: text.encode() for file, text in texts.items()}
+    Scenario.from_files(files)
+    target = save_files(files, folder)
+    if as_json:
+        click.echo(json.dumps({"scenario": str(target), "kind": kind, "day": chosen.isoformat()}))
+        return
+    click.echo(f"{target}: a {kind} with {len(BEGINNINGS[kind].load_kw)} customers on {chosen}")
+    click.echo(f"next: veilgrid run {folder}; {folder}/README.md says what to change where")
+
+
+def _day(text: str | None, time_zone: str) -> date:
+    """Return the day that is meant; without a text it is tomorrow in the zone."""
+    try:
+        zone = ZoneInfo(time_zone)
+    except (ZoneInfoNotFoundError, ValueError, OSError) as error:
+        advice = meant(time_zone, available_timezones()) or "e.g. Europe/Berlin"
+        problem = f"is {time_zone!r}, no such zone is known"
+        raise InputError([Finding("option --time-zone", problem, advice)]) from error
+    if text is None:
+        return datetime.now(zone).date() + timedelta(days=1)
+    try:
+        return date.fromisoformat(text)
+    except ValueError as error:
+        raise InputError(
+            [Finding("option --day", f"is {text!r}, no date", "e.g. 2026-05-04")]
+        ) from error

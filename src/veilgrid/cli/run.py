@@ -1,0 +1,585 @@
+"""``veilgrid run``, ``compare`` and ``report``: one day, or several, on one network."""
+
+import itertools
+import json
+import re
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, redirect_stderr
+from dataclasses import dataclass
+from io import StringIO
+from pathlib import Path
+from typing import Any
+
+import click
+
+from veilgrid.cli._progress import shown
+from veilgrid.cli._resume import begun_with, finished
+from veilgrid.cli._tables import show_comparison, show_day, show_totals, tell_done
+from veilgrid.cli.attack import attacks_on, randomness_of
+from veilgrid.cli.warnings import tell, tell_of_days
+from veilgrid.cli.workers import with_workers
+from veilgrid.coordination.optimality_gap import TURNOVER_MIN
+from veilgrid.deploy.local.resume import check_kept, drop, kept, left_behind
+from veilgrid.deploy.local.sealed import ByProcesses
+from veilgrid.deploy.telemetry import laid_over, read_reports
+from veilgrid.errors import Finding, InputError, RunAborted
+from veilgrid.plan.best_effort import Shortfall, plan_best_effort
+from veilgrid.plan.carry_over import KEEP_OPTION, begun_after, stored_at_end
+from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.schemes import COORDINATIONS, SCHEMES
+from veilgrid.report.page import render_compare
+from veilgrid.report.results import (
+    LEDGER,
+    SUMMARY,
+    RunRecord,
+    check_target,
+    write_page,
+    write_report,
+    write_run,
+)
+from veilgrid.report.summary import (
+    Summary,
+    is_wanted,
+    record_of,
+    summary_of,
+)
+from veilgrid.report.text import saving_percent
+from veilgrid.runtime.pool import Workers, check_workers, each
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
+from veilgrid.sealed.size_limits import check_size, shortcomings
+from veilgrid.sealed.warm_start import Start
+from veilgrid.secret import Randomness
+
+_DEFAULT_SCHEME = "exchange"
+_COORDINATIONS = ("neighbour", "exchange", "published")
+_EXAMPLES = """\b
+Examples:
+  veilgrid run
+  veilgrid run --scheme sealed --out runs/today
+  veilgrid run six-bus --scheme central --json
+  veilgrid run my-feeder/2026-06-0? --out runs/june
+  veilgrid run --each feeders/* --jobs 4 --out runs/all
+"""
+_KEEP_HELP = "Begin each day with the stored energy of its files, not with what the last one left."
+_REPORTED_HELP = (
+    "Folder with what devices reported: stored energy and forecasts, for the first day."
+)
+_SEED_HELP = "Of keys, masks and shares, where the scheme has any; plans do not depend on it."
+_EFFORT_HELP = "Where not everything can be had, plan as much as is possible; say what is missing."
+_ALONE_HELP = (
+    "What gains are measured against: what each does alone at the tariff, or only what the network "
+    "carries of it. Default: tariff."
+)
+_RESUME_HELP = "Go on from what an interrupted run left at --out; finished days are kept."
+_EACH_HELP = "Each SCENARIO is a feeder of its own; a folder of scenarios, one with days in a row."
+_REPORT_SEED_HELP = "Accepted by every verb; a report draws nothing at random."
+
+_SLOW = {
+    "neighbour-ledger": "plans as neighbour does and records it: the same table a minute later",
+    "sealed": "some minutes, and more for its attacks",
+}
+"""What `compare` leaves out by itself on a large day, and why."""
+
+_SETPOINTS_MAX = 10_000
+"""Set-points up to which a day is small enough for `compare` to run all schemes."""
+
+
+@click.command(epilog=_EXAMPLES)
+@click.argument("scenarios", nargs=-1, metavar="[SCENARIO]...")
+@click.option("--scheme", type=click.Choice(list(SCHEMES)), help="Who decides. Default: exchange.")
+@click.option(
+    "--coordination",
+    type=click.Choice(_COORDINATIONS),
+    help="How sites agree; published = neighbours edge by edge. Default: the scheme's own.",
+)
+@click.option("--out", type=click.Path(path_type=Path), help="Folder for results and report.")
+@click.option("--resume", "is_resumed", is_flag=True, help=_RESUME_HELP)
+@click.option(KEEP_OPTION, "is_energy_kept", is_flag=True, help=_KEEP_HELP)
+@click.option("--reported", type=click.Path(exists=True, path_type=Path), help=_REPORTED_HELP)
+@click.option("--best-effort", "is_best_effort", is_flag=True, help=_EFFORT_HELP)
+@click.option("--each", "is_each", is_flag=True, help=_EACH_HELP)
+@with_workers
+@click.option("--alone", type=click.Choice(["tariff", "network"]), help=_ALONE_HELP)
+@click.option("--seed", type=click.IntRange(min=0), help=_SEED_HELP)
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def run(
+    scenarios: tuple[str, ...],
+    scheme: str | None,
+    coordination: str | None,
+    out: Path | None,
+    is_resumed: bool,
+    is_energy_kept: bool,
+    reported: Path | None,
+    is_best_effort: bool,
+    is_each: bool,
+    jobs: int,
+    cluster: str | None,
+    alone: str | None,
+    seed: int | None,
+    as_json: bool,
+) -> int:
+    """Plan SCENARIO, a folder or the name of a bundled day; without one, the default day.
+
+    Several SCENARIOs run in order: each begins with the energy that the last one left stored. With
+    --each they are feeders that have nothing to do with each other, planned side by side.
+    """
+    if is_each:
+        from veilgrid.cli._run_each import run_each
+
+        chosen, coordination = _scheme(scheme, coordination)
+        return run_each(
+            scenarios or (BUNDLED_DAY,),
+            out,
+            Workers(jobs=jobs, cluster=cluster),
+            is_resumed=is_resumed,
+            as_json=as_json,
+            scheme=chosen,
+            coordination=coordination,
+            is_energy_kept=is_energy_kept,
+            is_best_effort=is_best_effort,
+            seed=seed,
+        )
+    _check_row_of_days(jobs, cluster)
+    opened = _open_all(scenarios or (BUNDLED_DAY,), is_best_effort=is_best_effort)
+    if reported is not None:
+        opened[0] = laid_over(opened[0], read_reports(reported))
+    targets = _targets(out, opened)
+    if is_resumed and scheme is None:
+        scheme = begun_with(targets)
+    chosen, coordination = _scheme(scheme, coordination)
+    for one in opened if chosen == "sealed" else ():
+        check_size(one)
+    _check_targets(targets)
+    _check_kept(targets, chosen, is_resumed=is_resumed)
+    tell_of_days(opened)
+    summaries: list[Summary] = []
+    warm: object = None
+    last: tuple[dict[str, float], str] | None = None
+    for place, own in enumerate(opened):
+        target = targets[place] if targets else None
+        scenario = own if last is None or is_energy_kept else begun_after(own, *last)
+        tell(scenario.remarks[len(own.remarks) :])
+        record = None
+        if is_resumed and target is not None:
+            dropped = {"aborted", "infeasible"} if is_best_effort else {"aborted"}
+            record = _finished(target, scenario, chosen, coordination, dropped)
+        if record is None:
+            _tell_cold(scenario, chosen, warm, is_first=not summaries)
+            flags = is_resumed, is_best_effort, alone == "network"
+            order = _Order(scenario, chosen, coordination, target, seed, *flags)
+            plan, record = _planned(order, warm, as_json=as_json)
+            warm = plan.outcome.warm
+        summaries.append(record.summary)
+        last = stored_at_end(record.tables.devices), scenario.name
+        if record.summary["status"] == "aborted":
+            break
+    if as_json:
+        click.echo(json.dumps(summaries[0] if len(opened) == 1 else _totals(chosen, summaries)))
+    elif len(opened) > 1:
+        show_totals(_totals(chosen, summaries), opened[0].currency)
+    return 0 if all(_is_wanted(summary) for summary in summaries) else 1
+
+
+def _check_row_of_days(jobs: int, cluster: str | None) -> None:
+    """Refuse workers for days that are planned one after the other."""
+    if jobs != 1 or cluster is not None:
+        where = "--jobs" if cluster is None else "--cluster"
+        problem = "is for feeders side by side; days in a row wait for each other"
+        advice = "add --each if every SCENARIO is a feeder of its own"
+        raise InputError([Finding(where, problem, advice)])
+
+
+@dataclass(frozen=True)
+class _Order:
+    """One day to plan, and where its results go."""
+
+    scenario: Scenario
+    scheme: str
+    coordination: str | None
+    target: Path | None
+    seed: int | None
+    is_resumed: bool
+    is_best_effort: bool
+    is_alone_in_network: bool
+
+
+def _planned(order: _Order, warm: object, *, as_json: bool) -> tuple[DayPlan, RunRecord]:
+    """Plan a day, write and show it; what it needs to go on is kept until that is done."""
+    scenario, target = order.scenario, order.target
+    draw, where, is_kept = randomness_of(order.seed), None, False
+    with ExitStack() as stack:
+        more: dict[str, Any] = {"start": warm, "coordination": order.coordination}
+        more["is_alone_in_network"] = order.is_alone_in_network
+        is_sealed = order.scheme == "sealed"
+        for line in shortcomings(scenario.day()) if is_sealed else ():
+            _tell(line)
+        if is_sealed and order.is_alone_in_network:
+            _tell("what the network carries of sites alone is worked out here, from all data")
+        if is_sealed and target is not None:
+            flags = {"is_resumed": order.is_resumed, "is_by_processes": order.seed is None}
+            flags["is_alone_in_network"] = order.is_alone_in_network
+            unfinished = stack.enter_context(kept(target, scenario, draw, _tell, **flags))
+            if unfinished.is_by_processes:
+                more["drive"] = unfinished.drive()
+            else:
+                more["life"] = unfinished.incarnation()
+        elif is_sealed and order.seed is None:
+            more["drive"] = ByProcesses(tell=_tell)
+        plan, summary = _plan(
+            scenario, order.scheme, draw, is_best_effort=order.is_best_effort, **more
+        )
+        record = record_of(plan, scenario, summary)
+        if target is not None:
+            where = write_run(target, record)
+            _write_ledger(plan.ledger, target)
+            is_kept = is_sealed and summary["status"] == "aborted"
+    if target is not None and is_sealed and not is_kept:
+        drop(target)
+    if not as_json:
+        show_day(scenario, summary, where)
+    if is_kept and target is not None:
+        click.echo(left_behind(target), err=True)
+    return plan, record
+
+
+def _tell(line: str) -> None:
+    click.echo(line, err=True)
+
+
+def _finished(
+    target: Path, scenario: Scenario, scheme: str, coordination: str | None, dropped: set[str]
+) -> RunRecord | None:
+    """Return what an earlier run of the same day came to, unless that is to be ``dropped``."""
+    found = finished(target, scenario, scheme, coordination)
+    if found is not None and found.summary.get("status") in dropped:
+        return None
+    if found is not None:
+        drop(target)
+        click.echo(f"{scenario.name} was finished before and is kept: {target}", err=True)
+    return found
+
+
+def _is_wanted(summary: Summary) -> bool:
+    """Whether a day ended as wanted, by what is told of it."""
+    is_sound = summary["ac_check"]["passed"] or summary["scheme"] == "alone"
+    is_close = summary["certificate"]["accepted"]
+    return bool(summary["status"] == "converged" and is_close and is_sound)
+
+
+def _check_kept(targets: list[Path], scheme: str, *, is_resumed: bool) -> None:
+    """Refuse before planning what could not be kept, or gone on with."""
+    if is_resumed and not targets:
+        problem = "goes on from what a run with --out left"
+        raise InputError([Finding("--resume", problem, "name its folder with --out")])
+    for target in targets if scheme == "sealed" else []:
+        check_kept(target)
+
+
+def _tell_cold(scenario: Scenario, scheme: str, warm: object, *, is_first: bool) -> None:
+    """Say on stderr why a later sealed day does not begin where the last one ended."""
+    if is_first or scheme != "sealed":
+        return
+    reason = "the last day came to no plan"
+    if isinstance(warm, Start):
+        reason = warm.misfit(scenario.day()) or ""
+    if reason:
+        click.echo(f"{scenario.name} begins anew: {reason}", err=True)
+
+
+def _targets(out: Path | None, days: list[Scenario]) -> list[Path]:
+    """Return a folder of results for each day: one of its own inside ``out`` if there are several.
+
+    A name comes from a file that anybody may have written, so it never leads out of ``out``.
+    """
+    if out is None or len(days) == 1:
+        return [] if out is None else [out]
+    names: list[str] = []
+    for day in days:
+        plain = re.sub(r"[^\w .+-]", "-", day.name).strip(". ") or "day"
+        counts = (f"-{count}" if count > 1 else "" for count in itertools.count(1))
+        names.append(next(plain + count for count in counts if plain + count not in names))
+    return [out / name for name in names]
+
+
+def _check_targets(targets: list[Path]) -> None:
+    """Refuse before planning what could not be written afterwards; all findings together."""
+    findings: dict[Finding, None] = {}
+    for target in targets:
+        try:
+            check_target(target)
+        except InputError as error:
+            findings |= dict.fromkeys(error.findings)
+    if findings:
+        raise InputError(findings)
+
+
+def _write_ledger(ledger: bytes, folder: Path) -> None:
+    """Write what the day's ledger recorded, for `veilgrid verify`."""
+    if ledger:
+        (folder / LEDGER).write_bytes(ledger)
+
+
+def _scheme(scheme: str | None, coordination: str | None) -> tuple[str, str | None]:
+    """Return the scheme, and how it is coordinated where that is not the scheme's own way."""
+    if coordination is None:
+        return scheme or _DEFAULT_SCHEME, None
+    chosen = scheme or ("exchange" if coordination == "exchange" else "neighbour")
+    if coordination == ("exchange" if chosen == "masked" else chosen):
+        return chosen, None
+    if (chosen, coordination) not in COORDINATIONS:
+        known = [own for name, own in COORDINATIONS if name == chosen]
+        raise InputError(
+            [
+                Finding(
+                    "--coordination",
+                    f"is {coordination}, but scheme {chosen} has its own",
+                    f"leave it out, or use {' or '.join(known)}" if known else "leave it out",
+                )
+            ]
+        )
+    return chosen, coordination
+
+
+def _open_all(names: tuple[str, ...], *, is_best_effort: bool) -> list[Scenario]:
+    """Open all scenarios; findings of all broken ones come together."""
+    opened, findings = [], []
+    for name in names:
+        try:
+            opened.append(open_scenario(name, best_effort=is_best_effort))
+        except InputError as error:
+            several = len(names) > 1
+            findings += [
+                Finding(
+                    f"{name}: {f.where}" if several and f.where != name else f.where,
+                    f.problem,
+                    f.advice,
+                )
+                for f in error.findings
+            ]
+    if findings:
+        raise InputError(findings)
+    return opened
+
+
+def _plan(
+    scenario: Scenario, scheme: str, draw: Randomness, *, is_best_effort: bool, **more: Any
+) -> tuple[DayPlan, Summary]:
+    """Plan a day; ``more`` is what else :func:`plan_day` takes."""
+    if scheme == "sealed":
+        count = len(scenario.network.buses)
+        _tell(f"{scenario.name}: {count} sites share their bids with three parties")
+        if "drive" not in more:
+            _tell("with --seed one process plays them all, so that the run can be repeated")
+    lacking: tuple[Shortfall, ...] = ()
+    with shown(f"{scenario.name}, {scheme}") as progress:
+        begin = time.perf_counter()
+        given = {"progress": progress, "randomness": draw, **more}
+        if is_best_effort:
+            found = plan_best_effort(scenario, scheme, **given)
+            plan, lacking = found.plan, found.lacking
+        else:
+            plan = plan_day(scenario, scheme, **given)
+        seconds = time.perf_counter() - begin
+    summary = summary_of(plan, scenario, seconds, more.get("coordination"), lacking)
+    if scheme == "sealed":
+        summary["apart"] = "drive" in more
+    return plan, summary
+
+
+def _totals(scheme: str, summaries: list[Summary]) -> Summary:
+    costs = [day["cost"] for day in summaries]
+    alone = sum(day["cost_alone"] for day in summaries)
+    cost = None if None in costs else sum(costs)
+    return {
+        "scheme": scheme,
+        "status": next((d["status"] for d in summaries if d["status"] != "converged"), "converged"),
+        "cost": cost,
+        "cost_alone": alone,
+        "saving_percent": saving_percent(cost, [day["cost_alone"] for day in summaries]),
+        "iterations": sum(day["iterations"] for day in summaries),
+        "seconds": sum(day["seconds"] for day in summaries),
+        "messages": sum(day["messages"] for day in summaries),
+        "bytes": sum(day["bytes"] for day in summaries),
+        "days": summaries,
+    }
+
+
+@click.command()
+@click.argument("scenario", default=BUNDLED_DAY)
+@click.option(
+    "--schemes", help="Comma-separated, or all. Default: all; on a large day without the slowest."
+)
+@click.option(
+    "--attacks/--no-attacks", "is_attacked", default=True, help="Attack each scheme. Default: yes."
+)
+@click.option("--best-effort", "is_best_effort", is_flag=True, help=_EFFORT_HELP)
+@click.option("--out", type=click.Path(path_type=Path), help="Folder for results and reports.")
+@with_workers
+@click.option("--seed", type=click.IntRange(min=0), help=_SEED_HELP)
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def compare(
+    scenario: str,
+    schemes: str | None,
+    is_attacked: bool,
+    is_best_effort: bool,
+    out: Path | None,
+    jobs: int,
+    cluster: str | None,
+    seed: int | None,
+    as_json: bool,
+) -> int:
+    """Run several schemes on one SCENARIO and set them side by side."""
+    workers = Workers(jobs=jobs, cluster=cluster)
+    check_workers(workers)
+    asked = None if schemes is None else _schemes(schemes)
+    opened = open_scenario(scenario, best_effort=is_best_effort)
+    names = asked or _affordable(opened)
+    _check_targets([] if out is None else [out / name for name in names])
+    left_out = [name for name in SCHEMES if name not in names] if asked is None else []
+    _tell_left_out(left_out)
+    remarks = tell(opened.remarks)
+    trials = [
+        _Trial(opened, name, seed, is_attacked and name in names, is_best_effort)
+        for name in dict.fromkeys([*names, "central"])
+    ]
+    found: dict[str, _Compared] = {}
+    for name, one in _compared(trials, workers):
+        found[name] = one
+        if name in names:
+            count = len(set(found) & set(names))
+            tell_done(one.record.summary, f"{count} of {len(names)}", opened.currency)
+            if out is not None:
+                write_run(out / name, one.record)
+                _write_ledger(one.ledger, out / name)
+    rows = [found[name].record.summary for name in names]
+    wanted = all(found[name].is_wanted for name in names)
+    optimum = found["central"].record.summary["cost"]
+    for row in rows:
+        row["gap_percent"] = _gap_percent(row["cost"], optimum)
+    comparison = {
+        "scenario": opened.name,
+        "currency": opened.currency,
+        "schemes": rows,
+        "left_out": left_out,
+        "remarks": remarks,
+    }
+    if out is not None:
+        write_page(out / "compare.html", render_compare(comparison))
+    if as_json:
+        click.echo(json.dumps(comparison))
+    else:
+        show_comparison(comparison)
+        if out is not None:
+            click.echo(f"report: {out / 'compare.html'}")
+    return 0 if wanted else 1
+
+
+@dataclass(frozen=True)
+class _Trial:
+    """One scheme to be compared."""
+
+    scenario: Scenario
+    scheme: str
+    seed: int | None
+    is_attacked: bool
+    is_best_effort: bool
+
+
+@dataclass(frozen=True)
+class _Compared:
+    """What a scheme came to."""
+
+    record: RunRecord
+    ledger: bytes
+    is_wanted: bool
+
+
+def _compared(trials: list[_Trial], workers: Workers) -> Iterator[tuple[str, _Compared]]:
+    """Yield what each scheme comes to, as soon as it is there."""
+    if workers == Workers():
+        yield from ((one.scheme, _tried(one)) for one in trials)
+        return
+    for done in each(_tried_silently, [(one.scheme, one) for one in trials], workers):
+        if done.result is None:
+            raise RunAborted(f"{done.name}: {done.fault}; nothing was compared")
+        yield done.name, done.result
+
+
+def _tried(trial: _Trial) -> _Compared:
+    """Plan a day under one scheme, and attack it if that is asked for."""
+    scheme, scenario = trial.scheme, trial.scenario
+    draw = randomness_of(trial.seed)
+    more = {"drive": ByProcesses(tell=_tell)} if scheme == "sealed" and trial.seed is None else {}
+    plan, summary = _plan(scenario, scheme, draw, is_best_effort=trial.is_best_effort, **more)
+    if summary["status"] == "aborted":
+        raise RunAborted(f"stopped by Ctrl-C during {scheme}; nothing was compared")
+    if trial.is_attacked:
+        summary["attacks"] = attacks_on(plan, trial.seed)
+    return _Compared(record_of(plan, scenario, summary), plan.ledger, is_wanted(plan))
+
+
+def _tried_silently(trial: _Trial) -> _Compared:
+    """Do the same where several work at once and would tell of it over each other."""
+    with redirect_stderr(StringIO()):
+        return _tried(trial)
+
+
+def _gap_percent(cost: float | None, optimum: float | None) -> float | None:
+    """Return how far a cost is above the optimum; none where there is nothing to measure against.
+
+    Below :data:`TURNOVER_MIN` the optimum is no more than rounding.
+    """
+    if cost is None or optimum is None or abs(optimum) < TURNOVER_MIN:
+        return None
+    return 100.0 * (cost - optimum) / abs(optimum)
+
+
+def _schemes(text: str) -> list[str]:
+    """Read a list of schemes; findings of all that are none come together."""
+    names = [name.strip() for name in text.split(",") if name.strip()]
+    if names == ["all"]:
+        return list(SCHEMES)
+    names = list(dict.fromkeys(names))
+    unknown = [name for name in names if name not in SCHEMES]
+    if unknown or not names:
+        advice = f"use all, or some of {list(SCHEMES)}"
+        raise InputError(
+            [
+                Finding("--schemes", f"{name or 'nothing'} is no scheme", advice)
+                for name in (unknown or [""])
+            ]
+        )
+    return names
+
+
+def _affordable(scenario: Scenario) -> list[str]:
+    """Return all schemes, on a large day without :data:`_SLOW`."""
+    day = scenario.day()
+    count = sum(len(day.sites[index].linear) for index in day.flexible)
+    return [name for name in SCHEMES if count <= _SETPOINTS_MAX or name not in _SLOW]
+
+
+def _tell_left_out(names: list[str]) -> None:
+    """Say on stderr which schemes are not run, and why."""
+    if names:
+        click.echo("left out on a day of this size; --schemes all runs them too:", err=True)
+    for name in names:
+        click.echo(f"  {name}: {_SLOW[name]}", err=True)
+
+
+@click.command()
+@click.argument("run_folder", metavar="RUN", type=click.Path(path_type=Path))
+@click.option("--seed", type=int, help=_REPORT_SEED_HELP)
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def report(run_folder: Path, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - contract
+    """Render the report of RUN, the --out folder of a run, anew."""
+    path = write_report(run_folder)
+    remarks = json.loads((run_folder / SUMMARY).read_text(encoding="utf-8")).get("remarks", [])
+    for remark in remarks:
+        click.echo(f"remark: {remark}", err=True)
+    told = {"path": str(path), "remarks": remarks}
+    click.echo(json.dumps(told) if as_json else f"report: {path}")
+    return 0

@@ -1,0 +1,174 @@
+"""``veilgrid simulate``: a masked day of the whole system, simulated, with faults [masked 10]."""
+
+import json
+import secrets
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from veilgrid.cli.warnings import tell
+from veilgrid.cli.workers import counted, with_workers
+from veilgrid.config import load
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.day import Day
+from veilgrid.runtime.pool import Workers, check_workers, each
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.study.simulation.day import SimulatedDay, agreement_for, simulate_day
+from veilgrid.study.simulation.evidence import rehearsed
+from veilgrid.study.simulation.faults import Faults, check_faults
+
+
+@click.command()
+@click.argument("scenario")
+@click.option(
+    "--seed",
+    type=click.IntRange(min=0),
+    help="Replay this run exactly. Default: a fresh seed, printed.",
+)
+@click.option(
+    "--faults",
+    "faults_path",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="TOML file of what goes wrong; see examples/faults.toml. Default: nothing.",
+)
+@click.option(
+    "--runs", type=click.IntRange(min=1), default=1, help="So many days, each with the next seed."
+)
+@with_workers
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def simulate(
+    scenario: str,
+    seed: int | None,
+    faults_path: Path | None,
+    runs: int,
+    jobs: int,
+    cluster: str | None,
+    as_json: bool,
+) -> int:
+    """Run one masked day of SCENARIO on a simulated network, with faults and liars.
+
+    Sites, workers, validators and the operator run as they do in processes; the network, the
+    clocks and the crashes are simulated. The same seed and faults take the same steps.
+    """
+    workers = Workers(jobs=jobs, cluster=cluster)
+    check_workers(workers)
+    opened = open_scenario(scenario)
+    day = opened.day()
+    faults = _faults(faults_path)
+    agreement = agreement_for(day, faults)
+    nodes = (*agreement.validators, *agreement.followers)
+    check_faults(faults, nodes, agreement.buses, str(faults_path))
+    if not day.flexible:
+        raise InputError(
+            [Finding(scenario, "no site has a choice", "there is nothing to simulate")]
+        )
+    remarks = tell(opened.remarks)
+    chosen = secrets.randbits(31) if seed is None else seed
+    if not as_json:
+        click.echo(f"seed {chosen}: simulating {len(nodes)} processes", err=True)
+    if runs > 1:
+        several = [_Trial(day, chosen + place, faults) for place in range(runs)]
+        return _simulate_all(several, workers, remarks, as_json=as_json)
+    found = _simulated(_Trial(day, chosen, faults))
+    if as_json:
+        click.echo(json.dumps({**_summary(found, faults), "remarks": remarks}))
+    else:
+        _show(found, opened.currency)
+    return 0 if _is_wanted(found) else 1
+
+
+@dataclass(frozen=True)
+class _Trial:
+    """One day to simulate."""
+
+    day: Day
+    seed: int
+    faults: Faults
+
+
+def _simulated(trial: _Trial) -> SimulatedDay:
+    faults, attest = trial.faults, None
+    if faults.attested:
+        wrong = {one.node: one.kind for one in faults.evidence}
+        validators = agreement_for(trial.day, faults).validators
+        attest = rehearsed(wrong, validators, trial.seed)
+    return simulate_day(trial.day, trial.seed, faults, attest=attest)
+
+
+def _is_wanted(found: SimulatedDay) -> bool:
+    return found.outcome == "converged" and not found.violations
+
+
+def _simulate_all(
+    trials: list[_Trial], workers: Workers, remarks: list[str], *, as_json: bool
+) -> int:
+    """Simulate days side by side; tell each as it ends, and which seeds to replay."""
+    found: dict[str, dict[str, Any]] = {}
+    unwanted: dict[str, str] = {}
+    with counted(len(trials), "simulated days") as one_more:
+        for done in each(_simulated, [(str(one.seed), one) for one in trials], workers):
+            if done.result is None:
+                unwanted[done.name] = done.fault
+            else:
+                found[done.name] = _summary(done.result, trials[0].faults)
+                if not _is_wanted(done.result):
+                    unwanted[done.name] = "; ".join([done.result.outcome, *done.result.violations])
+            one_more()
+    ordered = [found[str(one.seed)] for one in trials if str(one.seed) in found]
+    if as_json:
+        click.echo(json.dumps({"runs": ordered, "unwanted": unwanted, "remarks": remarks}))
+    else:
+        click.echo(f"{len(trials) - len(unwanted)} of {len(trials)} days ended as wanted")
+        for seed, why in unwanted.items():
+            click.echo(f"--seed {seed}: {why}")
+    return 1 if unwanted else 0
+
+
+def _faults(path: Path | None) -> Faults:
+    if path is None:
+        return Faults()
+    try:
+        text = path.read_text(encoding="utf-8")
+    except UnicodeDecodeError:
+        raise InputError([Finding(str(path), "is no UTF-8 text")]) from None
+    return load(text, Faults, str(path))
+
+
+def _summary(found: SimulatedDay, faults: Faults) -> dict[str, Any]:
+    result = found.result
+    return {
+        "seed": found.seed,
+        "digest": found.digest,
+        "faults": msgspec.to_builtins(faults),
+        "outcome": found.outcome,
+        "violations": list(found.violations),
+        "events": found.step_count,
+        "crashes": found.crash_count,
+        "simulated_seconds": found.seconds,
+        "cost": result.cost if result is not None else None,
+        "steps": result.steps if result is not None else None,
+        "iterations": result.iterations if result is not None else None,
+        "excluded": list(result.excluded) if result is not None else [],
+        "refused_evidence": found.refused,
+        "replaced_workers": list(result.dropped_workers) if result is not None else [],
+    }
+
+
+def _show(found: SimulatedDay, currency: str) -> None:
+    result = found.result
+    click.echo(f"outcome     {found.outcome}")
+    if result is not None and result.cost is not None:
+        click.echo(f"cost        {result.cost:,.2f} {currency}")
+    if result is not None:
+        click.echo(f"iterations  {result.iterations}, {result.steps} steps on the ledger")
+        click.echo(f"excluded    {', '.join(result.excluded) or 'nobody'}")
+        click.echo(f"replaced    {', '.join(dict.fromkeys(result.dropped_workers)) or 'nobody'}")
+    for who, why in found.refused.items():
+        click.echo(f"refused     {who}: {why}")
+    click.echo(f"events      {found.step_count}, {found.crash_count} crashes")
+    click.echo(f"digest      {found.digest}")
+    for violation in found.violations:
+        click.echo(f"VIOLATED    {violation}")

@@ -1,0 +1,1 @@
+"""State machines of the standing committee, a long-running MPC service."""

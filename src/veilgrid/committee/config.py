@@ -1,0 +1,318 @@
+"""What all organisations of a standing committee have agreed on: questions, sources, times."""
+
+import tomllib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from fractions import Fraction
+from functools import cached_property
+from typing import Any, Final, Literal
+
+import msgspec
+import numpy as np
+
+from veilgrid.analytics.aggregate.confidence import LEVEL, Side
+from veilgrid.analytics.aggregate.query import Question, Source
+from veilgrid.analytics.dp.run import Where
+from veilgrid.committee.market_query import Market, Prices
+from veilgrid.committee.queries import Computation, Exact, Private, releases_a_day
+from veilgrid.config import load
+from veilgrid.errors import invariant
+from veilgrid.machine import NodeId
+from veilgrid.mpc.inputs.layout import Number
+from veilgrid.mpc.session.messages import Terms
+from veilgrid.source.messages import OrderForm, ReadingForm, scoped
+
+FORMAT: Final = 1
+CAPACITY: Final = "capacity"
+MARKET: Final = "market"
+
+
+class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """A source as everybody knows it.
+
+    Attributes
+    ----------
+    invitation : 64 hexadecimal digits
+        Public key of its invitation, with which it names the key that it has made.
+    failure : (scenario,), 0..1
+        For ``capacity``: how likely it is lost in each scenario.
+    """
+
+    name: str
+    tier: str
+    lower: float
+    upper: float
+    baseline: float | None = None
+    reliability: float | None = None
+    failure: tuple[float, ...] = ()
+    invitation: str
+
+
+class QuestionTable(msgspec.Struct, frozen=True, kw_only=True):
+    """A question.
+
+    Attributes
+    ----------
+    function
+        Of ``veilgrid aggregate``, or ``capacity`` or ``market``.
+    level, trim, side, confidence, minimum
+        As the options of ``veilgrid aggregate``.
+    rating
+        Of the element that carries it all; the figure is compared with it.
+    epsilon, delta
+        Add noise: all figures of a day together tell two readings of one source apart no better.
+    learns
+        Weigh sources by what they did in past rounds.
+    every_s
+        Length of an interval; each has one figure.
+    window_s
+        So long after its end readings are taken.
+    hold_s
+        So long a reading counts in every round, unless its source replaces it; None: in one round.
+    on_request
+        Whether an organisation may ask for a figure between two intervals.
+    scenarios, chances
+        For ``capacity``: names of what may happen to the fleet, and how likely each is.
+    step
+        For ``capacity``: all capacities are multiples of it, kW.
+    price_lower, price_upper, price_step
+        For ``market``: the prices that orders may have.
+    rule
+        For ``market``: as the option of ``veilgrid market``.
+    """
+
+    function: str
+    every_s: int
+    window_s: float
+    hold_s: int | None = None
+    level: float | None = None
+    trim: float | None = None
+    side: Side = "upper"
+    confidence: float = LEVEL
+    minimum: int = 2
+    rating: float | None = None
+    epsilon: float | None = None
+    delta: float | None = None
+    learns: bool = False
+    on_request: bool = False
+    scenarios: tuple[str, ...] = ()
+    chances: tuple[float, ...] = ()
+    step: float | None = None
+    price_lower: float | None = None
+    price_upper: float | None = None
+    price_step: float | None = None
+    rule: Literal["", "uniform-price", "trade-reduction"] = ""
+
+    def question(self) -> Question:
+        """Return what is computed, where it is a function of ``veilgrid aggregate``.
+
+        Raises
+        ------
+        InputError
+            It is not offered.
+        """
+        return Question(
+            function=self.function,
+            level=self.level,
+            trim=self.trim,
+            side=self.side,
+            confidence=self.confidence,
+            count_min=self.minimum,
+            is_watched=self.learns,
+        )
+
+
+class CommitteeFile(QuestionTable, frozen=True, kw_only=True):
+    """One question and its sources: ``committee.toml``, where it has no ``[[question]]``."""
+
+    format: int
+    source: tuple[SourceEntry, ...]
+
+
+class NamedQuestion(QuestionTable, frozen=True, kw_only=True):
+    """One of several questions.
+
+    Attributes
+    ----------
+    tiers, sources
+        Who takes part: sources of these tiers, and those that are named; everybody without either.
+    """
+
+    name: str
+    tiers: tuple[str, ...] = ()
+    sources: tuple[str, ...] = ()
+
+    def takes(self, source: SourceEntry) -> bool:
+        """Return whether a source takes part."""
+        is_open = not self.tiers and not self.sources
+        return is_open or source.tier in self.tiers or source.name in self.sources
+
+
+class QuestionsFile(msgspec.Struct, frozen=True, kw_only=True):
+    """``committee.toml`` with several questions."""
+
+    format: int
+    question: tuple[NamedQuestion, ...]
+    source: tuple[SourceEntry, ...]
+
+
+Questions = Mapping[str, CommitteeFile]
+"""Each question with its sources, by name; the only one of a committee has none."""
+
+
+def read_questions(text: str, where: str) -> CommitteeFile | QuestionsFile:
+    """Read ``committee.toml``.
+
+    Raises
+    ------
+    ConfigError
+        Every key that does not fit.
+    """
+    try:
+        has_several = "question" in tomllib.loads(text)
+    except tomllib.TOMLDecodeError:
+        has_several = False  # What is wrong is told below.
+    if has_several:
+        return load(text, QuestionsFile, where)
+    return load(text, CommitteeFile, where)
+
+
+def questions_of(file: CommitteeFile | QuestionsFile) -> Questions:
+    """Return the questions by name, each with the sources that take part in it."""
+    if isinstance(file, CommitteeFile):
+        return {"": file}
+    return {one.name: _alone(one, file) for one in file.question}
+
+
+def _alone(asked: NamedQuestion, file: QuestionsFile) -> CommitteeFile:
+    """Return the file that a committee with this question only would have."""
+    common: dict[str, Any] = {
+        name: getattr(asked, name) for name in QuestionTable.__struct_fields__
+    }
+    source = tuple(one for one in file.source if asked.takes(one))
+    return CommitteeFile(format=file.format, source=source, **common)
+
+
+def _capacity_of(file: CommitteeFile) -> Computation:
+    # Only who computes a capacity waits for the statistics that it needs.
+    from veilgrid.analytics.capacity.program import History
+    from veilgrid.committee.capacity_query import Fleet, FleetCapacity
+
+    bounds = np.array([(one.lower, one.upper) for one in file.source], np.float64)
+    failure = np.array([one.failure for one in file.source], np.float64).T
+    fleet = Fleet(
+        tuple(one.name for one in file.source),
+        np.maximum(bounds[:, 0], 0.0),  # Below zero is for what the same source sells or feeds in.
+        bounds[:, 1],
+        file.scenarios,
+        History(np.array(file.chances, np.float64), failure),
+        file.step or 0.0,
+    )
+    return FleetCapacity(fleet, file.confidence, file.minimum)
+
+
+def _market_of(file: CommitteeFile) -> Market:
+    bounds = np.array([(one.lower, one.upper) for one in file.source], np.float64)
+    prices = Prices(
+        lower=Fraction(str(file.price_lower or 0.0)),
+        upper=Fraction(str(file.price_upper)),
+        step=Fraction(str(file.price_step)),
+    )
+    names = [one.name for one in file.source]
+    return Market(names, bounds[:, 0], bounds[:, 1], prices, file.rule, file.minimum)
+
+
+def agreed_on(
+    committee: str, questions: Questions, party_names: Sequence[NodeId], degree: int
+) -> dict[str, "Agreed"]:
+    """Return what is agreed on for each question."""
+    found = {}
+    for question, file in questions.items():
+        name = scoped(committee, question)
+        terms = Terms(name.encode(), tuple(party_names), degree)
+        found[question] = Agreed(name, file, terms, question)
+    return found
+
+
+@dataclass(frozen=True)
+class Agreed:
+    """All that machines of a committee have in common, for one question.
+
+    Attributes
+    ----------
+    name
+        Of committee and question; rounds and keys of another one count for nothing here.
+    terms
+        Parties in the agreed order, and degrees.
+    question
+        Empty where the committee has only one.
+    """
+
+    name: str
+    file: CommitteeFile
+    terms: Terms
+    question: str = ""
+
+    @property
+    def committee(self) -> str:
+        """Return the name of the committee alone."""
+        return self.name.removesuffix(f"/{self.question}")
+
+    @cached_property
+    def computation(self) -> Computation:
+        """Return what is computed in every round.
+
+        Raises
+        ------
+        InputError
+            Bounds that do not fit, or noise that cannot be drawn.
+        """
+        file, terms = self.file, self.terms
+        if file.function == CAPACITY:
+            return _capacity_of(file)
+        if file.function == MARKET:
+            return _market_of(file)
+        sources = tuple(
+            Source(one.name, one.tier, one.lower, one.upper, one.baseline, one.reliability)
+            for one in file.source
+        )
+        if file.epsilon is None:
+            return Exact(file.question(), sources)
+        where = Where(parties=len(terms.parties), degree=terms.degree)
+        releases = releases_a_day(file.every_s)
+        return Private(file.question(), sources, where, file.epsilon, file.delta, releases)
+
+    @cached_property
+    def rows(self) -> Mapping[str, int]:
+        """Return the place of each source."""
+        return {one.name: row for row, one in enumerate(self.file.source)}
+
+    def invitation(self, source: str) -> bytes:
+        """Return the public key of a source's invitation."""
+        return bytes.fromhex(self.file.source[self.rows[source]].invitation)
+
+    def form(self, source: str) -> ReadingForm | OrderForm:
+        """Return how a source writes its reading, or its order."""
+        if source not in self._forms:
+            self._forms[source] = self._form(self.rows[source])
+        return self._forms[source]
+
+    @cached_property
+    def _forms(self) -> dict[str, ReadingForm | OrderForm]:
+        return {}
+
+    def _form(self, row: int) -> ReadingForm | OrderForm:
+        asked = self.computation
+        if isinstance(asked, Market):
+            return asked.form(row)
+        parts = {part.name: part for part in asked.layout.of_rows(np.array([row])).parts}
+        value, offset = parts["value"], parts.get("offset")
+        invariant(isinstance(value, Number), "a reading is a number")
+        return ReadingForm(
+            asked.scale,
+            asked.usual(row),
+            int(np.atleast_1d(value.lower)[0]),  # type: ignore[union-attr]
+            tuple(value.weights()[0].tolist()),  # type: ignore[union-attr]
+            asked.edges,
+            tuple(offset.weights()[0].tolist()) if isinstance(offset, Number) else (),
+        )

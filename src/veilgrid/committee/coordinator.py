@@ -1,0 +1,512 @@
+"""The coordinator of a standing committee: a round an interval, and sources' messages handed on.
+
+It sees who sends and when, and the figures, but no reading: what it hands on is in shares, with a
+code for each party. A :class:`~veilgrid.mpc.session.coordinator.RoundCoordinator` calls the rounds
+of one interval; what was proved of parties goes on from one interval to the next.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import msgspec
+
+from veilgrid.committee.config import Agreed
+from veilgrid.committee.dp_budget import DayBudget, present_days
+from veilgrid.committee.held_readings import HeldReadings
+from veilgrid.committee.messages import (
+    Admitted,
+    CoordinatorRecord,
+    Due,
+    Entry,
+    Failed,
+    Handed,
+    Joined,
+    Lapsed,
+    PartyFigure,
+    Published,
+    Requested,
+    RollCall,
+    RoundClosed,
+    RoundOpened,
+    RoundOver,
+    RoundTime,
+    SourceAnswer,
+)
+from veilgrid.machine import (
+    START,
+    Decide,
+    Effect,
+    Event,
+    NodeId,
+    Persist,
+    Received,
+    Send,
+    SetTimer,
+    TimerFired,
+)
+from veilgrid.mpc.messages import Submission
+from veilgrid.mpc.session.coordinator import (
+    Called,
+    CommitteeReport,
+    Concluded,
+    RoundCoordinator,
+    RoundReport,
+)
+from veilgrid.mpc.session.messages import Call, Close, Present, RoundVerdict, Sent, faults
+from veilgrid.mpc.session.run_local import Timing
+from veilgrid.signature import Signs, verify
+from veilgrid.source import messages as wire
+from veilgrid.source import result_page
+
+_WINDOW: Final = "window"
+ROUND_WINDOWS: Final = 2
+"""A round is over, if nobody fails, after so many times as its readings are taken for."""
+_ROUNDS_KEPT: Final = 4
+_TRIED: Final = -1
+"""Task of rounds of earlier intervals: their failures do not count against the present one."""
+
+
+@dataclass(slots=True)
+class _Round:
+    """One round as the coordinator sees it."""
+
+    call: Call
+    session: bytes
+    time_s: int
+    former: bytes
+    tickets: list[int] = field(default_factory=list)
+    entries: dict[int, bytes] = field(default_factory=dict)
+    sent: dict[str, bytes] = field(default_factory=dict)
+    found: dict[str, PartyFigure] = field(default_factory=dict)
+    answer: wire.Answer | None = None
+    is_open: bool = False
+    is_closed: bool = False
+
+
+class CommitteeCoordinator:
+    """Calls a round for each interval and speaks for the sources.
+
+    Parameters
+    ----------
+    agreed
+        What all have agreed on.
+    records
+        What the journal holds, oldest first.
+    timing
+        How long parties wait.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        agreed: Agreed,
+        *,
+        signer: Signs,
+        verify_keys: Mapping[NodeId, bytes],
+        records: Sequence[CoordinatorRecord] = (),
+        timing: Timing,
+    ) -> None:
+        self.me, self._agreed, self._signer = me, agreed, signer
+        self._keys, self._timing = dict(verify_keys), timing
+        self._caller: RoundCoordinator | None = None
+        self._time_s = 0
+        self._former: list[Called] = []
+        self._failures: list[RoundReport] = []
+        self._present: dict[int, int] = {}
+        self._rounds: dict[int, _Round] = {}
+        self._joined: dict[tuple[tuple[int, ...], str], Joined] = {}
+        self._admitted: dict[tuple[tuple[int, ...], str], dict[int, bytes]] = {}
+        self._enrolments: dict[str, wire.Enrolment] = {}
+        self._held = HeldReadings(agreed.file.hold_s) if agreed.file.hold_s else None
+        self._tickets: dict[tuple[tuple[int, ...], str], int] = {}
+        self._budget = DayBudget(agreed.computation, records)
+        self._last = b""
+        for record in records:
+            match record:
+                case Called():
+                    self._former = [record]
+                case Concluded(report):
+                    self._learn(report)
+                case Published(_, line):
+                    self._last = line
+                case Joined():
+                    key = record.members, record.enrolment.source
+                    self._joined[key], self._enrolments[key[1]] = record, record.enrolment
+                    self._admitted[key] = dict.fromkeys(record.members, b"")
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event. All branching on event kind happens here."""
+        match event:
+            case TimerFired(name) if name == START:
+                # A party that has them already says so again.
+                return [effect for one in self._joined.values() for effect in self._hand_on(one)]
+            case TimerFired(name) if name.startswith(_WINDOW):
+                return self._close(int(name.removeprefix(_WINDOW)))
+            case Received(sender, Due(time_s)) if sender == self.me:
+                return self._begin(time_s)
+            case Received(sender, Requested(time_s)) if sender == self.me:
+                return self._begin(time_s) if self._has_room(time_s) else []
+            case Received(sender, Handed(ticket, wire.Joining() as joining)) if sender == self.me:
+                return self._join(ticket, joining)
+            case Received(sender, Handed(ticket, wire.Reading() as reading)) if sender == self.me:
+                return self._take(ticket, reading)
+            case Received(sender, message) if sender in self._agreed.terms.parties:
+                return self._heard(self._agreed.terms.parties.index(sender) + 1, event, message)
+            case TimerFired() if self._caller is not None:
+                return self._translated(self._caller.handle(event))
+            case _:
+                return []
+
+    def _heard(self, party_index: int, event: Received, message: Any) -> list[Effect]:
+        match message:
+            case Entry() as entry:
+                return self._on_entry(party_index, entry)
+            case Admitted() as admitted:
+                return self._on_admitted(party_index, admitted)
+            case PartyFigure() as found:
+                return self._on_found(party_index, found)
+            case Present(named, last) if named == party_index:
+                self._present[party_index] = max(last, self._present.get(party_index, 0))
+            case RoundVerdict():
+                pass
+            case _:
+                return []
+        return [] if self._caller is None else self._translated(self._caller.handle(event))
+
+    # -- intervals --------------------------------------------------------------------------------
+
+    def _begin(self, time_s: int) -> list[Effect]:
+        """Call the round of an interval, unless that of an earlier one still runs."""
+        before: list[Effect] = []
+        if self._caller is not None:
+            if self._caller.call is not None:
+                # If that round fails, it is repeated for this interval: its readings are fresh, and
+                # parties enter no round of a time that has passed.
+                can_wait = self._held is not None and not self._is_behind(self._caller.call.number)
+                self._time_s = time_s
+                if can_wait:
+                    return []
+                reason = "an interval has ended while the round of an earlier one still runs"
+                return [Decide(Failed(time_s, reason, is_final=False))]
+            before = [Decide(Failed(self._time_s, "too few parties are there"))]
+        self._time_s = time_s
+        if self._budget.is_spent(time_s):
+            self._caller = None
+            return [*before, Decide(Failed(time_s, "the privacy budget of the day is spent"))]
+        self._failures = [one for one in self._failures if not self._is_settled(one)]
+        timing = self._timing
+        self._caller = RoundCoordinator(
+            self.me,
+            self._agreed.terms,
+            signer=self._signer,
+            verify_keys=self._keys,
+            records=[
+                *self._former,
+                *(Concluded(one) for one in self._failures),
+                *(Present(party_index, last) for party_index, last in self._present.items()),
+            ],
+            resend_ns=timing.patience_ns,
+            patience_ns=timing.verdicts_ns,
+        )
+        return [*before, *self._translated(self._caller.handle(TimerFired(START)))]
+
+    def _has_room(self, time_s: int) -> bool:
+        """Return whether a further round ends before that of the present interval is due."""
+        file = self._agreed.file
+        left_s = file.every_s - time_s % file.every_s
+        return self._caller is None and left_s > ROUND_WINDOWS * file.window_s
+
+    def _is_settled(self, report: RoundReport) -> bool:
+        """Return whether everybody who was silent in a round is back, and nobody had cheated."""
+        if report.exclusion is None:
+            return True
+        faulty, cheated = faults(report.exclusion)
+        return not cheated and all(self._present.get(one, -1) >= report.number for one in faulty)
+
+    def _learn(self, report: RoundReport) -> None:
+        if report.exclusion is not None:
+            self._failures.append(msgspec.structs.replace(report, task=_TRIED))
+
+    def _translated(self, effects: Sequence[Effect]) -> list[Effect]:
+        """Return a caller's effects, and what follows from them for sources and log."""
+        out: list[Effect] = []
+        for effect in effects:
+            match effect:
+                case Send(_, Close()):
+                    continue  # The committee stands: another round follows.
+                case Send(to, Call(number=number)) if not self._is_present(number):
+                    out.append(Send(to, RollCall(number)))
+                    continue
+                case Decide(CommitteeReport() as report):
+                    out += self._ended(report)
+                    continue
+            out.append(effect)
+            match effect:
+                case Persist(Called(call) as called):
+                    self._former = [called]
+                    out += self._called(call)
+                case Persist(Concluded(round_report)):
+                    self._learn(round_report)
+                    out += self._concluded(round_report)
+        return out
+
+    def _is_present(self, number: int) -> bool:
+        """Return whether a round is the one that runs, and not one that somebody has missed."""
+        call = None if self._caller is None else self._caller.call
+        return call is not None and call.number == number
+
+    def _called(self, call: Call) -> list[Effect]:
+        terms = self._agreed.terms
+        session = terms.session(call.number, call.members, call.degree)
+        last = self._rounds.get(call.number - 1)
+        round_ = _Round(call, session, self._time_s, last.session if last else b"")
+        if self._held is not None:
+            self._held.begin(session, tuple(call.members), self._time_s)
+        kept = [*self._rounds.items(), (call.number, round_)]
+        self._rounds = dict(kept[-_ROUNDS_KEPT:])
+        charged = self._budget.charge(call.number, self._time_s)
+        moment = RoundTime(call.number, self._time_s, self._last)
+        moments = [Send(name, moment) for name in terms.parties]
+        return [*map(Persist, charged), *moments]
+
+    def _concluded(self, report: RoundReport) -> list[Effect]:
+        if report.kind in ("finished", "refused"):
+            return []  # The figure follows, or why there is none.
+        if self._held is not None:
+            self._held.times_s.clear()  # Who knows how far each party came.
+        who = ", ".join(report.culprits) or "a party"
+        detail = f"{who} has failed; the round is repeated"
+        failed = Failed(self._time_s, f"round {report.number}: {detail}", is_final=False)
+        return [
+            Decide(failed),
+            self._answer(self._rounds[report.number], wire.Answer("again", detail)),
+        ]
+
+    def _ended(self, report: CommitteeReport) -> list[Effect]:
+        self._caller = None
+        last = report.rounds[-1] if report.rounds else None
+        if last is None or (report.stopped and last.kind != "refused"):
+            return [Decide(Failed(self._time_s, report.stopped))]
+        return self._begin(self._time_s) if self._is_behind(last.number) else []
+
+    def _is_behind(self, number: int) -> bool:
+        """Return whether an interval ended during a round, and held readings can still serve it."""
+        return self._held is not None and self._rounds[number].time_s < self._time_s
+
+    # -- sources ----------------------------------------------------------------------------------
+
+    def _join(self, ticket: int, joining: wire.Joining) -> list[Effect]:
+        """Hand a source's keys on to the parties."""
+        source, members = joining.enrolment.source, joining.members
+        refused = self._refusal(joining)
+        if refused:
+            return [_told(ticket, source, "refused", refused)]
+        joined = msgspec.convert(joining, Joined, from_attributes=True)
+        self._joined[members, source], self._enrolments[source] = joined, joined.enrolment
+        self._tickets[members, source], self._admitted[members, source] = ticket, {}
+        return self._hand_on(joined)
+
+    def _refusal(self, joining: wire.Joining) -> str:
+        agreed, enrolment = self._agreed, joining.enrolment
+        source = enrolment.source
+        if source not in agreed.rows:
+            return f"{source} is not a source of {agreed.name}"
+        if not self._is_invited(enrolment):
+            return "its invitation is not the present one; ask for a new one"
+        former = self._enrolments.get(source, enrolment)
+        if former.verify_key != enrolment.verify_key and self._is_invited(former):
+            return "somebody has used its invitation before, with other keys; ask for a new one"
+        indices = range(1, len(agreed.terms.parties) + 1)
+        if not joining.members or not set(joining.members) <= set(indices):
+            return "its keys are for parties that are not here"
+        return ""
+
+    def _is_invited(self, enrolment: wire.Enrolment) -> bool:
+        said = wire.statement(self._agreed.name, enrolment.source, enrolment.verify_key)
+        invitation = self._agreed.invitation(enrolment.source)
+        return verify(invitation, wire.ENROLMENT, said, enrolment.signature)
+
+    def _hand_on(self, joined: Joined) -> list[Effect]:
+        return [Send(name, joined) for name in self._agreed.terms.names(joined.members)]
+
+    def _on_admitted(self, party_index: int, admitted: Admitted) -> list[Effect]:
+        """Answer a source when every party has its keys, or one does not take them."""
+        key = admitted.members, admitted.source
+        receipts = self._admitted.get(key)
+        if receipts is None or party_index not in admitted.members:
+            return []
+        if admitted.reason:
+            receipts.pop(party_index, None)
+        else:
+            receipts[party_index] = admitted.receipt
+            if receipts.keys() != set(admitted.members):
+                return []
+        ticket = self._tickets.pop(key, None)
+        if ticket is None:
+            return []  # It has had its answer: the party has heard of it again after a restart.
+        if admitted.reason:
+            return [_told(ticket, admitted.source, "refused", admitted.reason)]
+        answer = wire.Answer(
+            "registered", receipts=tuple(receipts[one] for one in admitted.members)
+        )
+        return [Persist(self._joined[key]), Decide(SourceAnswer(ticket, admitted.source, answer))]
+
+    def _take(self, ticket: int, reading: wire.Reading) -> list[Effect]:
+        """Hand a source's message on, or tell it why not."""
+        said, held = reading.submission, self._held
+        source, submission = said.client, Submission(**msgspec.structs.asdict(said))
+        if held is not None and said.session in held.times_s:
+            if refused := self._not_genuine(ticket, reading, held.members):
+                return refused
+            held.waiting[source] = submission
+            held.tickets.append(ticket)
+            return []
+        round_ = next((one for one in self._rounds.values() if one.session == said.session), None)
+        if round_ is None or held is not None:
+            detail = "the round is over or unknown here; ask for the next"
+            return [_told(ticket, source, "again", detail)]
+        refused = self._not_genuine(ticket, reading, tuple(round_.call.members))
+        return refused or self._take_for(round_, ticket, submission)
+
+    def _not_genuine(
+        self, ticket: int, reading: wire.Reading, members: tuple[int, ...]
+    ) -> list[Effect]:
+        """Return the answer to a message that is not a registered source's; nothing if it is."""
+        source = reading.submission.client
+        joined = self._joined.get((members, source))
+        if joined is None or self._admitted[members, source].keys() != set(members):
+            return [_told(ticket, source, "unregistered", "not every party has its keys yet")]
+        about = wire.statement(self._agreed.name, *wire.about_reading(reading.submission))
+        if not verify(joined.enrolment.verify_key, wire.READING, about, reading.signature):
+            return [_told(ticket, source, "refused", "the message is not signed with its key")]
+        return []
+
+    def _take_for(self, round_: _Round, ticket: int, said: Submission) -> list[Effect]:
+        """Hand on a message that counts in its own round alone."""
+        source = said.client
+        if source in round_.sent:
+            if round_.sent[source] != said.correction:
+                detail = "the round has another reading of this source"
+                return [_told(ticket, source, "repeated", detail)]
+            if round_.answer is not None:
+                return [Decide(SourceAnswer(ticket, source, round_.answer))]
+            round_.tickets.append(ticket)
+            return []
+        if round_.is_closed:
+            is_again = round_.answer is not None and round_.answer.reason == "again"
+            detail = f"round {round_.call.number} takes no more readings"
+            return [_told(ticket, source, "again" if is_again else "late", detail)]
+        round_.sent[source] = said.correction
+        round_.tickets.append(ticket)
+        sent: list[Effect] = [Send(name, said) for name in self._names(round_)]
+        is_whole = len(round_.sent) == len(self._agreed.rows)
+        return [*sent, *(self._close(round_.call.number) if is_whole else [])]
+
+    def _answer(self, round_: _Round, answer: wire.Answer) -> Decide:
+        """Tell everybody who has sent something in a round how it ended."""
+        round_.is_closed, round_.answer = True, answer
+        return Decide(RoundOver(round_.session, answer, tuple(round_.tickets)))
+
+    def _names(self, round_: _Round) -> tuple[NodeId, ...]:
+        return self._agreed.terms.names(round_.call.members)
+
+    # -- one round --------------------------------------------------------------------------------
+
+    def _on_entry(self, party_index: int, entry: Entry) -> list[Effect]:
+        """Note that a party takes part; where it has lost readings, their sources send again."""
+        round_ = self._rounds.get(entry.number)
+        if round_ is None or entry.session != round_.session:
+            return []
+        lapsed: tuple[str, ...] = ()
+        if self._held is not None and self._is_present(entry.number):
+            if entry.former != round_.former:
+                self._held.keep_only(round_.session)
+            lapsed = self._held.lapsed()
+        told: list[Effect] = [Decide(Lapsed(lapsed))] if lapsed else []
+        return told if round_.is_open else [*told, *self._open(round_, party_index, entry)]
+
+    def _open(self, round_: _Round, party_index: int, entry: Entry) -> list[Effect]:
+        """Open a round for sources when more parties take part than may be corrupt."""
+        round_.entries[party_index] = entry.signature
+        opening = wire.Opening(
+            entry.number,
+            round_.session,
+            tuple(round_.call.members),
+            round_.call.degree,
+            round_.time_s,
+            tuple(round_.entries.items()),
+        )
+        keys = tuple(self._keys[name] for name in self._agreed.terms.parties)
+        if not wire.is_vouched(self._agreed.name, opening, keys, self._agreed.terms.degree):
+            return []
+        round_.is_open = True
+        window_ns = int(self._agreed.file.window_s * 1e9)
+        return [Decide(RoundOpened(opening)), SetTimer(f"{_WINDOW}{entry.number}", window_ns)]
+
+    def _close(self, number: int) -> list[Effect]:
+        """Tell the parties who sends nothing, so that they wait for nobody."""
+        round_ = self._rounds.get(number)
+        if round_ is None or round_.is_closed:
+            return []
+        round_.is_closed = True
+        fresh: Mapping[str, Submission] = {}
+        if self._held is not None:
+            fresh, round_.tickets = self._held.handed_on()
+        present = round_.sent if self._held is None else self._held.sessions
+        missing = [name for name in self._agreed.rows if name not in present]
+        messages = (*fresh.values(), Sent(round_.session, missing))
+        sent = [Send(name, one) for one in messages for name in self._names(round_)]
+        return [*sent, Decide(RoundClosed(tuple(fresh)))]
+
+    def _on_found(self, party_index: int, found: PartyFigure) -> list[Effect]:
+        """Publish a figure as soon as more parties have signed it than may be corrupt."""
+        round_ = self._rounds.get(found.number)
+        party = self._agreed.terms.parties[party_index - 1]
+        if round_ is None or party_index not in round_.call.members or round_.answer is not None:
+            return []
+        if not verify(self._keys[party], wire.FIGURE, found.figure, found.signature):
+            return []
+        round_.found[str(party)] = found
+        alike = {name: one for name, one in round_.found.items() if one.figure == found.figure}
+        if len(alike) <= self._agreed.terms.degree:
+            return []
+        signatures = {name: one.signature.hex() for name, one in sorted(alike.items())}
+        line = msgspec.json.encode(wire.SignedFigure(msgspec.Raw(found.figure), signatures))
+        published = Published(found.number, line)
+        kept: list[Effect] = []
+        if self._agreed.file.learns:  # Parties go by no older one, so it must not be lost.
+            self._last, kept = line, [Persist(published)]
+        return [
+            *kept,
+            *(Send(name, published) for name in self._agreed.terms.parties),
+            Decide(published),
+            self._answer(round_, self._with_summary(line, found.figure, alike)),
+        ]
+
+    def _with_summary(
+        self, line: bytes, figure: bytes, alike: Mapping[str, PartyFigure]
+    ) -> wire.Answer:
+        """Return the answer to sources: the figure, and its summary if all have signed that."""
+        summary, pages = result_page.paged(figure)
+        signatures = {name: one.summary_signature.hex() for name, one in alike.items()}
+        signed = wire.SignedFigure(msgspec.Raw(summary), signatures)
+        keys = {name: self._keys[NodeId(name)] for name in alike}
+        if not pages or len(wire.signers_of(signed, keys, result_page.SUMMARY)) < len(alike):
+            return wire.Answer("figure", figure=line.decode())
+        short = msgspec.json.encode(signed).decode()
+        return wire.Answer("figure", figure=line.decode(), summary=short, pages=pages)
+
+
+def needed(records: Sequence[CoordinatorRecord]) -> list[CoordinatorRecord]:
+    """Return which of a journal's records a coordinator still needs when it starts."""
+    calls = [one for one in records if isinstance(one, Called)]
+    proofs = [one for one in records if isinstance(one, Concluded) and one.report.exclusion]
+    keys = [one for one in records if isinstance(one, Joined)]
+    latest = {(one.members, one.enrolment.source): one for one in keys}
+    last = [one for one in records if isinstance(one, Published)][-1:]
+    return [*latest.values(), *present_days(records), *last, *proofs, *calls[-1:]]
+
+
+def _told(ticket: int, source: str, reason: str, detail: str) -> Decide:
+    return Decide(SourceAnswer(ticket, source, wire.Answer(reason, detail)))

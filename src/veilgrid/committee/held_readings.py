@@ -1,0 +1,125 @@
+"""Readings that count until their source replaces them, so that only who has changed sends again.
+
+A party takes its shares of a message from one round into the next, with what their check found.
+It knows the time of each session, so nobody can make a reading count for longer than agreed.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from itertools import compress
+from typing import Any
+
+from veilgrid.mpc import Engine, Steps
+from veilgrid.mpc.field.fields import Words
+from veilgrid.mpc.inputs.batch import Mask
+from veilgrid.mpc.inputs.registered_keys import KeyedMailbox, PartyKeys
+from veilgrid.mpc.messages import Submission
+from veilgrid.source.messages import mark_of
+
+
+class HeldMailbox(KeyedMailbox):
+    """A party's messages of one round, among them those of recent rounds.
+
+    Parameters
+    ----------
+    former
+        Of the round before, if the same parties computed in it.
+    time_s, hold_s
+        Of this round, and how much older the round of a message may be.
+    """
+
+    def __init__(self, *given: Any, former: "HeldMailbox | None", time_s: int, hold_s: int) -> None:
+        super().__init__(*given)
+        known = former.times_s if former is not None else {}
+        self.times_s: dict[bytes, int] = {
+            session: then for session, then in known.items() if then >= time_s - hold_s
+        }
+        self.times_s[self.session] = time_s
+        self._former = former.received if former is not None else None
+        self._marks: dict[str, str] = {}
+        self._is_closed = False
+
+    def accept(self, submission: Submission) -> str:
+        """Take a message of this round or a recent one; return why not, or an empty text."""
+        if self._is_closed or submission.session not in self.times_s:
+            return "other session"
+        return super().accept(submission)
+
+    def _take(self, submission: Submission, keys: PartyKeys) -> str:
+        self._marks[submission.client] = mark_of(submission.correction)
+        return super()._take(submission, keys)
+
+    def _counts_here(self, session: bytes) -> bool:  # noqa: ARG002 - see accept
+        """Leave the age of a message that others vouch for to them: one of them is honest."""
+        return True
+
+    def close(self, silent: Collection[str]) -> list[str]:
+        """Keep the last message of who sent none and is not called silent; return who has none."""
+        former, rows = self._former, self.received
+        if former is not None:
+            is_recent = [session in self.times_s for session in former.sessions]
+            is_wanted = [name not in silent for name in self.clients]
+            rows.take_over(former, former.is_present & ~rows.is_present & is_recent & is_wanted)
+        self._former, self._is_closed = None, True
+        return list(compress(self.clients, (~rows.is_present).tolist()))
+
+    def taken(self, mpc: Engine, flags: dict[str, str]) -> Steps[tuple[Mask, Words, Words]]:
+        """Return whose inputs all parties have; nothing arrives from now on."""
+        self.close(())  # If the coordinator has not said in time who is silent.
+        found = yield from super().taken(mpc, flags)
+        self._marks = {name: mark for name, mark in self._marks.items() if name not in flags}
+        return found
+
+    def marks(self) -> list[str]:
+        """Return by what sources know that their new message is the one that was used."""
+        return sorted(self._marks.values())
+
+
+@dataclass(slots=True)
+class HeldReadings:
+    """What the coordinator knows of the readings that parties hold.
+
+    Attributes
+    ----------
+    members
+        Indices of these parties.
+    times_s
+        Of their recent sessions.
+    sessions
+        By source: in which its reading was made.
+    waiting
+        By source: its message that is not handed on yet.
+    tickets
+        Of those who wait for the answer to such a message.
+    """
+
+    hold_s: int
+    members: tuple[int, ...] = ()
+    times_s: dict[bytes, int] = field(default_factory=dict)
+    sessions: dict[str, bytes] = field(default_factory=dict)
+    waiting: dict[str, Submission] = field(default_factory=dict)
+    tickets: list[int] = field(default_factory=list)
+
+    def begin(self, session: bytes, members: tuple[int, ...], time_s: int) -> None:
+        """Note a round, and forget the sessions whose messages do not count in it."""
+        known = self.times_s if members == self.members else {}
+        self.times_s = {one: then for one, then in known.items() if then >= time_s - self.hold_s}
+        self.members, self.times_s[session] = members, time_s
+
+    def keep_only(self, session: bytes) -> None:
+        """Forget all other sessions: some party has lost them."""
+        self.times_s = {one: then for one, then in self.times_s.items() if one == session}
+
+    def lapsed(self) -> tuple[str, ...]:
+        """Drop the readings of sessions that are forgotten; return whose they were."""
+        names = tuple(name for name, one in self.sessions.items() if one not in self.times_s)
+        for name in names:
+            del self.sessions[name]
+        return names
+
+    def handed_on(self) -> tuple[Mapping[str, Submission], list[int]]:
+        """Return the messages that wait and still count, and all tickets; they are held now."""
+        fresh = {name: one for name, one in self.waiting.items() if one.session in self.times_s}
+        self.sessions |= {name: one.session for name, one in fresh.items()}
+        tickets, self.waiting, self.tickets = self.tickets, {}, []
+        return fresh, tickets

@@ -1,0 +1,215 @@
+"""The market of a committee: one price for all orders of an interval, each award for its source.
+
+Whether a source buys or sells is as secret as its price: it always sends one order of each kind, of
+which one may be empty. What it trades opens behind a pad that only it can take off [mpc 7.9].
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from fractions import Fraction
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.analytics.aggregate.query import AggregateAnswer
+from veilgrid.analytics.market.allocation import awarding
+from veilgrid.analytics.market.auction import PLACE, RADIX, Price, digit_count, layout_of, rule_for
+from veilgrid.analytics.market.orders import ORDERS_USUAL, STEP_DECIMALS, STEPS_MAX
+from veilgrid.committee.reputation import Standings
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.network import Floats
+from veilgrid.mpc import Engine, Mailbox, Program, Steps
+from veilgrid.mpc.inputs.batch import BulkBatch, bulk_intake
+from veilgrid.mpc.inputs.layout import Equal, Integers, Layout, Number, OneHot, Scaled
+from veilgrid.mpc.inputs.private_output import open_padded
+from veilgrid.source.messages import OrderForm
+
+SIDES: Final = ("buy", "sell")
+_DIGITS_MAX: Final = 8
+_WIDTH: Final = 16
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Prices:
+    """The prices that orders may have.
+
+    Attributes
+    ----------
+    lower, upper, step
+        From the first to the last, in steps.
+    """
+
+    lower: Fraction
+    upper: Fraction
+    step: Fraction
+
+    @property
+    def count(self) -> int:
+        """How many there are."""
+        return int((self.upper - self.lower) / self.step) + 1
+
+    def at(self, tick: Fraction) -> float:
+        """Return the price of a tick."""
+        return float(self.lower + tick * self.step)
+
+
+class Market:
+    """The computation for one market.
+
+    Parameters
+    ----------
+    names, lower, upper : (source,)
+        Bounds of what each trades: below zero it sells.
+    rule
+        As of ``veilgrid market``; empty: by the number of sources.
+    count_min
+        Sources needed before anything opens.
+
+    Raises
+    ------
+    InputError
+        More prices than orders can tell apart, or nobody who may buy or sell.
+    """
+
+    edges: tuple[int, ...] = ()
+
+    def __init__(
+        self,
+        names: Sequence[str],
+        lower: Floats,
+        upper: Floats,
+        prices: Prices,
+        rule: str,
+        count_min: int,
+    ) -> None:
+        self._names, self._prices, self._count_min = tuple(names), prices, count_min
+        self._digits = digit_count(prices.count)
+        if self._digits > _DIGITS_MAX:
+            advice = "use a larger step"
+            raise InputError([Finding("--price-step", f"gives {prices.count} prices", advice)])
+        most = [np.maximum(upper, 0.0), np.maximum(-lower, 0.0)]
+        if not (most[0].any() and most[1].any()):
+            problem = "nobody may buy" if not most[0].any() else "nobody may sell"
+            advice = "an upper bound above zero lets a source buy, a lower one below zero sell"
+            raise InputError([Finding("lower and upper bounds of a market", problem, advice)])
+        self.scale = _scale_of(float(np.max(most)), len(names))
+        self._most = np.floor(np.stack(most, axis=1) * self.scale + 0.5).astype(np.int64)
+        self.rule = rule or rule_for(len(names) // 2, len(names) // 2)
+        self.layout = _layout_of(self._most, self._digits, prices.count)
+        self.remarks: list[str] = []
+
+    def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all
+        """Return what a source divides its reading by."""
+        return 1.0
+
+    def form(self, row: int) -> OrderForm:
+        """Return how a source writes its orders."""
+        parts = self.layout.of_rows(np.array([row])).parts
+        numbers = {one.name: one for one in parts if isinstance(one, Number)}
+        buy, sell, price = (
+            tuple(numbers[name].weights()[0].tolist())
+            for name in ("buy quantity", "sell quantity", "buy price")
+        )
+        lower, step = float(self._prices.lower), float(self._prices.step)
+        return OrderForm(self.scale, buy, sell, lower, step, price, self._digits)
+
+    def program(self, mailbox: Mailbox, standings: Standings) -> Program:  # noqa: ARG002
+        """Return the computation of one party."""
+
+        def steps(mpc: Engine) -> Steps[dict[str, Any]]:
+            batch = yield from bulk_intake(mpc, mailbox, self._count_min)  # type: ignore[arg-type]
+            batch = batch.kept()
+            count = len(batch.names)
+            # Who comes first where the longer side is cut is public, and another one each round.
+            order = np.roll(np.arange(count), -(int.from_bytes(mailbox.session[:8]) % count))
+            orders = self._orders(batch, order)
+            is_buy = np.arange(2 * count) % 2 == 0
+            weights = np.ones(2 * count, np.int64)
+            found = yield from awarding(mpc, orders, is_buy, weights, self.rule)
+            awards = yield from found.rest
+            net = (awards[0::2] - awards[1::2])[np.argsort(order)]
+            told, padded = yield from open_padded(mpc, batch, net, found.volume)
+            return {
+                "flags": batch.flags,
+                "counted": np.flatnonzero(batch.is_counted).tolist(),
+                "ticks": [found.low, found.high],
+                "volume": told[0],
+                "padded": padded,
+            }
+
+        return steps
+
+    def _orders(self, batch: BulkBatch, order: Integers) -> BulkBatch:
+        """Return the orders of all sources, one to buy and one to sell of each."""
+        layout = layout_of(self._most[order].reshape(-1), self._digits)
+        data = batch.elements[order].reshape(2 * len(order), -1, 2)[:, : layout.size]
+        names = tuple(f"{batch.names[row]} {side}" for row in order for side in SIDES)
+        return replace(
+            batch,
+            names=names,
+            layout=layout,
+            data=np.ascontiguousarray(data),
+            is_counted=np.repeat(batch.is_counted[order], 2),
+            is_replaced=np.repeat(batch.is_replaced[order], 2),
+        )
+
+    def answer(
+        self,
+        result: Mapping[str, Any],
+        standings: Standings,  # noqa: ARG002 - orders weigh what they are
+    ) -> tuple[AggregateAnswer | None, dict[str, Any]]:
+        """Return price and volume, and what each source alone can read of its award."""
+        volume, padded, (first, last) = result["volume"], result["padded"], result["ticks"]
+        found = Price(self.rule, first, last, volume)
+        low, high, price = (
+            self._prices.at(Fraction(tick)) if volume else None
+            for tick in (first, last, found.price)
+        )
+        awards = {
+            self._names[row]: padded[_WIDTH * row : _WIDTH * (row + 1)].hex()
+            for row in result["counted"]
+        }
+        return None, {
+            "value": price,
+            "price": price,
+            "volume": volume / self.scale,
+            "price_low": low,
+            "price_high": high,
+            "rule": self.rule,
+            "accepted": len(awards),
+            "awards": awards,
+        }
+
+
+def _scale_of(largest: float, count: int) -> float:
+    """Return steps a unit, so that sums of orders can be compared."""
+    crowd = max(2 * count, ORDERS_USUAL) / ORDERS_USUAL
+    decimals = STEP_DECIMALS
+    while largest * crowd * 10.0**decimals >= STEPS_MAX:
+        decimals -= 1
+    return 10.0**decimals
+
+
+def _layout_of(most: Integers, digits: int, price_count: int) -> Layout:
+    """Return what a source sends: two orders as in [figures 6.1], and their prices as numbers.
+
+    Prices as numbers keep orders within the prices that there are.
+    """
+    bits = int(most.max()).bit_length()
+    parts: list[Number | OneHot | Scaled] = []
+    equations = []
+    for column, side in enumerate(SIDES):
+        quantity, place, price = f"{side} quantity", f"{side} {PLACE}", f"{side} price"
+        further = [f"{side} digit {k}" for k in range(1, digits)]
+        parts += [
+            Number(quantity, 0, most[:, column], bits),
+            OneHot(place, RADIX),
+            Scaled(f"{side} digit 0", place, quantity),
+            *(OneHot(name, RADIX) for name in further),
+            Number(price, 0, price_count - 1),
+        ]
+        worth = [RADIX ** (digits - 1 - k) for k in range(digits)]
+        steps = zip([place, *further], worth, strict=True)
+        written = [(name, -unit * np.arange(RADIX)) for name, unit in steps]
+        equations.append(Equal(((price, 1), *written)))
+    return Layout(tuple(parts), tuple(equations))

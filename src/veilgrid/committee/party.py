@@ -1,0 +1,352 @@
+"""A party of a standing committee: sources' keys, rounds, and its signed figure [mpc 11].
+
+What a round is, who takes part and who is left out is decided by
+:class:`~veilgrid.mpc.session.member. Member`, which this machine holds.
+"""
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from veilgrid.analytics.aggregate.run import REASONS, RoundSetting, against_rating
+from veilgrid.committee.config import Agreed
+from veilgrid.committee.dp_budget import DayBudget, present_days
+from veilgrid.committee.held_readings import HeldMailbox
+from veilgrid.committee.messages import (
+    Admitted,
+    Due,
+    Entry,
+    Failed,
+    Joined,
+    PartyFigure,
+    PartyRecord,
+    Published,
+    RollCall,
+    RoundTime,
+)
+from veilgrid.committee.reputation import Learnt, Memory, Standings, written
+from veilgrid.errors import invariant
+from veilgrid.machine import Decide, Effect, Event, NodeId, Persist, Received, Send
+from veilgrid.mpc import Mailbox, Program
+from veilgrid.mpc.inputs.client import Enrolled
+from veilgrid.mpc.inputs.registered_keys import KeyedMailbox, PartyKeys, admit
+from veilgrid.mpc.messages import Said, Submission
+from veilgrid.mpc.session.member import CommitteeMember
+from veilgrid.mpc.session.messages import Call, Ended, Entered, Outcome, Present, Sent
+from veilgrid.mpc.session.run_local import Timing
+from veilgrid.secret import Randomness, Secret
+from veilgrid.signature import Signs, verify
+from veilgrid.source import messages as wire
+from veilgrid.source import result_page
+
+_LAG_S: Final = 30
+"""So far a round may be from the own clock where intervals are shorter: a busy party lags."""
+_MOMENTS_MAX: Final = 64
+_COMMITTEE: Final = (RoundTime, RollCall, Joined, Published, Admitted, Entry, PartyFigure)
+"""Messages that no round knows; from anybody but the coordinator they mean nothing."""
+
+Together = tuple[tuple[int, ...], int]
+"""Indices of parties that compute together, and the degree."""
+
+
+class CommitteeParty:
+    """One party of a standing committee.
+
+    Parameters
+    ----------
+    agreed
+        What all have agreed on.
+    coordinator
+        Who calls rounds and hands on what sources send.
+    records
+        What the journal holds, oldest first.
+    timing
+        How long it waits for sources and for other parties.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        agreed: Agreed,
+        coordinator: NodeId,
+        *,
+        signer: Signs,
+        verify_keys: Mapping[NodeId, bytes],
+        box_key: Secret[bytes],
+        randomness: Randomness,
+        records: Sequence[PartyRecord] = (),
+        timing: Timing,
+    ) -> None:
+        self.me, self._agreed, self._coordinator = me, agreed, coordinator
+        self._signer, self._keys_of, self._box_key = signer, dict(verify_keys), box_key
+        self.party_index = agreed.terms.parties.index(me) + 1
+        self._moments: dict[int, RoundTime] = {}
+        self._memory = Memory(self._is_signed, records)
+        self._standings: Standings = {}
+        self._now_s: int | None = None
+        self._budget = DayBudget(agreed.computation, records)
+        self._together: Together = ((), 0)
+        self._held: dict[Together, HeldMailbox] = {}
+        self._former, self._round_s = b"", 0
+        self._enrolled: dict[str, bytes] = {}
+        self._joined: dict[tuple[Together, str], Joined] = {}
+        self._source_keys: dict[Together, dict[str, PartyKeys]] = {}
+        for record in records:
+            if isinstance(record, Joined):
+                self._admit(record)
+        self._member = CommitteeMember(
+            me,
+            agreed.terms,
+            coordinator,
+            self._program,
+            clients={name: Enrolled(b"") for name in agreed.rows},
+            box_key=box_key,
+            signer=signer,
+            verify_keys=verify_keys,
+            randomness=randomness,
+            records=[one for one in records if isinstance(one, Entered | Ended)],
+            intake_ns=timing.intake_ns,
+            patience_ns=timing.patience_ns,
+            patience_count=timing.patience_count,
+            mailbox_of=self._mailbox,
+        )
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event."""
+        match event:
+            case Received(_, Said()):  # Nearly all events are.
+                pass
+            case Received(sender, Due(time_s)) if sender == self.me:
+                self._now_s = time_s
+                return []
+            case Received(sender, RoundTime(number) as moment) if sender == self._coordinator:
+                self._moments = dict([*self._moments.items(), (number, moment)][-_MOMENTS_MAX:])
+                return []
+            case Received(sender, RollCall(number)) if sender == self._coordinator:
+                return [Send(sender, Present(self.party_index, number))]
+            case Received(sender, Joined() as joined) if sender == self._coordinator:
+                return self._on_joined(joined)
+            case Received(sender, Published() as published) if sender == self._coordinator:
+                return self._on_published(published)
+            case Received(_, message) if isinstance(message, _COMMITTEE):
+                return []
+            case Received(sender, Call() as call) if sender == self._coordinator:
+                if refused := self._refusal(call.number):
+                    return [Decide(Failed(self._time_s(call.number), refused, is_final=False))]
+                self._together = tuple(call.members), call.degree
+                self._round_s = self._time_s(call.number)
+            case Received(sender, Submission() | Sent() as message) if self._agreed.file.hold_s:
+                return self._on_held(message) if sender == self._coordinator else []
+        return self._in_round(event)
+
+    def _in_round(self, event: Event) -> list[Effect]:
+        effects: list[Effect] = []
+        for effect in self._member.handle(event):
+            effects.append(effect)
+            match effect:
+                case Persist(Entered(number) as entered):
+                    self._standings = self._memory.standings
+                    charged = self._budget.charge(number, self._time_s(number))
+                    effects += [*map(Persist, charged), self._entry(entered)]
+                case Decide(Outcome() as outcome):
+                    effects += self._found(outcome)
+        return effects
+
+    # -- sources ----------------------------------------------------------------------------------
+
+    def _on_held(self, message: Submission | Sent) -> list[Effect]:
+        """Take a new reading, or begin with those of earlier rounds where none has come."""
+        mailbox = self._held.get(self._together)
+        if mailbox is not None and isinstance(message, Submission):
+            mailbox.accept(message)
+        if mailbox is None or isinstance(message, Submission) or message.session != mailbox.session:
+            return []
+        missing = mailbox.close(frozenset(message.missing))
+        return self._in_round(Received(self._coordinator, Sent(message.session, missing)))
+
+    def _on_joined(self, joined: Joined) -> list[Effect]:
+        source, together = joined.enrolment.source, (joined.members, joined.degree)
+        is_known = self._joined.get((together, source)) == joined
+        reason = "" if is_known else self._admit(joined)
+        about = wire.about_keys(joined.enrolment, joined.registration)
+        receipt = (
+            b"" if reason else wire.signed(self._agreed.name, wire.RECEIPT, self._signer, *about)
+        )
+        told = Send(self._coordinator, Admitted(*together, source, reason, receipt))
+        return [told] if is_known or reason else [Persist(joined), told]
+
+    def _admit(self, joined: Joined) -> str:
+        """Take a source's keys; return why not, or an empty text."""
+        agreed, enrolment = self._agreed, joined.enrolment
+        source, together = enrolment.source, (joined.members, joined.degree)
+        if source not in agreed.rows or joined.registration.client != source:
+            return f"{source} is not a source of {agreed.name}"
+        if not self._is_together(joined):
+            return "its keys are for parties that do not compute together"
+        said = wire.statement(agreed.name, source, enrolment.verify_key)
+        if not verify(agreed.invitation(source), wire.ENROLMENT, said, enrolment.signature):
+            return "its invitation is not the present one; ask for a new one"
+        if self._enrolled.get(source, enrolment.verify_key) != enrolment.verify_key:
+            return "somebody has used its invitation before, with other keys; ask for a new one"
+        found = admit(
+            joined.registration,
+            wire.scope_of(agreed.name, *together, agreed.form(source)),
+            Enrolled(enrolment.verify_key),
+            joined.members.index(self.party_index) + 1,
+            len(joined.members),
+            joined.degree,
+            self._box_key,
+        )
+        if found is None:
+            return f"{self.me} cannot read its keys, or they are for other bounds"
+        if not self._source_keys.get(together, {}).get(source, found).has_masters_of(found):
+            return "it has registered other seeds for these parties before"
+        self._enrolled[source] = enrolment.verify_key
+        self._joined[together, source] = joined
+        self._source_keys.setdefault(together, {})[source] = found
+        return ""
+
+    def _is_together(self, joined: Joined) -> bool:
+        terms, members = self._agreed.terms, joined.members
+        is_listed = sorted(set(members)) == list(members) and set(members) <= set(
+            range(1, len(terms.parties) + 1)
+        )
+        return (
+            is_listed
+            and self.party_index in members
+            and terms.is_possible(len(members))
+            and terms.degree_of(len(members)) == joined.degree
+        )
+
+    # -- rounds -----------------------------------------------------------------------------------
+
+    def _refusal(self, number: int) -> str:
+        """Return why a round is not entered: its interval is not the present one, or costs more."""
+        moment = self._moments.get(number)
+        if moment is None:
+            return f"the coordinator has not said for which interval round {number} is"
+        time_s = moment.time_s
+        ahead_s = 0 if self._now_s is None else time_s - self._now_s
+        most_s = max(self._agreed.file.every_s, _LAG_S)
+        if ahead_s > most_s:
+            return f"the coordinator's clock is {ahead_s} s ahead of this one"
+        if -ahead_s > most_s:
+            return f"round {number} is for an interval that ended {-ahead_s} s ago"
+        if ahead_s % self._agreed.file.every_s and not self._agreed.file.on_request:
+            return f"round {number} is for no interval, and nobody may ask for one between them"
+        if self._budget.is_spent(time_s, number):
+            return "the privacy budget of the day is spent"
+        return self._memory.take(moment.last) if self._agreed.file.learns else ""
+
+    def _time_s(self, number: int) -> int:
+        """Return the end of the interval of a round; 0 if it is not known."""
+        moment = self._moments.get(number)
+        return 0 if moment is None else moment.time_s
+
+    def _mailbox(
+        self,
+        party: int,
+        n: int,
+        degree: int,
+        session: bytes,
+        clients: Mapping[str, Enrolled],
+        box_key: Secret[bytes],
+    ) -> Mailbox:
+        invariant(len(self._together[0]) == n, "a mailbox is made for the call that came last")
+        keys = self._source_keys.setdefault(self._together, {})
+        layout = self._agreed.computation.layout
+        given = party, n, degree, session, clients, box_key, layout, keys
+        hold_s, former = self._agreed.file.hold_s, self._held.get(self._together)
+        if hold_s is None:
+            return KeyedMailbox(*given)
+        mailbox = HeldMailbox(*given, former=former, time_s=self._round_s, hold_s=hold_s)
+        self._held, self._former = {self._together: mailbox}, former.session if former else b""
+        return mailbox
+
+    def _program(self, mailbox: Mailbox) -> Program:
+        return self._agreed.computation.program(mailbox, self._memory.standings)
+
+    def _entry(self, entered: Entered) -> Send:
+        members, degree = self._together
+        about = (entered.number, entered.session, members, degree)
+        signature = wire.signed(self._agreed.name, wire.ROUND, self._signer, *about)
+        return Send(self._coordinator, Entry(*about, signature, self._former))
+
+    def _found(self, outcome: Outcome) -> list[Effect]:
+        if outcome.kind not in ("finished", "refused"):
+            return []
+        marks = [mark for mailbox in self._held.values() for mark in mailbox.marks()]
+        time_s = self._time_s(outcome.number)
+        figure = figure_of(self._agreed, outcome, time_s, self._standings, marks)
+        signature = self._signer.sign(wire.FIGURE, figure)
+        summary, _ = result_page.paged(figure)
+        second = self._signer.sign(result_page.SUMMARY, summary) if summary else b""
+        return [Send(self._coordinator, PartyFigure(outcome.number, figure, signature, second))]
+
+    def _on_published(self, published: Published) -> list[Effect]:
+        if not self._is_signed(published.line):
+            return []
+        learnt: list[Effect] = []
+        if self._agreed.file.learns and not self._memory.take(published.line):
+            learnt = [Persist(Learnt(self._memory.number))]
+        return [*learnt, Decide(published)]
+
+    def _is_signed(self, octets: bytes) -> bool:
+        """Return whether more parties than may be corrupt have signed a figure."""
+        try:
+            line = msgspec.json.decode(octets, type=wire.SignedFigure)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return False
+        keys = {str(name): self._keys_of[name] for name in self._agreed.terms.parties}
+        return len(wire.signers_of(line, keys)) > self._agreed.terms.degree
+
+
+def needed(records: Sequence[PartyRecord]) -> list[PartyRecord]:
+    """Return which of a journal's records a party still needs when it starts."""
+    rounds = [one for one in records if isinstance(one, Entered | Ended)]
+    learnt = [one for one in records if isinstance(one, Learnt)]
+    last = max((k for k, one in enumerate(rounds) if isinstance(one, Entered)), default=0)
+    joined = {
+        (one.members, one.degree, one.enrolment.source): one
+        for one in records
+        if isinstance(one, Joined)
+    }
+    return [*joined.values(), *present_days(records), *learnt[-1:], *rounds[last:]]
+
+
+def figure_of(
+    agreed: Agreed, outcome: Outcome, time_s: int, standings: Standings, marks: Sequence[str]
+) -> bytes:
+    """Return the JSON object that every party of a round signs; it is the same at all of them."""
+    file = agreed.file
+    told: dict[str, Any] = {
+        "committee": agreed.committee,
+        **({"question": agreed.question} if agreed.question else {}),
+        "round": outcome.number,
+        "time": time_s,
+        "every": file.every_s,
+        "function": file.function,
+        "value": None,
+        "parties": outcome.members,
+        "degree": outcome.degree,
+        **({"renewed": marks} if file.hold_s else {}),
+    }
+    if outcome.kind == "refused":
+        why, _, _ = outcome.reason.partition(";")  # What follows is advice for who runs one round.
+        kept = {"standings": written(standings)} if file.learns else {}
+        return json.dumps({**told, **kept, "withheld": why}).encode()
+    answer, found = agreed.computation.answer(outcome.result, standings)
+    flags = outcome.result["flags"]
+    rejected = [
+        {"source": name, "reason": _reason(flags[name])} for name in agreed.rows if name in flags
+    ]
+    told |= {"confidence": file.confidence, **found, "rejected": rejected}
+    if file.rating is not None and answer is not None:
+        told |= against_rating(answer, RoundSetting(rating=file.rating))
+    return json.dumps(told).encode()
+
+
+def _reason(flag: str) -> str:
+    return "no reading in time" if flag == "missing" else REASONS[flag]

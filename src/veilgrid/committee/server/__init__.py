@@ -1,0 +1,1 @@
+"""Processes, HTTP interface and files of the standing committee."""

@@ -1,0 +1,82 @@
+"""A committee's figures on an MQTT broker.
+
+    PREFIX/COMMITTEE/figure             the last signed figure, as in the file of figures
+    PREFIX/COMMITTEE/QUESTION/figure    the same where a committee has several questions
+
+Both are retained. Home Assistant finds the figure as a sensor by itself.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from veilgrid.deploy.devices.mqtt_topics import Message, entity, label_of
+from veilgrid.deploy.mqtt import Broker, client_of
+
+
+class FigureTopics:
+    """Keeps the newest figure of each question on a broker, also after the broker was away.
+
+    Parameters
+    ----------
+    broker
+        It is dialled again and again, beside the work of the process.
+    tell
+        Called with a line when it cannot be reached.
+    """
+
+    def __init__(self, broker: Broker, tell: Callable[[str], None]) -> None:
+        self._broker, self._tell = broker, tell
+        self._newest: dict[str, list[Message]] = {}
+        self._is_told = False
+        self._client = client_of(broker)
+        self._client.on_connect = self._on_connect
+        self._client.on_connect_fail = lambda _client, _data: self._missing("does not answer")
+        self._client.connect_async(broker.host, broker.port, keepalive=30)
+        self._client.loop_start()
+
+    def close(self) -> None:
+        """Leave the broker; what is retained there stays."""
+        self._client.disconnect()
+        self._client.loop_stop()
+
+    def publish(self, line: bytes, figure: dict[str, Any]) -> None:
+        """Put a signed figure in the place of the one before."""
+        messages = _messages(line, figure, self._broker)
+        self._newest[figure.get("question", "")] = messages
+        if self._client.is_connected():
+            self._send(messages)
+
+    def _send(self, messages: list[Message]) -> None:
+        for topic, payload in messages:
+            self._client.publish(topic, payload, qos=1, retain=True)
+
+    def _on_connect(self, _client: Any, _data: Any, _flags: Any, reason: Any, _more: Any) -> None:
+        if reason.is_failure:
+            self._missing(f"refuses: {reason}")
+            return
+        self._is_told = False
+        for messages in tuple(self._newest.values()):
+            self._send(messages)
+
+    def _missing(self, why: str) -> None:
+        if not self._is_told:
+            self._is_told = True
+            self._tell(f"the broker at {self._broker.address} {why}; it is tried again")
+
+
+def _messages(line: bytes, figure: dict[str, Any], broker: Broker) -> list[Message]:
+    names = [figure["committee"], *([figure["question"]] if "question" in figure else [])]
+    labels = [label_of(name) for name in names]
+    topic = "/".join([broker.prefix, *labels, "figure"])
+    sensor: dict[str, object] = {
+        "name": " ".join([*names, figure["function"]]),
+        "state_topic": topic,
+        "value_template": "{{ value_json.figure.value }}",
+        "json_attributes_topic": topic,
+        "json_attributes_template": "{{ value_json.figure | tojson }}",
+        "expire_after": 3 * figure["every"],
+        "origin": {"name": "veilgrid"},
+    }
+    identity = "_".join([broker.prefix, *labels])
+    known = entity(broker.discovery, "sensor", identity, sensor)
+    return [known, Message(topic, line.decode())]

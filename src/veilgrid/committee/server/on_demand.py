@@ -1,0 +1,56 @@
+"""Ask a committee for a figure between two intervals, as one of its organisations."""
+
+import time
+from urllib.parse import urlencode
+
+from veilgrid.committee.server.verify_results import check_lines
+from veilgrid.deploy.settings import Settings
+from veilgrid.errors import Finding, InputError, TransportError
+from veilgrid.source import messages as wire
+from veilgrid.source.https import Line
+
+
+def ask(settings: Settings, question: str, wait_s: float) -> bytes:
+    """Return the next signed figure, as a line of a file of figures.
+
+    Parameters
+    ----------
+    settings
+        Of a process whose keys are here.
+    question
+        Empty where the committee has only one.
+    wait_s
+        So long the answer may take.
+
+    Raises
+    ------
+    InputError
+        There is no such question, or it is not answered between intervals.
+    TransportError
+        The coordinator does not answer, or has no figure.
+    """
+    deployment = settings.deployment
+    coordinator = next(one for one in deployment.process if one.role == "coordinator")
+    authority = (settings.keys_folder / f"{settings.node}.ca.pem").read_text(encoding="ascii")
+    time_s, scope = int(time.time()), wire.scoped(deployment.name, question)
+    about = str(settings.node), time_s
+    signature = wire.signed(scope, wire.ASKING, settings.signer(), *about)
+    line = Line(coordinator.host, coordinator.source_port or 0, coordinator.node, authority)
+    try:
+        path = f"/ask?{urlencode({'question': question})}"
+        asking = wire.Asking(*about, signature)
+        answer = line.ask("POST", path, asking, wire.Answer, wait_s)
+    finally:
+        line.close()
+    if answer is not None and answer.reason == "figure":
+        figure = answer.figure.encode()
+        (checked,) = check_lines([figure], deployment)
+        if checked.problem:
+            raise TransportError(f"the answer {checked.problem}")
+        return figure
+    detail = "no answer" if answer is None else answer.detail
+    if answer is not None and answer.reason in ("unknown", "refused"):
+        raise InputError(
+            [Finding("--question" if answer.reason == "unknown" else deployment.name, detail)]
+        )
+    raise TransportError(detail)

@@ -1,0 +1,270 @@
+"""The folder of a new committee: directory, questions, keys, an invitation for each source."""
+
+import hashlib
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from veilgrid.committee.config import (
+    CommitteeFile,
+    NamedQuestion,
+    QuestionsFile,
+    SourceEntry,
+    agreed_on,
+    questions_of,
+)
+from veilgrid.committee.config_checks import check_committee
+from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, pack, read_request
+from veilgrid.deploy.keys import KeyFolder
+from veilgrid.deploy.next_day import QUESTION
+from veilgrid.deploy.scaffold import (
+    PORT_MAX,
+    STATUS_PORT,
+    entry_text,
+    node_text,
+    whole,
+    write_new,
+)
+from veilgrid.deploy.service_files import write_services
+from veilgrid.deploy.settings import (
+    COMMITTEE,
+    DEPLOYMENT,
+    FORMAT,
+    NodeFile,
+    ProcessEntry,
+    committee_findings,
+)
+from veilgrid.errors import Finding, InputError
+from veilgrid.machine import NodeId
+from veilgrid.pki import VALID_DAYS, Authority, write_private, write_public
+from veilgrid.runtime.audit_log import fresh_signer
+from veilgrid.signature import Signer
+from veilgrid.source.messages import Invitation, PartyKey
+
+COORDINATOR: Final = "coordinator"
+INVITATIONS: Final = "invitations"
+INVITATION: Final = ".invitation"
+_SECRET: Final = b"keys/\nauthority*/\ninvitations/\nstate/\nbundles/\nfigures/\n"
+_HELD: Final = (
+    "with --hold the organisations see when a source sends anew; without noise two figures tell "
+    "them by how much those who did have changed together"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CommitteePlan:
+    """What to scaffold.
+
+    Attributes
+    ----------
+    file
+        What is computed; the sources' invitations are made here.
+    file_names
+        Of the invitations, by source.
+    parties
+        Processes whose keys are made here; those of ``requests`` come on top.
+    degree
+        So many parties together learn nothing; None: the most possible.
+    patience_s
+        So long parties wait for each other before they go on without one.
+    """
+
+    name: str
+    file: CommitteeFile | QuestionsFile
+    file_names: Mapping[str, str]
+    parties: int = 3
+    requests: tuple[Path, ...] = ()
+    degree: int | None = None
+    patience_s: float = 10.0
+    host: str = "127.0.0.1"
+    base_port: int = 47_000
+    valid_days: float = VALID_DAYS
+
+
+def create_committee(folder: Path, plan: CommitteePlan) -> tuple[list[ProcessEntry], list[str]]:
+    """Write the folder, completely or not at all; return the processes, and remarks.
+
+    Raises
+    ------
+    InputError
+        Everything that cannot be.
+    SetupError
+        The folder exists and is not empty, or cannot be written.
+    """
+    asked = [read_request(path) for path in plan.requests]
+    remarks = _check(plan, asked)
+    return whole(folder, lambda part, home: _fill(part, plan, asked, home)), remarks
+
+
+def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]:
+    """Refuse what cannot be; return what a person should know of the rest."""
+    others = [one.entry for request in requests for one in request.processes]
+    count = plan.parties + len([one for one in others if one.role == "party"])
+    findings = list(committee_findings({"party": count, "coordinator": 1}, "--parties"))
+    findings += [
+        Finding("--request", f"{one.node} has role {one.role}", "a committee takes parties only")
+        for one in others
+        if one.role != "party"
+    ]
+    names = [one.node for one in others]
+    findings += [
+        Finding("--request", f"{name} is asked for twice")
+        for name in sorted(set(names))
+        if names.count(name) > 1
+    ]
+    most = (count - 1) // 2
+    if plan.degree is not None and most and not 1 <= plan.degree <= most:
+        problem = f"is {plan.degree} with {count} parties"
+        findings.append(Finding("--degree", problem, f"1 … {most}, less than half of the parties"))
+    if not 1 <= plan.patience_s <= 3600:
+        findings.append(Finding("--patience", f"is {plan.patience_s:g}", "1 … 3600 seconds"))
+    if not 0 < plan.valid_days <= 3650:
+        findings.append(Finding("--valid-days", f"is {plan.valid_days:g}", "1 … 3650"))
+    highest = PORT_MAX - plan.parties - 2
+    if not 1024 <= plan.base_port <= highest:
+        findings.append(Finding("--base-port", f"is {plan.base_port}", f"1024 … {highest}"))
+    try:
+        check_committee(plan.file, QUESTION)
+    except InputError as error:
+        findings += map(_as_option, error.findings)
+    if findings:
+        raise InputError(findings)
+    party_names = [NodeId(f"party-{number}") for number in range(count)]
+    # Whether bounds and noise can be had at all shows here, and not on every host.
+    agreed = agreed_on(plan.name, questions_of(plan.file), party_names, plan.degree or most)
+    return [
+        f"{name}: {remark}" if name else remark
+        for name, one in agreed.items()
+        for remark in (*one.computation.remarks, *([_HELD] if one.file.hold_s else []))
+    ]
+
+
+def _as_option(finding: Finding) -> Finding:
+    """Name the option, and not the key of a file that is not written yet."""
+    where = finding.where.removeprefix(f"{QUESTION}, ")
+    if where.startswith("key "):
+        option = where.removeprefix("key ").removesuffix("_s").replace("_", "-")
+        return replace(finding, where=f"--{option}")
+    if where.startswith("question "):
+        return replace(finding, where=f"--{where.replace(', key ', ': ').removesuffix('_s')}")
+    return finding
+
+
+def _fill(
+    folder: Path, plan: CommitteePlan, requests: Sequence[SigningRequest], home: Path
+) -> list[ProcessEntry]:
+    """Fill ``folder``, which will be called ``home``."""
+    Authority.create(f"{plan.name} development authority"[:64]).save(folder / "authority")
+    keys = KeyFolder(folder)
+    names = [COORDINATOR, *(f"party-{number}" for number in range(1, plan.parties + 1))]
+    own = [
+        ProcessEntry(
+            node=name,
+            role="party" if port else "coordinator",
+            verify_key=keys.make(name, "party" if port else "coordinator", plan.valid_days),
+            host=plan.host,
+            port=plan.base_port + port,
+            source_port=None if port else plan.base_port + len(names),
+        )
+        for port, name in enumerate(names)
+    ]
+    for path in plan.requests:
+        (folder / REQUESTS).mkdir(exist_ok=True)
+        write_public(folder / REQUESTS / path.name, path.read_bytes())
+    processes = own + [one.entry for request in requests for one in request.processes]
+    keys.certify(requests, plan.valid_days)
+    signers = {one.name: fresh_signer() for one in plan.file.source}
+    question = question_text(plan.file, signers)
+    write_public(folder / QUESTION, question)
+    write_new(folder / DEPLOYMENT, _deployment_text(plan, processes, question))
+    for one in processes:
+        port = (one.port or 0) + STATUS_PORT
+        status = f"127.0.0.1:{port if port <= PORT_MAX else 0}"
+        file = NodeFile(format=FORMAT, node=one.node, state=f"../state/{one.node}", status=status)
+        write_new(folder / "nodes" / f"{one.node}.toml", node_text(file))
+    _invite(folder, plan, processes, signers)
+    write_private(folder / ".gitignore", _SECRET)
+    write_services(folder, [one.node for one in own], home)
+    if requests:
+        pack(folder)
+    return processes
+
+
+def _invite(
+    folder: Path,
+    plan: CommitteePlan,
+    processes: Sequence[ProcessEntry],
+    signers: Mapping[str, Signer],
+) -> None:
+    """Write a file for each source."""
+    coordinator = next(one for one in processes if one.role == "coordinator")
+    authority = (folder / "authority" / "ca.pem").read_text(encoding="ascii")
+    parties = tuple(PartyKey(one.node, one.verify_key) for one in processes if one.role == "party")
+    (folder / INVITATIONS).mkdir(mode=0o700)
+    for source, signer in signers.items():
+        made = Invitation(
+            format=FORMAT,
+            committee=plan.name,
+            source=source,
+            host=coordinator.host,
+            port=coordinator.source_port or 0,
+            coordinator=coordinator.node,
+            authority=authority,
+            parties=parties,
+            degree=_degree(plan, len(parties)),
+            key=signer.seed.reveal_to("its source").hex(),
+        )
+        octets = msgspec.json.format(msgspec.json.encode(made)) + b"\n"
+        write_private(folder / INVITATIONS / f"{plan.file_names[source]}{INVITATION}", octets)
+
+
+def _degree(plan: CommitteePlan, parties: int) -> int:
+    return (parties - 1) // 2 if plan.degree is None else plan.degree
+
+
+def question_text(file: CommitteeFile | QuestionsFile, signers: Mapping[str, Signer]) -> bytes:
+    """Return ``committee.toml``, with the public key of each source's invitation."""
+    lines = ["# What is computed, of which sources: the same for everybody, nothing is secret."]
+    lines += [f"format = {file.format}"]
+    if isinstance(file, QuestionsFile):
+        for asked in file.question:
+            head = ["", "[[question]]", f'name = "{asked.name}"']
+            lines += [*head, *_lines(asked, leaving_out=("name",))]
+    else:
+        lines += _lines(file, leaving_out=("format", "source"))
+    for one in file.source:
+        key = signers[one.name].verify_key.hex()
+        lines += ["", "[[source]]", *_lines(msgspec.structs.replace(one, invitation=key))]
+    return "\n".join([*lines, ""]).encode()
+
+
+def _lines(
+    table: CommitteeFile | NamedQuestion | SourceEntry, leaving_out: Sequence[str] = ()
+) -> list[str]:
+    found = [(name, getattr(table, name)) for name in table.__struct_fields__]
+    return [
+        f"{name} = {json.dumps(value, ensure_ascii=False)}"
+        for name, value in found
+        if value not in (None, (), "") and name not in leaving_out
+    ]
+
+
+def _deployment_text(
+    plan: CommitteePlan, processes: Sequence[ProcessEntry], question: bytes
+) -> str:
+    parties = len([one for one in processes if one.role == "party"])
+    lines = [
+        "# Who takes part: the same for everybody, nothing is secret. docs/committee.md",
+        f"format = {FORMAT}",
+        f"name = {json.dumps(plan.name, ensure_ascii=False)}",
+        f'scheme = "{COMMITTEE}"',
+        f'register = "{QUESTION}"',
+        f'register_sha256 = "{hashlib.sha256(question).hexdigest()}"',
+        f"degree = {_degree(plan, parties)}  # so many parties together learn nothing",
+        f"patience_s = {plan.patience_s:g}  # so long parties wait for each other",
+    ]
+    return "\n".join(lines) + "\n\n" + "\n".join(entry_text(one) for one in processes)

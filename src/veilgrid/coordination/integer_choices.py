@@ -1,0 +1,114 @@
+"""What devices choose: to charge or to discharge, to be off or to run at some power at least.
+
+Coordination works on the convex part of each site (:class:`veilgrid.grid.site.Site`); this module
+reads its choices ``either`` and ``least``, says whether set-points keep them, and makes those of a
+plan bounds, so that the rest can be coordinated within them.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from veilgrid.grid.day import Day
+from veilgrid.grid.network import Floats
+from veilgrid.grid.site import Site
+from veilgrid.qp.mixed_integer import Choices
+
+
+def choices_of(sites: Sequence[Site], further: int = 0) -> Choices:
+    """Return what stacked sites choose; ``further`` variables without choice come behind them."""
+    either, start = [np.zeros((0, 2), dtype=np.int64)], 0
+    for site in sites:
+        intervals = start + np.arange(site.interval_count)
+        either += [np.column_stack([a + intervals, b + intervals]) for a, b in site.either]
+        start += len(site.linear)
+    blank = np.zeros(further)
+    least = [site.least if len(site.least) else np.zeros(len(site.linear)) for site in sites]
+    return Choices(
+        np.concatenate(either),
+        np.concatenate([*least, blank]),
+        np.concatenate([*(site.upper for site in sites), blank + np.inf]),
+    )
+
+
+def is_broken(site: Site, x: Floats) -> bool:
+    """Whether the site's devices cannot carry out set-points because of a choice."""
+    own = choices_of([site])
+    return bool(own.broken_pairs(x) or own.broken_steps(x))
+
+
+def violation(site: Site, x: Floats) -> float:
+    """Return by how much set-points break the site's choices, per-unit."""
+    if not chooses(site):
+        return 0.0
+    own = choices_of([site])
+    both = np.minimum(x[own.either[:, 0]], x[own.either[:, 1]])
+    between = np.where(own.least > 0.0, np.minimum(x, own.least - x), 0.0)
+    return float(max(both.max(initial=0.0), between.max(initial=0.0)))
+
+
+def chooses(site: Site) -> bool:
+    """Whether any of the site's devices has a choice."""
+    return bool(site.either) or bool(site.least.any())
+
+
+def gains(site: Site, price: Floats) -> "np.typing.NDArray[np.bool_]":
+    """Say where a site would save by letting both of a pair flow, (pair * interval,).
+
+    That is where what is lost between them earns money, or where the two together do: a battery
+    gains at prices below zero, a meter where selling is dearer than buying.
+
+    Parameters
+    ----------
+    site
+        Whose devices choose.
+    price : (interval,), currency per per-unit and interval
+        Of energy at its bus, before what its own contract adds.
+    """
+    own = np.asarray(price, dtype=np.float64)
+    if any(names[:2] == ("contract", "net demand") for names in site.row_names):
+        first, count = len(site.spans) * site.interval_count, site.interval_count
+        taken, given = site.linear[first : first + count], site.linear[first + count :][:count]
+        own = own + np.minimum(taken, -given)
+    one, other = choices_of([site]).either.T
+    together = site.linear[one] + site.linear[other]
+    return np.asarray(np.tile(own <= 0.0, len(site.either)) | (together < 0.0))
+
+
+def bounded_day(day: Day, setpoints: Sequence[Floats], price_p: Floats) -> Day:
+    """Make what set-points choose bounds of all devices, at prices (bus, interval)."""
+    parts = zip(day.sites, setpoints, price_p, strict=True)
+    return replace(day, sites=tuple(bounded(site, x, price) for site, x, price in parts))
+
+
+def bounded(site: Site, x: Floats, price: Floats) -> Site:
+    """Make what set-points choose bounds of one site's devices.
+
+    Directions are bound only where they are chosen: where ``x`` breaks them, or where something is
+    gained at ``price`` (interval,) by both at once.
+    """
+    if not chooses(site):
+        return site
+    lower, upper, own = site.lower.copy(), site.upper.copy(), choices_of([site])
+    one, other = own.either.T
+    held = gains(site, price)
+    held[own.broken_pairs(x)] = True
+    one, other = one[held], other[held]
+    upper[np.where(x[one] < x[other], one, other)] = 0.0
+    runs = x > 0.5 * own.least
+    upper[(own.least > 0.0) & ~runs] = 0.0
+    lower = np.where((own.least > 0.0) & runs, np.maximum(lower, own.least), lower)
+    return replace(site, lower=np.minimum(lower, upper), upper=upper)
+
+
+def tidied(site: Site, x: Floats) -> Floats:
+    """Take out of set-points what a solver's rounding lets flow both ways; net demand stays."""
+    one, other = choices_of([site]).either.T
+    both = np.minimum(x[one], x[other])
+    if not both.any() or is_broken(site, x):
+        return x
+    x = x.copy()
+    x[one] -= both
+    x[other] -= both
+    return x

@@ -1,0 +1,1 @@
+"""Consensus ADMM between neighbouring sites."""

@@ -1,0 +1,1 @@
+"""The public parameters of a day and their encoding."""

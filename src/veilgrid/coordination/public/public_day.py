@@ -1,0 +1,87 @@
+"""What everybody knows of a day before its sites bid, and what each site would pay alone."""
+
+import math
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+
+from veilgrid.coordination.baselines import alone
+from veilgrid.coordination.coordinator import ExchangeSettings, Metric, shadow_price_ceiling
+from veilgrid.coordination.optimality_gap import turnover
+from veilgrid.coordination.public.public_parameters import Register
+from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Floats
+
+SETTINGS: Final = ExchangeSettings()
+"""As of `exchange`."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class PublicDay:
+    """What everybody knows before gate closure.
+
+    Attributes
+    ----------
+    register
+        Network, tariff, and penalties from the rated ranges of the connections.
+    shapes
+        Which devices each site has, by bus.
+    turnover_min : price units
+        Gaps are relative to the cost, but at least to this; a power of two, because it follows from
+        all sites' loads.
+    """
+
+    register: Register
+    shapes: tuple[Shape, ...]
+    settings: ExchangeSettings
+    turnover_min: float
+    flexible: tuple[int, ...]
+
+    @classmethod
+    def of(cls, day: Day, limits: Limits, settings: ExchangeSettings = SETTINGS) -> "PublicDay":
+        """Take the public part of a day."""
+        metric = Metric.of(day, limits, settings.penalty, settings.evenness)
+        members = list(day.flexible)
+        inverse_penalty_p, inverse_penalty_q = np.zeros(len(day.sites)), np.zeros(len(day.sites))
+        inverse_penalty_p[members] = 1.0 / metric.active
+        if bool((metric.reactive > 0.0).all()):
+            inverse_penalty_q[members] = 1.0 / metric.reactive
+        low, high = (
+            None if one is None else one / limits.tree.base_pu
+            for one in day.network.voltage_limits_pu
+        )
+        register = Register(
+            limits=limits.by_interval(day.interval_count),
+            buy=day.buy,
+            sell=day.sell,
+            inverse_penalty_p=inverse_penalty_p,
+            inverse_penalty_q=inverse_penalty_q,
+            shadow_price_max=shadow_price_ceiling(settings, day),
+            voltage_limits=(low, high),
+        )
+        return cls(
+            register=register,
+            shapes=tuple(Shape.of(site) for site in day.sites),
+            settings=settings,
+            turnover_min=2.0 ** math.floor(math.log2(turnover(day, 0.0) / register.unit)),
+            flexible=tuple(day.flexible),
+        )
+
+
+def costs_alone(day: Day) -> dict[int, float]:
+    """Return what each site would pay alone at the substation's tariff, by bus, currency."""
+    return {bus: cost_alone(day, bus, x) for bus, x in plans_alone(day).items()}
+
+
+def cost_alone(day: Day, bus: int, setpoints: Floats) -> float:
+    """Return what a site pays at the substation's tariff for set-points, currency."""
+    site = day.sites[bus]
+    return float(site.cost(setpoints) + day.exchange_cost(site.demand_p(setpoints)))
+
+
+def plans_alone(day: Day) -> dict[int, Floats]:
+    """Return what each site would do alone at the substation's tariff, by bus, per-unit."""
+    return dict(enumerate(alone(day).setpoints))

@@ -1,0 +1,183 @@
+"""What the operator's register says about a site's devices: where its problem has entries.
+
+Which devices there are is public; every number about them is the site's own.
+"""
+
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Final
+
+import numpy as np
+from scipy import sparse
+
+from veilgrid.coordination.public.public_parameters import POWER_MAX, Integers
+from veilgrid.errors import invariant
+from veilgrid.grid.devices import ElectricVehicleCharger, FlexibleLoad
+from veilgrid.grid.network import Floats
+from veilgrid.grid.site import Site
+
+FACTOR_MAX: Final = 2**40
+"""Bound of secret coefficients and curvatures in steps of ``2**-30``."""
+
+PRICE_MAX: Final = 2**45
+"""Bound of secret linear costs and multipliers in steps: 8,192 price units."""
+
+WINDOWED: Final = (FlexibleLoad.kind, ElectricVehicleCharger.kind)
+"""Kinds of devices that take energy within a window of their own."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Shape:
+    """What the register says about a site's problem; public.
+
+    Attributes
+    ----------
+    name
+        Of the bus.
+    rows, columns : (entry,)
+        Where the matrix of the site's own constraints has entries.
+    row_count, variable_count, interval_count
+    is_equality : (row,)
+    has_lower, has_upper : (row,)
+        Which rows are bounded below and above.
+    inject_p : (interval, variable)
+        Minus one, zero, one: which variables are active power.
+    reactive_rows, reactive_columns : (entry,)
+        Where variables move reactive power.
+    curved : (entry,)
+        Variables with a quadratic cost.
+    """
+
+    name: str
+    rows: Integers
+    columns: Integers
+    row_count: int
+    variable_count: int
+    interval_count: int
+    is_equality: "np.typing.NDArray[np.bool_]"
+    has_lower: "np.typing.NDArray[np.bool_]"
+    has_upper: "np.typing.NDArray[np.bool_]"
+    inject_p: sparse.csr_matrix
+    reactive_rows: Integers
+    reactive_columns: Integers
+    curved: Integers
+
+    @classmethod
+    def of(cls, site: Site) -> "Shape":
+        """Read the shape of a site's problem."""
+        rows, columns, _ = entries_of(site)
+        reactive, active = site.inject_q.tocoo(), site.inject_p.tocsr()
+        invariant(bool(np.all(np.abs(active.data) == 1.0)), "active power is plus or minus one")
+        return cls(
+            name=str(site.name),
+            rows=rows,
+            columns=columns,
+            row_count=site.matrix.shape[0],
+            variable_count=len(site.linear),
+            interval_count=site.interval_count,
+            is_equality=site.row_lower == site.row_upper,
+            has_lower=np.isfinite(site.row_lower),
+            has_upper=np.isfinite(site.row_upper),
+            inject_p=active,
+            reactive_rows=np.asarray(reactive.row, dtype=np.int64),
+            reactive_columns=np.asarray(reactive.col, dtype=np.int64),
+            curved=np.flatnonzero(site.quadratic),
+        )
+
+    def fixed(self) -> "Shape":
+        """Return the shape of the same site without any choice: it takes its fallback."""
+        nothing = np.zeros(0, dtype=np.int64)
+        none = np.zeros(0, dtype=bool)
+        return Shape(
+            name=self.name,
+            rows=nothing,
+            columns=nothing,
+            row_count=0,
+            variable_count=0,
+            interval_count=self.interval_count,
+            is_equality=none,
+            has_lower=none,
+            has_upper=none,
+            inject_p=sparse.csr_matrix((self.interval_count, 0)),
+            reactive_rows=nothing,
+            reactive_columns=nothing,
+            curved=nothing,
+        )
+
+    @cached_property
+    def active_entries(self) -> tuple[Integers, Integers, Integers]:
+        """Return interval, variable and sign of each entry of ``inject_p``."""
+        own = self.inject_p.tocoo()
+        return own.row.astype(np.int64), own.col.astype(np.int64), own.data.astype(np.int64)
+
+    @cached_property
+    def bid_parts(self) -> dict[str, int]:
+        """Return the parts of a bid in order, with their lengths."""
+        n, m = self.variable_count, self.row_count
+        return {
+            "load_p": self.interval_count,
+            "load_q": self.interval_count,
+            "fallback_p": self.interval_count,
+            "fallback_q": self.interval_count,
+            "fallback_cost": 1,
+            "alone": n,
+            "lower": n,
+            "upper": n,
+            "row_lower": m,
+            "row_upper": m,
+            "matrix": len(self.rows),
+            "inject_q": len(self.reactive_rows),
+            "quadratic": len(self.curved),
+            "linear": n,
+        }
+
+    @property
+    def bid_runs(self) -> list[tuple[int, int]]:
+        """Return length and bound of each part of a bid."""
+        bounds = {"matrix": FACTOR_MAX, "inject_q": FACTOR_MAX, "quadratic": FACTOR_MAX}
+        bounds |= dict.fromkeys(("fallback_cost", "linear"), PRICE_MAX)
+        return [(count, bounds.get(name, POWER_MAX)) for name, count in self.bid_parts.items()]
+
+    @property
+    def proof_runs(self) -> list[tuple[int, int]]:
+        """Return length and bound of each part of a proof."""
+        return [
+            (count, POWER_MAX if name in ("x", "point") else PRICE_MAX)
+            for name, count in self.proof_parts.items()
+        ]
+
+    @cached_property
+    def proof_parts(self) -> dict[str, int]:
+        """Return the parts of a proof in order, with their lengths."""
+        n, m = self.variable_count, self.row_count
+        return {
+            "x": n,
+            "point": len(self.curved),
+            "above": n,
+            "below": n,
+            "row_above": m,
+            "row_below": m,
+        }
+
+
+def entries_of(site: Site) -> tuple[Integers, Integers, Floats]:
+    """Return rows, columns and values of a site's matrix where it may have entries.
+
+    They follow from the kinds of its devices alone: a row about the energy of a window has one for
+    every interval, though those outside are zero. When a car comes and goes is nobody's business.
+    """
+    own = site.matrix.tocoo()
+    places = zip(own.col.tolist(), own.row.tolist(), strict=True)
+    found = dict(zip(places, own.data.tolist(), strict=True))
+    windowed = {span.device: span.start for span in site.spans if span.kind in WINDOWED}
+    first = 0
+    for device, _, count in site.row_names:
+        if device in windowed:
+            for row in range(first, first + count):
+                for interval in range(site.interval_count):
+                    found.setdefault((windowed[device] + interval, row), 0.0)
+        first += count
+    order = sorted(found)
+    pairs = np.array(order, dtype=np.int64).reshape(-1, 2)
+    rows, columns = np.ascontiguousarray(pairs[:, 1]), np.ascontiguousarray(pairs[:, 0])
+    return rows, columns, np.array([found[place] for place in order], dtype=np.float64)

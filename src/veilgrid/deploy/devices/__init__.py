@@ -1,0 +1,1 @@
+"""The device agent: set-points and telemetry over HTTP and MQTT."""

@@ -1,0 +1,287 @@
+"""Where a source's readings are: the end of a file, an address on the web, an MQTT topic."""
+
+import csv
+import json
+import math
+import re
+import ssl
+import threading
+import time
+import urllib.error
+import urllib.request
+from base64 import b64encode
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from veilgrid.deploy.mqtt import Broker, client_of
+from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.source.messages import RoundOffer
+
+_STALE: Final = 2
+"""Intervals after which what has not changed is no longer sent."""
+_TIMEOUT_S: Final = 5.0
+_FIRST_S: Final = 2.0
+_LENGTH_MAX: Final = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class MeterValue:
+    """What was read.
+
+    Attributes
+    ----------
+    where
+        For people.
+    problem
+        Why there is no value, or empty.
+    age_s
+        So long ago it changed.
+    """
+
+    where: str
+    value: float = math.nan
+    problem: str = ""
+    age_s: float = 0.0
+
+
+class Followed:
+    """One reading an interval, whichever question asks for it first.
+
+    Parameters
+    ----------
+    read
+        Looks where the readings are.
+    """
+
+    def __init__(self, read: Callable[[], MeterValue]) -> None:
+        self._read, self._lock = read, threading.Lock()
+        self._time_s, self._found = -1, MeterValue("")
+
+    def __call__(self, offer: RoundOffer) -> float | None:
+        """Return the reading for a round."""
+        return self.at(offer.opening.time_s, max(offer.every_s, offer.hold_s // _STALE))
+
+    def differs(self, sent: object) -> bool:
+        """Return whether the meter says something else by now."""
+        return self._read().value != sent
+
+    def at(self, time_s: int, every_s: int) -> float | None:
+        """Return the reading of the interval that ended then; None, and say why, if there is none.
+
+        A meter that has stopped would count for ever with its last reading, so what has not
+        changed for two intervals of ``every_s`` is none.
+        """
+        with self._lock:
+            if time_s != self._time_s:
+                self._time_s, self._found = time_s, self._read()
+            found = self._found
+        problem = found.problem
+        if not problem and found.age_s > _STALE * every_s:
+            problem = f"has not changed for {found.age_s:.0f} s"
+        if not problem:
+            return found.value
+        click.echo(f"{found.where} {problem}; nothing is sent", err=True)
+        return None
+
+
+def number_in(text: str, pick: str | None) -> tuple[float, str]:
+    """Return the number in a text; the second result says what is wrong, empty if nothing is.
+
+    Parameters
+    ----------
+    text
+        A number, a row of cells of which the last counts, or JSON.
+    pick
+        Of JSON: names and places on the way to the number, with dots between.
+    """
+    found: Any = text
+    if pick is not None:
+        try:
+            found = json.loads(text)
+        except (ValueError, RecursionError):
+            return math.nan, "is no JSON"
+        rest = pick
+        while rest:
+            found, rest = _step(found, rest)
+            if found is None:
+                return math.nan, f"has no {pick}"
+    else:
+        found, problem = _last_cell(text.strip())
+        if problem:
+            return math.nan, problem
+    try:
+        value = math.nan if isinstance(found, bool) else float(found)
+    except (TypeError, ValueError):
+        value = math.nan
+    if math.isfinite(value):
+        return value, ""
+    return value, f"has no number at {pick}" if pick else "does not end with a number"
+
+
+def _last_cell(row: str) -> tuple[str, str]:
+    """Return the last cell of a row with a decimal point, or why a comma has two meanings."""
+    separator = next((sign for sign in ";\t" if sign in row), ",")
+    if re.fullmatch(r"[-+]?\d{1,6},\d+", row):
+        return "", "may end with one number or two; put ; between cells, or write a point"
+    try:
+        cell = (next(csv.reader(row.splitlines()[-1:], delimiter=separator), None) or [""])[-1]
+    except csv.Error:
+        return "", ""
+    if separator != ";" and re.fullmatch(r"[-+]?[1-9]\d{0,2},\d{3}", cell.strip()):
+        return "", f"ends with {cell}: thousands or a decimal comma? Write a point"
+    if cell.rfind(",") > cell.rfind("."):
+        return cell.replace(".", "").replace(",", "."), ""
+    return cell.replace(",", ""), ""
+
+
+def added(reads: Sequence[Callable[[], MeterValue]]) -> Callable[[], MeterValue]:
+    """Follow the sum of a gateway's devices; there is none while one of them has no reading."""
+
+    def read() -> MeterValue:
+        found = [one() for one in reads]
+        worst = max(found, key=lambda one: (bool(one.problem), one.age_s))
+        return replace(worst, value=math.fsum(one.value for one in found))
+
+    return read
+
+
+def _step(found: Any, path: str) -> tuple[Any, str]:
+    """Return what the longest name at the start of a path leads to, and the rest of the path."""
+    names = path.split(".")
+    for count in range(len(names), 0, -1):
+        name, rest = ".".join(names[:count]), ".".join(names[count:])
+        if isinstance(found, dict) and name in found:
+            return found[name], rest
+        if isinstance(found, list) and name.isdecimal() and int(name) < len(found):
+            return found[int(name)], rest
+    return None, ""
+
+
+def _read(where: str, text: str, pick: str | None, age_s: float = 0.0) -> MeterValue:
+    value, problem = number_in(text, pick)
+    return MeterValue(where, value, problem, age_s)
+
+
+def in_file(path: Path, pick: str | None) -> Callable[[], MeterValue]:
+    """Follow a file that grows, or is written anew: its last line counts."""
+
+    def read() -> MeterValue:
+        try:
+            age_s = time.time() - path.stat().st_mtime
+            lines = path.read_text(encoding="utf-8-sig", errors="replace").split("\n")
+        except OSError as error:
+            return MeterValue(str(path), problem=f"cannot be read ({type(error).__name__})")
+        text = next((line for line in reversed(lines) if line.strip()), "")
+        return _read(str(path), text, pick, age_s)
+
+    return read
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """What an address wants to see.
+
+    Attributes
+    ----------
+    user, password_file
+        Of HTTP's basic authentication.
+    token_file
+        With a bearer token in its first line.
+    authority
+        Who signs its certificate; None: those that the system trusts.
+    """
+
+    user: str | None = None
+    password_file: Path | None = None
+    token_file: Path | None = None
+    authority: Path | None = None
+
+    def header(self) -> str:
+        """Return what stands under ``Authorization``; empty for nothing."""
+        if self.token_file is not None:
+            return f"Bearer {first_line(self.token_file)}"
+        if self.user is None:
+            return ""
+        password = "" if self.password_file is None else first_line(self.password_file)
+        return f"Basic {b64encode(f'{self.user}:{password}'.encode()).decode()}"
+
+
+def on_web(address: str, pick: str | None, access: Access) -> Callable[[], MeterValue]:
+    """Ask an address for the reading whenever one is sent."""
+    kinds = {"Accept": "application/json, text/plain"}
+    request = urllib.request.Request(address, headers=kinds)  # noqa: S310 - HTTP, as was typed
+    if header := access.header():
+        # Another host to which the answer leads does not get it.
+        request.add_unredirected_header("Authorization", header)
+    try:
+        context = ssl.create_default_context(cafile=access.authority)
+    except OSError as error:
+        raise SetupError(f"{access.authority} is no authority ({error})") from None
+
+    def read() -> MeterValue:
+        try:
+            with urllib.request.urlopen(request, timeout=_TIMEOUT_S, context=context) as answer:  # noqa: S310
+                text = answer.read(_LENGTH_MAX).decode("utf-8", "replace").strip()
+        except urllib.error.HTTPError as error:
+            return MeterValue(address, problem=f"answers {error.code} {error.reason}")
+        except (OSError, ValueError) as error:
+            return MeterValue(
+                address, problem=f"gives no answer ({getattr(error, 'reason', error)})"
+            )
+        return _read(address, text, pick)
+
+    return read
+
+
+class OnTopic:
+    """Follow an MQTT topic: its last message counts. The broker is dialled until it answers."""
+
+    def __init__(self, broker: Broker, topic: str, pick: str | None) -> None:
+        self._topic, self._pick, self._where = topic, pick, f"{topic} at {broker.address}"
+        self._last: tuple[float, str] | None = None
+        self._heard = threading.Event()
+        self._client = client_of(broker)
+        self._client.on_connect = self._on_connect
+        self._client.on_message = self._on_message
+        self._client.connect_async(broker.host, broker.port, keepalive=30)
+        self._client.loop_start()
+
+    def _on_connect(self, client: Any, _data: Any, _flags: Any, reason: Any, _more: Any) -> None:
+        if reason.is_failure:
+            click.echo(f"{self._where}: the broker refuses: {reason}", err=True)
+        else:
+            client.subscribe(self._topic, 1)
+
+    def _on_message(self, _client: Any, _data: Any, message: Any) -> None:
+        text = bytes(message.payload)[:_LENGTH_MAX].decode("utf-8", "replace").strip()
+        self._last = time.monotonic(), text
+        self._heard.set()
+
+    def __call__(self) -> MeterValue:
+        """Return the number in the last message."""
+        self._heard.wait(_FIRST_S)  # What is retained comes at once.
+        if self._last is None:
+            is_there = self._client.is_connected()
+            return MeterValue(self._where, problem="is silent" if is_there else "cannot be reached")
+        heard_s, text = self._last
+        return _read(self._where, text, self._pick, time.monotonic() - heard_s)
+
+    def close(self) -> None:
+        """Leave the broker."""
+        self._client.disconnect()
+        self._client.loop_stop()
+
+
+def first_line(path: Path) -> str:
+    """Return the password or token that a file holds."""
+    try:
+        word = path.read_text("utf-8").partition("\n")[0].strip()
+    except OSError as error:
+        raise SetupError(f"{path} cannot be read ({error.strerror})") from None
+    if not word:
+        raise InputError([Finding(str(path), "its first line is empty")])
+    return word

@@ -1,0 +1,1 @@
+"""One day run by processes on a single host."""

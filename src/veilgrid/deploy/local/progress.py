@@ -1,0 +1,111 @@
+"""Machines of a sealed day that also tell who started them how it goes.
+
+What a party tells has opened to all anyway. Sites tell where they stood at the end, for the next
+day to begin from: that is as secret as their data, and only for who has given it to them.
+"""
+
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from veilgrid.machine import START, Decide, Effect, Event, NodeId, Persist, TimerFired
+from veilgrid.sealed import assembly
+from veilgrid.sealed.assembly import PartyArguments, SiteArguments
+from veilgrid.sealed.messages import BidsCommitted, Record, SplittingStates
+from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.site.journal_records import SiteOutcome, SiteRecord
+from veilgrid.sealed.site.site import SiteGroup
+from veilgrid.sealed.task_kinds import DONE
+from veilgrid.secret import Randomness
+from veilgrid.signature import Signs
+
+
+class Gathered(msgspec.Struct, frozen=True, tag=True):
+    """Gate closure is over: the digest of each site's committed bid, by bus; the party keeps it."""
+
+    digests: dict[int, bytes]
+
+
+class Iterated(msgspec.Struct, frozen=True, tag=True):
+    """What opened in one iteration; cost and gap in price units."""
+
+    iteration: int
+    cost: float
+    gap: float
+    residual: float
+
+
+class Stood(msgspec.Struct, frozen=True, tag=True):
+    """Where the sites of a process stood when the day had its plan. Secret."""
+
+    last_states: SplittingStates
+
+
+Told = Gathered | Iterated | Stood
+
+
+class WatchedParty:
+    """A party that tells each iteration as it opens, and when bids are committed and kept."""
+
+    def __init__(self, party: SealedParty, *, has_bids: bool) -> None:
+        self._party, self._has_bids, self._shown = party, has_bids, 0
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event."""
+        effects = self._party.handle(event)
+        is_kept = any(
+            isinstance(effect, Persist) and isinstance(effect.record, BidsCommitted)
+            for effect in effects
+        )
+        is_back = self._has_bids and event == TimerFired(START)
+        gathered = [Decide(Gathered(self._party.bid_digests()))] if is_kept or is_back else []
+        return [*self._iterated(), *effects, *gathered]
+
+    def _iterated(self) -> list[Effect]:
+        seen = self._party.schedule.history
+        if len(seen) < self._shown:
+            self._shown = 0  # The coordination began anew.
+        fresh, self._shown = seen[self._shown :], len(seen)
+        return [Decide(Iterated(one.iteration, one.cost, one.gap, one.residual)) for one in fresh]
+
+
+class WatchedSites:
+    """Sites of one process that tell at the end where they stand."""
+
+    def __init__(self, group: SiteGroup) -> None:
+        self._group = group
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event."""
+        effects = self._group.handle(event)
+        is_planned = self._group.schedule.task.kind == DONE and any(
+            isinstance(effect, Decide) and isinstance(effect.outcome, SiteOutcome)
+            for effect in effects
+        )
+        return [Decide(Stood(self._group.stand())), *effects] if is_planned else effects
+
+
+def build_party(
+    me: NodeId,
+    arguments: PartyArguments,
+    records: Sequence[Record],
+    randomness: Randomness,
+    signer: Signs,
+    verify_keys: Mapping[NodeId, bytes],
+) -> WatchedParty:
+    """Make one party; a factory for processes."""
+    party = assembly.build_party(me, arguments, records, randomness, signer, verify_keys)
+    return WatchedParty(party, has_bids=any(isinstance(one, BidsCommitted) for one in records))
+
+
+def build_sites(
+    me: NodeId,
+    arguments: SiteArguments,
+    records: Sequence[SiteRecord],
+    randomness: Randomness,
+    signer: Signs,
+    verify_keys: Mapping[NodeId, bytes],
+) -> WatchedSites:
+    """Make the sites of one process; a factory for processes."""
+    group = assembly.build_sites(me, arguments, records, randomness, signer, verify_keys)
+    return WatchedSites(group)

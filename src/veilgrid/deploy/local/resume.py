@@ -1,0 +1,275 @@
+"""What a run of a sealed day keeps so that it can go on after it was cut short.
+
+Beside the folder of results, ``DIR.unfinished`` has a key and journals encrypted under it, for
+their owner only: one with everybody's keys, and one of each process with what that process keeps.
+It is gone once the results are written.
+"""
+
+import fcntl
+import hashlib
+import os
+import secrets
+import shutil
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.deploy.local.sealed import SITE_PROCESSES, ByProcesses, Crew
+from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.machine import NodeId
+from veilgrid.plan.carry_over import KEEP_OPTION
+from veilgrid.runtime.codec import Codec
+from veilgrid.runtime.journal import KEY_LENGTH, Journal
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.messages import BidsCommitted
+from veilgrid.sealed.resume import DayBegun, Kept, MachineRecord, Machines, bid_count, bids_kept
+from veilgrid.sealed.scheme import Incarnation
+from veilgrid.secret import Randomness, Secret
+
+_JOURNAL: Final = "journal"
+_KEY: Final = "key"
+_SUFFIX: Final = ".journal"
+_ENDING_S: Final = 10.0
+
+Tell = Callable[[str], None]
+
+
+def folder_of(target: Path) -> Path:
+    """Return where a run that writes to ``target`` keeps what it needs to go on."""
+    path = target.absolute()
+    return path.with_name(path.name + ".unfinished")
+
+
+def check_kept(target: Path) -> None:
+    """Refuse a folder of others where a run would keep what it needs to go on."""
+    folder = folder_of(target)
+    found = {one.name for one in folder.iterdir()} if folder.is_dir() else set()
+    names = {name.removesuffix(".new") for name in found} - {_JOURNAL, _KEY}
+    if any(not name.endswith(_SUFFIX) for name in names) or (
+        folder.exists() and not folder.is_dir()
+    ):
+        raise InputError([Finding(str(folder), "holds something else", "move it away")])
+
+
+def drop(target: Path) -> None:
+    """Remove what was kept: the results are written, or it is not wanted any more."""
+    folder = folder_of(target)
+    if folder.is_dir():
+        check_kept(target)
+        shutil.rmtree(folder)
+
+
+def left_behind(target: Path) -> str:
+    """Say what a run that was cut short leaves."""
+    return f"kept in {folder_of(target)}: the same command with --resume goes on from there"
+
+
+@dataclass
+class Unfinished:
+    """What a day keeps while it is planned.
+
+    Attributes
+    ----------
+    opened
+        What is planned, and everybody's keys.
+    records
+        What an earlier run left of each machine.
+    """
+
+    folder: Path
+    opened: DayBegun
+    records: dict[NodeId, Sequence[Any]]
+    tell: Tell
+    _key: Secret[bytes]
+    _open: dict[NodeId, Journal] = field(default_factory=dict)
+    _keepers: set[NodeId] = field(default_factory=set)
+
+    @property
+    def is_by_processes(self) -> bool:
+        """Whether processes play the day; one that was begun otherwise goes on as it began."""
+        return self.opened.site_processes > 0
+
+    def incarnation(self) -> Incarnation:
+        """Return how the day goes on where this process plays everybody."""
+        return self.opened.incarnation(self.records, self._keep)
+
+    def drive(self) -> ByProcesses:
+        """Return how the day goes on where processes play it."""
+        crew = Crew(
+            keys=self.opened.keys(),
+            name=self.opened.day,
+            site_processes=self.opened.site_processes,
+        )
+        return ByProcesses(tell=self.tell, crew=crew, journals=self._journal, kept=self._tell_kept)
+
+    def close(self) -> None:
+        """Close the journals that are written here."""
+        for journal in self._open.values():
+            journal.close()
+
+    def _journal(self, node: NodeId) -> tuple[Path, Secret[bytes]]:
+        return _journal_of(self.folder, self._key, node)
+
+    def _keep(self, node: NodeId, record: Any) -> None:
+        if node not in self._open:
+            path, key = self._journal(node)
+            self._open[node] = Journal.open(path, Codec(Machines), key)
+        self._open[node].append(record)
+        self._open[node].sync()
+        if isinstance(record, BidsCommitted) and node not in self._keepers:
+            self._keepers.add(node)
+            if len(self._keepers) == len(self.opened.boxes):
+                self._tell_kept(bid_count(record))
+
+    def _tell_kept(self, count: int) -> None:
+        text = f"bids of {count} sites are committed and kept in {self.folder}"
+        self.tell(f"{text}; if this run is cut short, --resume goes on")
+
+
+@contextmanager
+def kept(
+    target: Path,
+    scenario: Scenario,
+    randomness: Randomness,
+    tell: Tell,
+    *,
+    is_resumed: bool,
+    is_by_processes: bool,
+    is_alone_in_network: bool = False,
+) -> Iterator[Unfinished]:
+    """Open what a sealed day needs to go on after it was cut short; tell what that is.
+
+    Raises
+    ------
+    InputError
+        What is there belongs to another scenario, or to somebody else.
+    SetupError
+        It cannot be written or read, or another run uses it.
+    """
+    check_kept(target)
+    folder = folder_of(target)
+    if not is_resumed and folder.is_dir():
+        drop(target)
+        tell("what an unfinished run left was dropped; --resume goes on from it")
+    digest, key = _digest(scenario), _key(folder)
+    digest += b"network" if is_alone_in_network else b""
+    journal = Journal.open(folder / _JOURNAL, Codec(Kept), key)
+    try:
+        opened = _read(journal, digest, folder, key)
+        records = _records(folder, key) if opened else {}
+        count = bids_kept(opened, records) if opened else 0
+        if opened is None or not count:
+            if is_resumed:
+                reason = "no committed bids to go on with"
+                if journal.records and opened is None:
+                    reason = "its bids were committed by another version of veilgrid"
+                    reason += ", or with another --alone"
+                tell(f"{scenario.name} begins anew: {reason}")
+            for path in folder.glob(f"*{_SUFFIX}"):
+                path.unlink()
+            count = len(scenario.network.buses)
+            processes = SITE_PROCESSES if is_by_processes else 0
+            opened = DayBegun.drawn(digest, count, randomness, site_processes=processes)
+            records = {}
+            journal.compact([opened])
+        else:
+            tell(
+                f"{scenario.name} goes on: bids of {count} sites were committed and stand; "
+                "sites begin from their last kept states"
+            )
+        unfinished = Unfinished(folder, opened, records, tell, key)
+        try:
+            yield unfinished
+        except KeyboardInterrupt:
+            tell(left_behind(target))
+            raise
+        finally:
+            unfinished.close()
+    finally:
+        journal.close()
+
+
+def _digest(scenario: Scenario) -> bytes:
+    """Digest the files, then the problems that this version makes of them: bids fit only those."""
+    files = sorted(scenario.files().items())
+    parts = (f"{name} {len(octets)}\n".encode() + octets for name, octets in files)
+    problems = hashlib.sha256()
+    for site in scenario.day().sites:
+        bounds = (site.lower, site.upper, site.row_lower, site.row_upper)
+        for values in (site.quadratic, site.linear, *bounds, site.matrix.toarray()):
+            problems.update(f"{values.shape}".encode() + np.ascontiguousarray(values).tobytes())
+    return hashlib.sha256(b"".join(parts)).digest() + problems.digest()
+
+
+def _key(folder: Path) -> Secret[bytes]:
+    """Return the journals' key, a new one where there is none."""
+    path = folder / _KEY
+    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    if not path.is_file():
+        for journal in (folder / _JOURNAL, *folder.glob(f"*{_SUFFIX}")):
+            journal.unlink(missing_ok=True)
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(secrets.token_bytes(KEY_LENGTH))
+            file.flush()
+            os.fsync(file.fileno())
+    octets = path.read_bytes()
+    if len(octets) != KEY_LENGTH:
+        raise SetupError(f"{path} is no key; remove {folder} and run without --resume")
+    return Secret(octets)
+
+
+def _journal_of(folder: Path, key: Secret[bytes], node: NodeId) -> tuple[Path, Secret[bytes]]:
+    """Return the journal of a machine and its key, from which no other's follows."""
+    own = hashlib.blake2b(node.encode(), key=key.reveal_to("keys of journals"), digest_size=32)
+    return folder / f"{node}{_SUFFIX}", Secret(own.digest())
+
+
+def _records(folder: Path, key: Secret[bytes]) -> dict[NodeId, Sequence[Any]]:
+    """Return what each machine's journal holds."""
+    found: dict[NodeId, Sequence[Any]] = {}
+    for path in sorted(folder.glob(f"*{_SUFFIX}")):
+        node = NodeId(path.name.removesuffix(_SUFFIX))
+        _await_free(path)
+        journal = Journal.open(path, Codec(Machines), _journal_of(folder, key, node)[1])
+        found[node] = journal.records
+        journal.close()
+    return found
+
+
+def _await_free(path: Path) -> None:
+    """Wait a little for a process of a run that was killed: it ends by itself."""
+    deadline = time.monotonic() + _ENDING_S
+    with path.open("rb") as file:
+        while time.monotonic() < deadline:
+            with suppress(OSError):
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                return
+            time.sleep(0.05)
+
+
+def _read(journal: Journal, digest: bytes, folder: Path, key: Secret[bytes]) -> DayBegun | None:
+    """Return what an earlier run kept; nothing to begin with if its bids do not fit any more."""
+    opened = next((one for one in journal.records if isinstance(one, DayBegun)), None)
+    if opened is not None and opened.digest[:32] != digest[:32]:
+        advice = f"run without --resume to begin anew; a day after others may need {KEEP_OPTION}"
+        raise InputError([Finding(str(folder), "is of another scenario", advice)])
+    if opened is None or opened.digest != digest:
+        return None
+    told = [one for one in journal.records if isinstance(one, MachineRecord)]
+    if told:  # Earlier versions kept all machines' records in one journal.
+        for node in sorted({one.node for one in told}):
+            path, own = _journal_of(folder, key, NodeId(node))
+            path.unlink(missing_ok=True)
+            machine = Journal.open(path, Codec(Machines), own)
+            for one in told:
+                if one.node == node:
+                    machine.append(one.record)
+            machine.close()
+        journal.compact([opened])
+    return opened

@@ -1,0 +1,268 @@
+"""What a running process tells its operators: peers it misses, clocks, counters, health.
+
+``GET /health`` answers 200 while nobody is missing and 503 with the reasons otherwise;
+``GET /metrics`` is for Prometheus. Neither shows anything that the process works on. ``GET
+/figures`` has what a committee has published of late, a signed figure a line.
+"""
+
+import http.client
+import json
+import threading
+import time
+from collections import deque
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict, dataclass, field, replace
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any, Final, Literal, Self
+
+from veilgrid.errors import SetupError
+from veilgrid.runtime.link import Metrics
+
+State = Literal["starting", "waiting", "planning", "computing", "ended", "failed"]
+STATES: Final[tuple[State, ...]] = (
+    *("starting", "waiting", "planning"),
+    *("computing", "ended", "failed"),
+)
+_TIMEOUT_S: Final = 5.0
+FIGURES_MAX: Final = 1000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProcessStatus:
+    """One moment of a process.
+
+    Attributes
+    ----------
+    missing
+        Peers it waits for, each with the reason.
+    clocks_ahead_s
+        By how much each connected peer's clock was ahead of this host's.
+    ended_s : seconds since 1970
+        When the last day ended with a result; 0 before the first.
+    figures, intervals_failed
+        Of a committee: figures it has given since it started, intervals without one.
+    figure_s : seconds since 1970
+        End of the interval of its last figure.
+    round_s
+        Of its coordinator, by question and part: how long the last round took.
+    """
+
+    node: str
+    role: str
+    day: str = ""
+    state: State = "starting"
+    missing: Mapping[str, str] = field(default_factory=dict)
+    clocks_ahead_s: Mapping[str, float] = field(default_factory=dict)
+    days_ended: int = 0
+    days_failed: int = 0
+    ended_s: float = 0.0
+    figures: int = 0
+    intervals_failed: int = 0
+    figure_s: float = 0.0
+    round_s: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
+
+    @property
+    def is_healthy(self) -> bool:
+        """Nobody is missing, and the last day did not fail."""
+        return not self.missing and self.state != "failed"
+
+
+class Board:
+    """Where a process writes its status, and any thread reads it."""
+
+    def __init__(self, node: str, role: str) -> None:
+        self.status = ProcessStatus(node=node, role=role)
+        self.metrics = Metrics()
+        self.lines: deque[bytes] = deque(maxlen=FIGURES_MAX)
+
+    def update(self, **changes: Any) -> None:
+        """Replace parts of the status."""
+        self.status = replace(self.status, **changes)
+
+    def ended(self, *, is_planned: bool) -> None:
+        """Count a day that is over."""
+        now = self.status
+        if is_planned:
+            days = now.days_ended + 1
+            self.update(state="ended", missing={}, days_ended=days, ended_s=time.time())
+        else:
+            self.update(state="failed", days_failed=now.days_failed + 1)
+
+    def figure(self, line: bytes, time_s: float) -> None:
+        """Show a figure of a committee, and count it."""
+        self.lines.append(line)
+        self.update(figures=self.status.figures + 1, figure_s=time_s)
+
+    def collect(self) -> Iterator[Any]:
+        """Yield what Prometheus is told; fits its registries."""
+        from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+        now = self.status
+        yield GaugeMetricFamily(
+            "veilgrid_healthy", "1 while nobody is missing", value=float(now.is_healthy)
+        )
+        states = GaugeMetricFamily("veilgrid_state", "1 for the present state", labels=["state"])
+        for state in STATES:
+            states.add_metric([state], float(state == now.state))
+        yield states
+        missing = GaugeMetricFamily(
+            "veilgrid_peer_missing", "1 for who is missing", labels=["peer"]
+        )
+        for peer in now.missing:
+            missing.add_metric([peer], 1.0)
+        yield missing
+        ahead = "Seconds by which a peer's clock was ahead"
+        clocks = GaugeMetricFamily("veilgrid_peer_clock_ahead_seconds", ahead, labels=["peer"])
+        for peer, seconds in now.clocks_ahead_s.items():
+            clocks.add_metric([peer], seconds)
+        yield clocks
+        days = CounterMetricFamily("veilgrid_days", "Days that are over", labels=["result"])
+        days.add_metric(["planned"], now.days_ended)
+        days.add_metric(["failed"], now.days_failed)
+        yield days
+        yield GaugeMetricFamily(
+            "veilgrid_last_plan_timestamp_seconds", "When the last plan was agreed", now.ended_s
+        )
+        figures = CounterMetricFamily(
+            "veilgrid_intervals", "Intervals of a committee", labels=["result"]
+        )
+        figures.add_metric(["figure"], now.figures)
+        figures.add_metric(["failed"], now.intervals_failed)
+        yield figures
+        yield GaugeMetricFamily(
+            "veilgrid_last_figure_timestamp_seconds", "Interval of the last figure", now.figure_s
+        )
+        took = GaugeMetricFamily(
+            "veilgrid_round_seconds", "Parts of the last round", labels=["question", "part"]
+        )
+        for question, parts in now.round_s.items():
+            for part, seconds in parts.items():
+                took.add_metric([question, part], seconds)
+        yield took
+        links = CounterMetricFamily(
+            "veilgrid_links", "Counters of this day's links", labels=["what"]
+        )
+        for what, count in asdict(self.metrics).items():
+            links.add_metric([what], count)
+        yield links
+
+
+class PlainHandler(BaseHTTPRequestHandler):
+    """Gives short answers, and waits for nobody for long."""
+
+    server_version, sys_version = "veilgrid", ""
+    timeout = _TIMEOUT_S
+
+    def answer(self, code: int, kind: str, octets: bytes) -> None:
+        """Send a whole answer of this media type."""
+        self.send_response(code)
+        self.send_header("Content-Type", kind)
+        self.send_header("Content-Length", str(len(octets)))
+        self.end_headers()
+        self.wfile.write(octets)
+
+    def log_message(self, *_: Any) -> None:
+        """Write no line a question: monitoring asks all day."""
+
+
+class ThreadServer:
+    """Answers HTTP from a thread of its own; a context manager.
+
+    Parameters
+    ----------
+    address
+        ``HOST:PORT`` to listen on; port 0 lets the system choose.
+    advice
+        What to do if that fails.
+
+    Raises
+    ------
+    SetupError
+        The port is taken, or the address is none of this host.
+    """
+
+    def __init__(self, handler: type[PlainHandler], address: str, advice: str) -> None:
+        host, port = split(address)
+        try:
+            self._server = ThreadingHTTPServer((host, port), handler)
+        except OSError as error:
+            raise SetupError(f"cannot answer on {address} ({error.strerror}); {advice}") from None
+        self._server.daemon_threads = True
+        self.address = f"{host}:{self._server.server_address[1]}"
+        self._thread = threading.Thread(
+            target=self._server.serve_forever, name="veilgrid-status", daemon=True
+        )
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._server.shutdown()
+        self._server.server_close()
+        self._thread.join(_TIMEOUT_S)
+
+
+class StatusServer(ThreadServer):
+    """Answers ``/health``, ``/metrics`` and ``/figures``."""
+
+    def __init__(self, board: Board, address: str) -> None:
+        super().__init__(_handler(board), address, "change `status` in the process's file")
+
+
+def split(address: str) -> tuple[str, int]:
+    """Return host and port of ``HOST:PORT``.
+
+    Raises
+    ------
+    SetupError
+        It is none.
+    """
+    host, _, port = address.rpartition(":")
+    if not host or not port.isdecimal() or int(port) > 65_535:
+        raise SetupError(f"the address {address!r} is no HOST:PORT, for example 127.0.0.1:48000")
+    return host, int(port)
+
+
+def ask_health(address: str) -> tuple[bool, dict[str, Any]]:
+    """Ask a process how it is; return whether it is well, and what it says.
+
+    Raises
+    ------
+    SetupError
+        It does not answer.
+    """
+    host, port = split(address)
+    connection = http.client.HTTPConnection(host, port, timeout=_TIMEOUT_S)
+    try:
+        connection.request("GET", "/health")
+        answer = connection.getresponse()
+        return answer.status == 200, json.loads(answer.read())
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        problem = f"no answer on {address} ({type(error).__name__})"
+        raise SetupError(f"{problem}; does the process run?") from None
+    finally:
+        connection.close()
+
+
+def _handler(board: Board) -> type[PlainHandler]:
+    from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
+
+    registry = CollectorRegistry()
+    registry.register(board)
+
+    class Handler(PlainHandler):
+        def do_GET(self) -> None:
+            if self.path == "/metrics":
+                self.answer(200, CONTENT_TYPE_LATEST, generate_latest(registry))
+            elif self.path == "/health":
+                now = board.status
+                octets = json.dumps({"healthy": now.is_healthy, **asdict(now)}).encode()
+                self.answer(200 if now.is_healthy else 503, "application/json", octets)
+            elif self.path == "/figures":
+                octets = b"".join(line + b"\n" for line in tuple(board.lines))
+                self.answer(200, "application/x-ndjson", octets)
+            else:
+                self.answer(404, "text/plain", b"/health, /metrics or /figures\n")
+
+    return Handler

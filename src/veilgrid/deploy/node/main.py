@@ -1,0 +1,306 @@
+"""What an owner starts: one process, for one day or day after day [deploy 3]."""
+
+import itertools
+import json
+import logging
+import math
+import signal
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from veilgrid.deploy.day_files import at_gate_closure, keep_plan
+from veilgrid.deploy.gate_closure import Turn, following, present
+from veilgrid.deploy.local.masked import result_told
+from veilgrid.deploy.node.health import Board
+from veilgrid.deploy.node.imbalance_settlement import settle_past_days
+from veilgrid.deploy.node.role import Work
+from veilgrid.deploy.node.role_wiring import work_of
+from veilgrid.deploy.node.serve import Manners, serve
+from veilgrid.deploy.settings import Settings
+from veilgrid.errors import InputError, RunAborted, SetupError, TransportError, VeilgridError
+from veilgrid.masked.messages import DayResult, StepEnded
+from veilgrid.pki import write_private
+from veilgrid.runtime.driver import EXIT_BUG, run_guarded
+from veilgrid.runtime.node import until_fatal
+from veilgrid.sealed.ledger.record import is_sound
+
+_AGAIN_S: Final = 5.0
+_log = logging.getLogger("veilgrid.node")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """How a process waits, and where it writes.
+
+    Attributes
+    ----------
+    wait_s
+        For its peers.
+    linger_s
+        It serves others so long after the end.
+    stays
+        Whether it goes on serving until it is stopped.
+    out
+        Folder for plans; None writes none.
+    """
+
+    wait_s: float
+    linger_s: float
+    stays: bool
+    out: Path | None
+
+
+@dataclass(slots=True)
+class OneDay:
+    """One day of one process: its outcome, told, written and returned.
+
+    Attributes
+    ----------
+    found
+        What is printed as JSON.
+    code
+        Exit code.
+    """
+
+    settings: Settings
+    options: Options
+    board: Board
+    until_s: float = math.inf
+    found: dict[str, Any] = field(default_factory=dict)
+    is_stopped: bool = False
+    _last: Any = None
+    _written: bytes = b""
+
+    def run(self) -> int:
+        """Plan the day with the others; return the exit code.
+
+        Raises
+        ------
+        RunAborted
+            The day has ended without a result.
+        """
+        work = work_of(self.settings)
+        ended = [False]
+
+        async def main() -> int:
+            manners = Manners(
+                wait_s=self.options.wait_s,
+                linger_s=self.options.linger_s,
+                stays=self.options.stays,
+                until_s=self.until_s,
+                tell=lambda text, is_bad: _log.log(30 if is_bad else 20, "%s", text),
+                on_outcome=lambda outcome: self._on_outcome(work, outcome),
+                board=self.board,
+            )
+            ended[0], self.is_stopped = await serve(self.settings, work.part, manners)
+            return 0
+
+        code = run_guarded(until_fatal(main()))
+        if code:
+            return code
+        if work.part.is_stop(self._last):
+            raise RunAborted(self._last.reason, ", ".join(self._last.culprits) or None)
+        if not ended[0]:
+            _log.warning("stopped before the day had ended")
+        self._write(work, is_ended=ended[0])
+        return 0 if ended[0] and is_wanted(self._last) else 1
+
+    def _on_outcome(self, work: Work, outcome: Any) -> None:
+        part = work.part
+        if isinstance(outcome, StepEnded):
+            residual = f"primal residual {outcome.primal:.1e}"
+            _log.info("step %d (%s): %s", outcome.step, outcome.kind, residual)
+        elif part.is_stop(outcome):
+            self._last = outcome
+            _log.error("the day has ended without a result: %s", outcome.reason)
+        elif part.is_end(outcome):
+            self._last = outcome
+            _tell_end(outcome)
+            self._write(work, is_ended=True)
+
+    def _write(self, work: Work, *, is_ended: bool) -> None:
+        """Write the plan as soon as it is agreed on, and again if the end has added to it."""
+        sites = work.plan() if is_ended else []
+        told = [{key: value for key, value in one.items() if key != "kept"} for one in sites]
+        self.found = _found(self.settings, work.part.day, self._last, told)
+        octets = json.dumps(self.found, indent=1).encode() + b"\n"
+        if not is_ended or octets == self._written:
+            return
+        if is_wanted(self._last):  # Devices follow what is kept, and the next day begins there.
+            keep_plan(self.settings, [one for one in sites if "kept" in one])
+        self._written, folder = octets, self.options.out
+        if folder is None:
+            return
+        node = self.settings.node
+        for name, content in {"json": octets, **work.files()}.items():
+            folder.mkdir(parents=True, exist_ok=True)
+            path = folder / f"{node}.{name}"
+            write_private(path, content)
+            _log.info("wrote %s", path)
+
+
+class EveryDay:
+    """Plan one day after the other until the process is stopped.
+
+    What fails on the way (a full disk, peers that are not there) is tried again until the next
+    turn begins; a day is never planned twice, for its journal says that it has ended.
+
+    Parameters
+    ----------
+    settings
+        Read again before each turn, so that what was copied here counts from then on.
+    options
+        ``stays`` is not looked at.
+    rehearsals
+        Instead of waiting for gate closures, plan so many days at once, and end.
+    """
+
+    def __init__(
+        self,
+        read: Callable[[], Settings],
+        options: Options,
+        board: Board,
+        rehearsals: int = 0,
+    ) -> None:
+        self._read, self._options, self._board = read, options, board
+        self._rehearsals = rehearsals
+        self._stopped = threading.Event()
+        self._complaint = ""
+        self.found: dict[str, Any] = {}
+
+    def run(self) -> int:
+        """Return the exit code: 0 after a stop, or if all rehearsed days were planned."""
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda *_: self._stopped.set())
+        turn, worst = present(self._read().deployment, time.time()), 0
+        for planned in itertools.count(1):
+            run = self._read().deployment.run
+            code = self._plan(turn)
+            worst = max(worst, code)
+            if code == EXIT_BUG or planned == self._rehearsals:
+                return worst
+            later = following(self._read().deployment, turn)
+            if self._rehearsals or not self._is_again(later, run if code else None):
+                turn = later
+            if self._stopped.is_set():
+                break
+        return worst if self._rehearsals else 0
+
+    def _settle(self) -> None:
+        """Settle days of which meter readings have come; what is wrong with them is said."""
+        settings = self._read()
+        if settings.me.role != "site":
+            return
+        try:
+            for path in settle_past_days(settings, self._folder(settings)):
+                _log.info("wrote %s", path)
+        except (InputError, OSError) as error:
+            if str(error) != self._complaint:
+                self._complaint = str(error)
+                _log.error("%s", error)
+
+    def _folder(self, settings: Settings) -> Path:
+        return self._options.out or settings.deployment_path.parent / "plans"
+
+    def _is_again(self, later: Turn, failed_run: int | None) -> bool:
+        """Wait for the next turn; True if everybody raises ``run`` to plan a failed one anew."""
+        _log.info("%s is planned at its gate closure, in %s", later.name, _hours(later))
+        self._settle()
+        while (left := later.begins_s - time.time()) > 0 and not self._stopped.is_set():
+            if failed_run is not None and self._read().deployment.run > failed_run:
+                return True
+            self._stopped.wait(min(left, _AGAIN_S))  # A clock that is set right counts at once.
+            self._settle()
+        return False
+
+    def _plan(self, turn: Turn) -> int:
+        """Plan one turn, again and again until it has ended or the next one begins."""
+        end_s = following(self._read().deployment, turn).begins_s
+        given_up_s = end_s
+        if self._rehearsals:
+            end_s, given_up_s = math.inf, time.time() + 2 * self._options.wait_s
+        while True:
+            try:
+                code, is_final = self._tried(turn, end_s)
+            except RunAborted as error:
+                _log.error("%s: %s", turn.name, error)
+                return error.exit_code
+            except VeilgridError as error:
+                _log.error("%s: %s", turn.name, error)
+                code, is_final = error.exit_code, False
+            if is_final or self._stopped.is_set():
+                return code
+            if time.time() + _AGAIN_S >= given_up_s:
+                _log.error("%s was not planned", turn.name)
+                self._board.ended(is_planned=False)
+                return code
+            self._stopped.wait(_AGAIN_S)
+
+    def _tried(self, turn: Turn, end_s: float) -> tuple[int, bool]:
+        """Plan a turn once; return the exit code, and whether trying again is of no use."""
+        settings = at_gate_closure(self._read(), turn)
+        options = Options(
+            wait_s=self._options.wait_s if self._rehearsals else max(end_s - time.time(), 1.0),
+            linger_s=self._options.linger_s,
+            stays=not self._rehearsals,
+            out=self._folder(settings) / turn.slug,
+        )
+        day = OneDay(settings, options, self._board, until_s=end_s)
+        code = day.run()
+        self.found = day.found
+        if day.is_stopped:
+            self._stopped.set()
+        return code, code not in (SetupError.exit_code, TransportError.exit_code)
+
+
+def _hours(turn: Turn) -> str:
+    minutes = max(round((turn.begins_s - time.time()) / 60), 0)
+    return f"{minutes // 60} h {minutes % 60:02d} min"
+
+
+def is_wanted(outcome: Any) -> bool:
+    """Whether a day ended with a plan that can be carried out."""
+    if isinstance(outcome, DayResult):
+        return outcome.status == "converged" and outcome.is_ac_passed
+    return _is_sound(outcome) and _status(outcome) in ("closed", "converged")
+
+
+def _is_sound(outcome: Any) -> bool:
+    """Whether the AC power flow passes the plan of a sealed day, if there is one."""
+    certificate = getattr(outcome, "public", {}).get("certificate")
+    return not certificate or is_sound(certificate.get("electrical", {}))
+
+
+def _status(outcome: Any) -> str:
+    """Return how the day ended: as a sealed day opens it, else only that it was closed."""
+    if outcome is None:
+        return "stopped"
+    return str(getattr(outcome, "public", {}).get("status", "closed"))
+
+
+def _found(
+    settings: Settings, day: str, outcome: Any, plan: list[dict[str, Any]]
+) -> dict[str, Any]:
+    head = {"node": settings.me.node, "role": settings.me.role, "day": day}
+    if isinstance(outcome, DayResult):
+        return {**head, **result_told(outcome)}
+    told = getattr(outcome, "public", {})
+    more = {"unrecorded": told["unrecorded"]} if "unrecorded" in told else {}
+    return {**head, "status": _status(outcome), "sites": plan, **more}
+
+
+def _tell_end(outcome: Any) -> None:
+    if isinstance(outcome, DayResult):
+        cost = "unknown" if outcome.cost is None else f"{outcome.cost:,.2f}"
+        _log.info("%s: cost %s, %d iterations", outcome.status, cost, outcome.iterations)
+        return
+    _log.info("the day has ended")
+    absent = getattr(outcome, "public", {}).get("unrecorded")
+    if absent:
+        _log.warning("the ledger has no record of %s", ", ".join(absent))
+    if not _is_sound(outcome):
+        _log.error("the AC power flow does not pass its plan: it must not be carried out")

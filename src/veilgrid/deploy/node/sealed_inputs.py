@@ -1,0 +1,100 @@
+"""What a process of a sealed day has read before it begins, and from where [deploy 4].
+
+With a register in the directory, everybody reads that, and a process of sites the scenario of its
+own buses besides. Without one every process reads the whole scenario and keeps its role's part.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from veilgrid.coordination.baselines import with_own_choices
+from veilgrid.coordination.public.public_day import PublicDay, cost_alone, plans_alone
+from veilgrid.deploy.node.intraday_replan import with_past
+from veilgrid.deploy.settings import Settings
+from veilgrid.errors import ConfigError, Finding, InputError
+from veilgrid.grid.day import Day
+from veilgrid.grid.network import Floats
+from veilgrid.grid.site import Site
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed.register_file import Registered, unfit
+
+
+@dataclass(frozen=True, slots=True)
+class Known:
+    """What one process knows of a sealed day.
+
+    Attributes
+    ----------
+    sites, alone, costs_alone
+        Its own, by bus, what they would do alone and pay then; empty but for a process of sites.
+    """
+
+    registered: Registered
+    sites: Mapping[int, Site]
+    alone: Mapping[int, Floats]
+    costs_alone: Mapping[int, float]
+
+    @property
+    def day(self) -> str:
+        """Name of the day."""
+        return self.registered.day
+
+    @property
+    def public(self) -> PublicDay:
+        """What everybody knows."""
+        return self.registered.public
+
+    @property
+    def buses(self) -> tuple[str, ...]:
+        """Names of all buses."""
+        return self.registered.buses
+
+
+def known_of(settings: Settings) -> Known:
+    """Read what this process may know.
+
+    Raises
+    ------
+    InputError
+        All that is wrong with the scenario, or how it does not fit the register.
+    SetupError
+        The register cannot be read or is another one than everybody's.
+    """
+    if not settings.deployment.register:
+        scenario = open_scenario(settings.scenario)
+        day = with_past(settings, scenario.day(), scenario.network.base_mva)
+        return _known(settings, Registered.of(scenario), day)
+    path = str(settings.register_path)
+    registered = Registered.read(settings.register_octets(), path)
+    if settings.me.role != "site":
+        return Known(registered, {}, {}, {})
+    if not settings.file.data:
+        problem = "is not there: the folder with the devices and loads of its own sites"
+        raise ConfigError([Finding(f"{settings.path}, key data", problem, "see docs/deploy.md 4")])
+    folder = settings.data_folder
+    scenario = open_scenario(folder)
+    day = scenario.day()
+    findings = [
+        Finding(str(folder), problem, "the register is everybody's: only own numbers may differ")
+        for problem in unfit(scenario, day, settings.me.buses, registered)
+    ]
+    if findings:
+        raise InputError(findings)
+    return _known(settings, registered, with_past(settings, day, registered.base_mva))
+
+
+def _known(settings: Settings, registered: Registered, day: Day) -> Known:
+    if settings.me.role != "site":
+        return Known(registered, {}, {}, {})
+    own = [bus for bus, name in enumerate(registered.buses) if name in settings.me.buses]
+    sites = list(day.sites)
+    for bus in own:
+        sites[bus] = with_own_choices(day, sites[bus])
+    chosen = replace(day, sites=tuple(sites))
+    plans = plans_alone(chosen)
+    return Known(
+        registered,
+        {bus: sites[bus] for bus in own},
+        {bus: plans[bus] for bus in own},
+        {bus: cost_alone(chosen, bus, plans[bus]) for bus in own},
+    )

@@ -1,0 +1,1 @@
+"""The replicated application that records a planned day."""

@@ -1,0 +1,205 @@
+"""A validator's replica of a day: it orders records, tells them to others and draws the beacon.
+
+What validators judge besides, each way of planning a day adds for itself.
+"""
+
+import hashlib
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from veilgrid.ledger.day.application import DayApplication
+from veilgrid.ledger.day.client import AGAIN, Clients, LedgerAgreement, bus_of
+from veilgrid.ledger.day.messages import ClientRecord, FetchRecords
+from veilgrid.ledger.day.operations import Absent, RevealBeacon, SealBeacon, seal_of
+from veilgrid.ledger.day.state import Roles
+from veilgrid.ledger.day.view import DayView, bulletins
+from veilgrid.ledger.pbft.executor import Executor
+from veilgrid.ledger.pbft.messages import (
+    CaughtUp,
+    Commit,
+    Confirmed,
+    Notary,
+    Prepare,
+    PrePrepare,
+    Request,
+    keys_of,
+)
+from veilgrid.ledger.pbft.replica import Replica
+from veilgrid.ledger.pbft.service import Record
+from veilgrid.ledger.pbft.settings import ReplicaSettings
+from veilgrid.machine import (
+    START,
+    Decide,
+    Effect,
+    Event,
+    NodeId,
+    Received,
+    Send,
+    SetTimer,
+    TimerFired,
+)
+from veilgrid.signature import Signs
+
+_record = msgspec.msgpack.Decoder(Record).decode
+_VOTES: Final = (PrePrepare, Prepare, Commit)
+
+
+def folded(day: str, records: Sequence[bytes]) -> DayView:
+    """Return a day as these records tell it."""
+    view = DayView(day)
+    for octets in records:
+        view.fold(_record(octets))
+    return view
+
+
+def application_of(agreement: LedgerAgreement) -> DayApplication:
+    """Return what validators replicate on a day."""
+    genesis = agreement.genesis
+    roles = Roles(
+        agreement.operator, agreement.validators, agreement.workers, agreement.is_attested
+    )
+    return DayApplication(roles, Notary(genesis.digest()), keys_of(genesis.replicas))
+
+
+class DayReplica:
+    """A replica, its ledger client, and what it tells followers.
+
+    Parameters
+    ----------
+    tells_all
+        Decide what the replica confirms, for checkers and exports.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        agreement: LedgerAgreement,
+        signer: Signs,
+        records: Sequence[Any] = (),
+        *,
+        tells_all: bool = True,
+    ) -> None:
+        self.me, self.agreement, self.tells_all = me, agreement, tells_all
+        genesis, patience = agreement.genesis, agreement.patience
+        own = [record for record in records if not isinstance(record, ClientRecord)]
+        given = me, genesis, signer, application_of(agreement), own
+        settings = ReplicaSettings(
+            batch_delay_ns=patience.batch_ns,
+            view_timeout_ns=patience.view_ns,
+            status_ns=patience.status_ns,
+        )
+        self.replica: Replica | Executor = (
+            Executor(*given, patience.status_ns)
+            if agreement.has_engine
+            else Replica(*given, settings)
+        )
+        self.clients = Clients(agreement, [me], signer, records)
+        self.view = DayView(agreement.day)
+        self._position = 0
+        self._done: set[tuple[Any, ...]] = set()
+        value = signer.sign("ledger/1/beacon-value", agreement.day.encode())
+        self._value = hashlib.sha256(value).digest()
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event."""
+        if isinstance(event, Received) and isinstance(event.message, _VOTES):
+            effects = self._replicated(event)
+            if self._position == len(self.replica.service.records):
+                return effects  # Most events are these, and change nothing that it acts on.
+        else:
+            effects = self._take(event)
+        effects += self._follow()
+        return [*effects, *self._act()]
+
+    def _take(self, event: Event) -> list[Effect]:
+        again = SetTimer(AGAIN, self.agreement.patience.again_ns)
+        match event:
+            case TimerFired(name) if name == START:
+                return [*self._replicated(event), *self.clients.start(), again]
+            case TimerFired(name) if name == AGAIN:
+                return [*self._fetch(), again]
+            case TimerFired("beacon"):
+                return self._miss_reveals()
+            case Received(sender, FetchRecords(first)) if sender in self.agreement.followers:
+                records = self.replica.service.records
+                return [Send(sender, part) for part in bulletins(records, max(0, first))]
+            case Received(sender, Request(client=client) as request) if sender == self._home(
+                client
+            ):
+                return self._replicated(Received(NodeId(client), request))
+            case Received() | TimerFired():
+                found = self.clients.handle(event)
+                return self._replicated(event) if found is None else found
+        return []
+
+    def _fetch(self) -> list[Effect]:
+        """Ask for what is missing; a replica alone misses nothing."""
+        return []
+
+    def _home(self, client: str) -> str:
+        known = client.startswith("site:") and bus_of(client) in self.agreement.groups
+        return str(self.agreement.home(client)) if known else client
+
+    def _replicated(self, event: Event) -> list[Effect]:
+        """Step the replica; replies to sites go to the processes that hold them."""
+        kept: list[Effect] = []
+        for effect in self.replica.handle(event):
+            match effect:
+                case Send(to, message) if to.startswith("site:"):
+                    kept.append(Send(self.agreement.home(to), message))
+                case Decide(Confirmed() | CaughtUp()) if not self.tells_all:
+                    pass
+                case _:
+                    kept.append(effect)
+        return kept
+
+    def _follow(self) -> list[Effect]:
+        """Fold what the replica has executed, and tell followers."""
+        records = self.replica.service.records
+        first = self._position
+        if first >= len(records):
+            return []
+        for octets in records[first:]:
+            before = self.view.iteration
+            self.view.fold(_record(octets))
+            self._on_folded(before)
+        self._position = len(records)
+        return [
+            Send(NodeId(name), part)
+            for part in bulletins(records, first, 1)
+            for name in self.agreement.followers
+        ]
+
+    def _on_folded(self, before: int) -> None:
+        """Take note of one record; ``before`` is the step that it was recorded in."""
+
+    def _once(self, *key: Any) -> bool:
+        """Return whether this is to be done now, for the first time."""
+        if key in self._done:
+            return False
+        self._done.add(key)
+        return True
+
+    def _act(self) -> list[Effect]:
+        return self._beacon() if self.view.is_open else []
+
+    def _beacon(self) -> list[Effect]:
+        view, day, effects = self.view, self.agreement.day, list[Effect]()
+        if not view.beacon and self.me not in view.seals and self._once("once", "seal"):
+            seal = seal_of(self._value, self.me, day)
+            effects += self.clients.submit(self.me, SealBeacon(day, seal))
+        quorum = self.replica.configuration.quorum
+        is_due = not view.is_bidding and len(view.seals) >= quorum and not view.beacon
+        if is_due and self._once("once", "missing"):
+            effects.append(SetTimer("beacon", self.agreement.patience.site_ns))
+        if is_due and self.me in view.seals - view.reveals and self._once("once", "reveal"):
+            effects += self.clients.submit(self.me, RevealBeacon(day, self._value))
+        return effects
+
+    def _miss_reveals(self) -> list[Effect]:
+        """Say which validators did not reveal their part of the beacon in time."""
+        view, day = self.view, self.agreement.day
+        silent = sorted(view.seals - view.reveals - view.given_up) if not view.beacon else []
+        return self.clients.submit(self.me, *(Absent(day, who) for who in silent)) if silent else []

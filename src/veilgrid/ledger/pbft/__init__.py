@@ -1,0 +1,1 @@
+"""pBFT consensus, independent of the application."""

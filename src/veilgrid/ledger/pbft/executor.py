@@ -1,0 +1,130 @@
+"""A validator whose requests another engine orders: it executes, replies, certifies [ledger 11.4].
+
+Clients, followers and whoever checks an export cannot tell it from a replica of our own.
+"""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from veilgrid.ledger.pbft.checkpoint import Checkpoints
+from veilgrid.ledger.pbft.messages import (
+    Checkpoint,
+    Configuration,
+    Lineage,
+    Notary,
+    Reply,
+    Request,
+    keys_of,
+)
+from veilgrid.ledger.pbft.service import Application, Service
+from veilgrid.ledger.pbft.wal_records import Ordered, Stable
+from veilgrid.machine import (
+    START,
+    Effect,
+    Event,
+    NodeId,
+    Persist,
+    Received,
+    Send,
+    SetTimer,
+    TimerFired,
+)
+from veilgrid.signature import Signs
+
+ENGINE: Final = NodeId("<engine>")
+"""Whom requests are sent to, and who sends :class:`Ordered`; no process can have this name."""
+INTERVAL: Final = 64
+"""Sequences from one checkpoint to the next."""
+
+
+class Executor:
+    """One of 3f + 1, beside an engine that it believes.
+
+    Parameters
+    ----------
+    records
+        What its journal holds, oldest first.
+    again_ns
+        So often it repeats its last checkpoint, for validators that were away.
+
+    Attributes
+    ----------
+    lineage
+        The newest checkpoint of its own that a quorum has signed.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        genesis: Configuration,
+        signer: Signs,
+        application: Application,
+        records: Sequence[Any],
+        again_ns: int,
+    ) -> None:
+        self.me, self.configuration = me, genesis
+        self.service = Service(application, genesis, INTERVAL, 2 * INTERVAL)
+        self.lineage: Lineage | None = None
+        self._signer, self._again_ns = signer, again_ns
+        self._notary, self._keys = Notary(genesis.digest()), keys_of(genesis.replicas)
+        self._votes = Checkpoints()
+        for record in records:
+            match record:
+                case Ordered():
+                    self._execute(record)
+                case Stable(certificate):
+                    self.lineage = Lineage((), certificate)
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event."""
+        match event:
+            case TimerFired(name) if name in (START, "status"):
+                return [*self._tell_checkpoint(), SetTimer("status", self._again_ns)]
+            case Received(sender, Ordered(sequence) as ordered) if sender == ENGINE:
+                # After a restart the engine hands over all its blocks again.
+                return self._execute(ordered) if sequence > self.service.sequence else []
+            case Received(sender, Request(client, number) as request) if sender == client:
+                is_new = number > self.service.last(client)
+                return [Send(ENGINE, request)] if is_new else self._reply(request)
+            case Received(_, Checkpoint() as vote) if self._votes.held(vote) is None:
+                key = self._keys.get(vote.replica)
+                is_signed = self._notary.check(key, "checkpoint", vote.signature, vote.summary)
+                return self._count(vote) if is_signed else []
+        return []
+
+    def _execute(self, ordered: Ordered) -> list[Effect]:
+        done, is_due = self.service.execute(ordered.sequence, ordered.batch)
+        effects: list[Effect] = [Persist(ordered)]
+        effects += [reply for request in done for reply in self._reply(request)]
+        if is_due:
+            summary = self.service.summary(self.service.moment())
+            signature = self._notary.sign(self._signer, "checkpoint", summary)
+            effects += self._count(Checkpoint(summary, self.me, signature))
+            effects += self._tell_checkpoint()
+        return effects
+
+    def _reply(self, request: Request) -> list[Effect]:
+        results = self.service.cached(request.client, request.number)
+        if results is None:
+            return []
+        fields = (0, request.client, request.number, results, self.me)
+        signature = self._notary.sign(self._signer, "reply", *fields)
+        return [Send(NodeId(request.client), Reply(*fields, signature))]
+
+    def _tell_checkpoint(self) -> list[Effect]:
+        last = self._votes.of(self.me)[-1:]
+        return [Send(NodeId(to), vote) for vote in last for to in self._keys if to != self.me]
+
+    def _count(self, vote: Checkpoint) -> list[Effect]:
+        """Keep a vote; a certificate counts once this validator has found the same."""
+        certificate = self._votes.add(vote, self.configuration.quorum)
+        own = self._votes.held(msgspec.structs.replace(vote, replica=self.me))
+        if certificate is None or own is None or own.summary != vote.summary:
+            return []
+        stable = self.lineage.stable.summary.sequence if self.lineage else 0
+        if not stable < vote.summary.sequence <= self.service.sequence:
+            return []
+        self.lineage = Lineage((), certificate)
+        return [Persist(Stable(certificate))]

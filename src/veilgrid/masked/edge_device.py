@@ -1,0 +1,173 @@
+"""A site's edge device in the scheme ``masked``: it holds the bid and the key [masked 3, 5].
+
+Everything that later iterations need follows from what is registered at gate closure: another
+offer changes c', another scale of the penalties changes H' and c', G' and h' stay. Whoever holds
+the recovery rows computes c' anew and so checks what an edge device hands in.
+"""
+
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+import numpy as np
+
+from veilgrid.coordination.anderson import BALANCE_FACTOR
+from veilgrid.coordination.coordinator import ExchangeState
+from veilgrid.grid.network import Floats
+from veilgrid.ledger.day.client import client_of
+from veilgrid.masked.masking.dense_solver import DenseSolution
+from veilgrid.masked.masking.site_problem import SiteForm
+from veilgrid.masked.masking.transform import (
+    Mask,
+    MaskedProblem,
+    MaskOptions,
+    RecoveryRows,
+    draw_mask,
+    linear_digest,
+)
+from veilgrid.masked.messages import NEAR, BidDigests
+from veilgrid.masked.task import stiffened, with_linear
+from veilgrid.secret import Randomness
+
+LINEAR_TOLERANCE = 1e-9
+"""By so much, relative, a c' may differ from the one that follows from the registered one."""
+
+
+class SitePrices(NamedTuple):
+    """Prices and targets of one site, (interval,), and the power that scales its penalties."""
+
+    price_p: Floats
+    price_q: Floats
+    target_p: Floats
+    target_q: Floats
+    power: int = 0
+
+    @classmethod
+    def of(cls, offer: ExchangeState, place: int) -> "SitePrices":
+        """Take one member's part of an offer whose penalties are balanced by the day."""
+        return cls(
+            offer.price_p[place],
+            offer.price_q[place],
+            offer.target_p[place],
+            offer.target_q[place],
+            0 if offer.powers is None else int(offer.powers[0]),
+        )
+
+    @property
+    def scale(self) -> float:
+        """By which penalties are multiplied."""
+        return BALANCE_FACTOR**self.power
+
+
+@dataclass
+class EdgeDevice:
+    """A site's edge device: holds bid and key, makes tasks' data, recovers.
+
+    Attributes
+    ----------
+    form
+        The bid in standard form.
+    near, cheapest
+        The masked problems, with and without penalty, as they are registered.
+    """
+
+    form: SiteForm
+    options: MaskOptions
+    randomness: Randomness
+    key: Mask = field(init=False, repr=False)
+    near: MaskedProblem = field(init=False, repr=False)
+    cheapest: MaskedProblem = field(init=False, repr=False)
+    _scaled: dict[int, tuple[SiteForm, MaskedProblem]] = field(init=False, repr=False)
+
+    def __post_init__(self) -> None:
+        """Draw a key and mask the bid with it."""
+        self.key = draw_mask(self.form.problem, self.randomness, self.options)
+        self.near = self.key.masked()
+        self.cheapest = replace(
+            self.near,
+            quadratic=self.key.quadratic(self.form.cheapest),
+            linear=self.key.linear(self.form.problem.linear, self.form.cheapest),
+        )
+        self._scaled = {0: (self.form, self.near)}
+
+    @property
+    def name(self) -> str:
+        """Of the site."""
+        return str(self.form.site.name)
+
+    @property
+    def cost_at_zero(self) -> float:
+        """What the devices cost less the masked cost without penalty, currency."""
+        origin = self.key.recover(np.zeros(self.key.width))
+        return self.form.site.cost(origin[: self.form.own_count])
+
+    def bid(self) -> BidDigests:
+        """Return what is recorded of the bid: digests only."""
+        linear = linear_digest(self.near.digest, self.near.linear)
+        return BidDigests(
+            client_of(self.name), self.near.digest, self.cheapest.digest, linear, self.rows().digest
+        )
+
+    def rows(self) -> RecoveryRows:
+        """Return the recovery rows of the net demands, for the coordinator."""
+        return self.key.rows_for(self.form.coupling)
+
+    def task(self, kind: str, offer: SitePrices) -> MaskedProblem:
+        """Mask an offer: with its targets if the answer is to be near them, else prices alone."""
+        if kind != NEAR:
+            linear = self.form.linear(offer.price_p, offer.price_q, is_cheapest=True)
+            return with_linear(self.cheapest, self.key.linear(linear, self.form.cheapest))
+        if offer.power not in self._scaled:
+            problem = stiffened(self.near, self.cheapest, offer.power)
+            self._scaled[offer.power] = self.form.scaled(offer.scale), problem
+        form, problem = self._scaled[offer.power]
+        linear = form.linear(offer.price_p, offer.price_q, offer.target_p, offer.target_q)
+        return with_linear(problem, self.key.linear(linear, form.problem.quadratic))
+
+    def setpoints(self, solution: DenseSolution) -> Floats:
+        """Recover the site's own set-points, (variable,), inside their bounds."""
+        site = self.form.site
+        own = self.key.recover(solution.values)[: self.form.own_count]
+        return np.clip(own, site.lower, site.upper)
+
+
+class RegisteredBid(NamedTuple):
+    """What a coordinator holds of a site, to compute its c' anew and recover its net demand.
+
+    Attributes
+    ----------
+    near, cheapest : (masked,)
+        c' of the devices alone, with and without penalty.
+    rows
+        Of the net demands: active, then reactive where that matters.
+    inverse_penalty : (1 or 2,), > 0
+        Of these net demands, at scale one.
+    """
+
+    book: BidDigests
+    near: Floats
+    cheapest: Floats
+    rows: RecoveryRows
+    inverse_penalty: Floats
+
+    def linear(self, kind: str, offer: SitePrices) -> Floats:
+        """Return the c' that follows from the registered one and an offer."""
+        flows = len(self.inverse_penalty)
+        price = np.concatenate([offer.price_p, offer.price_q][:flows])
+        if kind != NEAR:
+            return np.asarray(self.cheapest + self.rows.matrix.T @ price)
+        target = np.concatenate([offer.target_p, offer.target_q][:flows])
+        # The registered c' holds the penalty on x0 at scale one.
+        target = offer.scale * target - (offer.scale - 1.0) * self.rows.offset
+        move = price - target / np.repeat(self.inverse_penalty, len(offer.price_p))
+        return np.asarray(self.near + self.rows.matrix.T @ move)
+
+    def demands(self, y: Floats) -> tuple[Floats, Floats | None]:
+        """Recover active and, where it matters, reactive net demand, (interval,)."""
+        active, *reactive = np.split(self.rows.recover(y), len(self.inverse_penalty))
+        return active, reactive[0] if reactive else None
+
+
+def agrees(found: Floats, due: Floats) -> bool:
+    """Whether numbers that were handed in are those that follow, but for rounding."""
+    size = max(1.0, float(np.max(np.abs(due), initial=0.0)))
+    return float(np.max(np.abs(found - due), initial=0.0)) <= LINEAR_TOLERANCE * size

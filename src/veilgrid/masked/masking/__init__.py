@@ -1,0 +1,1 @@
+"""The masking transformation and its solver."""

@@ -1,0 +1,207 @@
+"""Scheme ``masked``: a day whose site problems are solved masked, by third parties [masked 3].
+
+The machines of a deployment plan it, in this process. What is added here is what only the owner of
+all data can do: collect the set-points, and say why a day has no plan.
+"""
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import reduce
+from typing import NamedTuple, TypeVar
+
+import numpy as np
+from threadpoolctl import threadpool_limits
+
+from veilgrid.coordination.baselines import central, least_violation
+from veilgrid.coordination.coordinator import ExchangeState
+from veilgrid.coordination.loop import Ask, Coordinated, without
+from veilgrid.coordination.neighbour.scheme import NeighbourSettings, counted
+from veilgrid.coordination.outcome import Coordination, Interrupted, ProgressSink, RunStatus
+from veilgrid.errors import InvariantError
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Floats
+from veilgrid.masked.assembly import HONEST, MaskedCast
+from veilgrid.masked.in_memory import SETTINGS, MaskedDay, MaskedSettings
+from veilgrid.masked.masking.dense_solver import DenseSolution
+from veilgrid.masked.masking.transform import MaskedProblem
+from veilgrid.masked.session import Session
+from veilgrid.secret import Randomness
+
+_Held = TypeVar("_Held")
+
+
+class MaskedOutcome(NamedTuple):
+    """A masked day.
+
+    Attributes
+    ----------
+    refused
+        Workers of which validators refused a claim.
+    excluded
+        Sites (indices) that were silent or announced a c' that does not follow; they count at
+        their forecast.
+    """
+
+    coordination: Coordination
+    refused: frozenset[str] = frozenset()
+    excluded: tuple[int, ...] = ()
+
+
+class Watched(NamedTuple):
+    """One iteration as it is shown to tests and the audit; arrays (member, interval).
+
+    Attributes
+    ----------
+    kind
+        What was asked.
+    demand_p, demand_q
+        As the operator recovered them.
+    problems, answers
+        As validators hold them.
+    solutions
+        What edge devices recover, all variables: the truth to score attacks against.
+    """
+
+    iteration: int
+    kind: str
+    offer: ExchangeState
+    demand_p: Floats
+    demand_q: Floats
+    problems: tuple[MaskedProblem, ...]
+    answers: tuple[DenseSolution, ...]
+    solutions: tuple[Floats, ...]
+
+
+def plan_masked(
+    day: Day,
+    limits: Limits,
+    randomness: Randomness,
+    settings: MaskedSettings = SETTINGS,
+    start: object = None,
+    progress: ProgressSink | None = None,
+    cast: MaskedCast = HONEST,
+    watch: Callable[[Watched], None] | None = None,
+) -> MaskedOutcome:
+    """Plan a day in the scheme ``masked``.
+
+    Parameters
+    ----------
+    day, limits
+        What to plan and within which limits.
+    randomness
+        For keys and masks; the plan depends on it within the tolerance only.
+    settings
+        How.
+    start
+        ``warm`` of the last day's outcome; anything else starts from the tariff.
+    progress
+        Called once an iteration; an exception from it ends the run.
+    cast
+        Who plays the roles.
+    watch
+        Called with each iteration's data.
+
+    Raises
+    ------
+    RunAborted
+        Validators refused a step, or every worker.
+    """
+    if len(day.sites) == 1:
+        return MaskedOutcome(central(day, limits))
+    if isinstance(settings.exchange, NeighbourSettings):
+        settings = replace(settings, exchange=settings.exchange.at(day))
+    day, last = _with_forecasts_in_bounds(day), start if isinstance(start, ExchangeState) else None
+    # Workers share the cores already; threads inside their small products would only fight.
+    with ThreadPoolExecutor(settings.worker_count) as pool, threadpool_limits(1, user_api="blas"):
+        played = MaskedDay(day, limits, randomness, settings, last, cast, pool)
+        found = _coordinated(played, day, limits, progress, watch)
+        played.end_steps()
+    outcome = found.outcome
+    if isinstance(settings.exchange, NeighbourSettings):
+        outcome = counted(day, limits, found)
+    messages, octets = played.traffic
+    outcome = replace(
+        outcome,
+        message_count=outcome.message_count + messages,
+        byte_count=outcome.byte_count + octets,
+        record=played,
+    )
+    refused = frozenset(worker for worker, _ in played.operator.ledger.view.dropped)
+    return MaskedOutcome(outcome, refused, found.excluded)
+
+
+def _with_forecasts_in_bounds(day: Day) -> Day:
+    """Return the day as edge devices pass it on: choices made since may have narrowed bounds."""
+    sites = (replace(s, uncontrolled=np.clip(s.uncontrolled, s.lower, s.upper)) for s in day.sites)
+    return replace(day, sites=tuple(sites))
+
+
+def _coordinated(
+    played: MaskedDay,
+    day: Day,
+    limits: Limits,
+    progress: ProgressSink | None,
+    watch: Callable[[Watched], None] | None,
+) -> Coordinated:
+    """Play steps until the operator ends the day, it proves to have no plan, or it is cut short."""
+    status, violations, shown = None, tuple[tuple[int, int, float], ...](), 0
+    try:
+        for session in played.steps():
+            if len(session.history) > shown:
+                shown += 1
+                if watch is not None:
+                    watch(_watched(played, session))
+                if progress is not None:
+                    progress(session.history[-1])
+            if session.loop.question is not Ask.CHEAPEST and session.loop.is_suspect:
+                violations = least_violation(reduce(without, _excluded(played), day), limits)
+                if violations:
+                    status = RunStatus.INFEASIBLE
+                    break
+    except Interrupted:
+        status = RunStatus.ABORTED
+    session, excluded = _held(played.operator.session), _excluded(played)
+    if excluded and set(day.flexible) <= set(excluded):  # Nothing is left to coordinate.
+        return Coordinated(central(reduce(without, excluded, day), limits), (), (), excluded)
+    loop, names = session.loop, () if violations else played.agreement.clients
+    outcome = Coordination(
+        status=status or loop.status,
+        setpoints=[_held(played.sites.setpoints(name)) for name in names],
+        price_p=loop.result.price_p,
+        price_q=loop.result.price_q,
+        rent=float(loop.result.rent.sum()),
+        history=tuple(session.history),
+        violations=violations,
+        warm=loop.offer,
+    )
+    return Coordinated(outcome, session.checked, loop.coordinator.network.announced, excluded)
+
+
+def _excluded(played: MaskedDay) -> tuple[int, ...]:
+    return tuple(map(played.agreement.clients.index, played.operator.ledger.view.excluded))
+
+
+def _watched(played: MaskedDay, session: Session) -> Watched:
+    """Collect what each role holds of the step that was approved last."""
+    step, members, validator = session.taken, session.members, played.validator
+    answers = [_held(validator.accepted(step, site)) for site in members]
+    keys = [_held(played.sites.devices[site].edge).key for site in members]
+    demand_p, demand_q = (part[session.indices] for part in session.loop.demand)
+    return Watched(
+        session.iterations,
+        _held(session.report).kind,
+        session.answered,
+        demand_p,
+        demand_q,
+        tuple(_held(validator.cache.problem(step, site)) for site in members),
+        tuple(answers),
+        tuple(key.recover(answer.values) for key, answer in zip(keys, answers, strict=True)),
+    )
+
+
+def _held(value: _Held | None) -> _Held:
+    if value is None:
+        raise InvariantError("violated: where no message is lost, each role has its part of a step")
+    return value

@@ -1,0 +1,1 @@
+"""Variants that exist for comparison with the published scheme."""

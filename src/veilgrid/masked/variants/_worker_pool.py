@@ -1,0 +1,246 @@
+"""Workers and validators of the published form: problems in, accepted solutions out [masked 3.2].
+
+No operator computes c' there or states prices, so the machines of a masked day have nothing to
+check a step by. Tasks are solved and judged by their rules, and recorded in turn.
+"""
+
+import hashlib
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import msgspec
+import numpy as np
+
+from veilgrid.errors import InvariantError, RunAborted, invariant
+from veilgrid.grid.day import Day
+from veilgrid.ledger.day.client import client_of
+from veilgrid.ledger.day.in_memory import InMemoryLedger, digest_of_records
+from veilgrid.ledger.day.operations import (
+    Announce,
+    Assigned,
+    Operation,
+    Result,
+    Settled,
+    Solve,
+    Verdict,
+    is_digest,
+)
+from veilgrid.masked.masking.transform import MaskedProblem, linear_digest
+from veilgrid.masked.messages import NEAR
+from veilgrid.masked.task import Council, SolveTask, TaskSolver, Vote, WorkerSolution, assign
+from veilgrid.masked.variants._traffic_model import Traffic
+from veilgrid.secret import Randomness, Secret
+from veilgrid.signature import Signer
+
+_NO_WORKER = "no worker is left that delivers acceptable solutions"
+
+
+class SettledTask(NamedTuple):
+    """One settled task as the ledger has it."""
+
+    task: SolveTask
+    submission: WorkerSolution
+    verdicts: tuple[Vote, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Misconduct:
+    """Who departs from the published form; empty in any real run.
+
+    Attributes
+    ----------
+    workers
+        By name: what they make of their submissions.
+    refusing
+        By index of the site: from which iteration on its edge device stays silent.
+    """
+
+    workers: Mapping[str, Callable[[WorkerSolution], WorkerSolution]] = field(default_factory=dict)
+    refusing: Mapping[int, int] = field(default_factory=dict)
+
+
+def _digest(said: bytes) -> bytes:
+    """Return what a worker names its solution by, whatever a cheat put there."""
+    return said if is_digest(said) else hashlib.sha256(said).digest()
+
+
+class SolverPool:
+    """Workers with their factors and keys, and the validators.
+
+    Parameters
+    ----------
+    worker_count : >= 1
+    fault_max : >= 0
+        f of ``3f + 1`` validators.
+    randomness
+        Of the workers' keys.
+    pool
+        Workers run in it, side by side.
+    misconduct
+        Which workers cheat.
+    day
+        Whose sites have the tasks.
+    """
+
+    def __init__(
+        self,
+        worker_count: int,
+        fault_max: int,
+        randomness: Randomness,
+        pool: ThreadPoolExecutor,
+        misconduct: Misconduct,
+        day: Day,
+    ) -> None:
+        self._pool, self._misconduct = pool, misconduct
+        self._day, self._randomness = day, randomness
+        self.chain: InMemoryLedger | None = None
+        self._open_step: bytes | None = None
+        self.residuals = (np.inf, np.inf)
+        """Primal and dual, of the step under way: what its record says."""
+        self.council = Council(fault_max=fault_max)
+        self.workers = {
+            name: TaskSolver(name, Signer(Secret(randomness.octets(32))))
+            for name in (f"worker-{k}" for k in range(1, worker_count + 1))
+        }
+        self.traffic = Traffic(len(self.council.names))
+        self.refused: set[str] = set()
+        self.assigned: dict[int, str] = {}
+        self._names = [str(site.name) for site in day.sites]
+
+    @property
+    def readers(self) -> int:
+        """How many read what lies beside the ledger: one worker and all validators."""
+        return 1 + len(self.council.names)
+
+    def open(self, bids: Mapping[int, bytes]) -> None:
+        """Open the day on its ledger, once; sites without tasks bid what they declare.
+
+        Parameters
+        ----------
+        bids
+            Digests, by index of the sites that have tasks.
+        """
+        if self.chain is not None:
+            return
+        named = {}
+        for index, site in enumerate(self._day.sites):
+            declared = b"declared 1 " + site.load_p.tobytes() + site.load_q.tobytes()
+            named[self._names[index]] = bids.get(index) or hashlib.sha256(declared).digest()
+        rigid = [name for index, name in enumerate(self._names) if index not in bids]
+        signers = {name: worker.signer for name, worker in self.workers.items()}
+        self.chain = InMemoryLedger(
+            self._day.name, named, rigid, signers, self.council.names, self._randomness
+        )
+
+    def settle(
+        self, iteration: int, problems: Mapping[int, MaskedProblem]
+    ) -> dict[int, SettledTask]:
+        """Get an accepted solution for each site's problem; replace workers that fail."""
+        chain = self.chain
+        if chain is None:
+            raise InvariantError("violated: a day is opened before its tasks")
+        self._announce(chain, problems)
+        done: dict[int, SettledTask] = {}
+        while left := [index for index in problems if index not in done]:
+            jobs = [
+                self._pool.submit(self._work, iteration, worker, left, problems)
+                for worker in self.workers
+            ]
+            found = {index: record for job in jobs for index, record in job.result()}
+            self._record(chain, found)
+            for index, record in found.items():
+                self._count(problems[index], record)
+                if self.council.outcome(record.verdicts):
+                    done[index] = record
+                else:
+                    self.refused.add(record.task.worker)
+            for _ in range(3):  # tasks, claims, verdicts
+                self.traffic.batch()
+        self._open_step = digest_of_records(
+            [done[index].task.data + done[index].submission.claim.solution for index in problems]
+        )
+        return done
+
+    def _announce(self, chain: InMemoryLedger, problems: Mapping[int, MaskedProblem]) -> None:
+        """Begin a step on the ledger, which draws a worker for each task."""
+        self.finish(is_last=False)
+        names = {index: client_of(self._names[index]) for index in problems}
+        data = {i: linear_digest(p.digest, p.linear) for i, p in problems.items()}
+        drawn = chain.write({names[i]: [Announce(chain.day, chain.step, data[i])] for i in data})
+        for index, name in names.items():
+            self._draw(index, drawn[name][0])
+
+    def _draw(self, index: int, result: Result) -> None:
+        """Take the worker that the ledger drew."""
+        workers = result.workers if isinstance(result, Assigned | Settled) else ()
+        if not workers:
+            raise RunAborted(_NO_WORKER)
+        self.assigned[index] = workers[0]
+
+    def _record(self, chain: InMemoryLedger, found: Mapping[int, SettledTask]) -> None:
+        """Record claims and verdicts; for a refused claim the ledger draws another worker."""
+        claims: dict[str, list[Operation]] = {name: [] for name in self.workers}
+        ballots: dict[str, list[Operation]] = {name: [] for name in chain.voters}
+        for task, submission, verdicts in found.values():
+            where = chain.day, chain.step, client_of(task.site)
+            said = _digest(submission.claim.solution)
+            claims[task.worker].append(Solve(*where, task.data, said))
+            for vote in verdicts:
+                ballots[vote.validator].append(Verdict(*where, task.worker, said, vote.is_accepted))
+        chain.write(claims)
+        results = zip(*chain.write(ballots).values(), strict=True)
+        for (index, record), own in zip(found.items(), results, strict=True):
+            settled = [result for result in own if isinstance(result, Settled)]
+            is_accepted = self.council.outcome(record.verdicts)
+            is_same = [result.is_accepted for result in settled] == [is_accepted]
+            invariant(is_same, "the ledger settles a claim once, as its quorum voted")
+            if not is_accepted:
+                self._draw(index, settled[0])
+
+    def finish(self, *, is_last: bool = True) -> None:
+        """Record what the step under way came to; the last one ends the day's tasks."""
+        if self.chain is not None and self._open_step is not None:
+            self.chain.close_step(self._open_step, *self.residuals, is_last=is_last)
+            self._open_step = None
+
+    def exclude(self, site: str) -> None:
+        """Record that a site is silent."""
+        if self.chain is not None:
+            self.finish(is_last=False)
+            self.chain.exclude(site)
+
+    def _work(
+        self,
+        iteration: int,
+        worker: str,
+        sites: list[int],
+        problems: Mapping[int, MaskedProblem],
+    ) -> list[tuple[int, SettledTask]]:
+        """Let one worker solve its tasks, and the validators judge them."""
+        found, own = [], self.workers[worker]
+        tamper = self._misconduct.workers.get(worker)
+        for index in (i for i in sites if self.assigned[i] == worker):
+            problem = problems[index]
+            task = assign(problem, self._names[index], iteration, NEAR, worker)
+            submission = own.solve(task, problem)
+            if tamper is not None:
+                submission = tamper(submission)
+            verdicts = self.council.verdicts(task, problem, submission, own.signer.verify_key)
+            found.append((index, SettledTask(task, submission, tuple(verdicts))))
+        return found
+
+    def _count(self, problem: MaskedProblem, record: SettledTask) -> None:
+        traffic, claim = self.traffic, len(msgspec.msgpack.encode(record.submission.claim))
+        linear = 8 * len(problem.linear)
+        traffic.send(linear)
+        traffic.send(linear, self.readers)
+        traffic.order(len(msgspec.msgpack.encode(record.task)))
+        solution = len(record.submission.solution.octets)
+        traffic.send(solution)
+        traffic.send(solution, len(self.council.names))
+        traffic.send(8 * len(problem.linear))  # y, to whoever holds the recovery rows
+        traffic.order(claim)
+        for verdict in record.verdicts:
+            traffic.order(len(msgspec.msgpack.encode(verdict)))

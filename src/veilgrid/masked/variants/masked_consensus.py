@@ -1,0 +1,246 @@
+"""Scheme ``masked`` in the published form: neighbours agree, others solve [masked 3.2].
+
+The two ends of each edge average their copies; each site's whole local problem, copies and all, is
+masked, and averages and multipliers are moved by the edge devices.
+"""
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+import numpy as np
+from threadpoolctl import threadpool_limits
+
+from veilgrid.coordination.baselines import central, least_violation
+from veilgrid.coordination.loop import without
+from veilgrid.coordination.neighbour.consensus import EdgeAgreement, EdgeSettings, plan_edge
+from veilgrid.coordination.neighbour.local_problem import LocalSolution, Targets
+from veilgrid.coordination.neighbour.local_solver import LocalProblems
+from veilgrid.coordination.outcome import Coordination, Progress, ProgressSink, RunStatus
+from veilgrid.errors import invariant
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Floats
+from veilgrid.masked.in_memory import SETTINGS, MaskedSettings
+from veilgrid.masked.masking.transform import Mask, MaskedProblem, MaskOptions, draw_mask
+from veilgrid.masked.scheme import MaskedOutcome
+from veilgrid.masked.task import with_linear
+from veilgrid.masked.variants._consensus_problem import JunctionForm, junction_form
+from veilgrid.masked.variants._worker_pool import Misconduct, SettledTask, SolverPool
+from veilgrid.secret import Randomness
+
+PUBLISHED = EdgeSettings(growth=1.15, memory=30)
+"""The published form with the levers of [coordination 11.2] that bring it to its end."""
+
+HONEST = Misconduct()
+
+
+class EdgeWatched(NamedTuple):
+    """One iteration of the published form, for tests and audits; lists in order of ``buses``."""
+
+    buses: list[int]
+    targets: Targets
+    forms: list[JunctionForm]
+    problems: list[MaskedProblem]
+    records: list[SettledTask]
+    solutions: list[Floats]
+    answer: LocalSolution
+
+
+WatchEdge = Callable[[EdgeWatched], None]
+
+
+class SiteSilent(Exception):
+    """A site does not answer; the run goes on without it."""
+
+    def __init__(self, index: int) -> None:
+        super().__init__(index)
+        self.index = index
+
+
+@dataclass
+class _Progress:
+    """Iterations so far, over all starts, and whom they lost."""
+
+    misconduct: Misconduct
+    history: list[Progress] = field(default_factory=list)
+    excluded: list[int] = field(default_factory=list)
+    iteration: int = 0
+
+    def begin(self, members: list[int]) -> None:
+        """Count the next iteration; a member that is silent by now ends the start."""
+        self.iteration += 1
+        for index, since in self.misconduct.refusing.items():
+            if self.iteration >= since and index in members and index not in self.excluded:
+                raise SiteSilent(index)
+
+
+class _EdgeSites:
+    """Masked local problems in the published form.
+
+    The substation solves its own. For an excluded site, whose forecast is known, its parent does.
+    """
+
+    def __init__(
+        self,
+        day: Day,
+        agreement: EdgeAgreement,
+        options: MaskOptions,
+        pool: SolverPool,
+        randomness: Randomness,
+        course: _Progress,
+        watch: WatchEdge | None,
+    ) -> None:
+        root = agreement.edges.tree.root
+        self.pool, self._course, self._watch = pool, course, watch
+        self._plain = {
+            bus: LocalProblems([day.sites[bus]], agreement.terms_of(bus))
+            for bus in (root, *course.excluded)
+        }
+        self._buses = [bus for bus in range(len(day.sites)) if bus not in self._plain]
+        self._count = day.interval_count
+        junctions, charging = agreement.terms.junctions, agreement.edges.charging
+        self._forms = {
+            bus: junction_form(day.sites[bus], junctions.one(bus), float(charging[bus]))
+            for bus in self._buses
+        }
+        self._keys: dict[int, Mask] = {}
+        self._masked: dict[int, MaskedProblem] = {}
+        for bus, form in self._forms.items():
+            self._keys[bus] = draw_mask(form.problem, randomness, options)
+            self._masked[bus] = problem = self._keys[bus].masked()
+            pool.traffic.order(len(problem.digest))
+            pool.traffic.send(len(problem.octets))
+            pool.traffic.send(len(problem.octets), pool.readers)
+        pool.open({bus: problem.digest for bus, problem in self._masked.items()})
+
+    def solve(self, targets: Targets, wanted: Floats) -> tuple[list[Floats], LocalSolution]:
+        """Get accepted answers to the targets of all copies; (bus, ...)."""
+        invariant(not wanted.any(), "the published form has no targets for net demands")
+        self._course.begin(self._buses)
+        own = {bus: Targets(*(part[bus : bus + 1] for part in targets)) for bus in self._forms}
+        problems = {
+            bus: with_linear(self._masked[bus], self._keys[bus].linear(form.linear(own[bus])))
+            for bus, form in self._forms.items()
+        }
+        records = self.pool.settle(self._course.iteration, problems)
+        sites, count = len(self._buses) + len(self._plain), self._count
+        answer = LocalSolution(
+            np.zeros((sites, 3, count)),
+            np.zeros((sites, count)),
+            np.zeros((sites, 2, count)),
+            np.zeros((sites, 2, count)),
+        )
+        setpoints: list[Floats] = [np.zeros(0)] * sites
+        solutions = []
+        for bus, form in self._forms.items():
+            x = self._keys[bus].recover(records[bus].submission.solution.values)
+            solutions.append(x)
+            setpoints[bus], found = form.answer(x, own[bus])
+            _fill(answer, bus, found)
+        for bus, local in self._plain.items():
+            at_bus = Targets(*(part[bus : bus + 1] for part in targets))
+            (setpoints[bus],), found = local.solve(at_bus, np.zeros((1, 2, 1)))
+            _fill(answer, bus, found)
+        if self._watch is not None:
+            self._watch(
+                EdgeWatched(
+                    self._buses,
+                    targets,
+                    list(self._forms.values()),
+                    list(problems.values()),
+                    [records[bus] for bus in self._buses],
+                    solutions,
+                    answer,
+                )
+            )
+        return setpoints, answer
+
+
+def _fill(answer: LocalSolution, bus: int, own: LocalSolution) -> None:
+    for whole, part in zip(answer, own, strict=True):
+        whole[bus] = part[0]
+
+
+def plan_masked_published(
+    day: Day,
+    limits: Limits,
+    randomness: Randomness,
+    coordination: EdgeSettings = PUBLISHED,
+    settings: MaskedSettings = SETTINGS,
+    progress: ProgressSink | None = None,
+    misconduct: Misconduct = HONEST,
+    watch: WatchEdge | None = None,
+) -> MaskedOutcome:
+    """Plan a day masked, coordinated by neighbours in the published form.
+
+    Parameters
+    ----------
+    day, limits
+        What to plan and within which limits.
+    randomness
+        For keys and masks; a key is that of a day.
+    coordination
+        How neighbours agree.
+    settings
+        Of masks, workers and validators.
+    progress
+        Called once an iteration; an exception from it ends the run.
+    misconduct
+        Who departs from the protocol. A silent site is excluded and the others begin anew.
+    watch
+        Called with each iteration's data.
+    """
+    if len(day.sites) == 1:
+        return MaskedOutcome(central(day, limits))
+    course = _Progress(misconduct)
+
+    def noted(entry: Progress) -> None:
+        """Note an iteration under its number over all starts."""
+        entry = entry._replace(iteration=course.iteration)
+        course.history.append(entry)
+        pool.residuals = (entry.primal, entry.dual)
+        if progress is not None:
+            progress(entry)
+
+    with (
+        ThreadPoolExecutor(settings.worker_count) as threads,
+        threadpool_limits(1, user_api="blas"),
+    ):
+        pool = SolverPool(
+            settings.worker_count, settings.fault_max, randomness, threads, misconduct, day
+        )
+
+        def local_of(agreement: EdgeAgreement) -> _EdgeSites:
+            """Mask all local problems."""
+            return _EdgeSites(day, agreement, settings.options, pool, randomness, course, watch)
+
+        while True:
+            try:
+                found = plan_edge(day, limits, coordination, noted, local_of=local_of)
+                break
+            except SiteSilent as silent:
+                course.excluded.append(silent.index)
+                pool.exclude(str(day.sites[silent.index].name))
+                day = without(day, silent.index)
+    pool.finish()
+    outcome = replace(
+        _explained(day, limits, found),
+        record=pool.chain,
+        history=tuple(course.history),
+        message_count=found.message_count + pool.traffic.messages,
+        byte_count=found.byte_count + pool.traffic.octets,
+    )
+    return MaskedOutcome(outcome, frozenset(pool.refused), tuple(course.excluded))
+
+
+def _explained(day: Day, limits: Limits, outcome: Coordination) -> Coordination:
+    """Ask why there is no plan, where there is none."""
+    if outcome.status not in (RunStatus.ITERATION_LIMIT, RunStatus.INFEASIBLE):
+        return outcome
+    violations = outcome.violations or least_violation(day, limits)
+    if not violations:
+        return outcome
+    none = replace(outcome, status=RunStatus.INFEASIBLE, setpoints=[])
+    return replace(none, violations=violations)

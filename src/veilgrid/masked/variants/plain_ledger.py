@@ -1,0 +1,367 @@
+"""Schemes ``ledger`` and ``neighbour-ledger``: everything in plain text, recorded and verified.
+
+``ledger``: bids are recorded; a worker solves the whole problem and signs its plan; each of
+``2f + 1`` validators computes the certificate of the plan anew from the recorded bids, and a plan
+that they refuse goes to the next worker. ``neighbour-ledger``: neighbours plan as without a ledger,
+and every iterate is recorded [masked 6].
+
+Validators recompute one after the other in this process, each by itself. Where asked, bids by
+digest, plans or iterates, and votes go on a ledger [masked 4.1]; ``messages`` and ``bytes`` count
+what a deployment would send.
+"""
+
+import hashlib
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from veilgrid.coordination.baselines import central
+from veilgrid.coordination.coordinator import ExchangeState, Metric
+from veilgrid.coordination.loop import Ask, LocalSites
+from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
+from veilgrid.coordination.optimality_gap import certify
+from veilgrid.coordination.outcome import Coordination, Progress, ProgressSink, RunStatus
+from veilgrid.coordination.public.float_bytes import doubles_in, octets_of
+from veilgrid.coordination.site_step import SiteAnswer
+from veilgrid.errors import RunAborted
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.site import Site
+from veilgrid.ledger.day.in_memory import InMemoryLedger, digest_of_records
+from veilgrid.masked.masking.transform import QUANTUM
+from veilgrid.masked.task import Council, Vote
+from veilgrid.masked.variants._traffic_model import Traffic
+from veilgrid.secret import Randomness, Secret
+from veilgrid.signature import Signer, verify
+
+PLAN_DOMAIN: Final = "masked/1/plan"
+
+
+class SignedPlan(msgspec.Struct, frozen=True, tag=True):
+    """A worker's plan of the whole day.
+
+    Attributes
+    ----------
+    bids
+        Digest of all recorded bids.
+    setpoints
+        Whole multiples of 1e-9, int64, one array a site.
+    price_p, price_q
+        (bus, interval) doubles.
+    """
+
+    bids: bytes
+    setpoints: tuple[bytes, ...]
+    price_p: bytes
+    price_q: bytes
+    worker: str
+    signature: bytes = b""
+
+    @property
+    def signed(self) -> bytes:
+        """The octets under the signature."""
+        return msgspec.msgpack.encode(msgspec.structs.replace(self, signature=b""))
+
+
+def bid_octets(site: Site) -> bytes:
+    """Write a site's whole bid as it is recorded in plain text."""
+    rows = site.matrix.tocsr()
+    parts = (
+        site.quadratic,
+        site.linear,
+        site.lower,
+        site.upper,
+        rows.data,
+        rows.indices,
+        rows.indptr,
+        site.row_lower,
+        site.row_upper,
+        site.inject_p.tocsr().data,
+        site.inject_q.tocsr().data,
+        site.load_p,
+        site.load_q,
+    )
+    body = b"".join(octets_of(part) for part in parts)
+    return str(site.name).encode() + b"\x00" + body
+
+
+def bids_digest(day: Day) -> bytes:
+    """Return the digest of all recorded bids."""
+    found = hashlib.sha256(b"plain bids 1")
+    for site in day.sites:
+        found.update(hashlib.sha256(bid_octets(site)).digest())
+    return found.digest()
+
+
+def signed_plan(day: Day, outcome: Coordination, worker: str, signer: Signer) -> SignedPlan:
+    """Quantise and sign a plan."""
+    plan = SignedPlan(
+        bids=bids_digest(day),
+        setpoints=tuple(np.rint(x / QUANTUM).astype("<i8").tobytes() for x in outcome.setpoints),
+        price_p=octets_of(outcome.price_p),
+        price_q=octets_of(outcome.price_q),
+        worker=worker,
+    )
+    return msgspec.structs.replace(plan, signature=signer.sign(PLAN_DOMAIN, plan.signed))
+
+
+def opened_plan(day: Day, plan: SignedPlan, outcome: Coordination) -> Coordination:
+    """Read set-points and prices back; what was hashed is what is done."""
+    shape = (len(day.sites), day.interval_count)
+    return replace(
+        outcome,
+        setpoints=[
+            np.clip(np.frombuffer(part, dtype="<i8") * QUANTUM, site.lower, site.upper)
+            for site, part in zip(day.sites, plan.setpoints, strict=True)
+        ],
+        price_p=doubles_in(plan.price_p).reshape(shape).copy(),
+        price_q=doubles_in(plan.price_q).reshape(shape).copy(),
+    )
+
+
+def plan_refusal(
+    day: Day, limits: Limits, plan: SignedPlan, assigned: str, verify_key: bytes
+) -> str:
+    """Judge a plan from the recorded bids alone; empty = accepted.
+
+    Parameters
+    ----------
+    day, limits
+        The recorded bids and the public network.
+    plan
+        What arrived.
+    assigned, verify_key
+        Who was to solve, and its key.
+    """
+    if plan.worker != assigned:
+        return "from a worker that the task is not assigned to"
+    if not verify(verify_key, PLAN_DOMAIN, plan.signed, plan.signature):
+        return "without a valid signature of its worker"
+    if plan.bids != bids_digest(day):
+        return "about other bids"
+    lengths = [8 * len(site.linear) for site in day.sites]
+    grid = 8 * len(day.sites) * day.interval_count
+    if [len(part) for part in plan.setpoints] != lengths or not (
+        len(plan.price_p) == len(plan.price_q) == grid
+    ):
+        return "of the wrong shape"
+    blank = Coordination(
+        status=RunStatus.CONVERGED, setpoints=[], price_p=np.zeros(0), price_q=np.zeros(0)
+    )
+    found = opened_plan(day, plan, blank)
+    if not (np.isfinite(found.price_p).all() and np.isfinite(found.price_q).all()):
+        return "of the wrong shape"
+    judged = certify(day, limits, found.setpoints, found.price_p, found.price_q).certificate
+    if not judged.is_accepted:
+        return f"primal {judged.primal:.1e} or gap {judged.gap:.1e} beyond what is accepted"
+    return "" if judged.is_priced else "with prices that do not follow from it"
+
+
+def plain_chain(day: Day, council: Council, randomness: Randomness) -> InMemoryLedger:
+    """Open a day without tasks on a ledger, all bids by digest."""
+    bids = {str(site.name): hashlib.sha256(bid_octets(site)).digest() for site in day.sites}
+    return InMemoryLedger(day.name, bids, (), {}, council.names, randomness)
+
+
+Solver = Callable[[Day, Limits], Coordination]
+
+
+@dataclass(kw_only=True)
+class LedgerRun:
+    """One day in the scheme ``ledger``.
+
+    Attributes
+    ----------
+    solvers
+        What dishonest workers, by name, solve instead.
+    is_recorded
+        Whether bids, plans and votes go on a ledger; else votes are only counted.
+    refused
+        Plans that validators refused: worker, reason.
+    """
+
+    randomness: Randomness
+    worker_count: int = 2
+    council: Council = field(default_factory=Council)
+    is_recorded: bool = False
+    solvers: Mapping[str, Solver] = field(default_factory=dict)
+    refused: list[tuple[str, str]] = field(default_factory=list)
+
+    def run(self, day: Day, limits: Limits) -> Coordination:
+        """Record bids, let workers solve until validators accept a plan."""
+        traffic = Traffic(len(self.council.names))
+        for site in day.sites:
+            traffic.order(len(bid_octets(site)))
+        traffic.batch()
+        chain = plain_chain(day, self.council, self.randomness) if self.is_recorded else None
+        for number in range(self.worker_count):
+            worker = f"worker-{number}"
+            signer = Signer(Secret(self.randomness.octets(32)))
+            outcome = self.solvers.get(worker, central)(day, limits)
+            if not outcome.setpoints:
+                return replace(outcome, message_count=traffic.messages, byte_count=traffic.octets)
+            plan = signed_plan(day, outcome, worker, signer)
+            traffic.order(len(msgspec.msgpack.encode(plan)))
+            verdicts = self._verdicts(day, limits, plan, worker, signer.verify_key, traffic)
+            traffic.batch()
+            is_accepted = bool(self.council.outcome(verdicts))
+            if chain is not None:
+                digest = hashlib.sha256(plan.signed).digest()
+                primal = outcome.history[-1].primal if outcome.history else 0.0
+                chain.close_step(digest, primal, 0.0, is_last=True, is_accepted=is_accepted)
+            if is_accepted:
+                return replace(
+                    opened_plan(day, plan, outcome),
+                    message_count=traffic.messages,
+                    byte_count=traffic.octets,
+                    record=chain,
+                )
+            self.refused.append((worker, verdicts[0].reason))
+        raise RunAborted(
+            "no worker delivered an acceptable plan", ", ".join(name for name, _ in self.refused)
+        )
+
+    def _verdicts(
+        self,
+        day: Day,
+        limits: Limits,
+        plan: SignedPlan,
+        worker: str,
+        verify_key: bytes,
+        traffic: Traffic,
+    ) -> list[Vote]:
+        digest = hashlib.sha256(plan.signed).digest()
+        given = []
+        for name in self.council.names[: self.council.quorum]:
+            reason = plan_refusal(day, limits, plan, worker, verify_key)
+            verdict = Vote(
+                task=plan.bids,
+                solution=digest,
+                validator=name,
+                is_accepted=not reason,
+                reason=reason,
+            )
+            traffic.order(len(msgspec.msgpack.encode(verdict)))
+            given.append(verdict)
+        return given
+
+
+class RecordedSites(LocalSites):
+    """Sites whose answers are recorded iteration by iteration, and checked against their bids."""
+
+    def __init__(
+        self, day: Day, metric: Metric, pool: ThreadPoolExecutor, chain: InMemoryLedger
+    ) -> None:
+        super().__init__(day, metric, pool)
+        self._bids, self._chain = [day.sites[i] for i in day.flexible], chain
+        self._said: SiteAnswer | None = None
+        self._entry: Progress | None = None
+
+    def answer(self, question: Ask, offer: ExchangeState, iteration: int) -> SiteAnswer:
+        """Let all sites answer; what they said before is recorded now."""
+        found = super().answer(question, offer, iteration)
+        self.take(found)
+        return found
+
+    def take(self, said: SiteAnswer) -> None:
+        """Take note of what sites said last."""
+        self.close(is_last=False)
+        self._said = said
+
+    def note(self, entry: Progress) -> None:
+        """Take note of the iteration that this was."""
+        self._entry = entry
+
+    def close(self, *, is_last: bool) -> None:
+        """Record the iteration under way.
+
+        Raises
+        ------
+        RunAborted
+            Validators refused it: what a site said is not what its bid makes of its set-points.
+        """
+        said, entry = self._said, self._entry
+        if said is None or entry is None:
+            return
+        wrong = [
+            str(site.name)
+            for site, x, demand in zip(self._bids, said.setpoints, said.demand_p, strict=True)
+            if float(np.max(np.abs(site.demand_p(x) - demand))) > BALANCE_MAX
+        ]
+        octets = [octets_of(x) for x in said.setpoints]
+        digest = digest_of_records([*octets, said.demand_p.tobytes(), said.demand_q.tobytes()])
+        is_taken = self._chain.close_step(
+            digest, entry.primal, entry.dual, is_last=is_last, is_accepted=not wrong
+        )
+        if not is_taken:
+            raise RunAborted("validators refused an iterate", ", ".join(wrong))
+        self._said = self._entry = None
+
+
+def plan_neighbour_ledger(
+    day: Day,
+    limits: Limits,
+    start: object = None,
+    progress: ProgressSink | None = None,
+    randomness: Randomness | None = None,
+) -> Coordination:
+    """Let neighbours agree, and record every iterate in plain text.
+
+    Parameters
+    ----------
+    day, limits
+        What to plan and within which limits.
+    start
+        ``warm`` of the last day's outcome; anything else starts from the tariff.
+    progress
+        Called after each iteration.
+    randomness
+        Of the ledger's keys; ``None`` = nothing is recorded, messages are only counted.
+    """
+    if randomness is None or len(day.sites) == 1:
+        outcome = plan_neighbour(day, limits, start=start, progress=progress)
+    else:
+        outcome = _recorded(day, limits, start, progress, plain_chain(day, Council(), randomness))
+    traffic = Traffic(len(Council().names))
+    for site in day.sites:
+        traffic.order(len(bid_octets(site)))
+    per_iteration = outcome.byte_count // max(1, outcome.iteration_count * len(day.sites))
+    for _ in range(outcome.iteration_count):
+        for _ in day.sites:
+            traffic.order(per_iteration + RECORD_OCTETS)
+        traffic.batch()
+    return replace(
+        outcome,
+        message_count=outcome.message_count + traffic.messages,
+        byte_count=outcome.byte_count + traffic.octets,
+    )
+
+
+def _recorded(
+    day: Day, limits: Limits, start: object, progress: ProgressSink | None, chain: InMemoryLedger
+) -> Coordination:
+    settings = NeighbourSettings()
+    metric = Metric.of(day, limits, settings.penalty, settings.evenness)
+    with ThreadPoolExecutor() as pool:
+        sites = RecordedSites(day, metric, pool, chain)
+
+        def noted(entry: Progress) -> None:
+            """Note an iteration, then show it."""
+            sites.note(entry)
+            if progress is not None:
+                progress(entry)
+
+        outcome = plan_neighbour(day, limits, settings, start, noted, sites=sites)
+        sites.close(is_last=True)
+    return replace(outcome, record=chain)
+
+
+BALANCE_MAX: Final = 1e-6
+"""By so much, per-unit, a recorded net demand may miss what the bid makes of the set-points."""
+
+RECORD_OCTETS = 160
+"""Name, iteration, digest and signature of one recorded iterate."""

@@ -1,0 +1,684 @@
+"""Boolean circuits on bit-sliced shares, and the ways between bits and numbers [mpc 5].
+
+A number is split, after one masked opening, into summands that are each known to one set of
+parties, so that their bits are shared without a message. Adding the summands in a Boolean
+circuit gives the bits of the number.
+
+Bit planes have shape (plane, word, 3): 64 numbers a word, three bits of GF(8) a share.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cache
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from veilgrid.errors import Finding, InputError, invariant
+from veilgrid.mpc._membership import are_among
+from veilgrid.mpc.field import binary
+from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, Words, encode, encode_words
+from veilgrid.mpc.field.lagrange import key_sets
+from veilgrid.mpc.interface import Arithmetic, multiplied
+from veilgrid.mpc.prss import Stream
+from veilgrid.mpc.rounds import Steps, together
+from veilgrid.mpc.shares import Shares, concatenate
+
+MASK_BITS: Final = 119
+"""Bits of each summand of a short mask: 35 of them and the number stay below 2**126."""
+
+HIDING_BITS: Final = 40
+"""A number opened behind a short mask tells its secret with probability at most 2**-40."""
+
+WHOLE: Final = np.uint64(2**63 - 1)
+"""High word of the largest summand of a mask that is uniform in the field."""
+
+COMPARABLE_BITS: Final = MASK_BITS - HIDING_BITS - 1
+
+SUMMANDS_MIN: Final = 1 << 13
+"""Of all elements of any size together; with fewer, all their gates cost less than a check more."""
+
+_HALF: Final = pow(2, -1, PRIME)
+
+
+@dataclass(frozen=True, slots=True)
+class _Split:
+    """A number as a sum: which set knows which summand (two words an element, low bits count).
+
+    The masks are the integers that were added before the opening.
+    """
+
+    summands: dict[tuple[int, ...], Words]
+    count: int
+    opened: Words
+    masks: dict[tuple[int, ...], Words]
+
+    def part(self, first: int, count: int) -> "_Split":
+        """Return the same of some of the numbers."""
+        chosen = slice(first, first + count)
+        summands, masks = (
+            {members: words[chosen] for members, words in one.items()}
+            for one in (self.summands, self.masks)
+        )
+        return _Split(summands, count, self.opened[chosen], masks)
+
+
+def magnitude_bits(x: Shares) -> int:
+    """Return how many bits the magnitude of ``x`` takes.
+
+    Raises
+    ------
+    InputError
+        Too many to be hidden by a mask.
+    """
+    bits = max(x.bound.bit_length(), 1)
+    if bits > COMPARABLE_BITS:
+        problem = f"numbers of up to {bits} bits cannot be compared, at most {COMPARABLE_BITS}"
+        raise InputError([Finding("comparison", problem, "truncate first")])
+    return bits
+
+
+def spare_bits(engine: Arithmetic) -> int:
+    """Return how many places below a number take up how often its mask went round the field."""
+    return len(_all_sets(engine)).bit_length()
+
+
+def _split(engine: Arithmetic, x: Shares, offset: int) -> Steps[_Split]:
+    """Open ``x + offset``, which is 0 or more, behind a mask that is uniform in the field.
+
+    The summands add up to ``(x + offset) * 2**spare`` and a rest below ``2**spare``, modulo
+    ``2**127``: what they add up to in the field and as integers differs by multiples of the prime,
+    fewer than there are summands, and each takes one away from the low bits.
+    """
+    spare = spare_bits(engine)
+    lifted = (x + offset) * 2**spare + (2**spare - 1)
+    return (yield from _opened(engine, lifted, 0, WHOLE))
+
+
+def _split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> Steps[_Split]:
+    """Open ``x + offset`` behind a short mask; the summands add up to it and ``shift`` exactly.
+
+    Such a mask hides numbers within their bounds only. With one false product a party could make
+    another as large as the field, and see what it was multiplied with: so all are verified now.
+    """
+    yield from engine.settle()
+    top = np.uint64(2 ** (MASK_BITS - 64) - 1)
+    return (yield from _opened(engine, x + offset, len(_all_sets(engine)) - 1 + shift, top))
+
+
+def _opened(engine: Arithmetic, x: Shares, extra: int, top: np.uint64) -> Steps[_Split]:
+    """Open ``x`` masked; return summands of ``x + extra`` minus one for each but the first.
+
+    The high words of masks stay within ``top``.
+    """
+    source, count = engine.source, len(x)
+    masks: dict[tuple[int, ...], Words] = {}
+    for members in source.sets:
+        masks[members] = source.raw(members, 2 * count).reshape(count, 2).copy()
+        masks[members][:, 1] &= top
+    revealed = yield from engine.reveal(source.with_known(x.data, list(masks.values())))
+    everyone = _all_sets(engine)
+    more = np.repeat(encode([extra]), count, axis=0)
+    opened = PRIME_FIELD.from_words(PRIME_FIELD.add(revealed, more))
+    summands: dict[tuple[int, ...], Words] = {}
+    for members in source.sets:
+        if members == everyone[0]:
+            rest = PRIME_FIELD.subtract(opened, masks[members])
+            summands[members] = PRIME_FIELD.from_words(rest)
+        else:
+            summands[members] = ~masks[members]
+    return _Split(summands, count, revealed, masks)
+
+
+def _all_sets(engine: Arithmetic) -> list[tuple[int, ...]]:
+    return list(key_sets(engine.n, engine.degree))
+
+
+def _planes(
+    engine: Arithmetic, split: _Split, count: int, padding: int = 0, first: int = 0
+) -> list[Words]:
+    """Return shares of some bits of each summand, for all sets: (plane, word, 3) each."""
+    width = (split.count + 63) // 64
+    out = []
+    for members in _all_sets(engine):
+        planes = np.zeros((count + padding, width), np.uint64)
+        if members in split.summands:
+            planes[:count] = binary.slice_bits(split.summands[members], first, count)
+        out.append(engine.source.known_octal(members, planes))
+    return out
+
+
+def save_carry(engine: Arithmetic, terms: list[Words]) -> Steps[tuple[Words, Words]]:
+    """Replace three numbers by two of the same sum, until two are left; the list is used up."""
+    while len(terms) > 2:
+        groups = len(terms) // 3
+        a, left, right = (np.array(terms[k : 3 * groups : 3]) for k in range(3))
+        del terms[: 3 * groups]
+        left ^= a
+        right ^= a
+        majority = yield from engine.both(left[:, :-1], right[:, :-1])
+        shifted = np.zeros_like(a)
+        np.bitwise_xor(majority, a[:, :-1], out=shifted[:, 1:])
+        a ^= left
+        a ^= right
+        terms += [*a, *shifted]
+    return terms.pop(0), terms.pop()
+
+
+def _block_carries(engine: Arithmetic, u: Words, v: Words) -> Steps[tuple[Words, Words]]:
+    """Return what blocks of a sum of two numbers (plane, word, 3) generate and propagate.
+
+    Within a block of planes the carry ripples, with two gates a plane where a tree takes three.
+    """
+    size = _block_size(len(u))
+    generate = yield from engine.both(u[::size], v[::size])
+    propagate = u[::size] ^ v[::size]
+    for place in range(1, size):
+        a, b = u[place::size], v[place::size]
+        count, carry = len(a), generate[: len(a)]
+        # Nobody asks what the lowest block propagates.
+        left = np.concatenate([a ^ carry, propagate[1:count]])
+        joined = yield from engine.both(left, np.concatenate([b ^ carry, a[1:] ^ b[1:]]))
+        generate = np.concatenate([joined[:count] ^ carry, generate[count:]])
+        propagate[1:count] = joined[count:]
+    return generate, propagate
+
+
+def _block_size(planes: int) -> int:
+    """Return the most planes a block with which a carry takes no more rounds than by a tree."""
+
+    def rounds(size: int) -> int:
+        return size + ((planes - 1) // size).bit_length()
+
+    return max(size for size in (1, 2, 3) if size <= planes and rounds(size) <= rounds(1))
+
+
+def top_carry(engine: Arithmetic, generate: Words, propagate: Words) -> Steps[Words]:
+    """Return the carry out of all planes: (plane, word, 3) twice gives (word, 3)."""
+    while generate.shape[0] > 1:
+        pairs = generate.shape[0] // 2
+        g_low, g_high = generate[0 : 2 * pairs : 2], generate[1 : 2 * pairs : 2]
+        p_low, p_high = propagate[0 : 2 * pairs : 2], propagate[1 : 2 * pairs : 2]
+        # Nobody asks what the lowest segment propagates.
+        factors = np.concatenate([p_high, p_high[1:]])
+        joined = yield from engine.both(factors, np.concatenate([g_low, p_low[1:]]))
+        g_rest, p_rest = generate[2 * pairs :], propagate[2 * pairs :]
+        generate = np.concatenate([g_high ^ joined[:pairs], g_rest])
+        propagate = np.concatenate([p_low[:1], joined[pairs:], p_rest])
+    carry: Words = generate[0]
+    return carry
+
+
+def _add_all(engine: Arithmetic, terms: list[Words], wanted: Sequence[int]) -> Steps[Words]:
+    """Return some bits of the sum, by their places."""
+    u, v = yield from save_carry(engine, terms)
+    total = u ^ v
+    generate = yield from engine.both(u[:-1], v[:-1])
+    # What each place generates, then what it propagates.
+    wires, count = np.concatenate([generate, total[:-1]]), len(generate)
+    for left, right, into in _prefix_levels(count, tuple(wanted)):
+        joined = yield from engine.both(wires[left], wires[right])
+        wires[into[into >= count]] = 0
+        wires[into] ^= joined
+    total[1:] ^= wires[:count]
+    return total[list(wanted)]
+
+
+@cache
+def _prefix_levels(count: int, wanted: tuple[int, ...]) -> list[npt.NDArray[np.int64]]:
+    """Return the gates of Sklansky's adder that the carries into some places depend on.
+
+    A level is (3, gate): two wires that are multiplied, and the one that the product is for.
+    """
+    needed, levels = {place - 1 for place in wanted if place}, []
+    for level in reversed(range((count - 1).bit_length())):
+        span = 1 << level
+        gates = [
+            (count + wire % count, wire - wire % count % span - 1, wire)
+            for wire in sorted(needed)
+            if wire % count & span
+        ]
+        needed |= {wire for gate in gates for wire in gate}
+        if gates:
+            levels.append(np.array(gates, np.int64).T)
+    return levels[::-1]
+
+
+def _ones(engine: Arithmetic, like: Words) -> Words:
+    """Return shares of ones in the shape of ``like``."""
+    ones = np.zeros(like.shape, np.uint64)
+    ones[..., 0] = np.uint64(2**64 - 1)
+    return engine.source.constant(ones)
+
+
+def negative_bits(engine: Arithmetic, x: Shares, dropped: int = 0, added: int = 0) -> Steps[Words]:
+    """Return bit-sliced shares (word, 3) of whether each element is below zero [mpc 5.3].
+
+    Without the lowest ``dropped`` bits every summand is rounded down: elements count as smaller by
+    less than :func:`lost_max`, and as larger by what is ``added``.
+    """
+    bits, spare = magnitude_bits(x.claim(x.bound + lost_max(engine, dropped))), spare_bits(engine)
+    invariant(0 <= dropped < bits, "some bits are left to compare")
+    first = dropped + spare if dropped else 0
+    split = yield from _split(engine, x, 2**bits + added)
+    terms = _planes(engine, split, bits + spare + 1 - first, first=first)
+    del split
+    return (yield from _top_bits(engine, terms))
+
+
+def lost_max(engine: Arithmetic, dropped: int) -> int:
+    """Return how much a sum may lose where the lowest bits of its summands are dropped."""
+    return len(_all_sets(engine)) << dropped if dropped else 0
+
+
+def _top_bits(engine: Arithmetic, terms: list[Words]) -> Steps[Words]:
+    """Return the complement of the highest bit of a sum, bit-sliced (word, 3)."""
+    u, v = yield from save_carry(engine, terms)
+    top: Words = u[-1] ^ v[-1] ^ _ones(engine, u[-1])
+    blocks = yield from _block_carries(engine, u[:-1], v[:-1])
+    del u, v
+    return top ^ (yield from top_carry(engine, *blocks))
+
+
+@dataclass(frozen=True, slots=True)
+class SignBits:
+    """Which elements are below zero, before that opens.
+
+    Attributes
+    ----------
+    hidden : (word, 3)
+        Bit-sliced shares.
+    known : (element,)
+        Which count as below zero whatever opens; public.
+    """
+
+    hidden: Words
+    known: npt.NDArray[np.bool_]
+
+    @classmethod
+    def public(cls, known: npt.ArrayLike) -> "SignBits":
+        """Return signs of which nothing is hidden."""
+        return cls(np.zeros((0, 3), np.uint64), np.asarray(known, bool))
+
+    def without_padding(self) -> Words:
+        """Return the shares, with zeros in the places of the last word that no element has."""
+        out = self.hidden.copy()
+        out[-1:] &= np.uint64(2**64 - 1) >> np.uint64(-len(self.known) % 64)
+        return out
+
+
+def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[SignBits]:
+    """Find which elements are below zero, for :func:`open_signs` [mpc 5.3].
+
+    Without the lowest ``dropped`` bits of its summands an element comes out right unless it is
+    that close to zero, times half the number of summands.
+    """
+    if not len(x):
+        return SignBits.public([])
+    top = yield from negative_bits(engine, x, dropped, lost_max(engine, dropped) // 2)
+    return SignBits(top, np.zeros(len(x), bool))
+
+
+def open_signs(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[list[list[int]]]:
+    """Open signs as they are, in GF(8), after everything was verified: one check for them all."""
+    hidden = np.concatenate([one.hidden for one in found])
+    if len(hidden):
+        yield from engine.agree()
+        hidden = yield from engine.reveal_octal(hidden)
+    octets = np.ascontiguousarray(hidden[:, 0], "<u8").view(np.uint8)
+    bits, at, out = np.unpackbits(octets, bitorder="little"), 0, []
+    for one in found:
+        opened = bits[at : at + len(one.known)] if len(one.hidden) else 0
+        out.append((one.known.astype(np.uint8) | opened).tolist())
+        at += 64 * len(one.hidden)
+    return out
+
+
+def is_any_negative(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[bool]:
+    """Open whether any element is below zero, and nothing of which [mpc 5.2].
+
+    Where one is, each of 64 sums of random subsets of the signs is one with probability a half.
+    Secret uniform multiples of these are added up: that opens as zeros, or as uniform numbers.
+    """
+    if any(one.known.any() for one in found):
+        return True
+    hidden = np.concatenate([one.without_padding() for one in found])
+    if not len(hidden):
+        return False
+    stream = Stream((yield from engine.coin()).to_bytes(16, "little"), b"any")
+    planes = np.ascontiguousarray(hidden.T)
+    chosen = (planes & stream.words(len(hidden)) for _ in range(64))
+    sums = np.array([np.bitwise_xor.reduce(one, axis=1) for one in chosen])
+    for turn in np.array([32, 16, 8, 4, 2, 1], np.uint64):  # Each place gets the sum of all.
+        sums ^= (sums << turn) | (sums >> (np.uint64(64) - turn))
+    blinded = yield from engine.both(sums, engine.source.octal_random(64))
+    yield from engine.agree()
+    opened = yield from engine.reveal_octal(np.bitwise_xor.reduce(blinded, keepdims=True))
+    return bool(opened.any())
+
+
+def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
+    """Divide by two to the ``shift``, off by at most the number of summands of a mask [mpc 5.5].
+
+    One masked opening: every set drops the low bits of its own mask, and what these carry is lost.
+    """
+    invariant(0 < shift <= COMPARABLE_BITS, "the number of dropped bits is in range")
+    size = max(magnitude_bits(x), shift)
+    split = yield from _split_short(engine, x, 2**size, 0)
+    sets = len(_all_sets(engine))
+    quotient: Shares = _upper_places(engine, split, shift) - (2 ** (size - shift) + sets // 2)
+    return quotient.claim((x.bound >> shift) + 1 + sets)
+
+
+def _upper_places(engine: Arithmetic, split: _Split, shift: int, added: int = 0) -> Shares:
+    """Divide what was opened behind a short mask, and a constant, by two to the ``shift``.
+
+    What the low places of the masks carry, at most their number, is added to the result.
+    """
+    more = _repeated(added, split.count)
+    opened = PRIME_FIELD.from_words(PRIME_FIELD.add(split.opened, more))
+    total = engine.source.constant(_shifted(opened[:, 0], opened[:, 1], shift))
+    masks = [_shifted(one[:, 0], one[:, 1], shift) for one in split.masks.values()]
+    known = engine.source.with_known(PRIME_FIELD.zeros(split.count), masks)
+    return engine.wrap(PRIME_FIELD.subtract(total, known), 0)
+
+
+def _shifted(low: Words, high: Words, shift: int) -> Words:
+    """Return numbers of two words divided by two to the ``shift``, in two words."""
+    if shift >= 64:
+        return np.stack([high >> np.uint64(shift - 64), np.zeros_like(high)], axis=1)
+    rest = high << np.uint64(64 - shift)
+    return np.stack([(low >> np.uint64(shift)) | rest, high >> np.uint64(shift)], axis=1)
+
+
+def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -> Steps[SignBits]:
+    """Find which elements are below zero as :func:`signs` does, right for elements of any size.
+
+    What is larger than about ``2**125`` counts as below zero: it is known to, since its masked
+    opening is none that an honest element could give. Those within ``honest_max``, at most
+    ``2**78``, are told by that opening with probability at most ``honest_max / 2**118``.
+    """
+    if not len(x):
+        return SignBits.public([])
+    return (yield from signs_of_parts(engine, [(x.claim(honest_max), dropped)]))[0]
+
+
+def signs_of_parts(
+    engine: Arithmetic, parts: Sequence[tuple[Shares, int]]
+) -> Steps[list[SignBits]]:
+    """Do the same for vectors that each have their own honest bound and dropped bits.
+
+    Of many elements only the places that honest ones take up go through gates at first.
+    """
+    honest_max = max(x.bound for x, _ in parts)
+    invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
+    sets = len(_all_sets(engine))
+    bits = MASK_BITS + sets.bit_length()
+    centred = [x + lost_max(engine, dropped) // 2 for x, dropped in parts]
+    split = yield from _split_short(engine, concatenate(centred), 2**bits, 0)
+    is_worth_it = sets * split.count >= SUMMANDS_MIN
+    first, outside, opened = 0, [], []
+    for x, dropped in parts:
+        own, offset = split.part(first, len(x)), 2**bits + lost_max(engine, dropped) // 2
+        low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
+        outside.append(_is_below(own.opened, low) | ~_is_below(own.opened, high))
+        opened.append((own, dropped, (x.bound + lost_max(engine, dropped)).bit_length() + 1))
+        first += len(x)
+    found = (yield from _signs_if_small(engine, opened, bits)) if is_worth_it else None
+    if found is None:
+        whole = (_bit_is_zero(engine, own, dropped, bits) for own, dropped, _ in opened)
+        found = yield from together(*whole)
+    return list(map(SignBits, found, outside))
+
+
+def _signs_if_small(
+    engine: Arithmetic, parts: Sequence[tuple[_Split, int, int]], bits: int
+) -> Steps[Sequence[Words] | None]:
+    """Return signs from the low places alone, or ``None`` if it opens that these are not enough.
+
+    A part is what opened with two to the ``bits`` added, its dropped bits, and the places that
+    honest elements take up with their sign. Above these they leave a carry of the masks; whatever
+    leaves no more is below one more than the largest carry, in units of that place.
+    """
+    most = len(_all_sets(engine))
+    carries = concatenate(
+        _upper_places(engine, own, places, 2 ** (places - 1)) - 2 ** (bits - places)
+        for own, _, places in parts
+    )
+    are_small, *tops = yield from together(
+        are_among(engine, carries.data, most),
+        *(_bit_is_zero(engine, own, low, high + most.bit_length()) for own, low, high in parts),
+    )
+    return [top ^ _ones(engine, top) for top in tops] if are_small else None
+
+
+def _bit_is_zero(engine: Arithmetic, split: _Split, dropped: int, place: int) -> Steps[Words]:
+    """Return whether one bit of a sum is zero, from the summands without their lowest bits."""
+    return _top_bits(engine, _planes(engine, split, place + 1 - dropped, first=dropped))
+
+
+def _is_below(elements: Words, limit: int) -> npt.NDArray[np.bool_]:
+    """Return which public elements are smaller than a number."""
+    low, high = PRIME_FIELD.from_words(elements).T
+    above, below = np.uint64(limit >> 64), np.uint64(limit & (2**64 - 1))
+    return np.asarray((high < above) | ((high == above) & (low < below)))
+
+
+def zero_bits(engine: Arithmetic, x: Shares) -> Steps[Words]:
+    """Return bit-sliced shares (word, 3) of whether each element is zero [mpc 5.4]."""
+    bits = magnitude_bits(x)
+    split = yield from _split_short(engine, x, 2**bits, 2**bits - 1)
+    terms = _planes(engine, split, bits + 1)
+    u, v = yield from save_carry(engine, terms)
+    return (yield from all_ones(engine, u ^ v))
+
+
+def all_ones(engine: Arithmetic, planes: Words) -> Steps[Words]:
+    """Return the conjunction of all planes: (plane, word, 3) gives (word, 3)."""
+    while planes.shape[0] > 1:
+        pairs = planes.shape[0] // 2
+        joined = yield from engine.both(planes[:pairs], planes[pairs : 2 * pairs])
+        planes = np.concatenate([joined, planes[2 * pairs :]])
+    first: Words = planes[0]
+    return first
+
+
+@dataclass(frozen=True, slots=True)
+class TwinBits:
+    """Random bits shared in both fields, hidden in uniform elements of GF(8) [mpc 5.2].
+
+    Attributes
+    ----------
+    octal : (plane, word, 3)
+        Uniform elements; their first bit is the random bit.
+    sign : (plane count, 2)
+        1 for a random bit 0, minus 1 for 1, in the prime field; plane by plane.
+    """
+
+    octal: Words
+    sign: Words
+
+
+def twin_bits(engine: Arithmetic, planes: int, count: int) -> Steps[TwinBits]:
+    """Make random bits in both fields; the only messages are those of multiplications."""
+    source = engine.source
+    width = (count + 63) // 64
+    octal = np.zeros((planes, width, 3), np.uint64)
+    signs = []
+    for members in _all_sets(engine):
+        if members not in source.sets:
+            signs.append(PRIME_FIELD.zeros(planes * count))
+            continue
+        raw = source.raw(members, planes * width * 3).reshape(planes, width, 3)
+        octal ^= source.known_elements(members, raw)
+        signs.append(source.known(PRIME_FIELD, members, _signs(raw[..., 0], count)))
+    (sign,) = yield from multiplied(engine, signs, 1)
+    return TwinBits(octal, sign)
+
+
+def _signs(planes: Words, count: int) -> Words:
+    """Return 1 - 2 b for the first ``count`` bits of each packed plane (plane, word)."""
+    octets = np.ascontiguousarray(planes, "<u8").view(np.uint8)
+    bits = np.unpackbits(octets, axis=1, count=count, bitorder="little")
+    return encode_words(1 - 2 * bits.astype(np.int64))
+
+
+def _repeated(value: int, count: int) -> Words:
+    return np.repeat(encode([value]), count, axis=0)
+
+
+def numbers_of(engine: Arithmetic, planes: Words, count: int, twins: TwinBits) -> Steps[Shares]:
+    """Turn bit-sliced bits (plane, word, 3) into numbers 0 and 1, plane by plane [mpc 5.2]."""
+    sign = yield from _opened_signs(engine, planes, count, twins)
+    product = PRIME_FIELD.multiply(sign, twins.sign)
+    one = engine.source.constant(_repeated(1, sign.shape[0]))
+    half = PRIME_FIELD.vector([_HALF])
+    return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(one, product)), 1)
+
+
+def _opened_signs(engine: Arithmetic, planes: Words, count: int, twins: TwinBits) -> Steps[Words]:
+    """Open the bits hidden by the random ones: 1 for equal, minus 1 for different."""
+    invariant(planes.shape == twins.octal.shape, "one random bit hides one bit")
+    flat = (planes ^ twins.octal).reshape(-1, 3)
+    opened = yield from engine.reveal_octal(flat)
+    return _signs(opened[:, 0].reshape(planes.shape[:2]), count)
+
+
+def is_negative(engine: Arithmetic, x: Shares, dropped: int = 0) -> Steps[Shares]:
+    """Return 1 where an element is below zero, perhaps also below :func:`lost_max`; else 0."""
+    bits, twins = yield from together(
+        negative_bits(engine, x, dropped), twin_bits(engine, 1, len(x))
+    )
+    return (yield from numbers_of(engine, bits[np.newaxis], len(x), twins))
+
+
+def where_negative(engine: Arithmetic, x: Shares, values: Shares) -> Steps[Shares]:
+    """Return ``values`` where ``x`` is below zero, else 0, without a round for the choice.
+
+    The random bit that hides the result of the comparison is multiplied with ``values`` while
+    the comparison is still under way.
+    """
+    bits, (twins, signed) = yield from together(
+        negative_bits(engine, x), signed_values(engine, values)
+    )
+    return (yield from chosen(engine, bits, values, twins, signed))
+
+
+def chosen(
+    engine: Arithmetic, bits: Words, values: Shares, twins: TwinBits, signed: Words
+) -> Steps[Shares]:
+    """Return ``values`` where a bit is one, given their products with the hiding signs."""
+    sign = yield from _opened_signs(engine, bits[np.newaxis], len(values), twins)
+    rest = PRIME_FIELD.subtract(values.data, PRIME_FIELD.multiply(sign, signed))
+    half = PRIME_FIELD.vector([_HALF])
+    return engine.wrap(PRIME_FIELD.scale(half, rest), values.bound)
+
+
+def signed_values(engine: Arithmetic, values: Shares) -> Steps[tuple[TwinBits, Words]]:
+    """Return random bits and the products of their signs with ``values``."""
+    twins = yield from twin_bits(engine, 1, len(values))
+    signed = yield from engine.product(PRIME_FIELD, twins.sign, values.data, 1)
+    return twins, signed
+
+
+def is_zero(engine: Arithmetic, x: Shares) -> Steps[Shares]:
+    """Return 1 where an element is zero, else 0."""
+    bits, twins = yield from together(zero_bits(engine, x), twin_bits(engine, 1, len(x)))
+    return (yield from numbers_of(engine, bits[np.newaxis], len(x), twins))
+
+
+def decompose_planes(engine: Arithmetic, x: Shares, bits: int) -> Steps[Words]:
+    """Return the low ``bits`` bits of non-negative elements, bit-sliced (plane, word, 3)."""
+    size, spare = max(magnitude_bits(x), bits), spare_bits(engine)
+    split = yield from _split(engine, x, 2**size)
+    terms = _planes(engine, split, spare + bits)
+    return (yield from _add_all(engine, terms, range(spare, spare + bits)))
+
+
+def decompose(engine: Arithmetic, x: Shares, bits: int) -> Steps[list[Shares]]:
+    """Return the low ``bits`` bits of non-negative elements as numbers, lowest first."""
+    planes, twins = yield from together(
+        decompose_planes(engine, x, bits), twin_bits(engine, bits, len(x))
+    )
+    flat = yield from numbers_of(engine, planes, len(x), twins)
+    return [flat[k * len(x) : (k + 1) * len(x)] for k in range(bits)]
+
+
+def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
+    """Divide by two to the ``shift`` and round down, exactly [mpc 5.5].
+
+    Only the carries out of the low bits go through a circuit: the low bits of each summand are
+    known to the set that knows the summand.
+    """
+    invariant(0 < shift <= COMPARABLE_BITS, "the number of dropped bits is in range")
+    size, spare = max(magnitude_bits(x), shift), spare_bits(engine)
+    split = yield from _split(engine, x, 2**size)
+    everyone, places = _all_sets(engine), shift + spare
+    extra = (len(everyone) - 1).bit_length()
+    wanted = [*range(spare), *range(places, places + extra)]
+    chosen, twins = yield from together(
+        _add_all(engine, _planes(engine, split, places, extra), wanted),
+        twin_bits(engine, spare + extra, len(x)),
+    )
+    numbers = yield from numbers_of(engine, chosen, len(x), twins)
+    low = PRIME_FIELD.zeros(len(x))
+    keep = np.array([(2**places - 1) & (2**64 - 1), (2**places - 1) >> 64], np.uint64)
+    for members, summand in split.summands.items():
+        low = PRIME_FIELD.add(low, engine.source.known(PRIME_FIELD, members, summand & keep))
+    for k, place in enumerate(wanted):
+        part = numbers[k * len(x) : (k + 1) * len(x)]
+        low = PRIME_FIELD.subtract(low, (part * 2**place).data)
+    shifted = PRIME_FIELD.subtract(((x + 2**size) * 2**spare).data, low)
+    inverse = PRIME_FIELD.vector([pow(2**places, -1, PRIME)])
+    quotient = engine.wrap(PRIME_FIELD.scale(inverse, shifted), 2 ** (size - shift + 1))
+    moved: Shares = quotient - 2 ** (size - shift)
+    return moved.claim((x.bound >> shift) + 1)
+
+
+def random_bits(engine: Arithmetic, count: int) -> Steps[Shares]:
+    """Return random bits that nobody knows, as numbers."""
+    twins = yield from twin_bits(engine, 1, count)
+    one = engine.source.constant(_repeated(1, count))
+    half = PRIME_FIELD.vector([_HALF])
+    return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(one, twins.sign)), 1)
+
+
+def below_public(
+    engine: Arithmetic, thresholds: Sequence[int], bits: int, count: int
+) -> Steps[Shares]:
+    """Draw uniform numbers of ``bits`` bits that nobody knows; compare them with public limits.
+
+    Returns
+    -------
+    (draw, limit) flattened
+        1 where the secret draw is below the limit, else 0.
+    """
+    width = (len(thresholds) + 63) // 64
+    limits = np.zeros((bits, width), np.uint64)
+    for place, limit in enumerate(thresholds):
+        for bit in range(bits):
+            if limit >> bit & 1:
+                limits[bit, place // 64] |= np.uint64(1 << (place % 64))
+    drawn = _spread_bits(engine, bits * count, width).reshape(bits, count * width, 3)
+    public = np.zeros_like(drawn)
+    public[..., 0] = np.tile(limits, count)
+    inverted = drawn ^ _ones(engine, drawn)
+    propagate = inverted ^ engine.source.constant(public)
+    generate = inverted & public[..., :1]
+    below, twins = yield from together(
+        top_carry(engine, generate, propagate), twin_bits(engine, count, len(thresholds))
+    )
+    return (yield from numbers_of(engine, below.reshape(count, width, 3), len(thresholds), twins))
+
+
+def _spread_bits(engine: Arithmetic, count: int, width: int) -> Words:
+    """Return shares of random bits, each repeated over ``width`` words: (bit, word, 3)."""
+    source = engine.source
+    total = np.zeros((count, width, 3), np.uint64)
+    for members in source.sets:
+        raw = source.raw(members, (count + 63) // 64)
+        chosen = (raw[np.arange(count) // 64] >> (np.arange(count) % 64).astype(np.uint64)) & 1
+        words = np.repeat((np.uint64(0) - chosen.astype(np.uint64))[:, np.newaxis], width, axis=1)
+        total ^= source.known_octal(members, words)
+    return total

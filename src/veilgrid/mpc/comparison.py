@@ -1,0 +1,195 @@
+"""Comparisons, choices, sorting and quantiles on top of the engine [mpc 5.6].
+
+Every function runs with :class:`~veilgrid.mpc.engine.Engine` on shares and with
+:class:`~veilgrid.mpc.cleartext.Plain` on numbers; ``mpc`` stands for either.
+"""
+
+from collections.abc import Sequence
+from functools import cache
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from veilgrid.errors import invariant
+from veilgrid.mpc.boolean import COMPARABLE_BITS
+from veilgrid.mpc.cleartext import Plain
+from veilgrid.mpc.comparison_masks import Masks
+from veilgrid.mpc.engine import Engine
+from veilgrid.mpc.field.lagrange import key_sets
+from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.shares import Shares, concatenate, place_at
+from veilgrid.mpc.shuffle import shuffle
+
+Mpc = Engine | Plain
+Indices = npt.NDArray[np.int64]
+
+SHUFFLED_MIN: Final = 64
+_COMPARED: Final = 36_000
+"""Comparisons times key sets that cost about as much as the rounds of one more step."""
+
+
+def less(mpc: Mpc, a: Shares, b: Shares) -> Steps[Shares]:
+    """Return 1 where ``a`` is below ``b``, else 0."""
+    return (yield from mpc.is_negative(a - b))
+
+
+def equal(mpc: Mpc, a: Shares, b: Shares) -> Steps[Shares]:
+    """Return 1 where ``a`` equals ``b``, else 0."""
+    return (yield from mpc.is_zero(a - b))
+
+
+def select(mpc: Mpc, chosen: Shares, if_one: Shares, if_zero: Shares) -> Steps[Shares]:
+    """Return ``if_one`` where ``chosen`` is 1 and ``if_zero`` where it is 0."""
+    difference = yield from mpc.multiply(chosen, if_one - if_zero)
+    return (if_zero + difference).claim(max(if_one.bound, if_zero.bound))
+
+
+def clip(mpc: Mpc, x: Shares, lower: Shares, upper: Shares) -> Steps[Shares]:
+    """Return ``x`` kept between ``lower`` and ``upper``, which may not cross."""
+    count = len(x)
+    low, high = lower + [0] * count, upper + [0] * count
+    moves = yield from mpc.where_negative(
+        concatenate([x - low, high - x]), concatenate([low - x, high - x])
+    )
+    bound = max(x.bound, lower.bound, upper.bound)
+    return (x + moves[:count] + moves[count:]).claim(bound)
+
+
+def minimum_maximum(
+    mpc: Mpc, x: Shares, masks: Sequence[Masks] | Sequence[None] = ()
+) -> Steps[tuple[Shares, Shares]]:
+    """Return the smallest and the largest element; ``masks`` as for two groups."""
+    found = yield from maxima(mpc, concatenate([-x, x]), 2, masks)
+    return -found[:1], found[1:]
+
+
+def maxima(
+    mpc: Mpc, x: Shares, groups: int = 1, masks: Sequence[Masks] | Sequence[None] = ()
+) -> Steps[Shares]:
+    """Return the largest element of each of some groups of one length, in a tournament.
+
+    ``masks`` are those that ``mpc.prepare`` made for :func:`tournament`, if any.
+    """
+    for mask in masks or [None] * len(tournament(len(x) // groups)):
+        places = np.arange(len(x)).reshape(groups, -1)
+        size = places.shape[1] // 2 * 2
+        first, second = x[places[:, 0:size:2].ravel()], x[places[:, 1:size:2].ravel()]
+        moved = yield from mpc.where_negative(first - second, second - first, mask)
+        kept = place_at(x, places[:, 0:size:2].ravel(), (first + moved).claim(x.bound))
+        x = kept[places[:, 0::2].ravel()]
+    return x
+
+
+def tournament(count: int, groups: int = 1) -> list[int]:
+    """Return how many pairs each stage of a tournament compares."""
+    sizes = []
+    while count > 1:
+        sizes.append(groups * (count // 2))
+        count -= count // 2
+    return sizes
+
+
+@cache
+def merge_network(count: int) -> tuple[tuple[Indices, Indices], ...]:
+    """Return the stages of Batcher's odd-even merge sort: who is compared with whom."""
+    stages: list[tuple[Indices, Indices]] = []
+    size = 1
+    while size < count:
+        step = size
+        while step > 0:
+            low = np.arange(step % size, count - step, dtype=np.int64)
+            is_lower = (low - step % size) // step % 2 == 0
+            first = low[is_lower & (low // (2 * size) == (low + step) // (2 * size))]
+            if first.size:
+                stages.append((first, first + step))
+            step //= 2
+        size *= 2
+    return tuple(stages)
+
+
+def sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
+    """Return the elements in rising order; who was where stays secret."""
+    has_room = (2 * (x.bound + 1) * len(x)).bit_length() <= COMPARABLE_BITS
+    if isinstance(mpc, Engine) and has_room and len(x) >= SHUFFLED_MIN:
+        return (yield from sample_sort(mpc, x))
+    return (yield from merge_sort(mpc, x))
+
+
+def sample_sort(mpc: Engine, x: Shares) -> Steps[Shares]:
+    """Shuffle, then cut at pivots by comparisons that open.
+
+    With their first places the keys all differ, so what opens is a uniform order whatever ``x`` is.
+    """
+    count = len(x)
+    x, keys = yield from shuffle(mpc, [x, x * count + range(count)])
+    budget = max(_COMPARED // len(key_sets(mpc.n, mpc.degree)), 2 * count)
+    buckets = np.zeros(count, np.int64)
+    while buckets.max() < count - 1:
+        pivots, others = _with_pivots(buckets, budget)
+        is_below = np.array((yield from mpc.open_negative(keys[pivots] - keys[others])), bool)
+        is_pivot = np.isin(np.arange(count), pivots)
+        above_one = np.concatenate([others[is_below], pivots[~is_below & is_pivot[others]]])
+        within = 2 * np.bincount(above_one, minlength=count) + is_pivot
+        buckets = np.unique(2 * count * buckets + within, return_inverse=True)[1]
+    return x[np.argsort(buckets)]
+
+
+def _with_pivots(buckets: Indices, budget: int) -> tuple[Indices, Indices]:
+    """Pair the first elements of each bucket with all later ones, about so many pairs in all."""
+    order, sizes = np.argsort(buckets, kind="stable"), np.bincount(buckets)
+    places = np.arange(len(order))
+    later = np.repeat(sizes.cumsum(), sizes) - places - 1
+    if 2 * later.sum() > 3 * budget:
+        earlier = np.repeat(sizes, sizes) - later - 1
+        later[earlier >= budget // np.count_nonzero(later)] = 0
+    first = np.repeat(places, later)
+    apart = np.arange(len(first)) - np.repeat(later.cumsum() - later, later) + 1
+    return order[first], order[first + apart]
+
+
+def merge_sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
+    """Sort by a network, in which nothing opens."""
+    stages = merge_network(len(x))
+    masks = yield from mpc.prepare([len(first) for first, _ in stages], x - x)
+    for (first, second), mask in zip(stages, masks, strict=True):
+        a, b = x[first], x[second]
+        moved = yield from mpc.where_negative(b - a, b - a, mask)
+        x = place_at(x, first, (a + moved).claim(x.bound))
+        x = place_at(x, second, (b - moved).claim(x.bound))
+    return x
+
+
+def by_rank(
+    mpc: Mpc, x: Shares, ranks: list[int], bits: int, weights: list[int] | None = None
+) -> Steps[Shares]:
+    """Return the elements of the given ranks (from 1) without sorting.
+
+    With ``weights``, public and at least 0, an element stands for as many as its weight.
+
+    The elements, non-negative and below two to the ``bits``, are decomposed once; then the bits
+    of each answer are found from the top down. Nothing is opened on the way.
+    """
+    count = len(x)
+    whole = count if weights is None else sum(weights)
+    invariant(all(1 <= rank <= whole for rank in ranks), "a rank exists")
+    planes = yield from mpc.decompose(x, bits)
+    active = mpc.constant([1] * (count * len(ranks)))
+    wanted = mpc.constant(ranks)
+    answer = mpc.constant([0] * len(ranks))
+    for place in range(bits - 1, -1, -1):
+        bit = planes[place].tile(len(ranks))
+        ones = yield from mpc.multiply(active, bit)
+        zeros = (active - ones).claim(1)
+        counted = zeros if weights is None else zeros * (weights * len(ranks))
+        below = counted.sum(count).claim(whole)
+        # The answer's bit is one if fewer elements than the rank have a zero here.
+        chosen = yield from mpc.is_negative(below - wanted)
+        spread = chosen.repeat(count)
+        both = yield from mpc.multiply(
+            concatenate([spread, chosen]), concatenate([ones - zeros, below])
+        )
+        active = (zeros + both[: len(spread)]).claim(1)
+        wanted = (wanted - both[len(spread) :]).claim(whole)
+        answer = answer + chosen * 2**place
+    return answer.claim(2**bits - 1)

@@ -1,0 +1,283 @@
+"""Kernels of the field with 2**63 elements, and of bit-sliced vectors over GF(8) inside it.
+
+The large field is GF(2)[x] / (x**63 + x + 1); an element is one word. GF(8) is its subfield: the
+element ``b0 + b1 w + b2 w**2`` with ``w**3 = w + 1`` is kept as three bit planes, 64 elements in
+three words, in arrays of shape (word, 3).
+"""
+
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from veilgrid.mpc.field.jit import carryless, compiled, crossed
+
+Words = npt.NDArray[np.uint64]
+
+_MASK = np.uint64(0x7FFFFFFFFFFFFFFF)
+_ONE = np.uint64(1)
+_TOP = np.uint64(63)
+
+_TILE = 512
+"""Elements that are worked on at a time, where what they become need not be written out."""
+
+
+@compiled
+def reduced(low: Any, high: Any) -> Any:
+    """Fold a product of two elements, or a sum of such, with x**63 = x + 1."""
+    upper = (high << _ONE) | (low >> _TOP)
+    folded = (low & _MASK) ^ upper ^ (upper << _ONE)
+    wrap = folded >> _TOP
+    return (folded & _MASK) ^ wrap ^ (wrap << _ONE)
+
+
+@compiled
+def product(a: Any, b: Any) -> Any:
+    """Multiply two elements below 2**63."""
+    low, high = carryless(a, b)
+    return reduced(low, high)
+
+
+@compiled
+def power(a: Any, exponent: int) -> Any:
+    """Raise one element to a power."""
+    result, square = np.uint64(1), np.uint64(a)
+    while exponent > 0:
+        if exponent & 1:
+            result = product(result, square)
+        square = product(square, square)
+        exponent >>= 1
+    return result
+
+
+@compiled
+def multiply(a: Words, b: Words) -> Words:
+    """Multiply element by element."""
+    out = np.empty_like(a)
+    for i in range(a.shape[0]):
+        out[i] = product(a[i], b[i])
+    return out
+
+
+@compiled
+def scale(factor: Words, a: Words) -> Words:
+    """Multiply all of ``a`` by the one element ``factor`` of shape (1,)."""
+    out = np.empty_like(a)
+    for i in range(a.shape[0]):
+        out[i] = product(a[i], factor[0])
+    return out
+
+
+@compiled
+def combine(factors: Words, blocks: Words) -> Words:
+    """Return the sum over blocks of factor times block: (block,), (block, element).
+
+    Blocks may be any words.
+    """
+    out = np.empty(blocks.shape[1], np.uint64)
+    for i in range(blocks.shape[1]):
+        low, high = np.uint64(0), np.uint64(0)
+        for k in range(blocks.shape[0]):
+            wide = carryless(factors[k], blocks[k, i] & _MASK)
+            low ^= wide[0]
+            high ^= wide[1]
+        out[i] = reduced(low, high)
+    return out
+
+
+@compiled
+def accumulate(out: Words, factor: Words, a: Words) -> None:
+    """Add ``factor`` times ``a`` to ``out`` in place; ``factor`` has shape (1,)."""
+    for i in range(a.shape[0]):
+        out[i] ^= product(a[i] & _MASK, factor[0])
+
+
+@compiled
+def rows(a: Words, b: Words) -> Words:
+    """Return the inner product of each row: (row, column) twice gives (row,)."""
+    out = np.empty(a.shape[0], np.uint64)
+    for r in range(a.shape[0]):
+        low, high = np.uint64(0), np.uint64(0)
+        for i in range(a.shape[1]):
+            wide = carryless(a[r, i], b[r, i])
+            low ^= wide[0]
+            high ^= wide[1]
+        out[r] = reduced(low, high)
+    return out
+
+
+@compiled
+def _form(factors: Words, pairs: Words) -> Any:
+    """Return the sum over all pairs of blocks, each once, of both factors times its element."""
+    total = np.uint64(0)
+    for k in range(factors.shape[0]):
+        low, high = np.uint64(0), np.uint64(0)
+        for m in range(k, factors.shape[0]):
+            wide = carryless(factors[m], pairs[k, m])
+            low ^= wide[0]
+            high ^= wide[1]
+        total ^= product(reduced(low, high), factors[k])
+    return total
+
+
+@compiled
+def curve(a: Words, b: Words, beyond: Words) -> Words:
+    """Return the inner product of two vectors of blocks at one point after the other.
+
+    First block by block, without the last; then the blocks that each row of ``beyond`` combines:
+    (block, element) twice, both contiguous, and (row, block) give (block - 1 + row,). All follow
+    from the inner products of sums of two blocks, so that nothing is combined element by element.
+    """
+    width, size, row_count = a.shape[0], a.shape[1], beyond.shape[0]
+    pairs, own = np.zeros((width, width), np.uint64), rows(a, b)
+    for tile in range(0, size, _TILE):
+        count = min(_TILE, size - tile)
+        last = tile + count - 1
+        for k in range(width):
+            for m in range(k + 1, width):
+                low, high = crossed(a, b, k * size + tile, m * size + tile, count // 2)
+                pairs[k, m] ^= reduced(low, high)
+                if count % 2:
+                    pairs[k, m] ^= product(a[k, last] ^ a[m, last], b[k, last] ^ b[m, last])
+    out = np.empty(width - 1 + row_count, np.uint64)
+    for k in range(width):
+        pairs[k, k] = own[k]
+        for m in range(k + 1, width):
+            pairs[k, m] ^= own[k] ^ own[m]
+    for k in range(width - 1):  # To assign a slice, numba compiles an error message for seconds.
+        out[k] = own[k]
+    for row in range(row_count):
+        out[width - 1 + row] = _form(beyond[row], pairs)
+    return out
+
+
+@compiled
+def _octal_times(a: Any, b: Any) -> Any:
+    """Multiply 64 elements of GF(8), three planes each."""
+    c3, c4 = (a[1] & b[2]) ^ (a[2] & b[1]), a[2] & b[2]
+    return (
+        (a[0] & b[0]) ^ c3,
+        (a[0] & b[1]) ^ (a[1] & b[0]) ^ c3 ^ c4,
+        (a[0] & b[2]) ^ (a[1] & b[1]) ^ (a[2] & b[0]) ^ c4,
+    )
+
+
+@compiled
+def _octal_repeated(value: Any) -> Any:
+    """Return the planes of 64 times one element 0..7."""
+    zero = np.uint64(0)
+    return zero - (value & _ONE), zero - ((value >> _ONE) & _ONE), zero - (value >> np.uint64(2))
+
+
+@compiled
+def octal_accumulate(out: Words, factor: Any, a: Words, b: Words, mask: Words) -> None:
+    """Add a factor 0..7 times ``a b + mask`` to ``out`` in place; all are bit-sliced (word, 3)."""
+    weight = _octal_repeated(factor)
+    for i in range(a.shape[0]):
+        c = _octal_times((a[i, 0], a[i, 1], a[i, 2]), (b[i, 0], b[i, 1], b[i, 2]))
+        c = _octal_times((c[0] ^ mask[i, 0], c[1] ^ mask[i, 1], c[2] ^ mask[i, 2]), weight)
+        for plane in range(3):
+            out[i, plane] ^= c[plane]
+
+
+@compiled
+def octal_combine(factors: Words, blocks: Words) -> Words:
+    """Return the sum over bit-sliced blocks (block, 3 word) times factors 0..7: (word, 3)."""
+    out = np.zeros(blocks.shape[1], np.uint64)
+    for k in range(blocks.shape[0]):
+        weight, block = _octal_repeated(factors[k]), blocks[k]
+        for i in range(len(out) // 3):
+            c = _octal_times((block[3 * i], block[3 * i + 1], block[3 * i + 2]), weight)
+            out[3 * i] ^= c[0]
+            out[3 * i + 1] ^= c[1]
+            out[3 * i + 2] ^= c[2]
+    return out.reshape(-1, 3)
+
+
+@compiled
+def lift(a: Words, basis: Words) -> Words:
+    """Embed bit-sliced GF(8) elements into the large field: (word, 3) gives (64 word,).
+
+    ``basis`` holds the images of 1, w and w squared.
+    """
+    out = np.empty(a.shape[0] * 64, np.uint64)
+    table = np.empty(8, np.uint64)
+    for value in range(8):
+        table[value] = (
+            (basis[0] * np.uint64(value & 1))
+            ^ (basis[1] * np.uint64((value >> 1) & 1))
+            ^ (basis[2] * np.uint64((value >> 2) & 1))
+        )
+    for i in range(a.shape[0]):
+        a0, a1, a2 = a[i, 0], a[i, 1], a[i, 2]
+        for bit in range(64):
+            k = np.uint64(bit)
+            index = (
+                ((a0 >> k) & _ONE)
+                | (((a1 >> k) & _ONE) << _ONE)
+                | (((a2 >> k) & _ONE) << np.uint64(2))
+            )
+            out[64 * i + bit] = table[index]
+    return out
+
+
+@compiled
+def transpose(square: Words) -> None:
+    """Mirror 64 words of 64 bits in place, by swapping ever smaller blocks."""
+    mask = np.uint64(0xFFFFFFFF)
+    for level in range(6):
+        size = np.uint64(32 >> level)
+        for pair in range(32):
+            k = np.uint64(pair) + (np.uint64(pair) & ~(size - _ONE))
+            differs = ((square[k] >> size) ^ square[k + size]) & mask
+            square[k] ^= differs << size
+            square[k + size] ^= differs
+        mask ^= mask << (size >> _ONE)
+
+
+@compiled
+def slice_bits(values: Words, first: int, count: int) -> Words:
+    """Return bit planes first .. first+count-1 of elements of two words: (plane, word).
+
+    The planes are padded with zeros to whole words.
+    """
+    width = (values.shape[0] + 63) // 64
+    out = np.zeros((count, width), np.uint64)
+    square = np.empty(64, np.uint64)
+    for word in range(width):
+        for half in range(first // 64, (first + count + 63) // 64):
+            for k in range(64):
+                i = 64 * word + k
+                square[k] = values[i, half] if i < values.shape[0] else np.uint64(0)
+            transpose(square)
+            for position in range(max(first, 64 * half), min(first + count, 64 * half + 64)):
+                out[position - first, word] = square[position - 64 * half]
+    return out
+
+
+@compiled
+def distances(count: int) -> Words:
+    """Return for each of the points 0 to ``count - 1`` the inverse product of its distances."""
+    out = np.empty(count, np.uint64)
+    for j in range(count):
+        bottom = np.uint64(1)
+        for k in range(count):
+            if k != j:
+                bottom = product(bottom, np.uint64(j) ^ np.uint64(k))
+        out[j] = power(bottom, 2**63 - 2)
+    return out
+
+
+@compiled
+def weighed(inverted: Words, at: Any) -> Words:
+    """Return Lagrange's factors at a point, from what :func:`distances` returns."""
+    count = inverted.shape[0]
+    out = np.empty(count, np.uint64)
+    below, above = np.uint64(1), np.uint64(1)
+    for j in range(count):
+        out[j] = product(below, inverted[j])
+        below = product(below, at ^ np.uint64(j))
+    for j in range(count - 1, -1, -1):
+        out[j] = product(out[j], above)
+        above = product(above, at ^ np.uint64(j))
+    return out

@@ -1,0 +1,298 @@
+"""Kernels of the prime field with 2**127 - 1 elements.
+
+An element is two 64-bit words, low word first, in an array of shape (element, 2). Results are
+canonical up to one exception: the prime itself may stand for zero; :func:`normalise` removes it.
+"""
+
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from veilgrid.mpc.field.jit import compiled
+from veilgrid.mpc.field.wide import NO_PRODUCTS, add_product, plus, reduced, times
+
+Words = npt.NDArray[np.uint64]
+
+_MASK = np.uint64(0x7FFFFFFFFFFFFFFF)
+_FULL = np.uint64(0xFFFFFFFFFFFFFFFF)
+_TOP = np.uint64(63)
+
+_SMALL = np.uint64(2**30)
+"""Fewer factors of smaller magnitude than this add up within a word."""
+
+_TILE = 512
+"""Elements that are worked on at a time."""
+
+
+@compiled
+def add(a: Words, b: Words) -> Words:
+    """Add element by element."""
+    out = np.empty_like(a)
+    for i in range(a.shape[0]):
+        out[i, 0], out[i, 1] = plus(a[i, 0], a[i, 1], b[i, 0], b[i, 1])
+    return out
+
+
+@compiled
+def subtract(a: Words, b: Words) -> Words:
+    """Subtract element by element; minus x is the bitwise complement of x."""
+    out = np.empty_like(a)
+    for i in range(a.shape[0]):
+        out[i, 0], out[i, 1] = plus(a[i, 0], a[i, 1], b[i, 0] ^ _FULL, b[i, 1] ^ _MASK)
+    return out
+
+
+@compiled
+def multiply(a: Words, b: Words) -> Words:
+    """Multiply element by element."""
+    out = np.empty_like(a)
+    for i in range(a.shape[0]):
+        out[i, 0], out[i, 1] = times(a[i, 0], a[i, 1], b[i, 0], b[i, 1])
+    return out
+
+
+@compiled
+def scale(factor: Words, a: Words) -> Words:
+    """Multiply all of ``a`` by the one element ``factor`` of shape (1, 2)."""
+    out = np.empty_like(a)
+    c0, c1 = factor[0, 0], factor[0, 1]
+    for i in range(a.shape[0]):
+        out[i, 0], out[i, 1] = times(a[i, 0], a[i, 1], c0, c1)
+    return out
+
+
+@compiled
+def _combine_small(sizes: Words, flips: Words, blocks: Words) -> Words:
+    """Do as :func:`combine` with factors of one word; ``flips`` are all ones for negative ones.
+
+    The complement of two words is one more than their negative, which is taken off beforehand.
+    """
+    zero, out = np.uint64(0), np.empty((blocks.shape[1], 2), np.uint64)
+    more = zero
+    for k in range(blocks.shape[0]):
+        more += sizes[k] & flips[k]
+    for i in range(blocks.shape[1]):
+        total = (~more, _MASK, zero, zero, zero)
+        for k in range(blocks.shape[0]):
+            low, high = blocks[k, i, 0] ^ flips[k], blocks[k, i, 1] ^ flips[k]
+            total = add_product(total, sizes[k], zero, low, high)
+            total = (total[0], total[1], total[2], zero, zero)
+        out[i, 0], out[i, 1] = reduced(total)
+    return out
+
+
+@compiled
+def combine(factors: Words, blocks: Words) -> Words:
+    """Return the sum over blocks of factor times block: (block, 2), (block, element, 2).
+
+    Blocks may be any words.
+    """
+    count, is_small = blocks.shape[1], blocks.shape[0] < _SMALL
+    sizes, flips = np.empty(blocks.shape[0], np.uint64), np.empty(blocks.shape[0], np.uint64)
+    for k in range(blocks.shape[0]):
+        flips[k] = _FULL if factors[k, 1] == _MASK else np.uint64(0)
+        sizes[k] = factors[k, 0] ^ flips[k]
+        is_small &= factors[k, 1] == flips[k] & _MASK and sizes[k] < _SMALL
+    if is_small:
+        return _combine_small(sizes, flips, blocks)
+    out = np.empty((count, 2), np.uint64)
+    for i in range(count):
+        total = NO_PRODUCTS
+        for k in range(blocks.shape[0]):
+            total = add_product(
+                total, factors[k, 0], factors[k, 1], blocks[k, i, 0], blocks[k, i, 1]
+            )
+        out[i, 0], out[i, 1] = reduced(total)
+    return out
+
+
+@compiled
+def accumulate(out: Words, factor: Words, a: Words) -> None:
+    """Add ``factor`` times ``a`` to ``out`` in place; ``factor`` has shape (1, 2)."""
+    c0, c1 = factor[0, 0], factor[0, 1]
+    for i in range(a.shape[0]):
+        p0, p1 = times(a[i, 0], a[i, 1] & _MASK, c0, c1)
+        out[i, 0], out[i, 1] = plus(out[i, 0], out[i, 1], p0, p1)
+
+
+@compiled
+def rows(a: Words, b: Words) -> Words:
+    """Return the inner product of each row: (row, column, 2) twice gives (row, 2)."""
+    out = np.empty((a.shape[0], 2), np.uint64)
+    for r in range(a.shape[0]):
+        total = NO_PRODUCTS
+        for i in range(a.shape[1]):
+            total = add_product(total, a[r, i, 0], a[r, i, 1], b[r, i, 0], b[r, i, 1])
+        out[r, 0], out[r, 1] = reduced(total)
+    return out
+
+
+@compiled
+def _difference(a0: Any, a1: Any, b0: Any, b1: Any) -> Any:
+    """Subtract elements below 2**127."""
+    return plus(a0, a1, b0 ^ _FULL, b1 ^ _MASK)
+
+
+@compiled
+def _form(factors: Words, pairs: Words) -> Any:
+    """Return the sum over all pairs of blocks, each once, of both factors times its element."""
+    total = NO_PRODUCTS
+    for k in range(factors.shape[0]):
+        row = NO_PRODUCTS
+        for m in range(k, factors.shape[0]):
+            row = add_product(row, factors[m, 0], factors[m, 1], pairs[k, m, 0], pairs[k, m, 1])
+        low, high = reduced(row)
+        total = add_product(total, factors[k, 0], factors[k, 1], low, high)
+    return reduced(total)
+
+
+@compiled
+def curve(a: Words, b: Words, beyond: Words) -> Words:
+    """Return the inner product of two vectors of blocks at one point after the other.
+
+    First block by block, without the last; then the blocks that each row of ``beyond`` combines:
+    (block, element, 2) twice, (row, block, 2) gives (block - 1 + row, 2). All follow from the inner
+    products of sums of two blocks, so that nothing is combined element by element.
+    """
+    width, size, row_count = a.shape[0], a.shape[1], beyond.shape[0]
+    pairs = np.zeros((width, width, 2), np.uint64)
+    for tile in range(0, size, _TILE):
+        start, stop = np.uint64(tile), np.uint64(min(tile + _TILE, size))
+        for k in range(width):
+            for m in range(k, width):
+                total = NO_PRODUCTS
+                if m == k:
+                    for i in range(start, stop):
+                        total = add_product(total, a[k, i, 0], a[k, i, 1], b[k, i, 0], b[k, i, 1])
+                else:
+                    for i in range(start, stop):
+                        l0, r0 = a[k, i, 0] + a[m, i, 0], b[k, i, 0] + b[m, i, 0]
+                        l1 = a[k, i, 1] + a[m, i, 1] + np.uint64(l0 < a[k, i, 0])
+                        r1 = b[k, i, 1] + b[m, i, 1] + np.uint64(r0 < b[k, i, 0])
+                        total = add_product(total, l0, l1, r0, r1)
+                low, high = reduced(total)
+                pairs[k, m, 0], pairs[k, m, 1] = plus(pairs[k, m, 0], pairs[k, m, 1], low, high)
+    for k in range(width):
+        for m in range(k + 1, width):
+            s0, s1 = pairs[k, m, 0], pairs[k, m, 1]
+            s0, s1 = _difference(s0, s1, pairs[k, k, 0], pairs[k, k, 1])
+            pairs[k, m, 0], pairs[k, m, 1] = _difference(s0, s1, pairs[m, m, 0], pairs[m, m, 1])
+    out = np.empty((width - 1 + row_count, 2), np.uint64)
+    for k in range(width - 1):
+        out[k, 0], out[k, 1] = pairs[k, k, 0], pairs[k, k, 1]
+    for row in range(row_count):
+        out[width - 1 + row, 0], out[width - 1 + row, 1] = _form(beyond[row], pairs)
+    return out
+
+
+@compiled
+def from_signed(values: npt.NDArray[np.int64]) -> Words:
+    """Return signed integers as elements; minus x is the bitwise complement of x."""
+    out = np.empty((values.shape[0], 2), np.uint64)
+    for i in range(values.shape[0]):
+        value = values[i]
+        if value < 0:
+            out[i, 0], out[i, 1] = np.uint64(-value) ^ _FULL, _MASK
+        else:
+            out[i, 0], out[i, 1] = np.uint64(value), np.uint64(0)
+    return out
+
+
+@compiled
+def row_sums(a: Words) -> Words:
+    """Return the sum of each row: (row, column, 2) gives (row, 2)."""
+    out = np.empty((a.shape[0], 2), np.uint64)
+    for r in range(a.shape[0]):
+        s0, s1 = np.uint64(0), np.uint64(0)
+        for i in range(a.shape[1]):
+            s0, s1 = plus(s0, s1, a[r, i, 0], a[r, i, 1])
+        out[r, 0], out[r, 1] = s0, s1
+    return out
+
+
+@compiled
+def subset_sums(a: Words, chosen: npt.NDArray[np.uint8]) -> Words:
+    """Return for each row of bits (row, element) the sum of the elements that it chooses."""
+    out = np.empty((chosen.shape[0], 2), np.uint64)
+    for r in range(chosen.shape[0]):
+        s0, s1 = np.uint64(0), np.uint64(0)
+        for i in range(a.shape[0]):
+            mask = np.uint64(0) - np.uint64(chosen[r, i])
+            s0, s1 = plus(s0, s1, a[i, 0] & mask, a[i, 1] & mask)
+        out[r, 0], out[r, 1] = s0, s1
+    return out
+
+
+@compiled
+def running_sums(a: Words) -> Words:
+    """Return the sum of all elements up to and with each: (element, 2)."""
+    out = np.empty_like(a)
+    s0, s1 = np.uint64(0), np.uint64(0)
+    for i in range(a.shape[0]):
+        s0, s1 = plus(s0, s1, a[i, 0], a[i, 1])
+        out[i, 0], out[i, 1] = s0, s1
+    return out
+
+
+@compiled
+def sums_by_index(a: Words, index: npt.NDArray[np.int64], count: int) -> Words:
+    """Add elements up by index: ``out[index[i]] += a[i]``, (count, 2)."""
+    out = np.zeros((count, 2), np.uint64)
+    for i in range(a.shape[0]):
+        k = index[i]
+        out[k, 0], out[k, 1] = plus(out[k, 0], out[k, 1], a[i, 0], a[i, 1])
+    return out
+
+
+@compiled
+def add_rows(a: Words, into: npt.NDArray[np.int64], taken: npt.NDArray[np.int64]) -> None:
+    """Add row ``taken[k]`` to row ``into[k]`` of (row, column, 2) in place, one after the other."""
+    for k in range(into.shape[0]):
+        r, s = into[k], taken[k]
+        for i in range(a.shape[1]):
+            a[r, i, 0], a[r, i, 1] = plus(a[r, i, 0], a[r, i, 1], a[s, i, 0], a[s, i, 1])
+
+
+@compiled
+def apply_matrix(matrix: Words, a: Words) -> Words:
+    """Multiply a matrix of elements (row, column, 2) with a vector (column, 2)."""
+    out = np.empty((matrix.shape[0], 2), np.uint64)
+    for r in range(matrix.shape[0]):
+        total = NO_PRODUCTS
+        for i in range(matrix.shape[1]):
+            total = add_product(total, matrix[r, i, 0], matrix[r, i, 1], a[i, 0], a[i, 1])
+        out[r, 0], out[r, 1] = reduced(total)
+    return out
+
+
+@compiled
+def weighed(inverted: Words, at: Words) -> Words:
+    """Return Lagrange's factors of the points 0, 1, ... at the one element ``at``.
+
+    ``inverted`` has for each point the inverse product of its distances from the others.
+    """
+    out, zero = inverted.copy(), np.uint64(0)
+    for is_back in range(2):
+        p0, p1 = np.uint64(1), zero
+        for step in range(out.shape[0]):
+            j = out.shape[0] - 1 - step if is_back else step
+            out[j, 0], out[j, 1] = times(out[j, 0], out[j, 1], p0, p1)
+            d0, d1 = _difference(at[0, 0], at[0, 1], np.uint64(j), zero)
+            p0, p1 = times(p0, p1, d0, d1)
+    return out
+
+
+@compiled
+def normalise(a: Words) -> Words:
+    """Bring any two words into the range of the field, zero as zero."""
+    out = np.empty_like(a)
+    for i in range(a.shape[0]):
+        wrap = a[i, 1] >> _TOP
+        r0 = a[i, 0] + wrap
+        r1 = (a[i, 1] & _MASK) + np.uint64(r0 < wrap)
+        if (r1 == _MASK and r0 == _FULL) or r1 > _MASK:
+            # The prime is zero; 2**127 is one.
+            r0, r1 = np.uint64(r1 > _MASK), np.uint64(0)
+        out[i, 0], out[i, 1] = r0, r1
+    return out

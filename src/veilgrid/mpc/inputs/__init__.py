@@ -1,0 +1,1 @@
+"""How clients submit secret shares and receive private outputs."""

@@ -1,0 +1,54 @@
+"""Kernels over the inputs of many clients: (client, element, 2) [figures 1]."""
+
+import numpy as np
+
+from veilgrid.mpc.field.jit import compiled
+from veilgrid.mpc.field.prime import Words
+from veilgrid.mpc.field.wide import NO_PRODUCTS, add_product, plus, reduced
+
+_TILE = 32
+"""Clients whose products are added up before they are reduced."""
+
+
+@compiled
+def project(data: Words, start: int, factors: Words) -> Words:
+    """Return for each client the sum of its elements from ``start`` times public factors.
+
+    ``factors`` has shape (1 or client, element, 2); one row goes with every client.
+    """
+    count = data.shape[0]
+    out = np.empty((count, 2), np.uint64)
+    single = factors.shape[0] == 1
+    for i in range(count):
+        row = 0 if single else i
+        total = NO_PRODUCTS
+        for k in range(factors.shape[1]):
+            total = add_product(
+                total,
+                data[i, start + k, 0],
+                data[i, start + k, 1],
+                factors[row, k, 0],
+                factors[row, k, 1],
+            )
+        out[i, 0], out[i, 1] = reduced(total)
+    return out
+
+
+@compiled
+def column_sums(data: Words, start: int, size: int, weights: Words) -> Words:
+    """Return for each of ``size`` elements the sum over clients, weighted: (element, 2)."""
+    out = np.zeros((size, 2), np.uint64)
+    rows, count = np.empty(data.shape[0], np.uint64), 0
+    for i in range(data.shape[0]):
+        rows[count] = i
+        count += (weights[i, 0] | weights[i, 1]) != 0
+    for first in range(0, count, _TILE):
+        tile = rows[first : min(first + _TILE, count)]
+        for k in range(size):
+            total, at = NO_PRODUCTS, np.uint64(start + k)
+            for row in tile:
+                w0, w1 = weights[row, 0], weights[row, 1]
+                total = add_product(total, data[row, at, 0], data[row, at, 1], w0, w1)
+            low, high = reduced(total)
+            out[k, 0], out[k, 1] = plus(out[k, 0], out[k, 1], low, high)
+    return out

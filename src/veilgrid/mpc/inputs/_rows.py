@@ -1,0 +1,169 @@
+"""Submissions of many clients as rows of arrays [figures 1]."""
+
+import weakref
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import compress
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from veilgrid.mpc.field.fields import PRIME_FIELD, Words, words_of
+from veilgrid.mpc.field.lagrange import key_sets, spikes
+from veilgrid.mpc.inputs.client import CheckedSubmission, Mailbox
+from veilgrid.mpc.messages import Submission
+from veilgrid.mpc.prss import Members, client_words
+
+UNCHECKED: Final = 0
+VALID: Final = 1
+INVALID: Final = 2
+
+_SEED: Final = 16
+_DIGEST: Final = 32
+
+
+class Rows:
+    """Submissions as rows of arrays, which read like a mapping from name to submission."""
+
+    def __init__(
+        self, mailbox: Mailbox, size: int, *, box_octets: int, signature_octets: int
+    ) -> None:
+        self._mailbox = weakref.proxy(mailbox)  # In a cycle both would wait for the collector.
+        self.place = {name: row for row, name in enumerate(mailbox.clients)}
+        count = len(self.place)
+        self._sets = key_sets(mailbox.n, mailbox.degree)
+        self._own = [members for members in self._sets if mailbox.party in members]
+        self.is_present = np.zeros(count, bool)
+        # What checks found of each message: before this computation, and by its end.
+        self.known = np.full(count, UNCHECKED, np.int8)
+        self.found = self.known.copy()
+        self.sessions = np.empty(count, object)
+        self.sessions.fill(mailbox.session)
+        self.corrections = np.zeros((count, size, 2), np.uint64)
+        self.shares = np.zeros((count, size, 2), np.uint64)
+        self.pads = np.zeros((count, 2), np.uint64)
+        self._digests = np.zeros((count, _DIGEST), np.uint8)
+        self._seeds = np.zeros((count, len(self._own), _SEED), np.uint8)
+        self._has_seed = np.zeros((count, len(self._own)), bool)
+        self._commitments = np.zeros((count, len(self._sets), _DIGEST), np.uint8)
+        self._boxes = np.zeros((count, mailbox.n, box_octets), np.uint8)
+        self._signatures = np.zeros((count, signature_octets), np.uint8)
+
+    def __len__(self) -> int:
+        return int(np.count_nonzero(self.is_present))
+
+    def __iter__(self) -> Iterator[str]:
+        return compress(self.place, self.is_present.tolist())
+
+    def __contains__(self, name: str) -> bool:
+        row = self.place.get(name)
+        return row is not None and bool(self.is_present[row])
+
+    def __setitem__(self, name: str, received: CheckedSubmission) -> None:
+        row, said = self.place[name], received.submission
+        self.sessions[row] = said.session
+        self.known[row] = self.found[row] = UNCHECKED
+        self.corrections[row] = words_of(said.correction).reshape(-1, 2)
+        self._digests[row] = np.frombuffer(received.digest, np.uint8)
+        self._commitments[row] = np.frombuffer(b"".join(said.commitments), np.uint8).reshape(
+            -1, _DIGEST
+        )
+        boxes = np.frombuffer(b"".join(said.boxes), np.uint8)
+        self._boxes[row] = boxes.reshape(self._boxes.shape[1:])
+        self._signatures[row] = np.frombuffer(said.signature, np.uint8)
+        seeds = [received.seeds.get(members) for members in self._own]
+        self._has_seed[row] = [seed is not None for seed in seeds]
+        octets = b"".join(seed or bytes(_SEED) for seed in seeds)
+        self._seeds[row] = np.frombuffer(octets, np.uint8).reshape(-1, _SEED)
+        self.is_present[row] = True
+        if all(seeds):
+            own = self._share(row, received.seeds)
+            self.shares[row], self.pads[row] = own[:-1], own[-1]
+
+    def _share(self, row: int, seeds: Mapping[Members, bytes]) -> Words:
+        """Return the own share of an input: what the own seeds expand to, and the correction.
+
+        One element more, without a correction, is the client's pad [mpc 7.9].
+        """
+        mailbox, correction = self._mailbox, PRIME_FIELD.from_words(with_pad(self.corrections[row]))
+        words = np.array([client_words(seeds[one], one, correction.size) for one in self._own])
+        factors = spikes(PRIME_FIELD, mailbox.n, mailbox.degree, mailbox.party)
+        return PRIME_FIELD.add(correction, PRIME_FIELD.combine(factors, PRIME_FIELD.blocks(words)))
+
+    def __getitem__(self, name: str) -> CheckedSubmission:
+        row, mailbox = self.place[name], self._mailbox
+        said = Submission(
+            self.sessions[row],
+            name,
+            mailbox.label(name),
+            self.corrections[row].tobytes(),
+            [one.tobytes() for one in self._commitments[row]],
+            [one.tobytes() for one in self._boxes[row]],
+            self._signatures[row].tobytes(),
+        )
+        return CheckedSubmission(said, self._digests[row].tobytes(), self.seeds(row))
+
+    def seeds(self, row: int) -> dict[Members, bytes]:
+        """Return the own seeds that match their commitments."""
+        return {
+            members: self._seeds[row, place].tobytes()
+            for place, members in enumerate(self._own)
+            if self._has_seed[row, place]
+        }
+
+    def get(self, name: str) -> CheckedSubmission | None:
+        """Return what a client sent, or None."""
+        return self[name] if self.__contains__(name) else None
+
+    def pop(self, name: str, default: None = None) -> None:  # noqa: ARG002 - as of a dict
+        """Forget what a client sent."""
+        row = self.place[name]
+        self.is_present[row] = False
+        self.corrections[row] = self.shares[row] = self.pads[row] = 0
+        self._digests[row] = 0
+
+    def take_over(self, other: "Rows", chosen: npt.NDArray[np.bool_]) -> None:
+        """Copy some rows of another mailbox of the same party, clients and layout."""
+        for name, own in vars(self).items():
+            if isinstance(own, np.ndarray):
+                kept = own[~chosen]  # Few, where most readings stay.
+                own[:] = getattr(other, name)
+                own[~chosen] = kept
+        self.known[chosen] = other.found[chosen]
+
+    def mark(self) -> None:
+        """Note that every client sent something that can be read."""
+        self._digests[:] = 1
+        self._has_seed[:] = True
+
+    def roster(self) -> Words:
+        """Return for each client the digest of its submission and which own seeds are bad."""
+        digests = np.ascontiguousarray(self._digests).view("<u8")
+        bad = np.zeros(len(self.place), np.uint64)
+        for place, members in enumerate(self._own):
+            bit = np.uint64(1 << self._sets.index(members))
+            bad |= np.where(self._has_seed[:, place] | ~self.is_present, np.uint64(0), bit)
+        return np.concatenate([digests, bad[:, np.newaxis]], axis=1).reshape(-1)
+
+
+class RowSeeds(Mapping[str, Mapping[Members, bytes]]):
+    """The own seeds of the clients whose inputs are used, read where they are needed."""
+
+    def __init__(self, rows: Rows, names: Sequence[str]) -> None:
+        self._rows, self._names = rows, dict.fromkeys(names)
+
+    def __getitem__(self, name: str) -> Mapping[Members, bytes]:
+        if name not in self._names:
+            raise KeyError(name)
+        return self._rows.seeds(self._rows.place[name])
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+
+def with_pad(correction: Words) -> Words:
+    """Return a correction as a flat array of words, and zero for the pad."""
+    return np.concatenate([correction.reshape(-1), np.zeros(2, np.uint64)])

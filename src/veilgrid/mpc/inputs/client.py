@@ -1,0 +1,405 @@
+"""A client's one message with its input in shares, and a party's mailbox [mpc 7.4].
+
+A client chooses one seed for each set of parties. What the seeds expand to, plus a correction
+that all may see, is its input; so a sharing is of the right degree whatever the client does.
+"""
+
+import hashlib
+import hmac
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from itertools import accumulate, pairwise
+from typing import Final, NamedTuple
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+from nacl.exceptions import CryptoError
+from nacl.public import PrivateKey, PublicKey, SealedBox
+
+from veilgrid.mpc.field.fields import (
+    PRIME_FIELD,
+    Words,
+    decode,
+    encode,
+    encode_words,
+    octets_of,
+    words_of,
+)
+from veilgrid.mpc.field.lagrange import constants, key_sets
+from veilgrid.mpc.messages import Submission
+from veilgrid.mpc.prss import Members, client_octets
+from veilgrid.secret import Randomness, Secret
+from veilgrid.signature import Signs, verify
+
+DOMAIN: Final = "mpc/1/submission"
+_SEED: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Enrolled:
+    """A client that the parties know.
+
+    Attributes
+    ----------
+    verify_key
+        Of its signatures.
+    size
+        Elements that it sends; left out where all send alike (:mod:`veilgrid.mpc.inputs.batch`).
+    """
+
+    verify_key: bytes
+    size: int = 0
+
+
+def commitment(session: bytes, client: str, members: Members, seed: bytes) -> bytes:
+    """Return what a client commits to a seed of one set by."""
+    head = b"veilgrid mpc seed %d:%s%d:%s" % (
+        len(session),
+        session,
+        len(client.encode()),
+        client.encode(),
+    )
+    return hashlib.sha256(head + bytes([len(members), *members]) + seed).digest()
+
+
+def session_seed(session: bytes, members: Members, master: bytes) -> bytes:
+    """Return the seed of a set in one session, from a seed that outlasts it."""
+    head = b"veilgrid mpc session seed %d:" % len(session)
+    return hmac.digest(master, head + session + bytes(members), "sha256")[:_SEED]
+
+
+def _payload(submission: Submission) -> bytes:
+    return msgspec.msgpack.encode(msgspec.structs.replace(submission, signature=b""))
+
+
+def digest_of(submission: Submission) -> bytes:
+    """Return what identifies a submission between parties."""
+    return hashlib.sha256(msgspec.msgpack.encode(submission)).digest()
+
+
+def submit(
+    session: bytes,
+    client: str,
+    bits: Sequence[int] | npt.NDArray[np.int64],
+    *,
+    degree: int,
+    box_keys: Sequence[bytes],
+    signer: Signs,
+    randomness: Randomness,
+) -> Submission:
+    """Make a client's one message.
+
+    Parameters
+    ----------
+    session
+        Of the computation; a message for another one is refused.
+    client
+        Own name.
+    bits
+        The elements of the input.
+    degree
+        Of the sharings.
+    box_keys
+        Public encryption key of each party, in order.
+    signer
+        Own signature key.
+    randomness
+        Where seeds come from.
+    """
+    return submit_with_seeds(
+        session,
+        client,
+        bits,
+        degree=degree,
+        box_keys=box_keys,
+        signer=signer,
+        randomness=randomness,
+    )[0]
+
+
+@dataclass(frozen=True, slots=True)
+class Seeds:
+    """What a client chose for its message: only it knows all of them [mpc 7.9].
+
+    Attributes
+    ----------
+    n, degree
+        The committee.
+    octets
+        One seed for each set of parties, in order.
+    """
+
+    n: int
+    degree: int
+    octets: Secret[bytes]
+
+    def words(self, count: int, purpose: bytes = b"") -> Words:
+        """Return what all of them stand for together: ``count`` uniform elements a purpose."""
+        return words_of_each([self], [count], purpose)
+
+    def _by_set(self) -> dict[Members, bytes]:
+        octets, sets = self.octets.reveal_to("own message"), key_sets(self.n, self.degree)
+        return {one: octets[_SEED * k : _SEED * (k + 1)] for k, one in enumerate(sets)}
+
+    def commitments(self, session: bytes, client: str) -> list[bytes]:
+        """Return the commitment to each seed, in the order of the sets."""
+        return [commitment(session, client, *pair) for pair in self._by_set().items()]
+
+    def of_session(self, session: bytes) -> "Seeds":
+        """Return the seeds that follow from these in a later session."""
+        later = b"".join(session_seed(session, *pair) for pair in self._by_set().items())
+        return Seeds(self.n, self.degree, Secret(later))
+
+    def unpadded(self, octets: bytes, purpose: bytes) -> list[int]:
+        """Return what opened to this client alone, from what opened to all behind its pads."""
+        return decode(unpadded_each([self], [octets], purpose))
+
+
+def words_of_each(seeds: Sequence[Seeds], counts: Sequence[int], purpose: bytes = b"") -> Words:
+    """Return :meth:`Seeds.words` of some clients of one committee, one after the other."""
+    sets, drawn = key_sets(seeds[0].n, seeds[0].degree), [one._by_set() for one in seeds]
+    octets = bytearray().join(
+        client_octets(own[members], members, 2 * count, purpose)
+        for members in sets
+        for own, count in zip(drawn, counts, strict=True)
+    )
+    ones = constants(PRIME_FIELD, (1,) * len(sets))
+    return PRIME_FIELD.combine(ones, words_of(octets).reshape(len(sets), sum(counts), 2))
+
+
+def unpadded_each(seeds: Sequence[Seeds], opened: Sequence[bytes], purpose: bytes) -> Words:
+    """Return :meth:`Seeds.unpadded` of some clients, one after the other, as elements."""
+    pads = words_of_each(seeds, [len(one) // 16 for one in opened], purpose)
+    return PRIME_FIELD.subtract(PRIME_FIELD.from_words(words_of(b"".join(opened))), pads)
+
+
+def submit_with_seeds(
+    session: bytes,
+    client: str,
+    bits: Sequence[int] | npt.NDArray[np.int64],
+    *,
+    degree: int,
+    box_keys: Sequence[bytes],
+    signer: Signs,
+    randomness: Randomness,
+) -> tuple[Submission, Seeds]:
+    """Make a client's one message, and keep its seeds: pads come from them [mpc 7.9]."""
+    sets, n = key_sets(len(box_keys), degree), len(box_keys)
+    drawn = [randomness.octets(_SEED) for _ in sets]
+    seeds = Seeds(n, degree, Secret(b"".join(drawn)))
+    boxes = [
+        SealedBox(PublicKey(key)).encrypt(
+            b"".join(seed for members, seed in zip(sets, drawn, strict=True) if party in members)
+        )
+        for party, key in enumerate(box_keys, 1)
+    ]
+    (correction,) = _corrections([seeds], [bits])
+    return _message(session, client, correction, seeds, boxes, signer), seeds
+
+
+class LaterInput(NamedTuple):
+    """A further input of a client, whose seeds follow from those of its ``first`` message."""
+
+    client: str
+    bits: Sequence[int] | npt.NDArray[np.int64]
+    first: Seeds
+    signer: Signs
+
+
+def submit_each(session: bytes, inputs: Sequence[LaterInput]) -> list[Submission]:
+    """Make the further messages of clients that share a process, with one pass over all numbers.
+
+    Nothing has to be sealed. Never two of a client in one session: their difference would show.
+    """
+    if not inputs:
+        return []
+    seeds = [one.first.of_session(session) for one in inputs]
+    corrections = _corrections(seeds, [one.bits for one in inputs])
+    return [
+        _message(session, one.client, correction, own, [], one.signer)
+        for one, correction, own in zip(inputs, corrections, seeds, strict=True)
+    ]
+
+
+def _corrections(
+    seeds: Sequence[Seeds], inputs: Sequence[Sequence[int] | npt.NDArray[np.int64]]
+) -> list[bytes]:
+    """Return for each client what its seeds lack of its input."""
+    parts = [encode_words(one) if isinstance(one, np.ndarray) else encode(one) for one in inputs]
+    counts = [len(part) for part in parts]
+    rest = PRIME_FIELD.subtract(np.concatenate(parts), words_of_each(seeds, counts))
+    octets = octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(rest)))
+    ends = [0, *accumulate(16 * count for count in counts)]
+    return [bytes(octets[first:last]) for first, last in pairwise(ends)]
+
+
+def _message(
+    session: bytes, client: str, correction: bytes, seeds: Seeds, boxes: list[bytes], signer: Signs
+) -> Submission:
+    form, commitments = f"bits {len(correction) // 16}", seeds.commitments(session, client)
+    plain = Submission(session, client, form, correction, commitments, boxes, b"")
+    return msgspec.structs.replace(plain, signature=signer.sign(DOMAIN, _payload(plain)))
+
+
+@dataclass(slots=True)
+class CheckedSubmission:
+    """A submission that one party could check for itself.
+
+    Attributes
+    ----------
+    seeds
+        The own sets' seeds that match their commitments.
+    """
+
+    submission: Submission
+    digest: bytes
+    seeds: dict[Members, bytes]
+
+
+class Mailbox:
+    """One party's submissions of one session.
+
+    Parameters
+    ----------
+    party, n, degree
+        Own number, and the committee.
+    clients
+        Who may send, and what.
+    box_key, lasting_key
+        The own decryption key, 32 octets, and another one that clients may have used.
+    """
+
+    def __init__(
+        self,
+        party: int,
+        n: int,
+        degree: int,
+        session: bytes,
+        clients: Mapping[str, Enrolled],
+        box_key: Secret[bytes] | None,
+        lasting_key: Secret[bytes] | None = None,
+    ) -> None:
+        self.party, self.n, self.degree, self.session = party, n, degree, session
+        self.clients = dict(clients)
+        keys = [key for key in (box_key, lasting_key) if key is not None]
+        self._boxes = [SealedBox(PrivateKey(key.reveal_to("decryption"))) for key in keys]
+        self.received: dict[str, CheckedSubmission] = {}
+
+    def accept(self, submission: Submission) -> str:
+        """Take a submission; return why it was refused, or an empty text.
+
+        The first genuine one counts. A second, another session's or a forged one is refused.
+        """
+        enrolled = self.clients.get(submission.client)
+        if enrolled is None:
+            return "unknown client"
+        if submission.session != self.session:
+            return "other session"
+        if not self._is_shaped(submission):
+            return "wrong shape"
+        digest = self.checked(submission, enrolled.verify_key)
+        if digest is None:
+            return "forged"
+        if submission.client in self.received:
+            return "repeated"
+        seeds = self._opened(submission)
+        self.received[submission.client] = CheckedSubmission(submission, digest, seeds)
+        return ""
+
+    def checked(self, submission: Submission, verify_key: bytes) -> bytes | None:
+        """Return the digest of a submission that this key signed; None if it did not."""
+        is_genuine = verify(verify_key, DOMAIN, _payload(submission), submission.signature)
+        return digest_of(submission) if is_genuine else None
+
+    def accept_vouched(self, submission: Submission) -> str:
+        """Take a submission that ``n - degree`` parties hold; return why it was refused."""
+        return self.accept(submission)
+
+    def size(self, client: str) -> int:
+        """Return how many elements a client sends."""
+        return self.clients[client].size
+
+    def label(self, client: str) -> str:
+        """Return how a client's message names its shape."""
+        return f"bits {self.size(client)}"
+
+    def _is_shaped(self, submission: Submission) -> bool:
+        sets = key_sets(self.n, self.degree)
+        return (
+            len(submission.correction) == 16 * self.size(submission.client)
+            and submission.form == self.label(submission.client)
+            and [len(one) for one in submission.commitments] == [32] * len(sets)
+            and [len(box) for box in submission.boxes] == self._box_lengths()
+        )
+
+    def _box_lengths(self) -> list[int]:
+        own = sum(1 in members for members in key_sets(self.n, self.degree))
+        return [_SEED * own + 48] * self.n
+
+    def _opened(self, submission: Submission) -> dict[Members, bytes]:
+        """Return the own seeds of a message that match their commitments."""
+        seeds = self._seeds_of(submission).items()
+        return {one: seed for one, seed in seeds if self.is_committed(submission, one, seed)}
+
+    def _seeds_of(self, submission: Submission) -> dict[Members, bytes]:
+        octets = self._decrypted(submission.boxes[self.party - 1])
+        own = [members for members in key_sets(self.n, self.degree) if self.party in members]
+        if len(octets) != _SEED * len(own):
+            return {}
+        return {one: octets[_SEED * k : _SEED * (k + 1)] for k, one in enumerate(own)}
+
+    def _decrypted(self, box: bytes) -> bytes:
+        """Open a box with the first key that fits; nothing is in it if none does."""
+        for own in self._boxes:
+            try:
+                return own.decrypt(box)
+            except CryptoError:
+                continue
+        return b""
+
+    def shown_seeds(self) -> list[tuple[str, Members, bytes]]:
+        """Return the own seeds that could not be read, and that others have shown to all."""
+        shown = []
+        for name, one in sorted(self.received.items()):
+            readable = self._opened(one.submission)
+            shown += [(name, *pair) for pair in one.seeds.items() if pair[0] not in readable]
+        return shown
+
+    def is_committed(self, submission: Submission, members: Members, seed: bytes) -> bool:
+        """Return whether the client committed to this seed of this set."""
+        place = key_sets(self.n, self.degree).index(members)
+        right = commitment(submission.session, submission.client, members, seed)
+        return submission.commitments[place] == right
+
+
+class LaterMailbox(Mailbox):
+    """One party's messages of :func:`submit_each` in one session.
+
+    Parameters
+    ----------
+    first
+        Has the first messages of the same clients.
+    session, clients
+        As of :class:`Mailbox`.
+    first_names
+        By client, under which name it sent its first message.
+    """
+
+    def __init__(
+        self,
+        first: Mailbox,
+        session: bytes,
+        clients: Mapping[str, Enrolled],
+        first_names: Mapping[str, str],
+    ) -> None:
+        super().__init__(first.party, first.n, first.degree, session, clients, None)
+        self._first, self._first_names = first, first_names
+
+    def _box_lengths(self) -> list[int]:
+        return []
+
+    def _seeds_of(self, submission: Submission) -> dict[Members, bytes]:
+        known = self._first.received.get(self._first_names[submission.client])
+        masters = {} if known is None else known.seeds
+        return {one: session_seed(self.session, one, seed) for one, seed in masters.items()}

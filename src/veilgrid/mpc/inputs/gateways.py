@@ -1,0 +1,163 @@
+"""Inputs of very many clients from gateways, each of which speaks for thousands in one message.
+
+Who holds the readings of many clients, such as the reader of a file, shares them with one set of
+seeds, signs once and seals once a party. To the parties a gateway is a client with a long input:
+they agree on its message, pass it on to who lacks it and name who bends it as for any other
+[mpc 7]. Behind that every client has a row of its own: its bounds are checked one by one, and an
+invalid input is named [figures 1].
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Final
+from weakref import WeakValueDictionary
+
+import numpy as np
+
+from veilgrid.mpc.engine import Engine
+from veilgrid.mpc.field.fields import Words, words_of
+from veilgrid.mpc.inputs.agreement import agree_on_submissions
+from veilgrid.mpc.inputs.batch import Blockwise, Mask, Told, untold
+from veilgrid.mpc.inputs.client import Enrolled, Mailbox
+from veilgrid.mpc.inputs.layout import Integers, Layout
+from veilgrid.mpc.messages import Submission
+from veilgrid.mpc.rounds import Steps
+from veilgrid.secret import Secret
+
+ELEMENTS_MAX: Final = 1 << 18
+"""Elements in a message, of 16 octets each."""
+
+KEPT_MAX: Final = 20_000_000
+"""Elements of which a party keeps its shares; of more it works them out anew, block by block."""
+
+
+@dataclass(frozen=True, slots=True, weakref_slot=True, eq=False)
+class _Checked:
+    """A message whose signature is right, for as long as a mailbox holds it."""
+
+    submission: Submission
+    key: bytes
+    digest: bytes
+
+
+_checked: WeakValueDictionary[int, _Checked] = WeakValueDictionary()
+"""By identity of the message."""
+
+
+def gateways_of(count: int, size: int, silent: Sequence[int] = ()) -> dict[str, Integers]:
+    """Return for which clients each gateway speaks, the same wherever it is worked out.
+
+    Parameters
+    ----------
+    count
+        Clients of the round.
+    size
+        Elements of an input.
+    silent
+        Clients that have nothing to send.
+    """
+    speaking = np.setdiff1d(np.arange(count), np.asarray(silent, np.int64), assume_unique=True)
+    step = max(ELEMENTS_MAX // size, 1)
+    return {
+        f"gateway {place}": speaking[first : first + step]
+        for place, first in enumerate(range(0, len(speaking), step), 1)
+    }
+
+
+class GatewayMailbox(Mailbox):
+    """One party's messages of all gateways.
+
+    Parameters
+    ----------
+    party, n, degree, session, clients, box_key
+        As of :class:`~veilgrid.mpc.inputs.client.Mailbox`, where the clients are the gateways.
+    names
+        Those for whom they speak, in the order of the rows of all arrays.
+    layout
+        What each of those sends.
+    rows
+        By gateway, for whom it speaks: see :func:`gateways_of`.
+    """
+
+    fallback: Integers | None = None
+
+    def __init__(
+        self,
+        party: int,
+        n: int,
+        degree: int,
+        session: bytes,
+        clients: Mapping[str, Enrolled],
+        box_key: Secret[bytes],
+        *,
+        names: tuple[str, ...],
+        layout: Layout,
+        rows: Mapping[str, Integers],
+    ) -> None:
+        super().__init__(party, n, degree, session, clients, box_key)
+        self.names, self.layout, self.rows = names, layout, rows
+        self.told: Told = untold
+        self._kept: list[_Checked] = []
+
+    @cached_property
+    def _size(self) -> int:
+        return self.layout.size
+
+    def size(self, client: str) -> int:
+        """Return how many elements a gateway sends."""
+        return len(self.rows[client]) * self._size
+
+    def checked(self, submission: Submission, verify_key: bytes) -> bytes | None:
+        """Return the digest of a message that this key signed; None if it did not.
+
+        Parties in one process are handed the same message: what one found of it holds for all.
+        """
+        known = _checked.get(id(submission))
+        if known is not None and known.submission is submission and known.key == verify_key:
+            self._kept.append(known)
+            return known.digest
+        digest = super().checked(submission, verify_key)
+        if digest is not None:
+            found = _Checked(submission, verify_key, digest)
+            _checked[id(submission)] = found
+            self._kept.append(found)
+        return digest
+
+    def taken(
+        self, mpc: Engine, flags: dict[str, str]
+    ) -> Steps[tuple[Mask, Words | Blockwise, Words]]:
+        """Return whose inputs all parties have, shares of these and of pads; ``flags`` says why."""
+        lost: dict[str, str] = {}
+        said = yield from agree_on_submissions(mpc, self, list(self.clients), lost)
+        chosen = np.zeros(len(self.names), bool)
+        pads = np.zeros((len(self.names), 2), np.uint64)
+        for gateway in said:
+            mpc.source.learn(gateway, self.received[gateway].seeds)
+            chosen[self.rows[gateway]] = True
+
+        def blocks() -> Iterator[tuple[Integers, Words]]:
+            for gateway in said:
+                rows = self.rows[gateway]
+                shares = self._shares(mpc, gateway)
+                pads[rows] = shares[-len(rows) :]
+                yield rows, shares[: -len(rows)].reshape(len(rows), -1, 2)
+
+        shape = (len(self.names), self._size, 2)
+        data: Words | Blockwise = Blockwise(blocks, shape, chosen)
+        if shape[0] * shape[1] <= KEPT_MAX:
+            data = np.zeros(shape, np.uint64)
+            for rows, block in blocks():
+                data[rows] = block
+        reasons = {int(row): why for name, why in lost.items() for row in self.rows[name]}
+        for row in np.flatnonzero(~chosen):
+            flags[self.names[row]] = reasons.get(int(row), "missing")
+        return chosen, data, pads
+
+    def _shares(self, mpc: Engine, gateway: str) -> Words:
+        """Return own shares of a gateway's inputs and, last, of one pad a client [mpc 7.9]."""
+        correction = words_of(self.received[gateway].submission.correction)
+        padding = np.zeros(2 * len(self.rows[gateway]), np.uint64)
+        words = np.concatenate([correction, padding])
+        drawn = [mpc.source.client_words(gateway, one, words.size) for one in mpc.source.sets]
+        return mpc.source.with_known(mpc.source.constant(words), drawn)

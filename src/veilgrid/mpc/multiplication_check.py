@@ -1,0 +1,226 @@
+"""One check for all multiplications of a phase [mpc 6].
+
+Operands x, y and results z are claimed to satisfy x y = z. A random linear combination turns all
+claims into one about an inner product, which is folded until its vectors are short; these are
+blinded by random ones, opened and multiplied.
+"""
+
+from collections.abc import Callable
+from functools import cache
+from math import isqrt
+from typing import Final
+
+import numpy as np
+
+from veilgrid.mpc import gate_check
+from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME_FIELD, Field, Words, octal_basis
+from veilgrid.mpc.field.lagrange import constants, in_a_row
+from veilgrid.mpc.interface import Arithmetic, CheckFailed
+from veilgrid.mpc.prss import Stream
+from veilgrid.mpc.rounds import Round, Steps, together
+from veilgrid.mpc.shamir import open_shares
+
+Claim = tuple[Words, Words, Words]
+ProductClaim = tuple[Words | Callable[[Words], Words], Words, Words]
+"""The first factor may be a shared matrix, given as what its transpose makes of public weights."""
+
+_Folded = tuple[Field, Claim]
+
+_IN_PIECES: Final = (1 << 13) + 1
+_PIECE: Final = 1 << 10
+"""Words of gates from which on one more fold would not do, so that the second is by octets; and
+words whose elements are made at a time, which stay in the processor's cache."""
+
+_OPENED: Final = {"prime": 128, "binary": 1024}
+"""Vectors this short are not folded any more but opened."""
+
+_LAST: Final = {"prime": 16, "binary": 24}
+"""Blocks of a last fold that would do with fewer: the more, the less is opened."""
+
+_WIDE: Final = 64
+_NARROW: Final = 4
+_CHEAP: Final = {"prime": 1 << 18, "binary": 1 << 22}
+"""So many products, a few milliseconds, cost no more than the two rounds of another fold."""
+
+
+def verify_all(
+    engine: Arithmetic, products: list[ProductClaim], gates: list[Claim], *last: Steps[None]
+) -> Steps[None]:
+    """Check prime-field products and Boolean gates side by side; ``last`` goes with the end.
+
+    Both lists are empty afterwards: a check takes memory, and claims are not needed any more once
+    they are combined.
+    """
+    seed = yield from engine.coin()
+    stream = Stream(seed.to_bytes(16, "little"), b"weights")
+    checks = []
+    if products:
+        checks.append(_folded(engine, PRIME_FIELD, *_combined(PRIME_FIELD, products, stream)))
+    if gates:
+        checks.append(_gates_checked(engine, gates, stream))
+    folded = yield from together(*checks)
+    yield from together(*(_compared(engine, *one) for one in folded), *last)
+
+
+def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> Steps[_Folded]:
+    """Make the first folds of the gates while they are bits, then go on as for products."""
+    field, width = BINARY_FIELD, 8
+    # A check is when a party needs most memory: each array goes as soon as it has been used.
+    columns = list(zip(*gates, strict=True))
+    gates.clear()
+    x, y, z = (np.concatenate(columns.pop(0)) for _ in range(3))
+    basis = field.vector(octal_basis())
+    alpha = field.from_words(stream.words(x.shape[0]))
+    beta = field.from_words(stream.words(8).copy())
+    delta = field.from_words(stream.words(8).copy())
+    sums = gate_check.gram(x, y, z, alpha, beta, basis)
+    del z
+    own = field.multiply(sums[0], delta)[: width - 1]
+    local = np.concatenate([own, gate_check.at_points(sums, delta, _beyond(field, width))])
+    near, c = yield from _point(engine, field, local, field.inner(sums[-1], delta))
+    weighed = field.multiply(near, delta)
+    of_x = gate_check.tables(weighed, beta, basis)
+    of_y = gate_check.tables(near, constants(field, (1,)), basis)
+    if len(x) < _IN_PIECES:
+        a, b = (
+            gate_check.weighted(x, alpha, of_x).reshape(-1),
+            gate_check.spread(y, of_y).reshape(-1),
+        )
+    else:
+        octets, c = yield from _point(engine, field, _by_octets(x, y, alpha, of_x, of_y), c)
+        of_x = gate_check.tables(weighed, field.multiply(octets, beta), basis)
+        a = field.multiply(gate_check.joined(x, of_x), alpha)
+        b = gate_check.joined(y, gate_check.tables(near, octets, basis))
+    steps = _folded(engine, field, a, b, c)
+    del x, y, alpha, a, b
+    return (yield from steps)
+
+
+def _by_octets(x: Words, y: Words, alpha: Words, of_x: Words, of_y: Words) -> Words:
+    """Return the own products of the fold whose blocks are the octets of words of gates."""
+    local = BINARY_FIELD.zeros(2 * 8 - 2)
+    for first in range(0, len(x), _PIECE):
+        part = slice(first, first + _PIECE)
+        a, b = gate_check.weighted(x[part], alpha[part], of_x), gate_check.spread(y[part], of_y)
+        local ^= BINARY_FIELD.curve(a, b, _beyond(BINARY_FIELD, 8))
+    return local
+
+
+def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim:
+    """Weigh the claims with coefficients from the coin; a claim of a row keeps one weight.
+
+    Claims about one vector and many others become one about it and their weighted sum.
+    """
+    left, right = [], []
+    total = field.zeros(1)
+    for a, b, c in claims:
+        weight = field.from_words(stream.words(c.shape[0] * field.words))
+        total = field.add(total, field.inner(weight, c))
+        if callable(a):
+            left.append(a(weight))
+            right.append(b)
+            continue
+        if len(b) > len(a):
+            left.append(a)
+            right.append(field.combine(weight, b.reshape(len(c), *a.shape)))
+            continue
+        spread = np.repeat(weight, a.shape[0] // c.shape[0], axis=0) if len(a) > len(c) else weight
+        left.append(field.multiply(spread, a))
+        right.append(b)
+    claims.clear()
+    if len(left) == 1:
+        return left[0], right[0], total
+    return np.concatenate(left), np.concatenate(right), total
+
+
+def _folded(engine: Arithmetic, field: Field, a: Words, b: Words, c: Words) -> Steps[_Folded]:
+    """Reduce one inner-product claim to one about short vectors that may open [mpc 6.2]."""
+    while (width := _width(field, len(a))) * _OPENED[field.name] < len(a):
+        a, b = _blocks(field, a, width), _blocks(field, b, width)
+        a, b, c = yield from _fold(engine, field, a, b, c)
+    a, b = (_blinded(engine, field, _blocks(field, one, width)) for one in (a, b))
+    return field, (yield from _fold(engine, field, a, b, c, is_blinded=True))
+
+
+def _blinded(engine: Arithmetic, field: Field, blocks: Words) -> Words:
+    """Put a block that nobody knows in front: every point between the blocks is uniform then."""
+    return np.concatenate([engine.source.random(field, blocks.shape[1])[np.newaxis], blocks])
+
+
+def _compared(engine: Arithmetic, field: Field, claim: Claim) -> Steps[None]:
+    """Open two blinded vectors and what is claimed to be their inner product."""
+    incoming = yield Round(field.flat(np.concatenate(claim)), label=f"check {field.name}")
+    opened = open_shares(field, field.read_all([one.shared for one in incoming]), engine.degree)
+    if not opened.is_consistent or opened.values is None:
+        raise CheckFailed("shares of a check contradict each other", opened.cheaters)
+    product, claimed = both_sides(field, opened.values)
+    if product != claimed:
+        raise CheckFailed("a multiplication was wrong")
+
+
+def both_sides(field: Field, claim: Words) -> tuple[int, int]:
+    """Return the inner product of the two vectors that a check ends with, and its last element."""
+    size = len(claim) // 2
+    product = field.inner(claim[:size], claim[size : 2 * size])
+    return field.numbers(product)[0], field.numbers(claim[-1:])[0]
+
+
+def _width(field: Field, length: int) -> int:
+    """Return into how many blocks to cut: for the fewest folds that are cheap enough."""
+    if length <= _LAST[field.name] * _OPENED[field.name]:
+        return min(isqrt(length - 1) + 1, _LAST[field.name])
+    folds, last = 1, _OPENED[field.name]
+    while True:
+        width = next((one for one in range(2, _WIDE + 1) if last * one**folds >= length), _WIDE + 1)
+        is_cheap = length * (width - 1) <= _CHEAP[field.name] and width <= _WIDE
+        if is_cheap or width <= _NARROW:
+            return width
+        folds += 1
+
+
+def _blocks(field: Field, vector: Words, width: int) -> Words:
+    """Cut into ``width`` blocks of one length, padded with zeros."""
+    size = -(-vector.shape[0] // width)
+    if size * width > vector.shape[0]:
+        vector = np.concatenate([vector, field.zeros(size * width - vector.shape[0])])
+    return vector.reshape(width, size, *vector.shape[1:])
+
+
+@cache
+def _beyond(field: Field, width: int) -> Words:
+    """Return the factors that take blocks at points 0..width-1 to each of the next points."""
+    return np.array([in_a_row(field, width, at) for at in range(width, 2 * width - 1)])
+
+
+def _fold(
+    engine: Arithmetic, field: Field, a: Words, b: Words, c: Words, *, is_blinded: bool = False
+) -> Steps[Claim]:
+    """Replace a claim about two vectors of blocks by one about a random point between them."""
+    local = field.curve(a, b, _beyond(field, len(a)))
+    near, c = yield from _point(engine, field, local, c, is_blinded=is_blinded)
+    return field.combine(near, a), field.combine(near, b), c
+
+
+def _point(
+    engine: Arithmetic, field: Field, local: Words, c: Words, *, is_blinded: bool = False
+) -> Steps[tuple[Words, Words]]:
+    """Return the factors that take blocks to a random point, and what is claimed there.
+
+    The inner product of two polynomials through the blocks is a polynomial of twice the degree;
+    ``local`` are products of shares for all but one of its values, and the claim gives that one.
+    """
+    width = len(local) // 2 + 1
+    values = yield from engine.summed(field, local)
+    first, rest = values[: width - 1], values[width - 1 :]
+    known = first[1:] if is_blinded else first
+    last = field.subtract(c, field.inner(constants(field, (1,) * len(known)), known))
+    curve = np.concatenate([first, last, rest])
+    at = yield from _challenge(engine, field)
+    far = in_a_row(field, 2 * width - 1, at)
+    return in_a_row(field, width, at), field.combine(far, curve[:, np.newaxis])
+
+
+def _challenge(engine: Arithmetic, field: Field) -> Steps[int]:
+    """Return a public random point, told only after the products of the fold."""
+    value = yield from engine.coin()
+    return value if field is PRIME_FIELD else value & (2**63 - 1)

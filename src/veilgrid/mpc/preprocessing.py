@@ -1,0 +1,224 @@
+"""Comparisons from a stock that was made and verified before: openings alone [mpc 5.9].
+
+A few hundred comparisons take as many rounds as a million, a third of them for the check of their
+gates. Where such small batches follow each other, all gates are multiplied and checked at once
+beforehand, on masks. What is left opens numbers and wires behind these masks and is linear.
+
+A stock is public: its numbers opened behind pads from the parties' keys, so every later session
+under the same keys takes them up, and a dispute does like any share. None is used twice.
+"""
+
+import hashlib
+from dataclasses import dataclass, replace
+from typing import Final
+
+import numpy as np
+
+from veilgrid.mpc import boolean, comparison_masks
+from veilgrid.mpc.field import binary
+from veilgrid.mpc.field.fields import PRIME_FIELD, Words
+from veilgrid.mpc.interface import Arithmetic, ShareSource
+from veilgrid.mpc.rounds import Steps, together
+from veilgrid.mpc.shares import Shares
+
+PARTIES_MAX: Final = 4
+"""With more, a mask has more summands than the places below a number take up."""
+
+BATCH_MAX: Final = 4096
+"""Comparisons at a time; for more, their gates cost more than the rounds that they save."""
+
+UNSEEN_BITS: Final = 48
+"""Low places of an element that do not count for its top bit."""
+
+_FIRST: Final = 45
+_PLACES: Final = 81
+"""Of a mask the places from the first on are added up: four levels of three, and the top bit."""
+
+_BLOCK: Final = 9
+_GROUPS: Final = (9, 3, 1)
+"""Of three neighbours each, at the levels above the first."""
+
+_PRODUCTS: Final = 7 * _PLACES // 3
+_TERMS: Final = 13
+_PLANES: Final = 2 + _PRODUCTS + _TERMS * sum(_GROUPS)
+
+
+@dataclass(frozen=True, slots=True)
+class Drawn:
+    """Own shares of what some comparisons use up, in whole words of 64.
+
+    Attributes
+    ----------
+    masks : (64 word, 2)
+        Uniform in the prime field.
+    top, products
+        Of their bits, as in :class:`veilgrid.mpc.comparison_masks.Masks`.
+    terms : (13, group, word, 3)
+        For the upper levels, masks of wires and their products: see :func:`_terms`.
+    """
+
+    masks: Words
+    top: Words
+    products: Words
+    terms: Words
+    twins: boolean.TwinBits
+
+
+@dataclass(frozen=True, slots=True)
+class Stock:
+    """What was made in advance, behind pads; public.
+
+    Attributes
+    ----------
+    purpose
+        Of the pads.
+    bits : (word, plane, 3); numbers : (word, 2, 64, 2)
+        Elements of GF(8); masks and signs of random bits in the prime field.
+    used
+        Words that were drawn.
+    """
+
+    purpose: bytes
+    bits: Words
+    numbers: Words
+    used: int = 0
+
+    def __len__(self) -> int:
+        """Return how many comparisons are left."""
+        return 64 * (len(self.bits) - self.used)
+
+    def drawn(self, source: ShareSource, count: int) -> "tuple[Drawn, Stock]":
+        """Return own shares for so many comparisons, and the stock without them."""
+        words = -(-count // 64)
+        part = slice(self.used, self.used + words)
+        pads = _pads(source, self.purpose, self.used, words)
+        bits = (source.constant(self.bits[part]) ^ pads[0]).transpose(1, 0, 2)
+        numbers = PRIME_FIELD.subtract(source.constant(self.numbers[part]).reshape(-1, 2), pads[1])
+        masks, signs = numbers.reshape(words, 2, 64, 2).transpose(1, 0, 2, 3).reshape(2, -1, 2)
+        products = bits[2 : 2 + _PRODUCTS].reshape(7, -1, words, 3)
+        terms = bits[2 + _PRODUCTS :].reshape(_TERMS, -1, words, 3)
+        twins = boolean.TwinBits(bits[1:2], signs[:count])
+        return Drawn(masks[:count], bits[0], products, terms, twins), replace(self, used=part.stop)
+
+
+NO_STOCK: Final = Stock(
+    b"", np.zeros((0, _PLANES, 3), np.uint64), np.zeros((0, 2, 64, 2), np.uint64)
+)
+
+
+def _pads(source: ShareSource, purpose: bytes, first: int, words: int) -> tuple[Words, Words]:
+    """Return shares of the pads of some words of a stock: (word, plane, 3) and (number, 2)."""
+    size = 3 * _PLANES + 4 * 64
+    bits, numbers = np.zeros((words, _PLANES, 3), np.uint64), []
+    for members in source.sets:
+        raw = source.lasting_words(members, words * size, purpose, first * size).reshape(words, -1)
+        octal = np.ascontiguousarray(raw[:, : 3 * _PLANES]).reshape(bits.shape)
+        bits ^= source.known_elements(members, octal)
+        numbers.append(raw[:, 3 * _PLANES :].reshape(-1))
+    return bits, source.with_known(PRIME_FIELD.zeros(128 * words), numbers)
+
+
+# -- making ---------------------------------------------------------------------------------------
+
+
+def made(engine: Arithmetic, count: int, former: Stock) -> Steps[Stock]:
+    """Make a stock for at least so many comparisons, in place of a former one."""
+    words = -(-count // 64)
+    masks, summands = comparison_masks.draw(engine, words, _PLACES + 1, _FIRST)
+    (top, products), terms, twins = yield from together(
+        _bits(engine, summands), _terms(engine, words), boolean.twin_bits(engine, 1, 64 * words)
+    )
+    planes = [one.reshape(-1, words, 3) for one in (top, twins.octal, products, terms)]
+    numbers = np.stack([one.reshape(words, 64, 2) for one in (masks, twins.sign)], axis=1)
+    yield from engine.agree()
+    purpose = hashlib.sha256(b"veilgrid mpc stock" + former.purpose + engine.digest()).digest()
+    bit_pads, number_pads = _pads(engine.source, purpose, 0, words)
+    bits, opened = yield from together(
+        engine.reveal_octal((np.concatenate(planes).transpose(1, 0, 2) ^ bit_pads).reshape(-1, 3)),
+        engine.reveal(PRIME_FIELD.add(numbers.reshape(-1, 2), number_pads)),
+    )
+    return Stock(purpose, bits.reshape(bit_pads.shape), opened.reshape(numbers.shape))
+
+
+def _bits(engine: Arithmetic, summands: list[Words]) -> Steps[tuple[Words, Words]]:
+    """Return the top bit of a sum, and the other bits with their products in groups of three.
+
+    Carries ripple within all blocks at once, then from block to block.
+    """
+    u, v = yield from boolean.save_carry(engine, summands)
+    a, b = (one[:-1].reshape(-1, _BLOCK, *one.shape[1:]).swapaxes(0, 1) for one in (u, v))
+    generate, propagate = [(yield from engine.both(a[0], b[0]))], [a[0] ^ b[0]]
+    for left, right in zip(a[1:], b[1:], strict=True):
+        carry = generate[-1]
+        joined = yield from engine.both(
+            np.array([left ^ carry, propagate[-1]]), np.array([right ^ carry, left ^ right])
+        )
+        generate.append(joined[0] ^ carry)
+        propagate.append(joined[1])
+    into = [generate[-1][0]]
+    for block in range(1, len(a[0]) - 1):
+        into.append(generate[-1][block] ^ (yield from engine.both(propagate[-1][block], into[-1])))
+    carries = np.array(generate)
+    carries[:, 1:] ^= yield from engine.both(np.array(propagate)[:, 1:], np.array([into] * _BLOCK))
+    total = u ^ v
+    total[1:] ^= carries.swapaxes(0, 1).reshape(total[1:].shape)
+    return total[-1], (yield from comparison_masks.grouped(engine, total[:-1]))
+
+
+def _terms(engine: Arithmetic, words: int) -> Steps[Words]:
+    """Return random bits for the wires of all upper groups, and the products that they need.
+
+    With ``a0, a1, a2`` for what three neighbours propagate and ``b0, b1`` for what the lower two
+    generate, these are ``a0, a1, b0, b1, a0 a1, b0 a1``, then ``a2``, then ``a2`` times the six.
+    """
+    source, shape = engine.source, (5, sum(_GROUPS), words)
+    bits = np.zeros((*shape, 3), np.uint64)
+    for members in source.sets:
+        bits ^= source.known_octal(members, source.raw(members, int(np.prod(shape))).reshape(shape))
+    lower = np.concatenate([bits[:4], (yield from engine.both(bits[[0, 2]], bits[[1, 1]]))])
+    return np.concatenate([lower, bits[4:], (yield from engine.both(lower, bits[[4] * 6]))])
+
+
+# -- using ----------------------------------------------------------------------------------------
+
+
+def negative_bits(engine: Arithmetic, x: Shares, drawn: Drawn) -> Steps[Words]:
+    """Return bit-sliced shares (word, 3) of whether each element is below zero, exactly."""
+    boolean.magnitude_bits(x)
+    return (yield from upper_half(engine, (x.claim(0) * 2**UNSEEN_BITS).data, drawn))
+
+
+def upper_half(engine: Arithmetic, elements: Words, drawn: Drawn) -> Steps[Words]:
+    """Return shares of the top bit of any elements, after less than ``2**47`` was added to each.
+
+    That much is what the places of the mask's summands add up to that were left out.
+    """
+    opened = yield from engine.reveal(PRIME_FIELD.add(elements, drawn.masks))
+    planes = binary.slice_bits(PRIME_FIELD.from_words(opened.reshape(-1)), _FIRST, _PLACES + 1)
+    generate, propagate = comparison_masks.groups_of(engine, drawn.products, ~planes[:-1])
+    first = 0
+    for count in _GROUPS:
+        terms = drawn.terms[:, first : first + count]
+        generate, propagate = yield from _joined(engine, generate, propagate, terms)
+        first += count
+    # The opened bit, the mask's bit and the borrow make the element's.
+    known = np.zeros_like(generate[0])
+    known[:, 0] = planes[-1]
+    top: Words = drawn.top ^ generate[0] ^ engine.source.constant(known)
+    return top
+
+
+def _joined(
+    engine: Arithmetic, generate: Words, propagate: Words, terms: Words
+) -> Steps[tuple[Words, Words]]:
+    """Return what groups of three neighbours generate and propagate, with one opening."""
+    wires = [propagate[0::3], propagate[1::3], generate[0::3], generate[1::3], propagate[2::3]]
+    masked = np.array(wires) ^ terms[[0, 1, 2, 3, 6]]
+    opened = yield from engine.reveal_octal(masked.reshape(-1, 3))
+    p0, p1, g0, g1, p2 = opened.reshape(masked.shape)[..., :1]
+    # Each wire is its mask and what opened. Everything has the highest neighbour as a factor.
+    a0, a1, b0, b1, a0a1, b0a1 = terms[7:] ^ (p2 & terms[:6])
+    one = wires[4]
+    second = a1 ^ (p1 & one)
+    through = b0a1 ^ (p1 & b0) ^ (g0 & second)
+    return generate[2::3] ^ b1 ^ (g1 & one) ^ through, a0a1 ^ (p1 & a0) ^ (p0 & second)

@@ -1,0 +1,1 @@
+"""Parties and a coordinator over many rounds of computation."""

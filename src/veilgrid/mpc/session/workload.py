@@ -1,0 +1,255 @@
+"""Computations of known size, to be run by processes and timed [mpc 9]."""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from veilgrid.errors import invariant
+from veilgrid.machine import START, Decide, Effect, Event, NodeId, Received, SetTimer, TimerFired
+from veilgrid.mpc import gate_check
+from veilgrid.mpc.boolean import decompose, is_negative, truncate
+from veilgrid.mpc.comparison import sort
+from veilgrid.mpc.engine import Engine
+from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode_words, words_of
+from veilgrid.mpc.field.prime import add_rows, apply_matrix, normalise, subset_sums, sums_by_index
+from veilgrid.mpc.messages import Finished, Said
+from veilgrid.mpc.party.party import Party
+from veilgrid.mpc.party.state import Program
+from veilgrid.mpc.prss import derive_keys, keyring_of
+from veilgrid.mpc.rounds import Incoming, Round, Steps, together
+from veilgrid.mpc.shares import Shares
+from veilgrid.secret import Randomness
+from veilgrid.signature import Signs
+
+BITS: Final = 40
+_BOUND: Final = 2**BITS - 1
+_TOUCHED_MIB: Final = 12
+_WORK: Final = b"workload"
+_NEXT: Final = "next"
+
+
+class Workload(msgspec.Struct, frozen=True):
+    """What to run.
+
+    Attributes
+    ----------
+    kind
+        ``comparisons``, ``multiplications``, ``sort`` or ``weighted-sum``; or without any
+        arithmetic ``rounds`` of one word or ``megabytes``, one a round to each party.
+    count
+        How many of them, or how many numbers.
+    degree
+        Of the sharings.
+    is_continued
+        Whether it goes on with the keys of a computation before it, as the tasks of a sealed day
+        do. That one only agrees on them, and has an outcome of its own.
+    """
+
+    kind: str
+    count: int
+    degree: int
+    is_continued: bool = False
+
+
+def numbers_of(workload: Workload, salt: int = 0) -> np.ndarray[tuple[int], np.dtype[np.int64]]:
+    """Return the inputs, signed numbers of 40 bits, the same for every party."""
+    generator = np.random.Generator(np.random.PCG64(20261122 + salt))
+    return generator.integers(-_BOUND, _BOUND + 1, workload.count, dtype=np.int64)
+
+
+def expected(workload: Workload) -> list[str]:
+    """Return what the computation must open."""
+    x, y = numbers_of(workload), numbers_of(workload, 1)
+    match workload.kind:
+        case "comparisons":
+            return [(x < y).tobytes().hex()]
+        case "multiplications":
+            return [str(sum(a * b for a, b in zip(x.tolist(), y.tolist(), strict=True)))]
+        case "rounds" | "megabytes":
+            return []
+        case "sort":
+            return [str(value) for value in sorted(x.tolist())]
+        case _:
+            return [str(sum(a * (k % 1000 + 1) for k, a in enumerate(x.tolist())))]
+
+
+def shares_of(values: np.ndarray[tuple[int], np.dtype[np.int64]], party: int, degree: int) -> Words:
+    """Return one party's shares of public test inputs, from polynomials with a public seed."""
+    return shares_of_words(encode_words(values), party, degree)
+
+
+def shares_of_words(values: Words, party: int, degree: int) -> Words:
+    """Return the same for elements of the field."""
+    generator = np.random.Generator(np.random.PCG64(7))
+    blocks = [values]
+    for _ in range(degree):
+        words = generator.integers(0, 2**63, values.size, dtype=np.uint64)
+        blocks.append(PRIME_FIELD.from_words(words))
+    powers = PRIME_FIELD.vector([party**k for k in range(degree + 1)])
+    return PRIME_FIELD.combine(powers, np.stack(blocks))
+
+
+def _comparisons(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
+    below = yield from mpc.is_negative(x - y)
+    opened = yield from mpc.open(below)
+    return [bytes(opened).hex()]
+
+
+def _multiplications(mpc: Engine, x: Shares, y: Shares) -> Steps[list[str]]:
+    products = yield from mpc.multiply(x, y)
+    opened = yield from mpc.open(products.sum())
+    return list(map(str, opened))
+
+
+def _sort(mpc: Engine, x: Shares, _: Shares) -> Steps[list[str]]:
+    ordered = yield from sort(mpc, x)
+    opened = yield from mpc.open(ordered)
+    return list(map(str, opened))
+
+
+def _weighted_sum(mpc: Engine, x: Shares, _: Shares) -> Steps[list[str]]:
+    weights = np.arange(len(x), dtype=np.int64) % 1000 + 1
+    opened = yield from mpc.open(x.weighted_sum(weights))
+    return list(map(str, opened))
+
+
+def _saying(words: int) -> Callable[[Engine, Shares, Shares], Steps[list[str]]]:
+    def steps(_: Engine, x: Shares, __: Shares) -> Steps[list[str]]:
+        for _round in range(len(x)):
+            yield Round(np.zeros(words, np.uint64))
+        return []
+
+    return steps
+
+
+KINDS: Final[Mapping[str, Callable[[Engine, Shares, Shares], Steps[list[str]]]]] = {
+    "comparisons": _comparisons,
+    "multiplications": _multiplications,
+    "sort": _sort,
+    "weighted-sum": _weighted_sum,
+    "rounds": _saying(1),
+    "megabytes": _saying(10**6 // 8),
+}
+
+
+def program_of(workload: Workload, party: int) -> Program:
+    """Return the computation with this party's shares of the test inputs."""
+    x = shares_of(numbers_of(workload), party, workload.degree)
+    y = shares_of(numbers_of(workload, 1), party, workload.degree)
+
+    def program(mpc: Engine) -> Steps[list[str]]:
+        if workload.is_continued:
+            yield from together(mpc.same(msgspec.msgpack.encode(workload)), mpc.agree())
+        return (yield from KINDS[workload.kind](mpc, mpc.wrap(x, _BOUND), mpc.wrap(y, _BOUND)))
+
+    return program
+
+
+def warm_up() -> None:
+    """Load every compiled kernel, with a small computation of three parties in this process.
+
+    Some memory is written to as well: the allocator of our processes keeps it, and pages that are
+    new would slow a first computation down.
+    """
+    touched = [np.ones(2**20, np.uint8) for _ in range(_TOUCHED_MIB)]
+    del touched
+    keys = derive_keys(3, 1, b"warm")
+
+    def everything(mpc: Engine) -> Steps[None]:
+        x = mpc.constant([5, -3, 2])
+        yield from is_negative(mpc, x)
+        yield from truncate(mpc, x, 2)
+        yield from decompose(mpc, x + 4, 3)
+        product = yield from mpc.multiply(x.repeat(30), x.repeat(30))
+        yield from mpc.open(product.weighted_sum([1] * 90))
+        yield from mpc.open(product.sum())
+
+    engines = [Engine(keyring_of(i, 3, 1, keys, b""), lambda: bytes(32)) for i in (1, 2, 3)]
+    lockstep([everything(engine) for engine in engines])
+    some, index = shares_of(np.arange(3), 1, 1), np.zeros(3, np.int64)
+    subset_sums(some, np.ones((1, 3), np.uint8))
+    sums_by_index(some, index, 1)
+    apply_matrix(some[np.newaxis], some)
+    add_rows(some[np.newaxis], index, index)
+    normalise(words_of(bytes(16)).reshape(1, 2))  # What arrives cannot be written to.
+    gate_check.joined(np.zeros((1, 3), np.uint64), np.zeros((8, 3, 256), np.uint64))
+
+
+def lockstep(steps: list[Steps[object]]) -> list[object]:
+    """Step computations of all parties in this process, without messages or signatures."""
+    results: list[object] = [None] * len(steps)
+    rounds: list[Round] = [next(one) for one in steps]
+    while True:
+        ended = 0
+        spoken: list[Round] = []
+        for index, one in enumerate(steps):
+            incoming = [
+                Incoming(said.shared, said.private[index] if said.private else said.shared[:0])
+                for said in rounds
+            ]
+            try:
+                spoken.append(one.send(incoming))
+            except StopIteration as stop:
+                results[index] = stop.value
+                ended += 1
+        if ended:
+            invariant(ended == len(steps), "all parties end in the same round")
+            return results
+        rounds = spoken
+
+
+class Continued:
+    """A party that agrees on keys in one session and computes in the next."""
+
+    def __init__(self, party: Callable[..., Party], program: Program) -> None:
+        self._next = partial(party, program, session=_WORK)
+        self._first = party(Engine.agree, session=b"keys")
+        self._second: Party | None = None
+        self._early: list[Event] = []
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event."""
+        said = event.message if isinstance(event, Received) else None
+        if self._second is not None:
+            return self._second.handle(event)
+        if event == TimerFired(_NEXT):
+            second = self._second = self._next(former=self._first.keyring)
+            return [
+                one for early in (TimerFired(START), *self._early) for one in second.handle(early)
+            ]
+        if isinstance(said, Said) and said.session == _WORK:
+            self._early.append(event)
+            return []
+        effects = self._first.handle(event)
+        if any(isinstance(one, Decide) and isinstance(one.outcome, Finished) for one in effects):
+            # Not at once: its first step has to come after this outcome, from which it is timed.
+            effects.append(SetTimer(_NEXT, 0))
+        return effects
+
+
+def build_party(
+    me: NodeId,
+    arguments: Workload,
+    randomness: Randomness,
+    peers: list[NodeId],
+    signer: Signs,
+    verify_keys: Mapping[NodeId, bytes],
+) -> Party | Continued:
+    """Make a party for a workload; a factory for :mod:`veilgrid.runtime.supervisor.supervisor`."""
+    warm_up()
+    names = tuple(sorted(peers))
+    program = program_of(arguments, names.index(me) + 1)
+    party = partial(
+        Party,
+        me,
+        names,
+        arguments.degree,
+        signer=signer,
+        verify_keys=verify_keys,
+        randomness=randomness,
+        patience_ns=60_000_000_000,
+    )
+    return Continued(party, program) if arguments.is_continued else party(program, session=_WORK)

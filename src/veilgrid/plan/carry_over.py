@@ -1,0 +1,105 @@
+"""Stored energy at the ends of a day, and the next day that begins with it."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from itertools import accumulate, chain
+from typing import TYPE_CHECKING
+
+from veilgrid.errors import Finding
+from veilgrid.grid.devices import Device
+from veilgrid.grid.site import Site
+from veilgrid.scenario.scenario import Scenario
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+KEEP_OPTION = "--energy-from-files"
+"""With which ``veilgrid run`` lets each day begin as its own files say."""
+_INITIAL = "energy_initial_mwh"
+
+
+@dataclass(frozen=True, slots=True)
+class Store:
+    """A battery: what it can hold and what it begins with, per-unit of power times hours."""
+
+    device: str
+    capacity: float
+    initial: float
+
+
+def batteries_of(site: Site) -> list[Store]:
+    """Return the batteries of a site that can hold anything."""
+    first_rows = accumulate((length for *_, length in site.row_names), initial=0)
+    initial = {
+        device: float(site.row_lower[row])
+        for (device, what, _), row in zip(site.row_names, first_rows, strict=False)
+        if what == "stored energy"
+    }
+    found = []
+    for span in site.spans:
+        if span.kind == "battery" and span.group == "energy":
+            capacity = float(site.upper[span.start : span.start + site.interval_count].max())
+            if capacity > 0.0:
+                found.append(Store(span.device, capacity, initial[span.device]))
+    return found
+
+
+def stored_at_end(devices: "pd.DataFrame") -> dict[str, float]:
+    """Return what each device has stored after the last interval, MWh by device.
+
+    ``devices`` is the table of that name of a planned day; without a plan it is empty.
+    """
+    last = devices[devices["interval"] == devices["interval"].max()].dropna(subset=["energy_mwh"])
+    return dict(zip(last["device"], last["energy_mwh"].astype(float), strict=True))
+
+
+def begun_after(scenario: Scenario, stored: Mapping[str, float], before: str) -> Scenario:
+    """Return a day that begins with what the day ``before`` ended with, and says so in a remark."""
+    if not stored and any(hasattr(device, _INITIAL) for device in scenario.devices):
+        problem = f"is that of the files: {before} ended without a plan"
+        remarks = (*scenario.remarks, Finding("stored energy", problem))
+        return replace(scenario, remarks=remarks)
+    return begun_with(scenario, stored, f"{before} ended with", f"{KEEP_OPTION} keeps those")
+
+
+def begun_with(
+    scenario: Scenario, stored: Mapping[str, float], source: str, advice: str = ""
+) -> Scenario:
+    """Return a day that begins with what is stored, and says so in a remark.
+
+    Parameters
+    ----------
+    scenario
+        The day as its files have it.
+    stored : MWh by device
+        Devices that it does not name keep their files' value.
+    source, advice
+        Where the energy comes from, as in "the 3 kWh that six-bus ended with"; what else is to be
+        had.
+    """
+    devices: list[Device] = []
+    remarks: list[Finding] = []
+    carried: list[tuple[float, float]] = []
+    for device in scenario.devices:
+        chosen = device
+        if device.name in stored and hasattr(device, _INITIAL):
+            own, most = getattr(device, _INITIAL), getattr(device, "energy_max_mwh", 0.0)
+            energy = round(min(max(stored[device.name], 0.0), most), 9)
+            chosen = replace(device, **{_INITIAL: energy})  # type: ignore[type-var]
+            rules = chain(chosen.findings(scenario.horizon), chosen.unmet(scenario.horizon))
+            broken = next(rules, None)
+            if broken is not None:
+                problem = f"begins with the {own:g} MWh of its files, not with the {energy:g} MWh "
+                problem += f"that {source}: {broken.where} {broken.problem}"
+                remarks.append(Finding(device.name, problem))
+                chosen = device
+            else:
+                carried.append((energy, own))
+        devices.append(chosen)
+    if carried:
+        now, files = (sum(energies) * 1000.0 for energies in zip(*carried, strict=True))
+        whose = "1 device begins" if len(carried) == 1 else f"{len(carried)} devices begin"
+        problem = f"{whose} with the {now:,.4g} kWh that {source}, not with the "
+        problem += f"{files:,.4g} kWh of the files"
+        remarks.append(Finding("stored energy", problem, advice))
+    return replace(scenario, devices=tuple(devices), remarks=(*scenario.remarks, *remarks))

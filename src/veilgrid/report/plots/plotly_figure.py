@@ -1,0 +1,72 @@
+"""A picture of the report as a plotly figure, for notebooks and programs."""
+
+import base64
+import re
+from functools import cache
+from typing import Any
+
+import numpy as np
+import plotly.graph_objects as go
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.tables import Tables
+from veilgrid.report.page import asset, run_pictures
+from veilgrid.report.plots.style import MISSING, View
+
+
+def drawn(plan: DayPlan, name: str) -> go.Figure:
+    """Draw one picture of a plan in the report's light colours.
+
+    Raises
+    ------
+    InputError
+        There is no such picture of this plan.
+    """
+    view = View.of(plan.day, Tables(**plan.tables()), plan.scheme)
+    pictures = {picture.name: picture for picture in run_pictures(view)}
+    if name not in pictures:
+        known = f"one of {', '.join(pictures)}" if pictures else "there is no plan to draw"
+        raise InputError([Finding("picture", f"is {name!r}, this plan has none of it", known)])
+    picture = pictures[name]
+    figure = go.Figure(
+        data=_resolved(picture.figure["data"]), layout=_resolved(picture.figure["layout"])
+    )
+    top = {"text": picture.title, "x": 0, "xref": "paper", "font": {"size": 15}}
+    return figure.update_layout(title=top, height=picture.height + 60, margin={"t": 90})
+
+
+def _resolved(value: Any, key: str = "") -> Any:
+    """Put colours in place of their names and numbers in place of packed ones, as the page does."""
+    if isinstance(value, dict):
+        if "packed" in value:
+            return _unpacked(value)
+        return {name: _resolved(entry, name) for name, entry in value.items()}
+    if isinstance(value, list):
+        return [_resolved(entry, key) for entry in value]
+    is_colour = isinstance(value, str) and key.endswith("color") and value.startswith("@")
+    return _colour(value[1:]) if is_colour else value
+
+
+def _unpacked(entry: dict[str, Any]) -> Any:
+    codes = np.frombuffer(base64.b64decode(entry["packed"]), "<u2").reshape(entry["shape"])
+    return np.where(codes == MISSING, np.nan, entry["low"] + entry["step"] * codes)
+
+
+def _colour(name: str) -> str:
+    """Return a colour of the style sheet; ``plan/0.2`` is one fifth opaque."""
+    key, _, share = name.partition("/")
+    if key == "clear":
+        return "rgba(0,0,0,0)"
+    code = _palette()[key]
+    if not share:
+        return code
+    parts = [str(int(code[start : start + 2], 16)) for start in (1, 3, 5)]
+    return f"rgba({','.join(parts)},{share})"
+
+
+@cache
+def _palette() -> dict[str, str]:
+    """Read the light colours, the first of the style sheet."""
+    light = asset("page.css").split("}", 1)[0]
+    return dict(re.findall(r"--([\w-]+):\s*(#[0-9a-f]{6})", light))

@@ -1,0 +1,194 @@
+"""A planned day as the JSON object of the contract, and as a short table for a person."""
+
+import math
+from collections.abc import Sequence
+from typing import Any
+
+from veilgrid.coordination.outcome import RunStatus
+from veilgrid.plan.best_effort import Shortfall
+from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.infeasibility import Obstacle
+from veilgrid.plan.losses import losses
+from veilgrid.plan.schemes import exposed
+from veilgrid.plan.settlement import MICRO
+from veilgrid.plan.tables import Tables, bare_substation
+from veilgrid.report.results import RunRecord
+from veilgrid.report.text import saving_percent
+from veilgrid.scenario.scenario import Scenario
+
+Summary = dict[str, Any]
+
+
+def finite(value: float | None) -> float | None:
+    """Return a number that JSON can hold; infinite and undefined become null."""
+    return None if value is None or not math.isfinite(value) else float(value)
+
+
+OWN_COORDINATION = {
+    "exchange": "exchange",
+    "masked": "exchange",
+    "neighbour": "neighbour",
+    "neighbour-ledger": "neighbour",
+    "sealed": "exchange",
+}
+"""How a scheme coordinates unless told otherwise; the others have one problem for all."""
+
+
+def summary_of(
+    plan: DayPlan,
+    scenario: Scenario,
+    seconds: float,
+    coordination: str | None = None,
+    lacking: Sequence[Shortfall] = (),
+) -> Summary:
+    """Return the keys of ``run --json`` [contract]."""
+    outcome = plan.outcome
+    last = outcome.history[-1] if outcome.history else None
+    has_plan = plan.settlement is not None
+    certificate = _certificate(plan)
+    accounts = plan.settlement.accounts if plan.settlement else ()
+    costs_alone = [account.cost_alone / MICRO for account in accounts]
+    return {
+        "scheme": plan.scheme,
+        "coordination": coordination or OWN_COORDINATION.get(plan.scheme),
+        "scenario": scenario.name,
+        "status": str(outcome.status),
+        "cost": finite(plan.cost),
+        "currency": scenario.currency,
+        "cost_alone": finite(plan.cost_alone),
+        "saving_percent": saving_percent(plan.cost, costs_alone),
+        "iterations": outcome.iteration_count,
+        "iterations_total": plan.iteration_count_total,
+        "primal_residual": _residual(last.primal if last else None, certificate["primal"]),
+        "dual_residual": _residual(last.dual if last else None, certificate["dual"]),
+        "seconds": seconds,
+        "certificate": certificate,
+        "ac_check": _ac_check(plan),
+        "losses": _losses(plan),
+        "settlement": _settlement(plan) if has_plan else _no_settlement(),
+        "messages": outcome.message_count,
+        "bytes": outcome.byte_count,
+        "exposed": exposed(plan.scheme, coordination),
+        "margin_pu": plan.margin_pu,
+        "replans": [
+            {
+                "margin_pu": replan.margin_pu,
+                "rating_share": replan.rating_share,
+                "cost": replan.cost,
+                "iterations": replan.iteration_count,
+                "findings": [str(finding) for finding in replan.findings],
+            }
+            for replan in plan.replans
+        ],
+        "infeasible": [obstacle_summary(found) for found in plan.obstacles],
+        "lacking": [
+            {
+                "site": one.site,
+                "device": one.device,
+                "what": one.what,
+                "mwh": one.mwh,
+                "text": str(one),
+            }
+            for one in lacking
+        ],
+        "remarks": [str(remark) for remark in scenario.remarks],
+        **({"opened": outcome.opened} if outcome.opened else {}),
+    }
+
+
+def _residual(last: float | None, certified: float | None) -> float | None:
+    """Return the residual of the last iteration, or what was certified where it measured none."""
+    known = finite(last)
+    return certified if known is None else known
+
+
+def _certificate(plan: DayPlan) -> Summary:
+    found = plan.certificate
+    if found is None:
+        return {
+            "accepted": False,
+            **dict.fromkeys(("primal", "dual", "gap", "gap_of_choices", "bound")),
+        }
+    return {
+        "accepted": found.is_accepted,
+        "primal": finite(found.primal),
+        "dual": finite(found.dual),
+        "gap": finite(found.gap),
+        "gap_of_choices": finite(found.choice_gap),
+        "bound": finite(found.bound),
+    }
+
+
+def _ac_check(plan: DayPlan) -> Summary:
+    found = plan.ac_check
+    if found is None:
+        nothing = dict.fromkeys(("vm_min_pu", "vm_max_pu", "loading_max"))
+        return {"passed": False, **nothing, "findings": []}
+    return {
+        "passed": found.passed,
+        "vm_min_pu": found.vm_min_pu,
+        "vm_max_pu": found.vm_max_pu,
+        "loading_max": found.loading_max,
+        "mismatch_pu": found.mismatch_pu,
+        "findings": [str(finding) for finding in found.findings],
+    }
+
+
+def _losses(plan: DayPlan) -> Summary:
+    """Return what lines and transformers turn into heat; null without a plan."""
+    if not plan.outcome.setpoints:
+        return {"mwh": None, "cost": None}
+    found = losses(plan.day, plan.outcome.setpoints)
+    return {"mwh": found.mwh, "cost": found.cost}
+
+
+def _no_settlement() -> Summary:
+    return {"sum": None, "individually_rational": None, "sites": []}
+
+
+def _settlement(plan: DayPlan) -> Summary:
+    found = plan.settlement
+    if found is None:
+        return _no_settlement()
+    return {
+        "sum": found.total / MICRO,
+        "individually_rational": found.is_rational,
+        "alone": "network" if plan.is_alone_in_network else "tariff",
+        "substation": bare_substation(plan.day),
+        "rent": found.rent / MICRO,
+        "rent_expected": found.rent_expected / MICRO,
+        "sites": [
+            {
+                "site": account.site,
+                "payment": account.payment / MICRO,
+                "cost": account.cost / MICRO,
+                "cost_alone": account.cost_alone / MICRO,
+                "made_whole": account.made_whole / MICRO,
+            }
+            for account in found.accounts
+        ],
+    }
+
+
+def obstacle_summary(found: Obstacle) -> Summary:
+    """Return one entry of ``infeasible`` in ``run --json`` and ``attack --json``."""
+    known = {
+        "limit": found.limit,
+        "bus": found.bus,
+        "interval": found.interval,
+        "short_by": found.short_by,
+        "unit": found.unit,
+    }
+    if found.limit_pu is None:
+        return known
+    return {**known, "limit_pu": found.limit_pu, "reached_pu": found.reached_pu}
+
+
+def record_of(plan: DayPlan, scenario: Scenario, summary: Summary) -> RunRecord:
+    """Return everything that a run folder holds."""
+    return RunRecord(summary=summary, scenario=scenario, tables=Tables(**plan.tables()))
+
+
+def is_wanted(plan: DayPlan) -> bool:
+    """Whether the run ended as wanted: exit code 0."""
+    return plan.outcome.status is RunStatus.CONVERGED and plan.is_as_wanted

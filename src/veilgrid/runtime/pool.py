@@ -1,0 +1,219 @@
+"""The same function on many pieces of data: by processes of this machine, or on a Dask cluster.
+
+What a piece comes to arrives as soon as it is there, in any order. Where the function fails or the
+process of a piece ends again and again, that piece is named and the others go on.
+"""
+
+from collections.abc import Callable, Generator, Iterable, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
+from concurrent.futures.process import BrokenProcessPool
+from dataclasses import dataclass
+from itertools import islice
+from multiprocessing import get_context
+from pathlib import Path
+from typing import Final, Generic, TypeVar
+
+from veilgrid.errors import Finding, InputError, SetupError, VeilgridError
+from veilgrid.runtime.gc_tuning import tune
+
+Piece = TypeVar("Piece")
+Result = TypeVar("Result")
+
+TRIES: Final = 3
+"""So often a piece is begun whose process ends; after that the piece itself is taken to be why."""
+
+_AHEAD: Final = 2
+"""Pieces that a cluster has for each thread of a worker, so that none waits for the next one."""
+
+_CONNECT_S: Final = 10
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Workers:
+    """Who computes.
+
+    Attributes
+    ----------
+    jobs
+        Processes of this machine; 1: this process itself.
+    cluster
+        Address of a Dask scheduler, which then stands in for processes of this machine.
+    modules
+        Files of modules that are not installed where a cluster's workers run; they are sent there
+        and imported in this order.
+    """
+
+    jobs: int = 1
+    cluster: str | None = None
+    modules: tuple[Path, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class JobResult(Generic[Result]):
+    """What became of a piece.
+
+    Attributes
+    ----------
+    result
+        Of the function; None if there is none.
+    fault
+        Why there is no result; empty if there is one.
+    """
+
+    name: str
+    result: Result | None
+    fault: str = ""
+
+
+def each(
+    function: Callable[[Piece], Result], pieces: Iterable[tuple[str, Piece]], workers: Workers
+) -> Iterator[JobResult[Result]]:
+    """Yield what the function makes of each named piece, as soon as it is there.
+
+    Function and pieces cross processes, so the function stands in a module and pieces are data.
+    Pieces are taken from their iterable as workers become free.
+
+    Raises
+    ------
+    SetupError
+        The cluster cannot be reached, or its client is not installed.
+    """
+    if workers.cluster is not None:
+        yield from _on_cluster(function, pieces, workers.cluster, workers.modules)
+    elif workers.jobs == 1:
+        for name, piece in pieces:
+            yield _tried(function, name, piece)
+    else:
+        yield from _by_processes(function, pieces, workers.jobs)
+
+
+def check_workers(workers: Workers) -> None:
+    """Refuse numbers that are none.
+
+    Raises
+    ------
+    InputError
+        All findings at once.
+    """
+    findings = []
+    if workers.jobs < 1:
+        findings.append(Finding("--jobs", f"found {workers.jobs}, expected 1 or more"))
+    if workers.cluster is not None and workers.jobs != 1:
+        problem = "is for processes of this machine; a cluster has its own workers"
+        findings.append(Finding("--jobs", problem, "leave out --jobs or --cluster"))
+    if findings:
+        raise InputError(findings)
+
+
+def _tried(function: Callable[[Piece], Result], name: str, piece: Piece) -> JobResult[Result]:
+    """Return the result of one piece, or its fault: nothing but a lost process raises."""
+    try:
+        return JobResult(name, function(piece))
+    except InputError as error:
+        return JobResult(name, None, "; ".join(str(finding) for finding in error.findings))
+    except VeilgridError as error:
+        return JobResult(name, None, str(error))
+    except Exception as error:  # noqa: BLE001 - one piece must not end the others
+        return JobResult(name, None, f"{type(error).__name__}: {error}")
+
+
+# -- processes of this machine ---------------------------------------------------------------------
+
+
+def _by_processes(
+    function: Callable[[Piece], Result], pieces: Iterable[tuple[str, Piece]], jobs: int
+) -> Iterator[JobResult[Result]]:
+    """Keep ``jobs`` processes busy; when one ends early, go on with others.
+
+    A pool does not say whose process ended: all pieces under way then are computed again, one by
+    one, so that only the piece at fault is given up.
+    """
+    waiting, is_whole = iter(pieces), False
+    while not is_whole:
+        lost = yield from _pooled(function, waiting, jobs)
+        is_whole = not lost
+        for name, piece in lost:
+            for _ in range(TRIES - 1):
+                if not (yield from _pooled(function, iter([(name, piece)]), 1)):
+                    break
+            else:
+                yield JobResult(name, None, f"its process ended {TRIES} times before it was done")
+
+
+def _pooled(
+    function: Callable[[Piece], Result], pieces: Iterator[tuple[str, Piece]], width: int
+) -> Generator[JobResult[Result], None, list[tuple[str, Piece]]]:
+    """Yield results until no piece is left or a process ends; return what was under way then."""
+    under_way: dict[Future[JobResult[Result]], tuple[str, Piece]] = {}
+    lost: list[tuple[str, Piece]] = []
+    with ProcessPoolExecutor(width, get_context("spawn"), _use_one_processor) as pool:
+        while not lost:
+            for name, piece in islice(pieces, width - len(under_way)):
+                try:
+                    under_way[pool.submit(_tried, function, name, piece)] = name, piece
+                except BrokenProcessPool:
+                    lost.append((name, piece))
+            if not under_way:
+                break
+            for future in wait(under_way, return_when=FIRST_COMPLETED).done:
+                own = under_way.pop(future)
+                try:
+                    yield future.result()
+                except BrokenProcessPool:
+                    lost.append(own)
+                except Exception as error:  # noqa: BLE001 - what cannot cross processes
+                    yield JobResult(own[0], None, f"{type(error).__name__}: {error}")
+        lost += under_way.values()
+    return lost
+
+
+def _use_one_processor() -> None:
+    """Leave parallel work to the pieces: libraries that start threads would get in their way."""
+    from threadpoolctl import threadpool_limits
+
+    threadpool_limits(1)
+    tune()
+
+
+# -- a Dask cluster --------------------------------------------------------------------------------
+
+
+def _on_cluster(
+    function: Callable[[Piece], Result],
+    pieces: Iterable[tuple[str, Piece]],
+    address: str,
+    modules: Iterable[Path],
+) -> Iterator[JobResult[Result]]:
+    """Hand pieces to a cluster, a few ahead; Dask gives those of a lost worker to another one."""
+    try:
+        from distributed import Client, as_completed
+    except ImportError:
+        problem = "Dask distributed is not installed: pip install 'veilgrid[cluster]'"
+        raise SetupError(problem) from None
+    try:
+        client = Client(address, timeout=_CONNECT_S, set_as_default=False)
+    except (OSError, ValueError, TimeoutError) as error:
+        raise SetupError(f"--cluster: no Dask scheduler answers at {address}: {error}") from None
+    waiting, names = iter(pieces), dict[str, str]()
+    with client:
+        for path in modules:
+            client.upload_file(str(path))
+        results = as_completed(loop=client.loop)
+
+        def hand_out() -> None:
+            width = _AHEAD * max(sum(client.nthreads().values()), 1)
+            for name, piece in islice(waiting, max(width - len(names), 0)):
+                future = client.submit(_tried, function, name, piece, pure=False)
+                names[future.key] = name
+                results.add(future)
+
+        hand_out()
+        for future in results:
+            name = names.pop(future.key)
+            try:
+                done = future.result()
+            except Exception as error:  # noqa: BLE001 - a worker that is killed again and again
+                done = JobResult(name, None, f"{type(error).__name__}: {error}")
+            future.release()
+            yield done
+            hand_out()

@@ -1,0 +1,1 @@
+"""Supervision of state machines that run as processes on one host."""

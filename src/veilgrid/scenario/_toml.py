@@ -1,0 +1,52 @@
+"""Settings in TOML; a line that is none is told with what people usually mean by it."""
+
+import re
+import tomllib
+from typing import Any, Final
+
+from veilgrid.tables.diagnostics import Notes
+
+_QUOTES: Final = "“”„‟‘’‚«»″"
+_CAUSES: Final = (
+    (rf"=.*[{_QUOTES}]", "has typographic quotes", 'write straight ones: "…"'),
+    (r"=\s*[+-]?\d+,\d+\s*(#|$)", "has a decimal comma", "decimals are written with a point"),
+    (
+        r'=\s*"[^"]*\\',
+        "has a backslash, which means something else between double quotes",
+        "write / instead, or put the text in single quotes: '…'",
+    ),
+    (r"=\s*(True|False)\b", "has a capital letter", "write true or false"),
+    (r'=\s*"[^"]*$', "has a quote that is not closed", 'texts stand in double quotes: "…"'),
+    (r"=\s*\d+[.,:\-/]\d+[.,:\-/]", "has a date without quotes", 'write it as a text: "…"'),
+    (r"=\s*[+-]?[\d.]+\s*[^\W\d]", "has a unit behind its number", "leave it out"),
+    (r"=\s*[^\W\d]", "has a text without quotes", 'texts stand in double quotes: "…"'),
+    (r"=\s*(#|$)", "has no value", "write one, or leave the line out"),
+    (r"^[^=]*$", "has no = between key and value", 'e.g. currency = "EUR"'),
+)
+"""What a broken line looks like, what is wrong with it and what to do; the first that fits."""
+
+
+def parsed(file: str, text: str, notes: Notes) -> dict[str, Any] | None:
+    """Read TOML; ``None`` if it is none, with every line noted that is to blame."""
+    try:
+        return tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
+        why = str(error)
+    before = len(notes.findings)
+    keys: dict[str, int] = {}
+    for line, content in enumerate(text.splitlines(), 1):
+        here = f"{file} line {line}"
+        try:
+            for key in tomllib.loads(content):
+                if key in keys:
+                    notes.fault(here, f"key {key} is already in line {keys[key]}", "keep one")
+                keys.setdefault(key, line)
+        except (ValueError, RecursionError):
+            for form, problem, advice in _CAUSES:
+                if re.search(form, content):
+                    notes.fault(here, f"{problem}: {content.strip()[:60]}", advice)
+                    break
+    if len(notes.findings) == before or "'''" in text or '"""' in text:
+        del notes.findings[before:]
+        notes.fault(file, f"is not valid TOML: {why}", 'texts stand in double quotes: "…"')
+    return None

@@ -1,0 +1,27 @@
+"""What the files of a scenario say, whichever way they are read or written."""
+
+from dataclasses import dataclass, field
+
+from veilgrid.errors import Finding
+from veilgrid.grid.contract import Contract
+from veilgrid.grid.devices import Device
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats, Network
+
+
+@dataclass(frozen=True, kw_only=True)
+class Content:
+    """The fields of a :class:`~veilgrid.scenario.scenario.Scenario`, which says what each holds."""
+
+    name: str
+    description: str = ""
+    horizon: Horizon
+    currency: str
+    network: Network
+    devices: tuple[Device, ...]
+    load_p_mw: Floats = field(repr=False)
+    load_q_mvar: Floats = field(repr=False)
+    buy: Floats = field(repr=False)
+    sell: Floats = field(repr=False)
+    contracts: tuple[Contract, ...] = field(default=(), repr=False)
+    remarks: tuple[Finding, ...] = field(default=(), repr=False)

@@ -1,0 +1,208 @@
+"""``branches.csv``: the branches of a scenario folder, read and written."""
+
+import math
+from dataclasses import replace
+
+from veilgrid.grid.network import Branch, BusId
+from veilgrid.scenario import topology
+from veilgrid.scenario.content import Content
+from veilgrid.scenario.files.line_types import LINE_TYPES, TRANSFORMER_TYPES, TYPE_WORDS
+from veilgrid.scenario.partial import PartialScenario
+from veilgrid.tables.aliases import take_spellings
+from veilgrid.tables.reader import (
+    Notes,
+    Row,
+    Table,
+    check_strangers,
+    csv_text,
+    figure,
+    meant,
+    number,
+)
+
+BRANCH_COLUMNS = ("from_bus", "to_bus", "r_pu", "x_pu", "rating_mva", "b_pu", "ratio")
+IN_OHM = ("r_ohm", "x_ohm", "r_ohm_per_km", "x_ohm_per_km", "c_nf_per_km", "length_km", "type")
+IN_AMPERE = ("rating_a", "rating_ka")
+DEFAULTS = {"rating_mva": math.inf, "b_pu": 0.0, "ratio": 1.0}
+FREQUENCY_HZ = 50.0
+"""At which lines have their reactance and charging."""
+
+
+def read_branches(reading: PartialScenario) -> None:
+    """Read the branches and check that they form a tree; every fault is noted."""
+    notes = reading.notes
+    known_columns = (*BRANCH_COLUMNS, *IN_OHM, *IN_AMPERE)
+    table = reading.table("branches.csv", BRANCH_COLUMNS[:2], known_columns[2:])
+    if table is None or not _has_impedances(table, notes):
+        return
+    check_strangers(table, known_columns, notes)
+    known = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
+    for column in ("from_bus", "to_bus"):
+        take_spellings(table, column, known or (), notes)
+    if "type" in table.header:
+        take_spellings(table, "type", TYPE_WORDS, notes, TYPE_WORDS)
+    levels = _levels(reading, table)
+    branches: list[tuple[int, Branch]] = []
+    for row in table.rows:
+        ends = [row.cells["from_bus"], row.cells["to_bus"]]
+        is_sound = True
+        for column, end in zip(("from_bus", "to_bus"), ends, strict=True):
+            if known is not None and end not in known:
+                advice = meant(end, known) if end else ""
+                problem = f"bus {end} is not in buses.csv" if end else "is empty"
+                notes.fault(table.at(row.line, column), problem, advice)
+                is_sound = False
+        kilovolt = levels.get(ends[1], reading.settings.get("base_kv", 1.0))
+        values = _figures(table, row, kilovolt, reading)
+        if is_sound:
+            branch = Branch(
+                parent=BusId(ends[0]),
+                child=BusId(ends[1]),
+                resistance_pu=values["r_pu"],
+                reactance_pu=values["x_pu"],
+                rating_mva=values["rating_mva"],
+                charging_pu=values["b_pu"],
+                ratio=values["ratio"],
+            )
+            branches.append((row.line, branch))
+            reading.branch_rows[row.line] = row
+    slack, marked = reading.settings.get("slack_bus"), _marked(reading)
+    if slack in reading.bus_lines and (slack in marked or not marked):
+        is_complete = len(branches) == len(table.rows)
+        topology.check_radial(reading.bus_lines, slack, branches, is_complete, notes)
+    reading.branches = branches
+
+
+def _has_impedances(table: Table, notes: Notes) -> bool:
+    if any(column in table.header for column in ("r_ohm", "r_ohm_per_km", "type")):
+        return True
+    absent = [column for column in ("r_pu", "x_pu") if column not in table.header]
+    for column in absent:
+        close = meant(column, [one for one in table.header if one not in BRANCH_COLUMNS])
+        advice = close.replace("did you mean", "is it written as column")
+        here = f"{table.file} row {table.head}, column {column}"
+        notes.fault(here, "is missing", advice or "or give r_ohm and x_ohm, or type and length_km")
+    return not absent
+
+
+def _levels(reading: PartialScenario, table: Table) -> dict[str, float]:
+    """Return nominal voltages by bus, kV: types of transformers say them, and lines pass them on.
+
+    Buses that do not say theirs get it where it is not ``base_kv``.
+    """
+    own = {str(bus.name): bus.nominal_kv for bus in reading.buses or () if bus.nominal_kv}
+    levels = dict[str, float]()
+    lines = []
+    for row in table.rows:
+        ends = row.cells["from_bus"], row.cells["to_bus"]
+        transformer = TRANSFORMER_TYPES.get(row.cells.get("type", ""))
+        if transformer is None:
+            lines.append(ends)
+        else:
+            levels.setdefault(ends[0], transformer.high_kv)
+            levels.setdefault(ends[1], transformer.low_kv)
+    before = -1
+    while len(levels) > before:
+        before = len(levels)
+        for one, other in lines:
+            if one in levels or other in levels:
+                levels.setdefault(one, levels.get(other, 0.0))
+                levels.setdefault(other, levels[one])
+    base = reading.settings.get("base_kv")
+    reading.buses = reading.buses and [
+        bus
+        if bus.nominal_kv or levels.get(str(bus.name), base) == base
+        else replace(bus, nominal_kv=levels[str(bus.name)])
+        for bus in reading.buses
+    ]
+    return levels | own
+
+
+def _figures(table: Table, row: Row, kilovolt: float, reading: PartialScenario) -> dict[str, float]:
+    """Return what a branch has, per-unit: as it says, in Ohm, for each km or of its type."""
+    notes, given = reading.notes, {}
+    for column in (*BRANCH_COLUMNS[2:], *IN_OHM[:-1], *IN_AMPERE):
+        if row.cells.get(column, ""):
+            given[column] = _branch_number(table, row, column, notes)
+    base_mva = reading.settings.get("base_mva", 1.0)
+    ohm, length = kilovolt**2 / base_mva, given.get("length_km")
+    kind, name = None, row.cells.get("type", "")
+    if name in TRANSFORMER_TYPES:
+        made = TRANSFORMER_TYPES[name]
+        share = base_mva / made.rating_mva / 100.0
+        reactive = math.sqrt(made.vk_percent**2 - made.vkr_percent**2)
+        own = {"r_pu": made.vkr_percent * share, "x_pu": reactive * share}
+        return DEFAULTS | own | {"rating_mva": made.rating_mva} | given
+    if name:
+        kind = LINE_TYPES.get(name)
+        if kind is None:
+            advice = meant(name, (*LINE_TYPES, *TRANSFORMER_TYPES)) or "give r_ohm and x_ohm"
+            notes.fault(table.at(row.line, "type"), f"is {name!r}, no such type is known", advice)
+    found = dict(DEFAULTS)
+    for figure_, per_km in (("r", "r_ohm_per_km"), ("x", "x_ohm_per_km"), ("b", "c_nf_per_km")):
+        each = given.get(per_km, getattr(kind, per_km, None))
+        if f"{figure_}_ohm" in given:
+            found[f"{figure_}_pu"] = given[f"{figure_}_ohm"] / ohm
+        elif each is not None and length is not None:
+            siemens = 2e-9 * math.pi * FREQUENCY_HZ * each * length
+            found[f"{figure_}_pu"] = siemens * ohm if figure_ == "b" else each * length / ohm
+    ampere = given.get("rating_a", 1e3 * given.get("rating_ka", getattr(kind, "max_a", 0.0) / 1e3))
+    if ampere:
+        found["rating_mva"] = math.sqrt(3.0) * kilovolt * ampere / 1e3
+    found |= given
+    for column in ("r_pu", "x_pu"):
+        if column not in found:
+            needs_length = kind is not None or f"{column[0]}_ohm_per_km" in given
+            where = table.at(row.line, "length_km" if needs_length else column)
+            if not name or kind is not None:
+                notes.fault(where, "is empty", "a line of a type needs its length" * needs_length)
+            found[column] = 0.0
+    return found
+
+
+def _marked(reading: PartialScenario) -> list[str]:
+    """Buses of kind slack."""
+    return [str(bus.name) for bus in reading.buses or [] if bus.kind == "slack"]
+
+
+def _branch_number(table: Table, row: Row, column: str, notes: Notes) -> float:
+    """Read one figure of a branch, which is not negative."""
+    value, problem = number(row.cells[column])
+    if problem:
+        advice = "leave the cell empty for an unlimited branch" if column == "rating_mva" else ""
+        notes.fault(table.at(row.line, column), problem, advice)
+        return 0.0
+    if column.startswith("rating") and value <= 0.0:
+        advice = "leave the cell empty for an unlimited branch"
+        notes.fault(
+            table.at(row.line, column), f"is {row.cells.written(column)}, must be > 0", advice
+        )
+    elif column == "ratio" and not 0.5 <= value <= 2.0:
+        advice = "of the per-unit voltages of from_bus and to_bus at no load; usually 1"
+        notes.fault(table.at(row.line, column), f"is {value:g}, must be in 0.5 … 2", advice)
+    elif value < 0.0:
+        notes.fault(table.at(row.line, column), f"is {value:g}, must be >= 0")
+    return value
+
+
+def written_branches(scenario: Content) -> str:
+    """Return the text of the file."""
+    figures = {
+        "r_pu": "resistance_pu",
+        "x_pu": "reactance_pu",
+        "rating_mva": "rating_mva",
+        "b_pu": "charging_pu",
+        "ratio": "ratio",
+    }
+    branches = scenario.network.branches
+    written = {
+        column: field
+        for column, field in figures.items()
+        if column in BRANCH_COLUMNS[:5]
+        or any(getattr(branch, field) != DEFAULTS[column] for branch in branches)
+    }
+    rows = (
+        (branch.parent, branch.child, *(figure(getattr(branch, f)) for f in written.values()))
+        for branch in branches
+    )
+    return csv_text((*BRANCH_COLUMNS[:2], *written), rows)

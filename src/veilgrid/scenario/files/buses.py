@@ -1,0 +1,131 @@
+"""``buses.csv``: the buses of a scenario folder, read and written."""
+
+from veilgrid.grid.network import BUS_KINDS, VOLTAGE_RANGE_PU, Branch, Bus, BusId, Network
+from veilgrid.scenario.content import Content
+from veilgrid.scenario.partial import PartialScenario
+from veilgrid.scenario.settings import FILE as SETTINGS_FILE
+from veilgrid.tables.aliases import BUS_WORDS, take_spellings
+from veilgrid.tables.reader import (
+    Row,
+    Table,
+    check_strangers,
+    csv_text,
+    figure,
+    meant,
+    number,
+    shown,
+)
+
+LIMITS = ("voltage_min_pu", "voltage_max_pu")
+_LIMIT_ADVICE = "per-unit of the bus's nominal voltage; an empty cell is the limit of scenario.toml"
+OWN_FIGURES = {
+    "voltage_min_pu": ("voltage_min_pu", VOLTAGE_RANGE_PU, _LIMIT_ADVICE),
+    "voltage_max_pu": ("voltage_max_pu", VOLTAGE_RANGE_PU, _LIMIT_ADVICE),
+    "nominal_kv": ("nominal_kv", (0.05, 1500.0), "in kV, not V; an empty cell is base_kv"),
+    "g_pu": ("conductance_pu", (-100.0, 100.0), "MW at nominal voltage divided by base_mva"),
+    "b_pu": ("susceptance_pu", (-1e4, 1e4), "Mvar at nominal voltage divided by base_mva"),
+}
+"""Optional columns: field of :class:`Bus`, range, advice."""
+
+
+def read_buses(reading: PartialScenario) -> None:
+    """Read the buses; every fault is noted."""
+    table, notes = reading.table("buses.csv", ("bus", "kind"), tuple(OWN_FIGURES)), reading.notes
+    if table is None:
+        return
+    check_strangers(table, ("bus", "kind", *OWN_FIGURES), notes)
+    take_spellings(table, "kind", BUS_KINDS, notes, BUS_WORDS)
+    buses: list[Bus] = []
+    first: dict[str, int] = {}
+    for row in table.rows:
+        name, kind = row.cells["bus"], row.cells["kind"]
+        if not name:
+            notes.fault(table.at(row.line, "bus"), "is empty")
+        elif name in ("interval", "key"):
+            notes.fault(table.at(row.line, "bus"), f"'{name}' is reserved for the index column")
+        elif name in first:
+            notes.fault(table.at(row.line, "bus"), f"bus {name} is already in row {first[name]}")
+        else:
+            first[name] = row.line
+            buses.append(Bus(name=BusId(name), kind=kind, **_own_figures(reading, table, row)))
+        if kind not in BUS_KINDS:
+            advice = meant(kind, BUS_KINDS) or f"one of {', '.join(BUS_KINDS)}"
+            problem = f"is {shown(row.cells.written('kind'))}, not a kind of bus"
+            notes.fault(table.at(row.line, "kind"), problem, advice)
+    if not table.rows:
+        notes.fault(table.file, "lists no bus")
+    _check_slack(reading, table, first)
+    reading.buses, reading.bus_lines = buses, first
+
+
+def _own_figures(reading: PartialScenario, table: Table, row: Row) -> dict[str, float]:
+    """Read the optional figures of one bus; an empty cell is as if the column were absent."""
+    found = {}
+    for column, (field, (low, high), advice) in OWN_FIGURES.items():
+        text = row.cells.get(column, "")
+        if not text:
+            continue
+        value, problem = number(text)
+        if not problem and not low <= value <= high:
+            problem = f"is {value:g}, must be in {low:g} … {high:g}"
+        if problem:
+            reading.notes.fault(table.at(row.line, column), problem, advice)
+        else:
+            found[field] = value
+    _check_limits(reading, table, row, found)
+    return found
+
+
+def _check_limits(reading: PartialScenario, table: Table, row: Row, own: dict[str, float]) -> None:
+    """Note a bus whose limits, its own or those of all buses, leave nothing between them."""
+    low, high = (own.get(key, reading.settings.get(key)) for key in LIMITS)
+    column = next((key for key in LIMITS if key in own), None)
+    if column is None or low is None or high is None:
+        return
+    margin = reading.settings.get("voltage_margin_pu", 0.0)
+    if low + margin >= high - margin:
+        kept = f" with a margin of {margin:g}" if margin else ""
+        problem = f"leaves nothing between {low:g} and {high:g}{kept}"
+        reading.notes.fault(table.at(row.line, column), problem)
+
+
+def _check_slack(reading: PartialScenario, table: Table, first: dict[str, int]) -> None:
+    notes, slack = reading.notes, reading.settings.get("slack_bus")
+    marked = [row for row in table.rows if row.cells["kind"] == "slack"]
+    if slack is not None and table.rows and slack not in first:
+        here = f"{SETTINGS_FILE} key slack_bus"
+        notes.fault(here, f"bus {slack} is not in buses.csv", meant(slack, first))
+    if len(marked) > 1:
+        lines = " and ".join(str(row.line) for row in marked)
+        notes.fault(table.file, f"rows {lines} are of kind slack, one substation is needed")
+    elif not marked and table.rows:
+        notes.fault(table.file, "no bus is of kind slack", "mark the substation")
+    elif marked and slack is not None and slack in first and marked[0].cells["bus"] != slack:
+        here = table.at(marked[0].line, "kind")
+        advice = "correct one of the two"
+        notes.fault(here, f"is slack, but slack_bus in {SETTINGS_FILE} is {slack}", advice)
+
+
+def network_of(
+    reading: PartialScenario, buses: list[Bus], branches: list[tuple[int, Branch]]
+) -> Network:
+    """Put buses, branches and settings together."""
+    names = ("base_mva", "base_kv", "slack_bus", "slack_voltage_pu")
+    optional = ("voltage_min_pu", "voltage_max_pu", "voltage_margin_pu")
+    chosen = {key: reading.settings[key] for key in names}
+    chosen |= {key: reading.settings[key] for key in optional if key in reading.settings}
+    return Network(buses=tuple(buses), branches=tuple(b for _, b in branches), **chosen)
+
+
+def written_buses(scenario: Content) -> str:
+    """Return the text of the file; an optional column is there only if a bus needs it."""
+    buses = scenario.network.buses
+    columns = ["bus", "kind"]
+    cells = [[bus.name, bus.kind] for bus in buses]
+    for column, (field, _, _) in OWN_FIGURES.items():
+        own = [getattr(bus, field) for bus in buses]
+        if any(own):
+            columns.append(column)
+            for row, value in zip(cells, own, strict=True):
+                row.append(figure(value))
+    return csv_text(columns, cells)

@@ -1,0 +1,1 @@
+"""Importers for pandapower networks, SimBench and profile tables."""

@@ -1,0 +1,85 @@
+"""What the elements of a pandapower net cost, from its tables ``poly_cost`` and ``pwl_cost``."""
+
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+
+from veilgrid.scenario.importers._circuit import listed, value
+from veilgrid.tables.reader import Notes, several
+
+OLD_PIECES = "piecewise_linear_cost"
+"""Table of pandapower 1.x; kept under this name with an underscore, because nobody converts it."""
+
+PLANNED = ("gen", "sgen", "ext_grid")
+"""Tables whose costs a scenario can hold."""
+
+
+@dataclass(frozen=True, slots=True)
+class MarginalCost:
+    """Marginal cost ``linear + quadratic * p``: currency/MWh, and that per MW."""
+
+    linear: float
+    quadratic: float = 0.0
+
+
+@dataclass
+class CostTable:
+    """Costs by table and index of an element.
+
+    Attributes
+    ----------
+    otherwise
+        Of generators of which the net says nothing; ``None`` = these run as in the net.
+    """
+
+    known: dict[tuple[str, int], MarginalCost] = field(default_factory=dict)
+    otherwise: float | None = None
+
+    def of(self, table: str, index: int) -> MarginalCost | None:
+        """Return what an element costs; ``None`` if nobody says."""
+        if (table, index) in self.known:
+            return self.known[table, index]
+        return None if self.otherwise is None else MarginalCost(self.otherwise)
+
+    def of_import(self, ext_grids: tuple[int, ...]) -> float | None:
+        """Return the price of energy from external grids, currency/MWh."""
+        known = (self.known.get(("ext_grid", index)) for index in ext_grids)
+        return next((cost.linear for cost in known if cost is not None and cost.linear), None)
+
+
+def read_costs(net: Any, otherwise: float | None, notes: Notes) -> CostTable:
+    """Read both tables; what has no place in a scenario is remarked."""
+    costs, unused, bent = CostTable(otherwise=otherwise), [], []
+    for table in ("poly_cost", "pwl_cost"):
+        for index, row in listed(net, table):
+            element = str(row.get("et")), int(row["element"])
+            name = f"{table} {index} of {element[0]} {element[1]}"
+            if element[0] not in PLANNED or row.get("power_type", "p") != "p":
+                unused.append(name)
+            elif table == "poly_cost":
+                linear = value(row, "cp1_eur_per_mw", 0.0)
+                costs.known[element] = MarginalCost(
+                    linear, 2.0 * value(row, "cp2_eur_per_mw2", 0.0)
+                )
+                if value(row, "cq1_eur_per_mvar", 0.0) or value(row, "cq2_eur_per_mvar2", 0.0):
+                    unused.append(f"{name} for reactive power")
+            else:
+                pieces = np.array(row["points"], dtype=np.float64).reshape(-1, 3)
+                costs.known[element] = MarginalCost(_mean_slope(pieces))
+                if len(set(pieces[:, 2])) > 1:
+                    bent.append(name)
+    unused += [f"{OLD_PIECES} {index}" for index, _ in listed(net, f"_{OLD_PIECES}")]
+    if unused:
+        notes.remark("costs", f"{several(unused)}: not taken over")
+    if bent:
+        problem = f"{several(bent)}: one mean price instead of several pieces"
+        notes.remark("table pwl_cost", problem, "set cost_linear and cost_quadratic")
+    return costs
+
+
+def _mean_slope(pieces: np.ndarray) -> float:
+    """Return the mean price over the powers > 0 of pieces (from MW, to MW, currency/MWh)."""
+    widths = np.maximum(pieces[:, 1], 0.0) - np.maximum(pieces[:, 0], 0.0)
+    widths = np.where(np.isfinite(widths), widths, 0.0)
+    return float(np.average(pieces[:, 2], weights=widths if widths.sum() > 0.0 else None))

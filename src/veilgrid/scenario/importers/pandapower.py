@@ -1,0 +1,186 @@
+"""A scenario from a pandapower net, with time series where they are given.
+
+Needs the extra ``pandapower``, whose own power flow says what the net is electrically.
+"""
+
+import importlib
+import warnings
+from dataclasses import dataclass, field, replace
+from types import ModuleType
+from typing import Any
+
+import numpy as np
+
+from veilgrid.errors import Finding, ScenarioError, SetupError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.importers._circuit import NET_FAULTS
+from veilgrid.scenario.importers._costs import OLD_PIECES, CostTable, read_costs
+from veilgrid.scenario.importers._devices import Elements, Profiles
+from veilgrid.scenario.importers._network import ImportedNetwork, import_networks
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.tables.reader import Notes
+
+FLAT_BUY, FLAT_SELL = 100.0, 50.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class ImportChoices:
+    """What a net does not say.
+
+    Attributes
+    ----------
+    profiles : (table, column) -> element index -> (interval,), MW or Mvar
+        Time series of ``load``, ``sgen`` and ``gen``; elements without one stay constant.
+    buy, sell : (interval,) or one number for all, currency/MWh
+        ``None`` = the price of the net's external grid, or an assumption.
+    generator_cost : currency/MWh, None = such generators run as in the net
+        Of generators whose cost the net does not say.
+    state_of_charge : in [0, 1], None = the net's ``soc_percent``
+    """
+
+    name: str
+    description: str = ""
+    horizon: Horizon = field(
+        default_factory=lambda: Horizon(
+            start="2016-01-01T00:00:00+01:00", interval_minutes=60, interval_count=24
+        )
+    )
+    currency: str = "EUR"
+    profiles: Profiles = field(default_factory=dict)
+    buy: Floats | float | None = None
+    sell: Floats | float | None = None
+    generator_cost: float | None = None
+    state_of_charge: float | None = None
+
+
+def optional_package(module: str) -> ModuleType:
+    """Import an optional package.
+
+    Raises
+    ------
+    SetupError
+        If it is not installed, with the command that installs it.
+    """
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # Third parties warn about each other.
+            return importlib.import_module(module)
+    except ImportError as error:
+        name = module.partition(".")[0]
+        message = f'{name} is not installed: run  pip install "veilgrid[{name}]"'
+        raise SetupError(message) from error
+
+
+def read_net(text: str) -> Any:
+    """Parse a pandapower net of any version from JSON; pandapower converts old ones itself.
+
+    Only parse nets whose origin you trust: the format names Python classes to load.
+
+    Raises
+    ------
+    ScenarioError
+        If the text is not a pandapower net.
+    """
+    pandapower = optional_package("pandapower")
+    conversion = optional_package("pandapower.convert_format")
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            net = pandapower.from_json_string(text, convert=False)
+            is_net = all(table in net for table in ("bus", "line", "load", "ext_grid"))
+            if is_net:
+                if OLD_PIECES in net:  # pandapower cannot convert these.
+                    net[f"_{OLD_PIECES}"] = net.pop(OLD_PIECES)
+                net = conversion.convert_format(net, drop_invalid_geodata=True)
+    except NET_FAULTS as error:
+        problem = f"is not a pandapower net: {error}"
+        raise ScenarioError([Finding("net", problem, "save it with pandapower.to_json")]) from error
+    if not is_net:
+        problem = "is not a pandapower net: tables bus, line, load and ext_grid are needed"
+        raise ScenarioError([Finding("net", problem, "save it with pandapower.to_json")])
+    return net
+
+
+def from_pandapower(net: Any, choices: ImportChoices) -> Scenario:
+    """Build the scenario of a radial pandapower net with one external grid.
+
+    pandapower's power flow is computed on the way: the net's tables of results are filled anew.
+
+    Raises
+    ------
+    ScenarioError
+        If the net is meshed, has several external grids, has elements that a scenario cannot hold,
+        or breaks a rule of the format. What was simplified stands in the scenario's ``remarks``.
+    """
+    found = all_from_pandapower(net, choices)
+    if len(found) > 1:
+        problem = f"{len(found)} external grids feed separate parts"
+        advice = "all_from_pandapower gives a scenario for each"
+        raise ScenarioError([Finding("table ext_grid", problem, advice)])
+    return found[0]
+
+
+def all_from_pandapower(net: Any, choices: ImportChoices) -> list[Scenario]:
+    """Build a scenario for each external grid of a net that feeds a part of its own.
+
+    Several are numbered: ``name-1``, ``name-2`` and so on.
+
+    Raises
+    ------
+    ScenarioError
+        As :func:`from_pandapower`.
+    """
+    notes = Notes()
+    imported = import_networks(net, notes)
+    costs = read_costs(net, choices.generator_cost, notes)
+    if notes.findings:
+        raise ScenarioError(notes.findings)
+    return [
+        _scenario(
+            net,
+            part,
+            replace(
+                choices, name=f"{choices.name}-{number}" if len(imported) > 1 else choices.name
+            ),
+            costs,
+            notes.remarks,
+        )
+        for number, part in enumerate(imported, start=1)
+    ]
+
+
+def _scenario(
+    net: Any,
+    imported: ImportedNetwork,
+    choices: ImportChoices,
+    costs: CostTable,
+    remarks: list[Finding],
+) -> Scenario:
+    """Put one network and what hangs on it together."""
+    notes, count = Notes(), choices.horizon.interval_count
+    elements = Elements(net, imported, choices.profiles, count, choices.state_of_charge, notes)
+    devices = elements.devices(costs)
+    buy, sell = choices.buy, choices.sell
+    if buy is None or sell is None:
+        price = costs.of_import(imported.ext_grids)
+        flat = (FLAT_BUY, FLAT_SELL) if price is None else (price, price)
+        known = "are assumed" if price is None else "stand in the net for its external grid"
+        tariff = f"buy {flat[0]:g}, sell {flat[1]:g} {choices.currency}/MWh"
+        problem = f"flat prices {known}: {tariff}"
+        notes.remark("tariff.csv", problem, "write your own into the file")
+        buy, sell = flat
+    scenario = Scenario(
+        name=choices.name,
+        description=choices.description,
+        horizon=choices.horizon,
+        currency=choices.currency,
+        network=imported.network,
+        devices=tuple(devices),
+        load_p_mw=elements.load_p_mw,
+        load_q_mvar=elements.load_q_mvar,
+        buy=np.full(count, buy),
+        sell=np.full(count, sell),
+    )
+    checked = Scenario.from_files(scenario.files())
+    return replace(checked, remarks=(*remarks, *notes.remarks, *checked.remarks))

@@ -1,0 +1,162 @@
+"""Profiles from tables, laid over the loads and static generators of a pandapower net."""
+
+from collections import Counter
+from collections.abc import Mapping
+from datetime import date
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.errors import ScenarioError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.discovery import File, found_files
+from veilgrid.scenario.importers._circuit import active, value
+from veilgrid.scenario.importers._devices import Profiles
+from veilgrid.scenario.partial import PartialScenario
+from veilgrid.scenario.resample import COUNTED_MINUTES, ROW_COLUMNS
+from veilgrid.scenario.time_axis import horizon_of
+from veilgrid.scenario.timestamps import times_of
+from veilgrid.tables.diagnostics import Notes, meant
+from veilgrid.tables.reader import Table, number
+
+FILES: Final = {
+    "load_p_mw.csv": ("load", "p_mw", "MW"),
+    "load_q_mvar.csv": ("load", "q_mvar", "Mvar"),
+    "sgen_p_mw.csv": ("sgen", "p_mw", "MW"),
+    "sgen_q_mvar.csv": ("sgen", "q_mvar", "Mvar"),
+}
+"""Tables of a folder by the column of the net that they stand for."""
+
+ANY: Final = "profiles"
+"""A lone table of any name, with active power of loads and static generators."""
+
+DAY_MINUTES: Final = 24 * 60
+
+
+def read_profiles(
+    net: Any, files: Mapping[str, bytes], time_zone: str
+) -> tuple[Profiles, Horizon, Notes]:
+    """Read what elements of a net consume or feed in, and the day for which the tables have it.
+
+    Parameters
+    ----------
+    net
+        A pandapower net. Columns are named like its elements, or ``load 3`` and ``sgen 0``.
+    files
+        Contents by name: some of :data:`FILES`, or one table of any other name.
+    time_zone
+        Whose clocks the tables show, where their times have no offset.
+
+    Returns
+    -------
+    Reactive power of loads without a profile of its own follows the active power.
+
+    Raises
+    ------
+    ScenarioError
+        With every fault of the tables.
+    """
+    notes = Notes()
+    found = found_files(files, tuple(FILES), notes)
+    if not found and len(files) == 1:
+        ((name, data),) = files.items()
+        found = {ANY: File(name, data, "MW")}
+    if not found:
+        notes.fault("profiles", "no table is there", f"one of {', '.join(FILES)}")
+        raise ScenarioError(notes.findings)
+    horizon = _horizon(net, found, time_zone, notes)
+    profiles: dict[tuple[str, str], dict[int, Floats]] = {}
+    if horizon is not None:
+        reading = PartialScenario(found, notes, horizon=horizon)
+        for file in found:
+            _read(reading, file, _columns(net, file), profiles)
+    if notes.findings or horizon is None:
+        raise ScenarioError(notes.findings)
+    _follow(net, profiles)
+    return profiles, horizon, notes
+
+
+def _columns(net: Any, file: str) -> dict[str, tuple[str, str, int]]:
+    """Return table, column and index in the net of each name that a file's column may have."""
+    kinds = [FILES[file][:2]] if file in FILES else [("load", "p_mw"), ("sgen", "p_mw")]
+    listed = [(kind, index, row) for kind in kinds for index, row in active(net, kind[0])]
+    names = Counter(str(row.get("name")) for _, _, row in listed)
+    found = {}
+    for (table, column), index, row in listed:
+        found[f"{table} {index}"] = (table, column, index)
+        if file in FILES:
+            found[str(index)] = (table, column, index)
+        if isinstance(row.get("name"), str) and names[row["name"]] == 1:
+            found[row["name"].strip()] = (table, column, index)
+    return found
+
+
+def _horizon(net: Any, found: Mapping[str, File], time_zone: str, notes: Notes) -> Horizon | None:
+    """Return the day that the first table begins with."""
+    file = next(iter(found))
+    table = PartialScenario(found, Notes()).by_interval(file, list(_columns(net, file)), "MW")
+    column = next((name for name in ROW_COLUMNS if table and name in table.header), "")
+    if table is None or not column or len(table.rows) < 2:
+        notes.fault(
+            found[file].name, "has no rows by interval", "a column interval or time says it"
+        )
+        return None
+    if not number(table.rows[1].cells[column])[1]:
+        minutes = DAY_MINUTES / len(table.rows)
+        if minutes not in COUNTED_MINUTES:
+            problem = f"counts {len(table.rows)} intervals, which do not fill a day"
+            notes.fault(found[file].name, problem, "24 hours, 96 quarter hours, or times")
+            return None
+        return Horizon(
+            start="2016-01-01T00:00:00+01:00",
+            interval_minutes=int(minutes),
+            interval_count=len(table.rows),
+        )
+    return _dated(table, column, time_zone, notes)
+
+
+def _dated(table: Table, column: str, time_zone: str, notes: Notes) -> Horizon | None:
+    texts = [row.cells[column] for row in table.rows[:2]]
+    if column == "date" and "time" in table.header:
+        texts = [f"{row.cells['date']} {row.cells['time']}" for row in table.rows[:2]]
+    first, second = (times_of(text, date.max)[0] for text in texts)
+    if first is None or second is None:
+        notes.fault(table.at(table.rows[0].line, column), "is no time", "e.g. 2026-06-15 00:00")
+        return None
+    minutes = round((second - first).total_seconds() / 60.0)
+    settings = {"start": texts[0], "interval_minutes": max(minutes, 1), "time_zone": time_zone}
+    return horizon_of(settings, notes)
+
+
+def _read(
+    reading: PartialScenario,
+    file: str,
+    columns: dict[str, tuple[str, str, int]],
+    profiles: dict[tuple[str, str], dict[int, Floats]],
+) -> None:
+    """Add the series of one table."""
+    unit = FILES[file][2] if file in FILES else "MW"
+    table = reading.by_interval(file, list(columns), unit)
+    if table is None:
+        return
+    for column in table.header:
+        if column not in columns and column not in ROW_COLUMNS:
+            here = f"{table.file} row {table.head}, column {column}"
+            reading.notes.fault(here, "is no element of the net", meant(column, columns))
+    present = [name for name in columns if name in table.header]
+    values = reading.values(table, present)
+    if values is not None:
+        for name, series in zip(present, values, strict=True):
+            kind, column, index = columns[name]
+            profiles.setdefault((kind, column), {})[index] = series
+
+
+def _follow(net: Any, profiles: dict[tuple[str, str], dict[int, Floats]]) -> None:
+    """Let reactive power of loads keep its ratio to the active power."""
+    reactive = profiles.setdefault(("load", "q_mvar"), {})
+    own = profiles.get(("load", "p_mw"), {})
+    for index, row in active(net, "load"):
+        rated = value(row, "p_mw", 0.0)
+        if index in own and index not in reactive and rated:
+            reactive[index] = np.asarray(own[index] * value(row, "q_mvar", 0.0) / rated)

@@ -1,0 +1,124 @@
+"""Scenarios from SimBench grids and their quarter-hourly year 2016. Needs the extra ``simbench``.
+
+SimBench data are under the Open Database License 1.0: what is passed on needs its notice.
+"""
+
+import warnings
+from dataclasses import dataclass, replace
+from datetime import date, datetime, timedelta
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import numpy as np
+
+from veilgrid.errors import Finding, ScenarioError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.importers._devices import Profiles
+from veilgrid.scenario.importers.pandapower import (
+    ImportChoices,
+    from_pandapower,
+    optional_package,
+)
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.tables.reader import meant
+
+MINUTES = 15
+TIME_ZONE = "Europe/Berlin"
+"""Whose clocks the time column of the profiles shows: it skips 2:00 to 3:00 on 27 March 2016, and
+has it twice on 30 October."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class SimbenchGrid:
+    """A SimBench grid and its profiles.
+
+    Attributes
+    ----------
+    net
+        The pandapower net.
+    profiles
+        (table, column) -> DataFrame (interval of the year, element), MW or Mvar.
+    days
+        First interval of each day, by date ``yyyy-mm-dd``; days of 23 and 25 hours among them.
+    """
+
+    code: str
+    net: Any
+    profiles: dict[tuple[str, str], Any]
+    days: dict[str, int]
+
+
+def open_simbench(code: str) -> SimbenchGrid:
+    """Read a grid by its code, e.g. ``1-MV-rural--2-sw``; takes 5 to 20 seconds.
+
+    Raises
+    ------
+    SetupError
+        If simbench is not installed.
+    ScenarioError
+        If there is no such grid.
+    """
+    simbench = optional_package("simbench")
+    codes = simbench.collect_all_simbench_codes()
+    if code not in codes:
+        advice = meant(code, codes) or "a code looks like 1-MV-rural--2-sw"
+        raise ScenarioError([Finding(f"SimBench code {code}", "is unknown", advice)])
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # simbench and pandapower warn about each other.
+        net = simbench.get_simbench_net(code)
+        profiles = simbench.get_absolute_values(net, profiles_instead_of_study_cases=True)
+    times = net.profiles["load"]["time"].tolist()
+    days = {
+        f"{time[6:10]}-{time[3:5]}-{time[:2]}": position
+        for position, time in enumerate(times)
+        if time.endswith("00:00")
+    }
+    return SimbenchGrid(code=code, net=net, profiles=profiles, days=days)
+
+
+def from_simbench(
+    grid: SimbenchGrid, day: str, *, day_count: int = 1, choices: ImportChoices | None = None
+) -> Scenario:
+    """Build the scenario of one day (``yyyy-mm-dd``) or several days of a grid.
+
+    ``choices`` gives prices and the like; its horizon and profiles are replaced by the day's.
+
+    Raises
+    ------
+    ScenarioError
+        If the year of the profiles has no such day, or as :func:`from_pandapower`.
+    """
+    if day not in grid.days:
+        first, last = min(grid.days), max(grid.days)
+        raise ScenarioError([Finding(f"day {day}", f"is not in {first} … {last}")])
+    start = grid.days[day]
+    final = date.fromisoformat(day) + timedelta(days=day_count - 1)
+    if final.isoformat() not in grid.days:
+        raise ScenarioError([Finding(f"day {day}", f"{day_count} days reach beyond the year")])
+    whole = max(len(frame) for frame in grid.profiles.values())
+    count = grid.days.get((final + timedelta(days=1)).isoformat(), whole) - start
+    profiles: Profiles = {
+        key: {
+            int(element): np.asarray(frame[element].to_numpy()[start : start + count], dtype=float)
+            for element in frame.columns
+        }
+        for key, frame in grid.profiles.items()
+        if key[0] != "storage"  # Batteries are planned, their profiles are not followed.
+    }
+    changes = count * MINUTES != day_count * 24 * 60
+    begin = datetime.fromisoformat(day).replace(tzinfo=ZoneInfo(TIME_ZONE))
+    given = choices or ImportChoices(name=f"{grid.code}-{day}")
+    return from_pandapower(
+        grid.net,
+        replace(
+            given,
+            description=given.description or f"SimBench {grid.code}, {day}; ODbL 1.0",
+            horizon=Horizon(
+                start=begin.isoformat(),
+                interval_minutes=MINUTES,
+                interval_count=count,
+                time_zone=TIME_ZONE if changes else "",
+            ),
+            profiles=profiles,
+        ),
+    )

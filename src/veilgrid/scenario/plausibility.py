@@ -1,0 +1,259 @@
+"""Whether the figures of a scenario can be meant: kW entered as MW, Ohm as per-unit and the like.
+
+A figure is refused only where no network could carry it; what is merely unusual becomes a remark.
+"""
+
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.grid.devices import Battery, Device
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.lindistflow import flows
+from veilgrid.grid.network import Branch, Floats, Integers, Network
+from veilgrid.scenario.partial import PartialScenario
+from veilgrid.tables.reader import Notes, Row, likewise
+from veilgrid.tables.units import shown_power
+
+POWER_PER_KV = 8.0
+"""MW per kV of nominal voltage beyond which no site is connected: about 4.6 kA of current."""
+OHM_PER_KV = 5.0
+"""Ohm per kV beyond which a branch carries less than kV/10 MW."""
+RATING_PER_KV = 40.0
+CHARGING_PER_KV_SQUARED = 0.05
+PRICE_MAX = 50_000.0
+"""Currency/MWh; above every market's price cap in the currencies of :data:`HARD_CURRENCIES`."""
+WEAK_PRICE_MAX = 50_000_000.0
+HARD_CURRENCIES = ("EUR", "USD", "GBP", "CHF", "CNY", "AUD", "CAD", "DKK", "SEK", "NOK", "PLN")
+VOLTAGE_SQUARED_RANGE = (0.25, 2.25)
+SPIKE = 300.0
+REGISTER_MIN = 20
+"""Intervals in which the load of a site falls at least once."""
+HOURS_MAX = 500.0
+"""Hours at full power that batteries hardly last."""
+IN_KW: Final = 'if figures are in kW, say power_unit = "kW" in scenario.toml'
+
+
+def check_plausible(parts: dict[str, Any], reading: PartialScenario) -> None:
+    """Note figures that are out of range by orders of magnitude.
+
+    ``parts`` are the fields of a Scenario that keeps all other rules.
+    """
+    network, notes = parts["network"], reading.notes
+    before = len(notes.findings)
+    kilovolt = {bus.name: kv for bus, kv in zip(network.buses, network.nominal_kv, strict=True)}
+    for line, branch in reading.branches or ():
+        ends = kilovolt[branch.parent], kilovolt[branch.child]
+        _check_branch(reading.branch_rows[line], branch, ends, network.base_mva, notes)
+    rows = {row.cells["device"]: row for row, _ in reading.devices}
+    for device in parts["devices"]:
+        limit = POWER_PER_KV * kilovolt[device.bus]
+        _check_device(device, rows[device.name].line, limit, parts["currency"], reading)
+        _check_window(rows[device.name], parts["horizon"], notes)
+    for file, name in (("load_p_mw.csv", "load_p_mw"), ("load_q_mvar.csv", "load_q_mvar")):
+        if file in reading.files:
+            _check_loads(file, parts[name], network, reading)
+    _check_prices(parts, reading)
+    if len(notes.findings) == before:
+        _check_voltages(parts, reading)
+
+
+def _check_branch(
+    row: Row, branch: Branch, ends: tuple[float, float], base_mva: float, notes: Notes
+) -> None:
+    where = f"branches.csv row {row.line}, column"
+    kilovolt = ends[1]
+    ohm = kilovolt**2 / base_mva
+    limit = OHM_PER_KV * kilovolt
+    for column, value in (("r_pu", branch.resistance_pu), ("x_pu", branch.reactance_pu)):
+        if value * ohm > limit:
+            size, advice = (
+                f"{value:g}",
+                f"per-unit = Ohm divided by {ohm:g}; columns r_ohm and x_ohm take Ohm",
+            )
+            if not row.cells.get(column):
+                column = f"{column[0]}_ohm" if row.cells.get(f"{column[0]}_ohm") else "length_km"
+                size, advice = row.cells.get(column, size), "a slip of the unit?"
+            notes.fault(
+                f"{where} {column}",
+                f"is {size}, that is {value * ohm:.4g} Ohm in a network of "
+                f"{kilovolt:g} kV; at most {limit:g} Ohm is plausible",
+                advice,
+            )
+            if column == "length_km":
+                break
+    if np.isfinite(branch.rating_mva) and branch.rating_mva > RATING_PER_KV * max(ends):
+        notes.remark(
+            f"{where} rating_mva",
+            f"is {branch.rating_mva:g}, as good as unlimited at {max(ends):g} kV",
+            "in MVA, not kVA; an empty cell is unlimited",
+        )
+    charging = branch.charging_pu * base_mva
+    if charging > CHARGING_PER_KV_SQUARED * kilovolt**2:
+        notes.fault(
+            f"{where} b_pu",
+            f"is {branch.charging_pu:g}, that is {charging:.4g} Mvar of line charging",
+            f"per-unit = Siemens times {ohm:g}",
+        )
+
+
+def _check_device(
+    device: Device, line: int, limit: float, currency: str, reading: PartialScenario
+) -> None:
+    notes, where = reading.notes, f"devices.csv row {line}, column"
+    before = len(notes.findings)
+    for column in ("p_min_mw", "p_max_mw", "charge_max_mw", "discharge_max_mw", "s_max_mva"):
+        value = getattr(device, column, None)
+        if value is not None and np.isfinite(value) and value > limit:
+            problem = f"is {value:g} MW, more than any site has at this voltage, {limit:g} MW"
+            notes.fault(f"{where} {column}", problem, IN_KW)
+    for column, high in (("q_per_p", 10.0), ("cop", 30.0)):
+        if abs(getattr(device, column, 0.0)) > high:
+            notes.remark(f"{where} {column}", f"is {getattr(device, column):g}, above {high:g}")
+    _check_costs(device, where, currency, notes)
+    if isinstance(device, Battery):
+        _check_duration(device, where, notes)
+    if hasattr(device, "available_mw") and len(notes.findings) == before:
+        _check_forecast(device, limit, reading)
+
+
+def _check_window(row: Row, horizon: Horizon, notes: Notes) -> None:
+    """Remark a window that may be meant in hours where intervals are shorter."""
+    texts = [row.cells.get(column, "") for column in ("window_start", "window_end")]
+    if horizon.interval_minutes >= 60 or horizon.minutes < 1440 or not all(map(str.isdigit, texts)):
+        return
+    if int(texts[1]) <= 24:
+        start, end = (f"{horizon.local_time(int(text)):%H:%M}" for text in texts)
+        problem = f"counts intervals: the window is from {start} to {end}"
+        where = f"devices.csv row {row.line}, column window_end"
+        notes.remark(where, problem, f"write {texts[0]}:00 and {texts[1]}:00 if hours are meant")
+
+
+def _check_costs(device: Device, where: str, currency: str, notes: Notes) -> None:
+    """Remark marginal costs at full power that no price reaches."""
+    limit = _price_limit(currency)
+    powers = ("p_max_mw", "discharge_max_mw", "charge_max_mw")
+    sizes = [getattr(device, name, 0.0) for name in powers]
+    size = max([size for size in sizes if np.isfinite(size)], default=0.0)
+    linear = float(getattr(device, "cost_linear", 0.0))
+    quadratic = float(getattr(device, "cost_quadratic", 0.0))
+    for column, value, cost in (
+        ("cost_linear", linear, abs(linear)),
+        ("cost_quadratic", quadratic, quadratic * size),
+    ):
+        if cost > limit:
+            problem = f"is {value:g}, so power costs {cost:g} {currency}/MWh, above any market's"
+            notes.remark(f"{where} {column}", problem, "per MWh and MW, not per kWh or kW")
+
+
+def _check_duration(battery: Battery, where: str, notes: Notes) -> None:
+    power = max(battery.charge_max_mw, battery.discharge_max_mw)
+    energy = battery.energy_max_mwh
+    if power > 0.0 and energy / power > HOURS_MAX:
+        problem = f"is {energy:g} MWh, {energy / power:.4g} hours at {shown_power(power)}"
+        notes.remark(f"{where} energy_max_mwh", problem, "in MWh, not kWh?")
+    elif energy > 0.0 and power / energy > HOURS_MAX:
+        seconds = 3600.0 * energy / power
+        problem = f"is {shown_power(power)}, which empties the battery in {seconds:.2g} s"
+        notes.remark(f"{where} charge_max_mw", problem, "in MW, not kW?")
+
+
+def _check_forecast(device: Any, limit: float, reading: PartialScenario) -> None:
+    available, high = device.available_mw, device.p_max_mw
+    peak, interval = float(available.max(initial=0.0)), int(available.argmax())
+    here = reading.at("available_mw.csv", interval, device.name)
+    if peak > limit:
+        problem = f"is {peak:g} MW, more than any site has at this voltage, {limit:g} MW"
+        reading.notes.fault(here, problem, IN_KW)
+    elif peak > 1.01 * high:
+        problem = f"peaks at {shown_power(peak)}, above p_max_mw, {shown_power(high)}"
+        reading.notes.remark(here, problem, "the forecast counts, p_max_mw does not cut it")
+
+
+def _check_loads(file: str, values: Floats, network: Network, reading: PartialScenario) -> None:
+    """Refuse loads that no site at its voltage draws; remark single ones far above the usual."""
+    limits = POWER_PER_KV * network.nominal_kv
+    total = float(np.median(np.abs(values).sum(axis=0)))
+    for bus, own, limit in zip(network.buses, values, limits, strict=True):
+        size = np.abs(own)
+        if _counts_up(own):
+            problem = "never falls and began long before, as a meter's register does"
+            advice = "enter what each interval used: the difference from row to row"
+            reading.notes.fault(reading.at(file, 0, str(bus.name)), problem, advice)
+            continue
+        above: Integers = np.flatnonzero(size > limit)
+        usual = float(np.median(size[size > 0.0])) if np.any(size > 0.0) else 0.0
+        high: Integers = np.flatnonzero((size > SPIKE * usual) & (size > 0.5 * total))
+        if len(above):
+            problem = f"is {own[above[0]]:g} MW, more than any site has at this voltage, {limit:g}"
+            here = reading.at(file, int(above[0]), str(bus.name))
+            reading.notes.fault(here, problem + likewise(len(above) - 1), IN_KW)
+        elif usual and 0 < len(high) <= 0.1 * len(own):
+            problem = f"is {shown_power(own[high[0]])}, the bus has {shown_power(usual)} usually"
+            here = reading.at(file, int(high[0]), str(bus.name))
+            reading.notes.remark(here, problem, "right, or a slip of the decimal point?")
+
+
+def _counts_up(values: Floats) -> bool:
+    """Whether values are readings of a register rather than what was used in each interval."""
+    steps = np.diff(values)
+    is_long = len(values) >= REGISTER_MIN and bool((steps >= 0.0).all())
+    is_rising = bool(np.count_nonzero(steps) > 0.2 * len(steps))
+    return is_long and is_rising and float(values[0]) > 5.0 * float(steps.sum())
+
+
+def _price_limit(currency: str) -> float:
+    return PRICE_MAX if currency.upper() in HARD_CURRENCIES else WEAK_PRICE_MAX
+
+
+def _check_prices(parts: dict[str, Any], reading: PartialScenario) -> None:
+    currency, notes = parts["currency"], reading.notes
+    limit = _price_limit(currency)
+    for column in ("buy", "sell"):
+        prices: Floats = parts[column]
+        usual = float(np.median(np.abs(prices)))
+        is_high = (np.abs(prices) > SPIKE * usual) & (np.abs(prices) > 1000.0) & (usual > 0.0)
+        above = np.flatnonzero((np.abs(prices) > limit) | is_high)
+        if len(above):
+            problem = f"is {prices[above[0]]:g} {currency}/MWh, the median is {usual:g}"
+            here = reading.at("tariff.csv", int(above[0]), column)
+            advice = "right at a price cap, else a slip of the decimal point?"
+            if usual > limit and "price_unit" in reading.settings:
+                advice = (
+                    f'if prices are per MWh, say price_unit = "{currency}/MWh" in scenario.toml'
+                )
+            notes.remark(here, problem + likewise(len(above) - 1), advice)
+    highest = float(np.abs(parts["buy"]).max())
+    if currency.upper() in HARD_CURRENCIES and 0.0 < highest < 2.0:
+        problem = f"no price exceeds {highest:g} {currency}/MWh"
+        advice = f'if prices are per kWh, say price_unit = "{currency}/kWh" in scenario.toml'
+        notes.remark("tariff.csv column buy", problem, advice)
+    dearer = np.count_nonzero(parts["sell"] > parts["buy"])
+    if dearer:
+        problem = f"is above buy in {dearer} intervals, in which each site trades at its own meter"
+        notes.remark("tariff.csv column sell", problem)
+
+
+def _check_voltages(parts: dict[str, Any], reading: PartialScenario) -> None:
+    """Note loads that no network with these impedances can carry."""
+    network: Network = parts["network"]
+    tree, base = network.tree, network.base_mva
+    active, reactive = parts["load_p_mw"] / base, parts["load_q_mvar"] / base
+    squared = flows(tree, active, reactive).voltage_squared
+    low, high = VOLTAGE_SQUARED_RANGE
+    bus, interval = np.unravel_index(np.abs(squared - 1.0).argmax(), squared.shape)
+    if low <= squared[bus, interval] <= high:
+        return
+    shared = np.asarray(tree.path[[int(bus)]].multiply(tree.path) @ tree.resistance_pu).ravel()
+    culprit = int(np.abs(shared * active[:, interval]).argmax())
+    names = [str(each.name) for each in network.buses]
+    voltage = float(np.sqrt(max(squared[bus, interval], 0.0)))
+    load = shown_power(float(parts["load_p_mw"][culprit, interval]))
+    is_in_kw = reading.files["load_p_mw.csv"].unit.lower() == "kw"
+    unit = "if figures are in W, call the file load_p_w.csv" if is_in_kw else IN_KW
+    reading.notes.fault(
+        reading.at("load_p_mw.csv", int(interval), names[culprit]),
+        f"is {load}; the loads of this interval put bus {names[int(bus)]} at {voltage:.2f} pu: no "
+        "network can be run like this",
+        f"{unit}; or is Ohm entered as per-unit in branches.csv?",
+    )

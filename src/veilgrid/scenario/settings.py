@@ -1,0 +1,194 @@
+"""``scenario.toml`` of a scenario folder: known keys, types and ranges."""
+
+import json
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+
+from veilgrid.scenario._toml import parsed
+from veilgrid.scenario.content import Content
+from veilgrid.tables.reader import Notes, decoded, meant, number, plain
+from veilgrid.tables.units import unit_of
+
+FILE = "scenario.toml"
+INTERVAL_COUNT_MAX = 100_000
+
+
+@dataclass(frozen=True, slots=True)
+class _Number:
+    """Range of a number, both ends included, and what to check if a value is outside."""
+
+    low: float
+    high: float
+    advice: str
+    is_whole: bool = False
+    is_required: bool = False
+
+
+_PER_UNIT = "per-unit: 1.0 is nominal, so 10.3 kV on a base of 10 kV is 1.03"
+NUMBERS = {
+    "interval_minutes": _Number(1, 1440, "whole minutes, e.g. 15", is_whole=True, is_required=True),
+    "interval_count": _Number(1, INTERVAL_COUNT_MAX, "a day of 15 minutes has 96", is_whole=True),
+    "base_kv": _Number(0.05, 1500.0, "in kV, not V", is_required=True),
+    "base_mva": _Number(1e-4, 1e4, "in MVA, not kVA; 1.0 is usual"),
+    "slack_voltage_pu": _Number(0.5, 1.5, _PER_UNIT),
+    "voltage_min_pu": _Number(0.5, 1.5, _PER_UNIT),
+    "voltage_max_pu": _Number(0.5, 1.5, _PER_UNIT),
+    "voltage_margin_pu": _Number(0.0, 0.5, "0.002 is usual"),
+    "load_power_factor": _Number(0.1, 1.0, "0.95 is usual; 1 is no reactive power"),
+}
+TEXTS = {
+    "name": "names the scenario in reports",
+    "start": 'e.g. "2016-07-18T00:00:00+02:00", or "2016-07-18 00:00" beside a time_zone',
+    "currency": 'of all prices, e.g. "EUR"',
+    "description": "one line for people",
+    "time_zone": 'whose clocks people read, e.g. "Europe/Berlin"',
+    "slack_bus": "the substation's bus",
+    "power_unit": 'of figures whose names say none, e.g. "kW"',
+    "price_unit": 'of all prices, e.g. "EUR/kWh"',
+}
+REQUIRED_TEXTS = ("name", "start", "currency")
+DEFAULTS = {"base_mva": 1.0, "slack_voltage_pu": 1.0}
+KEYS = (*TEXTS, *NUMBERS)
+
+
+def read_settings(data: bytes, notes: Notes) -> dict[str, Any]:
+    """Return the values of all keys that are sound, and defaults; the rest is noted."""
+    text = decoded(FILE, data, notes)
+    raw = None if text is None else parsed(FILE, text, notes)
+    if raw is None:
+        return {}
+    for key in raw:
+        if key not in KEYS:
+            known = f"known keys: {', '.join(KEYS)}"
+            notes.fault(f"{FILE} key {key}", "is unknown", meant(key, KEYS) or known)
+    settings: dict[str, Any] = dict(DEFAULTS)
+    for key in KEYS:
+        here, rule = f"{FILE} key {key}", NUMBERS.get(key)
+        if key in raw and rule is not None:
+            settings |= _number(here, key, raw[key], rule, notes)
+        elif key in raw:
+            settings |= _text(here, key, raw[key], notes)
+        elif key in REQUIRED_TEXTS or (rule is not None and rule.is_required):
+            notes.fault(here, "is missing", rule.advice if rule else TEXTS[key])
+    _check_units(settings, notes)
+    _check_voltages(settings, notes)
+    return settings
+
+
+def _text(here: str, key: str, raw: object, notes: Notes) -> dict[str, Any]:
+    if key == "start":  # a date or time need not stand in quotes
+        raw = getattr(raw, "isoformat", lambda: raw)()
+    if key == "slack_bus" and isinstance(raw, int) and not isinstance(raw, bool):
+        raw = str(raw)
+    if not isinstance(raw, str) or not (raw.strip() or key == "description"):
+        notes.fault(here, f"is {str(raw)[:40]!r}, a text is needed", TEXTS[key])
+        return {}
+    if key == "currency":
+        raw = _currency(raw)
+    return {key: raw if key == "description" else plain(raw)}
+
+
+def _currency(text: str) -> str:
+    """Return the code of a currency that is written as a sign or word, like ``€``."""
+    unit = unit_of(text)
+    codes = unit.currencies if unit and unit.kind == "money" and unit.size == 1 else ()
+    return min(codes) if len(codes) == 1 else text
+
+
+def _number(here: str, key: str, raw: object, rule: _Number, notes: Notes) -> dict[str, Any]:
+    value = raw
+    if isinstance(raw, str) and not number(raw)[1]:
+        value = number(raw)[0]
+        notes.remark(here, f"is the text {raw!r}, read as a number", "leave the quotes out")
+    if isinstance(value, float) and rule.is_whole and value.is_integer():
+        value = int(value)
+    kinds = (int,) if rule.is_whole else (int, float)
+    if isinstance(value, bool) or not isinstance(value, kinds):
+        kind = "a whole number" if rule.is_whole else "a number"
+        notes.fault(here, f"is {str(raw)[:40]!r}, {kind} is needed", rule.advice)
+        return {}
+    if not rule.low <= value <= rule.high:
+        shown = str(raw)[:24]
+        notes.fault(here, f"is {shown}, must be in {rule.low:g} … {rule.high:g}", rule.advice)
+        return {}
+    return {key: value if rule.is_whole else float(value)}
+
+
+def _check_units(settings: dict[str, Any], notes: Notes) -> None:
+    """Note units that are none, and prices in another money than the currency."""
+    power, price = settings.get("power_unit"), settings.get("price_unit")
+    if power is not None and getattr(unit_of(power), "kind", "") not in ("power", "energy"):
+        advice = 'one of "kW", "W", "MW", or "kWh" for energy in each interval'
+        notes.fault(f"{FILE} key power_unit", f"is {power!r}, not a unit of power", advice)
+        del settings["power_unit"]
+    unit = None if price is None else unit_of(price)
+    if price is None:
+        return
+    codes = frozenset({settings.get("currency", "").upper()})
+    problem = ""
+    if unit is None or unit.kind != "price":
+        problem = f"is {price!r}, not a unit of prices"
+    elif unit.currencies and not unit.currencies & codes:
+        problem = f"is {price!r}, currency is {settings.get('currency')}"
+    if problem:
+        notes.fault(f"{FILE} key price_unit", problem, 'e.g. "EUR/kWh", "ct/kWh" or "EUR/MWh"')
+        del settings["price_unit"]
+
+
+def _check_voltages(settings: dict[str, Any], notes: Notes) -> None:
+    low, high = settings.get("voltage_min_pu"), settings.get("voltage_max_pu")
+    margin = settings.get("voltage_margin_pu", 0.0)
+    if low is not None and high is not None:
+        if low >= high:
+            notes.fault(f"{FILE} key voltage_min_pu", f"is {low}, not below voltage_max_pu {high}")
+        elif low + margin >= high - margin:
+            notes.fault(
+                f"{FILE} key voltage_margin_pu",
+                f"is {margin}, so wide that nothing is left between {low} and {high}",
+            )
+    slack = settings.get("slack_voltage_pu")
+    here = f"{FILE} key slack_voltage_pu"
+    if slack is not None and low is not None and slack < low:
+        notes.remark(here, f"is {slack}, below voltage_min_pu {low}")
+    if slack is not None and high is not None and slack > high:
+        notes.remark(here, f"is {slack}, above voltage_max_pu {high}")
+
+
+def written_settings(scenario: Content) -> str:
+    """Return the text of the file."""
+    network, horizon = scenario.network, scenario.horizon
+    values: dict[str, str | int | float | None] = {
+        "name": scenario.name,
+        "description": scenario.description,
+        "start": horizon.start,
+        "time_zone": horizon.time_zone or None,
+        "interval_minutes": horizon.interval_minutes,
+        "interval_count": horizon.interval_count,
+        "currency": scenario.currency,
+        "base_kv": float(network.base_kv),
+        "base_mva": float(network.base_mva),
+        "slack_bus": network.slack_bus,
+        "slack_voltage_pu": float(network.slack_voltage_pu),
+        "voltage_min_pu": network.voltage_min_pu,
+        "voltage_max_pu": network.voltage_max_pu,
+        "voltage_margin_pu": network.voltage_margin_pu or None,
+    }
+    lines = (toml_line(key, value) for key, value in values.items() if value is not None)
+    return "\n".join(lines) + "\n"
+
+
+def toml_line(key: str, value: object) -> str:
+    """Write a setting; what is neither number nor text is written as text, for reading to judge."""
+    plain = value.item() if isinstance(value, np.generic) else value
+    if isinstance(plain, int | float) and not isinstance(plain, bool):
+        return f"{_quoted(key)} = {plain!r}"
+    return f"{_quoted(key)} = {_quoted(str(plain), always=True)}"
+
+
+def _quoted(text: str, *, always: bool = False) -> str:
+    """Write a TOML string; a plain key stands without quotes."""
+    if not always and text.isascii() and text.replace("_", "").isalnum():
+        return text
+    return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")

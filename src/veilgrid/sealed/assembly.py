@@ -1,0 +1,183 @@
+"""Parties and sites of a sealed day as processes: what each is told, and how it is built.
+
+A party is told what is public and its own key; a process of sites its own sites' problems. The
+arguments are made by whoever starts the processes, which on one machine is the same person.
+"""
+
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+import msgspec
+
+from veilgrid.coordination.public.float_bytes import doubles_in
+from veilgrid.coordination.public.serialise import unpack_public, unpack_site
+from veilgrid.machine import NodeId
+from veilgrid.sealed.iteration.program import Tolerances
+from veilgrid.sealed.keys import SiteKeys
+from veilgrid.sealed.messages import Agreement, Record, SplittingStates
+from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.schedule import TaskSchedule
+from veilgrid.sealed.site.journal_records import SiteRecord
+from veilgrid.sealed.site.settlement_agent import AgentRecord, SettlementAgent
+from veilgrid.sealed.site.site import SiteGroup
+from veilgrid.secret import Randomness, Secret
+from veilgrid.signature import Signer, Signs
+
+
+class PackedAgreement(msgspec.Struct, frozen=True):
+    """The agreement of a day as it travels to processes."""
+
+    day: bytes
+    parties: list[str]
+    degree: int
+    box_keys: list[bytes]
+    site_keys: dict[int, bytes]
+    groups: dict[int, str]
+    agent: str = ""
+    agent_key: bytes = b""
+
+    @classmethod
+    def of(cls, agreement: Agreement) -> "PackedAgreement":
+        """Write an agreement."""
+        return cls(
+            agreement.day,
+            [str(name) for name in agreement.parties],
+            agreement.degree,
+            list(agreement.box_keys),
+            dict(agreement.site_keys),
+            {bus: str(name) for bus, name in agreement.groups.items()},
+            str(agreement.agent or ""),
+            agreement.agent_key,
+        )
+
+    def agreement(self) -> Agreement:
+        """Return the agreement."""
+        return Agreement(
+            self.day,
+            tuple(NodeId(name) for name in self.parties),
+            self.degree,
+            tuple(self.box_keys),
+            self.site_keys,
+            {bus: NodeId(name) for bus, name in self.groups.items()},
+            agent=NodeId(self.agent) if self.agent else None,
+            agent_key=self.agent_key,
+        )
+
+
+class PartyArguments(msgspec.Struct, frozen=True):
+    """What a party's process is told."""
+
+    agreed: PackedAgreement
+    public: bytes
+    box_key: bytes
+    patience_ns: int = 20_000_000_000
+
+
+class SiteArguments(msgspec.Struct, frozen=True):
+    """What a process of sites is told: their problems and keys, by bus.
+
+    Attributes
+    ----------
+    plans_alone
+        What each would do alone, octets of float64.
+    start
+        Where they stood when the last day ended; ``None`` = nowhere.
+    """
+
+    agreed: PackedAgreement
+    public: bytes
+    sites: dict[int, bytes]
+    plans_alone: dict[int, bytes]
+    signing_seeds: dict[int, bytes]
+    salt_keys: dict[int, bytes]
+    start: SplittingStates | None = None
+
+
+class AgentArguments(msgspec.Struct, frozen=True):
+    """What the settlement agent's process is told.
+
+    Attributes
+    ----------
+    unit
+        Of prices on shares.
+    """
+
+    agreed: PackedAgreement
+    unit: float
+    signing_seed: bytes
+
+
+def build_party(
+    me: NodeId,
+    arguments: PartyArguments,
+    records: Sequence[Record],
+    randomness: Randomness,
+    signer: Signs,
+    verify_keys: Mapping[NodeId, bytes],
+) -> SealedParty:
+    """Make one party; a factory for processes."""
+    from veilgrid.mpc.session.workload import warm_up
+
+    warm_up()
+    public = unpack_public(arguments.public)
+    return SealedParty(
+        me,
+        arguments.agreed.agreement(),
+        TaskSchedule.of(public),
+        public.shapes,
+        Tolerances.of(public),
+        box_key=Secret(arguments.box_key),
+        signer=signer,
+        verify_keys=verify_keys,
+        randomness=randomness,
+        patience_ns=arguments.patience_ns,
+        records=records,
+    )
+
+
+def build_sites(
+    me: NodeId,
+    arguments: SiteArguments,
+    records: Sequence[SiteRecord],
+    randomness: Randomness,
+    signer: Signs,  # noqa: ARG001 - every site signs with its own key
+    verify_keys: Mapping[NodeId, bytes],  # noqa: ARG001 - the transport knows the parties
+) -> SiteGroup:
+    """Make the sites of one process; a factory for processes."""
+    public = unpack_public(arguments.public)
+    sites = {bus: unpack_site(octets) for bus, octets in arguments.sites.items()}
+    keys = {
+        bus: SiteKeys(Signer(Secret(seed)), Secret(arguments.salt_keys[bus]))
+        for bus, seed in arguments.signing_seeds.items()
+    }
+    return SiteGroup(
+        me,
+        arguments.agreed.agreement(),
+        TaskSchedule.of(public),
+        sites,
+        {bus: doubles_in(x) for bus, x in arguments.plans_alone.items()},
+        keys=keys,
+        randomness=randomness,
+        executor=ThreadPoolExecutor(2),
+        records=records,
+        start=arguments.start,
+    )
+
+
+def build_agent(
+    me: NodeId,
+    arguments: AgentArguments,
+    records: Sequence[AgentRecord],
+    randomness: Randomness,
+    signer: Signs,  # noqa: ARG001 - the day's agreement names another key
+    verify_keys: Mapping[NodeId, bytes],  # noqa: ARG001 - the transport knows the parties
+) -> SettlementAgent:
+    """Make the settlement agent; a factory for processes."""
+    return SettlementAgent(
+        me,
+        arguments.agreed.agreement(),
+        arguments.unit,
+        signer=Signer(Secret(arguments.signing_seed)),
+        randomness=randomness,
+        records=records,
+    )

@@ -1,0 +1,1 @@
+"""One ADMM iteration on secret shares."""

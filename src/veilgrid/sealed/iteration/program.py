@@ -1,0 +1,463 @@
+"""What the committee computes in each task of a sealed day, and all that opens [sealed 4].
+
+Every task is one computation of its own: sites send shares afresh, the parties keep nothing but
+the messages with the committed bids. So a day resumes where it stopped, and a task runs again with
+fewer parties. [sealed 4.3] lists what each task opens, and to whom.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+
+from veilgrid.coordination.anderson import IntervalBalance
+from veilgrid.coordination.public.public_day import PublicDay
+from veilgrid.coordination.public.public_parameters import (
+    FACTOR_BITS,
+    POWER_BITS,
+    POWER_MAX,
+    STATE_MAX,
+    Register,
+)
+from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate
+from veilgrid.mpc.field.fields import PRIME_FIELD, Words, decode, encode, encode_words, octets_of
+from veilgrid.mpc.field.lagrange import constants
+from veilgrid.mpc.inputs.private_output import carried, taken_up
+from veilgrid.mpc.rounds import together
+from veilgrid.sealed.iteration.active_set import AT_HIGH, AT_LOW, ActiveSet
+from veilgrid.sealed.iteration.active_set_check import EVERYTHING, Looks
+from veilgrid.sealed.iteration.dual import StepResult
+from veilgrid.sealed.iteration.initial_state_check import FirstStates
+from veilgrid.sealed.iteration.inputs import (
+    AGENT,
+    OUT_OF_RANGE,
+    OWN,
+    Pads,
+    heads,
+    ranged,
+    take_in,
+)
+from veilgrid.sealed.iteration.network_step import (
+    PASSES_MAX,
+    below_zero,
+    exceeded_among,
+    limit_checks,
+    network_step,
+)
+from veilgrid.sealed.iteration.range_check import too_far
+from veilgrid.sealed.iteration.residual import step_square
+
+PRODUCT_BITS: Final = 70
+"""Binary places of sums of products."""
+
+BALANCE_BITS: Final = 44
+"""Binary places of what tells how penalties are to change, in price units."""
+
+AMOUNT_BITS: Final = 40
+"""Binary places of amounts that sites claim, in price units."""
+
+WIDE_BITS: Final = 2 * POWER_BITS + FACTOR_BITS
+"""Binary places of products of prices and powers before they open."""
+
+NARROW_PRICE: Final = 2**64
+"""What prices in steps of ``2**-62`` are claimed to stay below, so that sums over thousands of
+sites that take their fallback are let pass; larger ones are right as well."""
+
+AMOUNT_MAX: Final = 2**60
+CLAIM_MAX: Final = 2**56
+"""Bound of claimed amounts in steps of ``2**-40``: 65,536 price units, more than the largest load
+pays in 288 intervals at three times the highest tariff."""
+
+PRODUCT_MAX: Final = 2**100
+
+TURNOVERS_MAX: Final = 256.0
+"""In least turnovers, of at most a hundredth of all loads at the tariff: what gaps are measured by
+at most. Costs are secret, so a dear device that has to run must not widen what all others may miss.
+"""
+
+SUSPICIOUS_GAP: Final = -0.05
+"""Claimed gap, relative to the cost, below which a day is suspect of being infeasible."""
+
+
+class Tolerances(msgspec.Struct, frozen=True):
+    """When a day's coordination stops; public.
+
+    Attributes
+    ----------
+    gap_max
+        Relative gap that is small enough.
+    excess_max
+        Per-unit; how far a network row may be exceeded by answers.
+    turnover_min : price units
+        Gaps are relative to the plan's cost, but at least to this, and at most to
+        :data:`TURNOVERS_MAX` times as much.
+    """
+
+    gap_max: float
+    excess_max: float
+    turnover_min: float
+
+    @classmethod
+    def of(cls, public: PublicDay) -> "Tolerances":
+        """Return those of a day."""
+        settings = public.settings
+        return cls(settings.gap_max, settings.excess_max, public.turnover_min)
+
+    def allowed(self, cost: float) -> float:
+        """Return how large the gap of a plan of this cost may be, price units."""
+        size = min(max(abs(cost), self.turnover_min), TURNOVERS_MAX * self.turnover_min)
+        return self.gap_max * size
+
+    def is_suspicious(self, cost: float, gap: float) -> bool:
+        """Whether prices prove a bound so far above the cost that limits may not be kept at all."""
+        return gap < SUSPICIOUS_GAP * max(abs(cost), self.turnover_min)
+
+
+class Binding(msgspec.Struct, frozen=True):
+    """An active set as it travels: price statuses, and (interval, row, status)."""
+
+    price: list[int]
+    rows: list[tuple[int, int, int]]
+
+    @classmethod
+    def of(cls, active: ActiveSet) -> "Binding":
+        """Write an active set."""
+        rows = [
+            (interval, number, status)
+            for interval, rows in enumerate(active.rows)
+            for number, status in sorted(rows.items())
+        ]
+        return cls(list(active.price), rows)
+
+    @property
+    def congested(self) -> list[int]:
+        """Intervals in which a row has a shadow price; in others reactive power costs nothing."""
+        return sorted({interval for interval, _, status in self.rows if status != AT_LOW})
+
+    def active(self) -> ActiveSet:
+        """Return the active set."""
+        out = ActiveSet(list(self.price), [{} for _ in self.price])
+        for interval, number, status in self.rows:
+            out.rows[interval][number] = status
+        return out
+
+
+def _network(
+    mpc: Engine, register: Register, vectors: Mapping[int, Shares]
+) -> tuple[Shares, Shares]:
+    """Place demands or states, active then reactive at the head of each vector, by bus."""
+    times, buses = register.interval_count, register.bus_count
+    active = np.zeros((buses, times, 2), np.uint64)
+    reactive = np.zeros((buses, times, 2), np.uint64)
+    for bus, one in vectors.items():
+        active[bus], reactive[bus] = one.data[:times], one.data[times : 2 * times]
+    flat = (active.reshape(-1, 2), reactive.reshape(-1, 2))
+    return mpc.wrap(flat[0], STATE_MAX), mpc.wrap(flat[1], STATE_MAX)
+
+
+# -- bids -----------------------------------------------------------------------------------------
+
+
+def bids_program(mpc: Engine, mailbox: Mailbox, shapes: Sequence[Shape]) -> Steps[dict[str, Any]]:
+    """Agree on who committed to a bid within range; nothing else of it opens."""
+    taken = yield from take_in(mpc, mailbox, POWER_MAX)
+    taken.vectors.pop(AGENT, None)  # Nobody computes with it; only its seeds count.
+    runs = {bus: shape.bid_runs for bus, shape in enumerate(shapes)}
+    taken = yield from ranged(mpc, taken, runs)
+    yield from mpc.agree()
+    return {"bids": len(taken.vectors), **(taken.refusal if taken.flags else {})}
+
+
+CHALLENGED_OF: Final = 4
+"""One state of so many has to be proved, in the mean, while a day is watched [sealed 6.4]."""
+
+
+# -- state: the network step -----------------------------------------------------------------------
+
+
+NOT_BID: Final = "its first state is not one that its bid can draw"
+
+
+def state_program(
+    mpc: Engine,
+    register: Register,
+    mailbox: Mailbox,
+    fixed_sites: Mapping[int, Shares],
+    binding: Binding,
+    pads: Pads,
+    *,
+    looks: Looks = EVERYTHING,
+    fresh: Collection[int] = (),
+    before: "Priced | None" = None,
+    shapes: Sequence[Shape] = (),
+    is_watched: bool = False,
+    measured_from: Mailbox | None = None,
+    is_balanced: bool = False,
+) -> Steps[dict[str, Any]]:
+    """Do the network step on the sites' states; open each site's own prices behind its pads.
+
+    With ``shapes`` these are the first states of a day, which have to follow from the bids. While a
+    day is watched, a coin says afterwards whether the states are to be proved. With
+    ``measured_from``, the square of their step from those states opens. Balanced states end with
+    numbers whose sums are positive where penalties are to change; signs open.
+    """
+    taken = yield from take_in(mpc, mailbox, STATE_MAX)
+    if taken.flags:
+        return taken.refusal
+    times = register.interval_count
+    states = heads(taken.vectors, 2 * times)
+    first = FirstStates(mpc, register, shapes, pads.bids, states if shapes else {})
+    state_p, state_q = _network(mpc, register, {**states, **first.states, **fixed_sites})
+    tails = [one[2 * times :] for one in taken.vectors.values()]
+    moved = _total([one[-2 * times :] for one in tails] if is_balanced else [])
+    former = None if before is None else before.step(mpc)
+    step, strange, balance = yield from together(
+        network_step(
+            mpc,
+            register,
+            state_p,
+            state_q,
+            binding.active(),
+            looks=looks,
+            fresh=fresh,
+            former=former,
+        ),
+        first.strange(),
+        _out_of_balance(mpc, register, moved),
+    )
+    if strange:
+        return {"missing": [[bus, NOT_BID] for bus in strange]}
+    if step.passes > PASSES_MAX or not step.is_possible:
+        # Either the step is hard, or a state is so large that comparisons told nothing.
+        outside = yield from too_far(mpc, register, states)
+        if outside:
+            return _refused(outside)
+    if moved is not None:
+        tails = [one[: len(one) - len(moved)] for one in tails]
+    squares = _total(tails)
+    buses = sorted(taken.vectors)
+    shown = [] if squares is None else [squares.data]
+    shown.append(carried(mpc, np.concatenate(step.duals), pads.purpose))
+    found, prices = Binding.of(step.active), _both(mpc, step, buses)
+    if buses:
+        prices = prices[:, [*range(times), *(times + one for one in found.congested)]]
+    opened, own = yield from pads.open(mpc, np.concatenate(shown), _by_bus(buses, prices))
+    count = len(opened) - len(shown[-1])
+    result: dict[str, Any] = {
+        "binding": msgspec.to_builtins(found),
+        "passes": step.passes,
+        "kept": bytes(octets_of(PRIME_FIELD.flat(opened[count:]))),
+        OWN: own,
+        **balance,
+    }
+    if count:
+        result["square"] = decode(opened[:count])[0] / 2.0**PRODUCT_BITS
+    if measured_from is not None:
+        result["square"] = yield from step_square(mpc, register, measured_from, states)
+    if is_watched:
+        result["challenged"] = (yield from mpc.coin()) % CHALLENGED_OF == 0
+    return result
+
+
+def _out_of_balance(mpc: Engine, register: Register, moved: Shares | None) -> Steps[dict[str, Any]]:
+    """Open in which intervals prices, and in which targets, moved too far, if sites told that."""
+    if moved is None:
+        return {}
+    highest = float(np.max(np.abs(register.buy))) / register.unit
+    least = round(IntervalBalance.LEAST * highest * 2.0**BALANCE_BITS)
+    slack = PRIME_FIELD.subtract(mpc.constant([least] * len(moved)).data, moved.data)
+    bits = yield from below_zero(mpc, [slack])
+    times = register.interval_count
+    chosen = [place for place, bit in enumerate(bits) if bit]
+    return {
+        "stiffer": [place for place in chosen if place < times],
+        "softer": [place - times for place in chosen if place >= times],
+    }
+
+
+@dataclass(frozen=True)
+class Priced:
+    """A network step that is done.
+
+    Attributes
+    ----------
+    register, binding
+        Under which it was made, and the active set that it ended with.
+    kept
+        Its prices, opened behind pads that nobody knows.
+    session
+        Of its task.
+    """
+
+    register: Register
+    binding: Binding
+    kept: bytes
+    session: bytes
+
+    def step(self, mpc: Engine) -> StepResult:
+        """Return its prices on shares; nothing is said."""
+        active, duals = self.binding.active(), taken_up(mpc, self.kept, self.session)
+        numbers = [tuple(sorted(rows)) for rows in active.rows]
+        ends = np.cumsum([1 + len(one) for one in numbers])[:-1]
+        parts = [np.ascontiguousarray(part) for part in np.split(duals, ends)]
+        return StepResult(self.register, active, parts, numbers, 0)
+
+
+def _refused(buses: Sequence[int]) -> dict[str, Any]:
+    """Return the result of a task whose prices are impossible; these sites' states made them so."""
+    return {"missing": [[bus, OUT_OF_RANGE] for bus in buses]}
+
+
+def _both(mpc: Engine, step: StepResult, buses: Sequence[int], *, is_ray: bool = False) -> Words:
+    """Return prices of buses, (bus, active then reactive, word); reactive only under limits."""
+    zero, own = mpc.constant([0]), np.array(buses, dtype=np.int64)
+    if not buses:
+        return np.zeros((0, 0, 2), np.uint64)
+    parts = [step.prices(zero, own, is_ray=is_ray)]
+    if not step.register.limits.are_absent:
+        parts.append(step.prices(zero, own, is_reactive=True))
+    return np.concatenate([part.data.reshape(len(own), -1, 2) for part in parts], axis=1)
+
+
+def _by_bus(buses: Sequence[int], own: Words) -> dict[int, Words]:
+    return dict(zip(buses, own, strict=True))
+
+
+# -- answer: does it fit together? ----------------------------------------------------------------
+
+
+def answer_program(
+    mpc: Engine,
+    register: Register,
+    mailbox: Mailbox,
+    priced: Priced,
+    fixed_sites: Mapping[int, Shares],
+    limits: Tolerances,
+    *,
+    is_patient: bool = False,
+) -> Steps[dict[str, Any]]:
+    """Open cost and claimed gap of the sites' answers, and sums of products over all sites.
+
+    Each vector holds demands, own cost, payment at the last prices, and products. Where the gap
+    is small enough, exceeded network rows open too; if ``is_patient``, only once the square of the
+    residual, the first of the products, is as small, and others only where no row in play is.
+    """
+    taken = yield from take_in(mpc, mailbox, AMOUNT_MAX)
+    if taken.flags:
+        return taken.refusal
+    times = register.interval_count
+    claims = _total([one[2 * times :] for one in taken.vectors.values()]) or mpc.constant([0, 0])
+    everyone = {**taken.vectors, **fixed_sites}
+    step = priced.step(mpc)
+    total = _total([one[:times] for one in everyone.values()]) or mpc.constant([0] * times)
+    exchange = _exchange_cost(register, total, priced.binding.price)
+    owed = yield from _owed_by_fixed(mpc, step, fixed_sites)
+    amounts = _amounts(mpc, step, owed, claims, exchange)
+    opened = yield from mpc.open_elements(np.concatenate([amounts, claims.data[2:]]))
+    cost, gap = (value / 2.0**WIDE_BITS for value in opened[:2])
+    result: dict[str, Any] = {
+        "products": [value / 2.0**PRODUCT_BITS for value in opened[2:]],
+        "cost": cost,
+        "gap": gap,
+        "fits": False,
+    }
+    allowed = limits.allowed(cost)
+    is_early = is_patient and sum(result["products"][:1]) > allowed
+    if gap <= allowed and (not is_early or limits.is_suspicious(cost, gap)):
+        plan = (mpc, register, *_network(mpc, register, everyone), limits.excess_max)
+        # Ratings take two thirds of all comparisons: while none binds, they are looked at last.
+        is_rated = any(row >= 2 * register.bus_count for _, row, _ in priced.binding.rows)
+        # Answers that nearly fit exceed those few rows, if any, that steps know of.
+        known = [(row, interval) for interval, row, _ in priced.binding.rows if is_patient]
+        missed, exceeded = yield from together(
+            _missed(mpc, register, total, exchange),
+            exceeded_among(*plan, known) if known else limit_checks(*plan, Looks(ratings=is_rated)),
+        )
+        if known and not exceeded:
+            exceeded = yield from limit_checks(*plan, Looks(ratings=is_rated))
+        if not is_rated and not exceeded and gap + missed <= allowed:
+            exceeded = yield from limit_checks(*plan, Looks(voltages=False))
+        result |= {"cost": cost + missed, "gap": gap + missed}
+        result["fits"] = not exceeded and result["gap"] <= allowed
+        result["exceeded"] = [list(one) for one in exceeded]
+    return result
+
+
+def _missed(mpc: Engine, register: Register, total: Shares, guessed: Words) -> Steps[float]:
+    """Open what the exchange costs beyond a guess of its directions, price units."""
+    exports = yield from below_zero(mpc, [total.data])
+    exact = _exchange_cost(register, total, [AT_LOW if bit else AT_HIGH for bit in exports])
+    missed = PRIME_FIELD.scale(encode([2**POWER_BITS]), PRIME_FIELD.subtract(exact, guessed))
+    return (yield from mpc.open_elements(missed))[0] / 2.0**WIDE_BITS
+
+
+def _owed_by_fixed(
+    mpc: Engine, step: StepResult, fixed_sites: Mapping[int, Shares], *, is_ray: bool = False
+) -> Steps[Shares]:
+    """Return what sites that take their fallback pay together, scale 2**94 price units."""
+    if not fixed_sites:
+        return mpc.constant([0])
+    price = mpc.wrap(
+        _both(mpc, step, list(fixed_sites), is_ray=is_ray).reshape(-1, 2), NARROW_PRICE
+    )
+    width = len(price) // len(fixed_sites)
+    demand = concatenate([one[:width] for one in fixed_sites.values()]).claim(POWER_MAX)
+    return (yield from mpc.inner(price, demand))
+
+
+def _amounts(mpc: Engine, step: StepResult, owed: Shares, claims: Shares, exchange: Words) -> Words:
+    """Return cost and claimed gap, scale 2**94 price units."""
+    add, subtract, scale = PRIME_FIELD.add, PRIME_FIELD.subtract, PRIME_FIELD.scale
+    own = scale(encode([2 ** (WIDE_BITS - AMOUNT_BITS)]), claims.data[:2])
+    up = encode([2**POWER_BITS])
+    paid = scale(up, exchange)
+    gap = subtract(add(paid, scale(up, step.rent(mpc.constant([0])).data)), own[1:2])
+    return np.concatenate([add(paid, own[:1]), subtract(gap, owed.data)])
+
+
+def _total(parts: Sequence[Shares]) -> Shares | None:
+    if not parts:
+        return None
+    ones = constants(PRIME_FIELD, (1,) * len(parts))
+    total = PRIME_FIELD.combine(ones, np.array([part.data for part in parts]))
+    return Shares(total, PRODUCT_MAX if parts[1:] else parts[0].bound, parts[0].constant)
+
+
+def _exchange_cost(register: Register, total: Shares, directions: Sequence[int]) -> Words:
+    """Return what the exchange with the grid above costs if it goes these ways, scale 2**62.
+
+    The true cost is the largest over all ways, so a wrong guess only makes it smaller.
+    """
+    is_export = np.array(directions) == AT_LOW
+    tariff = np.where(is_export, register.sell, register.buy) / register.unit
+    weights = encode_words(np.rint(tariff * 2.0**FACTOR_BITS).astype(np.int64))
+    return PRIME_FIELD.inner(np.ascontiguousarray(total.data), weights)
+
+
+# -- site gap: is it cheap enough? -----------------------------------------------------------------
+
+
+def site_gap_program(mpc: Engine, mailbox: Mailbox) -> Steps[dict[str, Any]]:
+    """Open what all sites together would save by their cheapest answers."""
+    taken = yield from take_in(mpc, mailbox, AMOUNT_MAX)
+    if taken.flags:
+        return taken.refusal
+    total = _total(list(taken.vectors.values())) or mpc.constant([0])
+    opened = yield from mpc.open_elements(total.data)
+    return {"site_gap": opened[0] / 2.0**AMOUNT_BITS}
+
+
+# -- ray: can the limits be met at all? Continued in infeasibility.py ------------------------------
+
+
+def ray_program(
+    mpc: Engine, priced: Priced, members: Sequence[int], pads: Pads
+) -> Steps[dict[str, Any]]:
+    """Open to each site the part of its prices that comes from network rows."""
+    buses = sorted(members)
+    rays = _both(mpc, priced.step(mpc), buses, is_ray=True)
+    _, own = yield from pads.open(mpc, PRIME_FIELD.zeros(0), _by_bus(buses, rays))
+    return {OWN: own}

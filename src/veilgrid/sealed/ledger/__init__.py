@@ -1,0 +1,1 @@
+"""The ledger record of a sealed day."""

@@ -1,0 +1,1 @@
+"""Optimality, AC power flow and payments, checked on secret shares."""

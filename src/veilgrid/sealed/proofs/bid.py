@@ -1,0 +1,152 @@
+"""What a site commits to at gate closure, and how it proves its part of a plan [sealed 5].
+
+A bid is the site's own problem (:class:`veilgrid.grid.site.Site`) as integers. Which devices there
+are, hence where its matrices have entries, stands in the operator's register; every number in it
+is secret. A proof is the plan with multipliers at the agreed prices: feasibility, signs and
+complementarity can then be checked without solving anything.
+"""
+
+from typing import Final
+
+import numpy as np
+
+from veilgrid.coordination.public.public_parameters import (
+    FACTOR_BITS,
+    POWER_BITS,
+    POWER_MAX,
+    Integers,
+)
+from veilgrid.coordination.public.sparsity import FACTOR_MAX, PRICE_MAX, entries_of
+from veilgrid.errors import Finding, InputError, invariant
+from veilgrid.grid.network import Floats
+from veilgrid.grid.site import Site
+
+SLACK: Final = 4
+"""Steps by which a proof's multipliers exceed what rounding might lack."""
+
+
+def fallback_of(site: Site) -> tuple[Floats, Floats]:
+    """Return the net demands (interval,) of a site that nobody coordinates, per-unit."""
+    return site.demand_p(site.uncontrolled), site.demand_q(site.uncontrolled)
+
+
+def bid_of(site: Site, unit: float, alone: Floats) -> Integers:
+    """Return a site's bid as one vector of integers, in the order of :attr:`Shape.bid_parts`.
+
+    Parameters
+    ----------
+    site
+        Its problem.
+    unit
+        Price unit of the register.
+    alone : (variable,), per-unit
+        What the site would do alone, at the tariff: who gains is measured against it.
+
+    Raises
+    ------
+    InputError
+        A number is beyond the range of the scales; the device's site is named.
+    """
+    _, _, entries = entries_of(site)
+    reactive = site.inject_q.tocoo()
+    bounds = [
+        np.where(np.isfinite(part), part, 0.0)
+        for part in (site.lower, site.upper, site.row_lower, site.row_upper)
+    ]
+    powers = [site.load_p, site.load_q, *fallback_of(site)]
+    spent = np.array([site.cost(site.uncontrolled) / unit])
+    curved = site.quadratic[np.flatnonzero(site.quadratic)] / unit
+    secret = [entries, reactive.data, curved]
+    parts = [
+        *(_steps(site, part, POWER_BITS, POWER_MAX) for part in powers),
+        _steps(site, spent, POWER_BITS, PRICE_MAX),
+        _steps(site, np.clip(alone, site.lower, site.upper), POWER_BITS, POWER_MAX),
+        *(_steps(site, part, POWER_BITS, POWER_MAX) for part in bounds),
+        *(_steps(site, part, FACTOR_BITS, FACTOR_MAX) for part in secret),
+        _steps(site, site.linear / unit, POWER_BITS, PRICE_MAX),
+    ]
+    return np.concatenate(parts)
+
+
+def _steps(site: Site, values: Floats, bits: int, bound: int) -> Integers:
+    out = np.rint(np.asarray(values) * 2.0**bits)
+    if not np.all(np.abs(out) <= bound):
+        worst = float(np.max(np.abs(values)))
+        problem = f"a coefficient of {worst:g} per-unit does not fit the fixed-point range"
+        raise InputError([Finding(f"site {site.name}", problem, "use another base_mva")])
+    return np.asarray(out, dtype=np.int64)
+
+
+def proof_of(
+    site: Site,
+    x: Floats,
+    point: Floats,
+    row_multipliers: Floats,
+    price_p: Floats,
+    price_q: Floats,
+    unit: float,
+) -> Integers:
+    """Return a site's proof as one vector of integers, in the order of :attr:`Shape.proof_parts`.
+
+    Parameters
+    ----------
+    site
+        Its problem.
+    x : (variable,), per-unit
+        The plan.
+    point : (variable,), per-unit
+        The site's cheapest answer to the prices, where its cost is made linear.
+    row_multipliers : (row,), currency
+        Of the site's own rows at ``point``; positive pushes up.
+    price_p, price_q : (interval,), currency per per-unit
+        The agreed prices.
+    unit
+        Price unit of the register.
+
+    Notes
+    -----
+    Any point and any multipliers prove a lower bound of the site's cost. ``above - below`` is the
+    reduced cost at them, split with a few steps to spare, so that rounding makes neither negative.
+    """
+    own = _grid(row_multipliers / unit, POWER_BITS)
+    up = np.where(np.isfinite(site.row_lower), np.maximum(own, 0.0), 0.0)
+    down = np.where(np.isfinite(site.row_upper), np.maximum(-own, 0.0), 0.0)
+    is_equality = site.row_lower == site.row_upper
+    up, down = np.where(is_equality, own, up), np.where(is_equality, 0.0, down)
+    curved = np.flatnonzero(site.quadratic)
+    bend = _grid(site.quadratic / unit, FACTOR_BITS) * _grid(point, POWER_BITS)
+    matrix, reactive = site.matrix.copy(), site.inject_q.copy()
+    matrix.data = _grid(matrix.data, FACTOR_BITS)
+    reactive.data = _grid(reactive.data, FACTOR_BITS)
+    reduced = (
+        bend
+        + _grid(site.linear / unit, POWER_BITS)
+        - site.inject_p.T @ _grid(price_p / unit, POWER_BITS)
+        - reactive.T @ _grid(price_q / unit, POWER_BITS)
+        - matrix.T @ (up - down)
+    )
+    scale = 2.0**POWER_BITS
+    rounded = np.rint(reduced * scale).astype(np.int64)
+    above = np.maximum(rounded, 0) + SLACK
+    rows = [np.rint(part * scale).astype(np.int64) for part in (up, down)]
+    return np.concatenate(
+        [
+            _steps(site, x, POWER_BITS, POWER_MAX),
+            _steps(site, point[curved], POWER_BITS, POWER_MAX),
+            above,
+            above - rounded,
+            *rows,
+        ]
+    )
+
+
+def _grid(values: Floats, bits: int) -> Floats:
+    """Round to the integers that stand for the values on shares."""
+    return np.asarray(np.rint(np.asarray(values) * 2.0**bits) / 2.0**bits)
+
+
+def parts_of(vector: Integers, parts: dict[str, int]) -> dict[str, Integers]:
+    """Cut a vector into its named parts."""
+    ends = np.cumsum(list(parts.values()))
+    invariant(len(vector) == int(ends[-1]), "a vector has the length of its parts")
+    return dict(zip(parts, np.split(vector, ends[:-1]), strict=True))

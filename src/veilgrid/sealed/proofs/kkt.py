@@ -1,0 +1,438 @@
+"""KKT checks on shares: whether each site's plan is the cheapest of its bid [sealed 5, 6].
+
+Each check is a shared number whose sign is compared; of a site only opens how many it fails.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from veilgrid.coordination.public.public_parameters import (
+    FACTOR_BITS,
+    POWER_BITS,
+    POWER_MAX,
+    Integers,
+)
+from veilgrid.mpc import Engine, Mpc, Shares, Steps, concatenate
+from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode_words
+from veilgrid.mpc.field.prime import sums_by_index
+from veilgrid.mpc.inputs.range_proofs import GROUP_MAX, BoundedVector, out_of_range
+from veilgrid.mpc.rounds import together
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND, rounded_steps
+from veilgrid.sealed.proofs.proof_layout import Stack, owners_of
+
+PRIMAL_MAX: Final = 2.0**-23
+"""Per-unit; by so much a row may be exceeded, 1.2e-7."""
+
+DUAL_MAX: Final = 2.0**-30
+"""Price units; by so much a reduced cost may differ from its proof."""
+
+FINE_BITS: Final = 12
+"""Places of these tolerances that are compared: with seven parties, at least 98 % of them count."""
+
+COST_BITS: Final = 2 * POWER_BITS
+"""Binary places of amounts in price units."""
+
+NARROW: Final = 2**57
+"""Bound of what is compared in steps of ``2**-32``: what passes the range check may exceed
+:data:`PRICE_MAX` by 2**11 [mpc 7.8]."""
+
+ERROR_MAX: Final = 2**32
+"""Bound of an honest reduced cost less its proof, scale 2**62: :data:`DUAL_MAX`."""
+
+PRODUCT_MAX: Final = 2**69
+"""Bound of honest products, scale 2**62: 128 per-unit or price units."""
+
+PRODUCT_GROUP: Final = 64
+"""Products that are looked at together: what passes stays below what may be rounded, 2**76."""
+
+
+class AssumedRange(NamedTuple):
+    """Numbers that the checks of sites take for small, whose they are, and how small."""
+
+    values: Words
+    owners: Integers
+    bound: int
+    group: int
+
+
+@dataclass(frozen=True)
+class Products:
+    """Products of two secrets that the checks need, summed to where they belong."""
+
+    activity: Words
+    pull: Words
+    moved_q: Words
+    pull_q: Words
+    bent: Shares
+    bent_point: Shares
+
+
+class KktResult(NamedTuple):
+    """What :func:`check_kkt` finds out about each site.
+
+    Attributes
+    ----------
+    demand_p, demand_q : (site * interval,), on shares, scale 2**32
+        That follow from bid and plan.
+    failed : (site,)
+        How many checks a site fails.
+    gaps : (site,), on shares, scale 2**65
+        What the cheapest plan would save each site at these prices.
+    windows
+        What :func:`beyond` has to look at before any of this counts.
+    """
+
+    demand_p: Shares
+    demand_q: Shares
+    failed: list[int]
+    gaps: Shares
+    products: Products
+    windows: list[AssumedRange]
+
+
+def check_kkt(mpc: Mpc, stack: Stack, price_p: Shares, price_q: Shares) -> Steps[KktResult]:
+    """Check every site's plan and multipliers at prices of scale 2**32 against its bid."""
+    products = yield from _multiplied(mpc, stack, price_q)
+    demand_p = active_demands(stack)
+    demand_q, rows, bend, failed = yield from together(
+        _demand_q(mpc, stack, products),
+        _row_values(mpc, products),
+        _bend(mpc, products),
+        _site_checks(mpc, stack, products, price_p),
+    )
+    gaps = yield from _complementarity(mpc, stack, rows, bend)
+    windows = _windows(stack, products, price_p)
+    return KktResult(demand_p, demand_q, failed, gaps, products, windows)
+
+
+def _windows(stack: Stack, products: Products, price_p: Shares) -> list[AssumedRange]:
+    """Return the products of two secrets that are compared or rounded, by owner."""
+    variables, rows = stack.owner_of_variable, stack.owner_of_row
+    times = owners_of([shape.interval_count for shape in stack.shapes])
+    moving = np.unique(stack.times("reactive_rows"))
+    curved = stack.columns("curved")
+    error = _errors(stack, products, price_p)
+    wide = [
+        (products.activity, rows),
+        (np.ascontiguousarray(products.moved_q[moving]), times[moving]),
+        (products.bent.data, variables[curved]),
+        (products.bent_point.data, variables[curved]),
+    ]
+    # What rows are compared with is in range [mpc 7.8], but not once it is brought to scale 2**62.
+    limits = [(stack.bids[name].data, rows) for name in ("row_lower", "row_upper")]
+    parts = [AssumedRange(*one, PRODUCT_MAX, PRODUCT_GROUP) for one in wide if len(one[1])]
+    parts += [AssumedRange(*one, POWER_MAX, PRODUCT_GROUP) for one in limits if len(one[1])]
+    return [*parts, AssumedRange(error, variables, ERROR_MAX, GROUP_MAX)] if len(error) else parts
+
+
+def beyond(mpc: Engine, windows: Sequence[AssumedRange]) -> Steps[list[int]]:
+    """Open which sites' products are too large for the checks to mean anything [sealed 6].
+
+    A comparison looks at the low bits of a number, so one that is far too large can pass it.
+    """
+    parts: dict[str, BoundedVector] = {}
+    for kind, (values, owners, bound, group) in enumerate(windows):
+        for owner in np.unique(owners).tolist():
+            own = np.ascontiguousarray(values[owners == owner])
+            for first in range(0, len(own), group):
+                piece = np.ascontiguousarray(own[first : first + group])
+                parts[f"{owner} {kind} {first}"] = BoundedVector(piece, [(len(piece), bound)])
+    found = yield from out_of_range(mpc, parts)
+    return sorted({int(name.split(" ", 1)[0]) for name in found})
+
+
+def demands(mpc: Mpc, stack: Stack) -> Steps[tuple[Shares, Shares]]:
+    """Return the net demands that follow from bids and plans, scale 2**32."""
+    nothing = mpc.constant([0] * len(stack.bids["load_p"]))
+    products = yield from _multiplied(mpc, stack, nothing)
+    return active_demands(stack), (yield from _demand_q(mpc, stack, products))
+
+
+def rounded(mpc: Mpc, wide: Shares) -> Steps[Shares]:
+    """Bring numbers from scale 2**62 to 2**32, to the nearest step."""
+    half = wide + 2 ** (FACTOR_BITS - 1)
+    fine = yield from mpc.truncate(half.claim(COMPARED_BOUND), FACTOR_BITS)
+    return fine.claim(NARROW)
+
+
+def _multiplied(mpc: Mpc, stack: Stack, price_q: Shares) -> Steps[Products]:
+    """Multiply secret coefficients with secret variables and multipliers, in one round."""
+    bids, proofs = stack.bids, stack.proofs
+    x, point = proofs["x"], proofs["point"]
+    entry_columns, entry_rows = stack.columns("columns"), stack.rows("rows")
+    reactive_columns = stack.columns("reactive_columns")
+    reactive_times = stack.times("reactive_rows")
+    curved = stack.columns("curved")
+    y = proofs["row_above"] - proofs["row_below"]
+    left = [bids["matrix"]] * 2 + [bids["inject_q"]] * 2 + [bids["quadratic"]] * 2
+    right = [
+        x[entry_columns],
+        y[entry_rows],
+        x[reactive_columns],
+        price_q[reactive_times],
+        x[curved],
+        point,
+    ]
+    sizes = [len(part) for part in left]
+    product = yield from product_of(mpc, concatenate(left), concatenate(right))
+    parts = np.split(product.data, np.cumsum(sizes)[:-1])
+    variables, rows = len(x), len(proofs["row_above"])
+    times = len(bids["load_p"])
+    bound = product.bound
+    return Products(
+        activity=gathered(parts[0], entry_rows, rows),
+        pull=gathered(parts[1], entry_columns, variables),
+        moved_q=gathered(parts[2], reactive_times, times),
+        pull_q=gathered(parts[3], reactive_columns, variables),
+        bent=mpc.wrap(parts[4], bound),
+        bent_point=mpc.wrap(parts[5], bound),
+    )
+
+
+def product_of(mpc: Mpc, left: Shares, right: Shares) -> Steps[Shares]:
+    """Multiply; on a day without any choice there is nothing to multiply."""
+    if not len(left):
+        return left
+    return (yield from mpc.multiply(left, right))
+
+
+def gathered(values: Words, index: Integers, count: int) -> Words:
+    """Add values up by index."""
+    return sums_by_index(np.ascontiguousarray(values), np.ascontiguousarray(index), count)
+
+
+def active_demands(stack: Stack) -> Shares:
+    """Return the sites' net active demands, scale 2**32; no message."""
+    out, start, time = [], 0, 0
+    for shape in stack.shapes:
+        load = stack.bids["load_p"][time : time + shape.interval_count]
+        own = stack.proofs["x"][start : start + shape.variable_count]
+        times, variables, signs = shape.active_entries
+        if len(signs):
+            moved = PRIME_FIELD.multiply(own.data[variables], encode_words(signs))
+            total = gathered(moved, times, shape.interval_count)
+            load = Shares(PRIME_FIELD.subtract(load.data, total), load.bound, load.constant)
+        out.append(load)
+        start += shape.variable_count
+        time += shape.interval_count
+    return concatenate(out).claim(NARROW)
+
+
+def _demand_q(mpc: Mpc, stack: Stack, products: Products) -> Steps[Shares]:
+    """Return the sites' net reactive demands, scale 2**32."""
+    load = stack.bids["load_q"]
+    moving = np.unique(stack.times("reactive_rows"))
+    if not len(moving):
+        return load.claim(NARROW)
+    moved = mpc.wrap(np.ascontiguousarray(products.moved_q[moving]), COMPARED_BOUND // 2)
+    fine = yield from rounded(mpc, moved)
+    data = load.data.copy()
+    data[moving] = PRIME_FIELD.subtract(np.ascontiguousarray(data[moving]), fine.data)
+    return mpc.wrap(data, NARROW)
+
+
+def _row_values(mpc: Mpc, products: Products) -> Steps[Shares]:
+    """Return the activity of the sites' own rows, scale 2**32."""
+    if not len(products.activity):
+        return mpc.wrap(products.activity, NARROW)
+    return (yield from rounded(mpc, mpc.wrap(products.activity, COMPARED_BOUND // 2)))
+
+
+def _bend(mpc: Mpc, products: Products) -> Steps[Shares]:
+    """Return curvatures times how far set-points are from the proofs' points, scale 2**32."""
+    wide = (products.bent - products.bent_point).claim(COMPARED_BOUND // 2)
+    return (yield from rounded(mpc, wide)) if len(wide) else wide
+
+
+def _site_checks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) -> Steps[list[int]]:
+    """Count, for each site, bounds that are broken and multipliers that do not fit."""
+    bids, proofs = stack.bids, stack.proofs
+    x = proofs["x"]
+    # Without any tolerance: bounds that exclude each other would prove whatever one likes. The
+    # same holds for costs that fall with their squares.
+    narrow = [
+        x - bids["lower"],
+        bids["upper"] - x,
+        proofs["above"],
+        proofs["below"],
+        bids["quadratic"],
+    ]
+    curved = stack.columns("curved")
+    narrow_owners = [*[stack.owner_of_variable] * 4, stack.owner_of_variable[curved]]
+    is_equality = np.concatenate([shape.is_equality for shape in stack.shapes])
+    ranged = np.flatnonzero(~is_equality)
+    if len(ranged):
+        narrow += [proofs["row_above"][ranged], proofs["row_below"][ranged]]
+        narrow_owners += [stack.owner_of_row[ranged]] * 2
+    bounds = Slack(concatenate(narrow).claim(NARROW), narrow_owners)
+    rows = row_slacks(mpc, stack, products.activity)
+    return (
+        yield from counted(mpc, stack, bounds, rows, _dual_slacks(mpc, stack, products, price_p))
+    )
+
+
+class Slack(NamedTuple):
+    """What may not be below zero, whose it is, and how many low bits are too small to matter."""
+
+    values: Shares
+    owners: Sequence[Integers]
+    dropped: int = 0
+
+
+def counted(mpc: Mpc, stack: Stack, *slacks: Slack) -> Steps[list[int]]:
+    """Open how many of its numbers are below zero, for each site; dropped bits let none pass.
+
+    Counting takes two products a number more, so it is first asked whether there is any.
+    """
+    if not (yield from mpc.is_any_negative(*((one.values, one.dropped) for one in slacks))):
+        return [0] * len(stack.shapes)
+    bits = concatenate([*(yield from together(*(_signs(mpc, one) for one in slacks)))])
+    owners = np.concatenate([part for one in slacks for part in one.owners])
+    counts = gathered(bits.data, owners, len(stack.shapes))
+    return (yield from mpc.open(mpc.wrap(counts, len(bits))))
+
+
+def _signs(mpc: Mpc, slack: Slack) -> Steps[Shares]:
+    """Return 1 where an element is below zero, if there is any."""
+    if not len(slack.values):
+        return slack.values
+    return (yield from mpc.is_negative(slack.values, slack.dropped))
+
+
+def _dual_slacks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) -> Slack:
+    """Return by how much reduced costs are within :data:`DUAL_MAX` of their proofs, scale 2**62.
+
+    Larger errors than are compared rightly here do not pass :func:`beyond`.
+    """
+    error = mpc.wrap(_errors(stack, products, price_p), 2 * GROUP_MAX * ERROR_MAX)
+    tolerance = rounded_steps(DUAL_MAX, POWER_BITS + FACTOR_BITS)
+    both = concatenate([tolerance + error, tolerance - error])
+    return Slack(both, [stack.owner_of_variable] * 2, tolerance.bit_length() - FINE_BITS)
+
+
+def _errors(stack: Stack, products: Products, price_p: Shares) -> Words:
+    """Return reduced costs less their proofs, scale 2**62."""
+    proved = _wide((stack.proofs["above"] - stack.proofs["below"]).data)
+    return PRIME_FIELD.subtract(_reduced(stack, products, price_p), proved)
+
+
+def row_slacks(mpc: Mpc, stack: Stack, activity: Words) -> Slack:
+    """Return by how much the sites' own rows keep their bounds, scale 2**62."""
+    subtract = PRIME_FIELD.subtract
+    parts, owners = [activity[:0]], []
+    for has, bound, sign in (("has_lower", "row_lower", 1), ("has_upper", "row_upper", -1)):
+        present = np.flatnonzero(np.concatenate([getattr(s, has) for s in stack.shapes]))
+        if not len(present):
+            continue
+        value = np.ascontiguousarray(activity[present])
+        limit = _wide(stack.bids[bound][present].data)
+        parts.append(subtract(value, limit) if sign > 0 else subtract(limit, value))
+        owners.append(stack.owner_of_row[present])
+    allowed = rounded_steps(PRIMAL_MAX, POWER_BITS + FACTOR_BITS)
+    slacks = mpc.wrap(np.concatenate(parts), COMPARED_BOUND) + allowed
+    return Slack(slacks, owners, allowed.bit_length() - FINE_BITS)
+
+
+def _wide(data: Words) -> Words:
+    return np.asarray(PRIME_FIELD.scale(encode_words(np.array([2**FACTOR_BITS])), data))
+
+
+def _reduced(stack: Stack, products: Products, price_p: Shares) -> Words:
+    """Return the reduced costs of all variables at the proofs' points, scale 2**62."""
+    add, subtract = PRIME_FIELD.add, PRIME_FIELD.subtract
+    own = _wide(stack.bids["linear"].data)
+    curved = stack.columns("curved")
+    if len(curved):
+        own[curved] = add(np.ascontiguousarray(own[curved]), products.bent_point.data)
+    gained, time = [], 0
+    for shape in stack.shapes:
+        times, variables, signs = shape.active_entries
+        values = PRIME_FIELD.multiply(price_p.data[time + times], encode_words(signs))
+        gained.append(gathered(values, variables, shape.variable_count))
+        time += shape.interval_count
+    own = subtract(own, _wide(np.concatenate(gained)))
+    return np.asarray(subtract(subtract(own, products.pull_q), products.pull))
+
+
+def _complementarity(mpc: Mpc, stack: Stack, rows: Shares, bend: Shares) -> Steps[Shares]:
+    """Return each site's part of the gap, scale 2**65."""
+    bids, proofs = stack.bids, stack.proofs
+    x = proofs["x"]
+    left = [proofs["above"], proofs["below"]]
+    right = [x - bids["lower"], bids["upper"] - x]
+    owners = [stack.owner_of_variable] * 2
+    has_lower = np.flatnonzero(np.concatenate([shape.has_lower for shape in stack.shapes]))
+    has_upper = np.flatnonzero(np.concatenate([shape.has_upper for shape in stack.shapes]))
+    for present, multiplier, slack in (
+        (has_lower, proofs["row_above"], rows - bids["row_lower"]),
+        (has_upper, proofs["row_below"], bids["row_upper"] - rows),
+    ):
+        if len(present):
+            left.append(multiplier[present])
+            right.append(slack[present])
+            owners.append(stack.owner_of_row[present])
+    curved = stack.columns("curved")
+    if len(curved):
+        left.append(bend)
+        right.append(x[curved] - proofs["point"])
+        owners.append(stack.owner_of_variable[curved])
+    double = [2] * (len(left) - bool(len(curved))) + [1] * bool(len(curved))
+    scaled = [part * factor for part, factor in zip(left, double, strict=True)]
+    return (yield from summed(mpc, scaled, right, owners, len(stack.shapes)))
+
+
+def summed(
+    mpc: Mpc,
+    left: Sequence[Shares],
+    right: Sequence[Shares],
+    owners: Sequence[Integers],
+    count: int,
+) -> Steps[Shares]:
+    """Return sums of products by owner; every product is one multiplication."""
+    product = yield from product_of(
+        mpc, concatenate(left).claim(NARROW), concatenate(right).claim(NARROW)
+    )
+    return mpc.wrap(gathered(product.data, np.concatenate(owners), count), COMPARED_BOUND)
+
+
+def payments(
+    mpc: Mpc, stack: Stack, price_p: Shares, price_q: Shares, demand_p: Shares, demand_q: Shares
+) -> Steps[Shares]:
+    """Return what each site pays, scale 2**65."""
+    width = stack.shapes[0].interval_count
+    parts = yield from mpc.inner(
+        concatenate([price_p, price_q]).claim(NARROW),
+        concatenate([demand_p, demand_q]).claim(NARROW),
+        width,
+    )
+    count = len(stack.shapes)
+    return ((parts[:count] + parts[count:]) * 2).claim(COMPARED_BOUND)
+
+
+def own_costs(mpc: Mpc, stack: Stack, bent: Shares) -> Steps[Shares]:
+    """Return what each site's own devices cost, scale 2**65.
+
+    ``bent`` are its curvatures times its set-points, scale 2**62.
+    """
+    x = stack.proofs["x"]
+    left, right = [stack.bids["linear"] * 2], [x]
+    owners = [stack.owner_of_variable]
+    curved = stack.columns("curved")
+    if len(curved):
+        bend = yield from rounded(mpc, bent.claim(COMPARED_BOUND // 2))
+        left.append(bend)
+        right.append(x[curved])
+        owners.append(stack.owner_of_variable[curved])
+    moved = yield from summed(mpc, left, right, owners, len(stack.shapes))
+    return _with_fallbacks(mpc, stack, moved)
+
+
+def _with_fallbacks(mpc: Mpc, stack: Stack, own: Shares) -> Shares:
+    """Add what the devices of sites that take their fallback cost; no message."""
+    is_fixed = np.array([shape.variable_count == 0 for shape in stack.shapes])
+    up = encode_words(np.where(is_fixed, 2 ** (COST_BITS + 1 - POWER_BITS), 0).astype(np.int64))
+    costs = PRIME_FIELD.multiply(np.ascontiguousarray(stack.bids["fallback_cost"].data), up)
+    return mpc.wrap(PRIME_FIELD.add(own.data, costs), COMPARED_BOUND)

@@ -1,0 +1,165 @@
+"""The day's certificate on shares: every site's committed problem, the network, the gap [sealed 6].
+
+For any prices and multipliers, ``cost - bound`` is the sum of each site's complementarity and of
+the network's own gap (:mod:`veilgrid.coordination.optimality_gap`). Each summand is a shared
+number; signs and sums are checked by comparisons, and only verdicts, the cost and the gap open.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+
+from veilgrid.coordination.public.public_parameters import (
+    FACTOR_BITS,
+    POWER_BITS,
+    Integers,
+    Register,
+)
+from veilgrid.mpc import Mpc, Shares, Steps, concatenate
+from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, encode_words
+from veilgrid.mpc.rounds import together
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND, StepResult
+from veilgrid.sealed.iteration.network_step import below_zero, limit_checks
+from veilgrid.sealed.proofs.kkt import (
+    COST_BITS,
+    NARROW,
+    AssumedRange,
+    check_kkt,
+    own_costs,
+    payments,
+    rounded,
+)
+from veilgrid.sealed.proofs.proof_layout import Stack
+from veilgrid.sealed.proofs.standalone_cost import check_alone
+
+ROWS_MAX: Final = 2.0**-20
+"""Per-unit; by so much a network row may be exceeded, 9.5e-7: a little more than answers that end
+the coordination may exceed it (``ExchangeSettings.excess_max``), so these are not refused here."""
+
+SUM_MAX: Final = BOUND_MAX
+"""Sums over all sites may be anything: who makes them large is named after they open."""
+
+
+@dataclass(frozen=True)
+class SealedCertificate:
+    """What opens about a finished day, and what stays shared for the settlement.
+
+    Attributes
+    ----------
+    failed : (site,)
+        How many of a site's own checks failed; zero for a site that kept its word.
+    exceeded
+        Exceeded network rows, (row, interval).
+    cost, gap : price units
+        Of the plan, and above the bound that its prices prove.
+    payments, own_costs, costs_alone, gaps : (site,), on shares, scale 2**65
+        Of each site, at marginal prices; its part of the gap is what its cheapest answer would save
+        it.
+    exchanged : one element, on shares, scale 2**65
+        Cost of the exchange with the grid above.
+    """
+
+    failed: tuple[int, ...]
+    exceeded: tuple[tuple[int, int], ...]
+    cost: float
+    gap: float
+    rent: float
+    exchange_cost: float
+    payments: Shares
+    own_costs: Shares
+    costs_alone: Shares
+    exchanged: Shares
+    gaps: Shares
+    demand_p: Shares
+    demand_q: Shares
+    windows: "list[AssumedRange]"
+
+
+def certify(
+    mpc: Mpc, register: Register, stack: Stack, buses: Integers, step: StepResult
+) -> Steps[SealedCertificate]:
+    """Check a whole day on shares.
+
+    Parameters
+    ----------
+    mpc
+        Where to compute.
+    register
+        The public model; its inner distance is ignored.
+    stack
+        All sites' bids and proofs, one site a bus.
+    buses : (site,)
+        Where each site is connected.
+    step
+        The network step whose prices were agreed.
+    """
+    zero = mpc.constant([0])
+    wide = [step.prices(zero, buses)]
+    if not register.limits.are_absent:
+        wide.append(step.prices(zero, buses, is_reactive=True))
+    prices = yield from rounded(mpc, concatenate(wide))
+    count = len(wide[0])
+    price_p, price_q = prices[:count], prices[count:] if wide[1:] else mpc.constant([0] * count)
+    judged, alone = yield from together(
+        check_kkt(mpc, stack, price_p, price_q), check_alone(mpc, register, stack)
+    )
+    demand_p, demand_q, failed, gaps = judged[:4]
+    by_bus_p, by_bus_q = (placed(mpc, register, buses, one) for one in (demand_p, demand_q))
+    paid, own, exceeded, exchanged = yield from together(
+        payments(mpc, stack, price_p, price_q, demand_p, demand_q),
+        own_costs(mpc, stack, judged.products.bent),
+        limit_checks(mpc, register, by_bus_p, by_bus_q, ROWS_MAX),
+        _exchange_cost(mpc, register, by_bus_p),
+    )
+    totals = yield from _totals(mpc, step, exchanged, gaps, paid, own)
+    cost, gap, exchange, rent = totals
+    return SealedCertificate(
+        failed=tuple(one + other for one, other in zip(failed, alone.failed, strict=True)),
+        exceeded=tuple(exceeded),
+        cost=cost,
+        gap=gap,
+        rent=rent,
+        exchange_cost=exchange,
+        payments=paid,
+        own_costs=own,
+        costs_alone=alone.costs,
+        exchanged=exchanged,
+        gaps=gaps,
+        demand_p=by_bus_p,
+        demand_q=by_bus_q,
+        windows=[*judged.windows, *alone.windows],
+    )
+
+
+def placed(mpc: Mpc, register: Register, buses: Integers, demand: Shares) -> Shares:
+    """Order the sites' demands by bus."""
+    out = np.zeros((register.bus_count, register.interval_count, 2), np.uint64)
+    out[buses] = demand.data.reshape(len(buses), -1, 2)
+    return mpc.wrap(out.reshape(-1, 2), NARROW)
+
+
+def _exchange_cost(mpc: Mpc, register: Register, demand_p: Shares) -> Steps[Shares]:
+    """Return the cost of the exchange with the grid above, scale 2**65."""
+    wide = demand_p.data.reshape(register.bus_count, register.interval_count, 2)
+    total = wide[0]
+    for bus in range(1, register.bus_count):
+        total = PRIME_FIELD.add(np.ascontiguousarray(total), np.ascontiguousarray(wide[bus]))
+    exports = yield from below_zero(mpc, [total])
+    tariff = np.where(np.array(exports) == 1, register.sell, register.buy) / register.unit
+    weights = encode_words(np.rint(2.0 * tariff * 2.0**POWER_BITS).astype(np.int64))
+    return mpc.wrap(PRIME_FIELD.inner(np.ascontiguousarray(total), weights), COMPARED_BOUND)
+
+
+def _totals(
+    mpc: Mpc, step: StepResult, exchange: Shares, gaps: Shares, paid: Shares, own: Shares
+) -> Steps[tuple[float, float, float, float]]:
+    """Open cost, gap, cost of the exchange and rent, in price units."""
+    rent = (step.rent(mpc.constant([0])) * 2 ** (COST_BITS + 1 - POWER_BITS - FACTOR_BITS)).claim(
+        COMPARED_BOUND
+    )
+    cost = own.claim(2**70).sum() + exchange
+    gap = gaps.claim(2**70).sum() + exchange - paid.claim(2**70).sum() + rent
+    opened = yield from mpc.open(concatenate([cost, gap, exchange, rent]).claim(SUM_MAX))
+    cost_, gap_, exchange_, rent_ = (value / 2.0 ** (COST_BITS + 1) for value in opened)
+    return cost_, gap_, exchange_, rent_

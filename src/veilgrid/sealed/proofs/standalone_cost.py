@@ -1,0 +1,79 @@
+"""What each site would pay alone, from the plan for it that it committed to [sealed 6.7].
+
+Who claims to pay little alone is made whole for more. So the cost follows from a plan that keeps
+the committed bid, at the substation's tariff: no plan but the cheapest serves its site better.
+"""
+
+from dataclasses import replace
+from typing import NamedTuple
+
+import numpy as np
+
+from veilgrid.coordination.public.public_parameters import POWER_BITS, Register
+from veilgrid.mpc import Mpc, Shares, Steps, concatenate
+from veilgrid.mpc.field.fields import PRIME_FIELD, encode_words
+from veilgrid.mpc.rounds import together
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND
+from veilgrid.sealed.proofs.kkt import (
+    NARROW,
+    PRODUCT_GROUP,
+    PRODUCT_MAX,
+    AssumedRange,
+    Slack,
+    active_demands,
+    counted,
+    gathered,
+    own_costs,
+    product_of,
+    row_slacks,
+)
+from veilgrid.sealed.proofs.proof_layout import Stack
+
+
+class Alone(NamedTuple):
+    """What is found out about the sites' plans alone.
+
+    Attributes
+    ----------
+    costs : (site,), on shares, scale 2**65
+        Of devices and of the exchange at the tariff.
+    failed : (site,)
+        How many of its own bounds a site's plan breaks.
+    windows
+        What has to be in range before any of this counts.
+    """
+
+    costs: Shares
+    failed: list[int]
+    windows: list[AssumedRange]
+
+
+def check_alone(mpc: Mpc, register: Register, committed: Stack) -> Steps[Alone]:
+    """Check what each site would do alone against its committed bid, and price it."""
+    bids, x = committed.bids, committed.bids["alone"]
+    stack = replace(committed, proofs={**committed.proofs, "x": x})
+    rows, curved = stack.rows("rows"), stack.columns("curved")
+    left = concatenate([bids["matrix"], bids["quadratic"]])
+    right = concatenate([x[stack.columns("columns")], x[curved]])
+    products = (yield from product_of(mpc, left, right)).data
+    activity = gathered(products[: len(rows)], rows, len(stack.owner_of_row))
+    bent = mpc.wrap(products[len(rows) :], COMPARED_BOUND)
+    narrow = concatenate([x - bids["lower"], bids["upper"] - x]).claim(NARROW)
+    bounds = Slack(narrow, [stack.owner_of_variable] * 2)
+    checked = counted(mpc, stack, bounds, row_slacks(mpc, stack, activity))
+    demand = active_demands(stack)
+    failed, own, sold = yield from together(
+        checked, own_costs(mpc, stack, bent), mpc.where_negative(demand, demand)
+    )
+    windows = [
+        AssumedRange(activity, stack.owner_of_row, PRODUCT_MAX, PRODUCT_GROUP),
+        AssumedRange(bent.data, stack.owner_of_variable[curved], PRODUCT_MAX, PRODUCT_GROUP),
+    ]
+    costs = own.data
+    for part, prices in ((demand, register.buy), (sold, register.sell - register.buy)):
+        weights = np.rint(2.0 * prices / register.unit * 2.0**POWER_BITS).astype(np.int64)
+        spread = encode_words(np.tile(weights, len(stack.shapes)))
+        priced = mpc.wrap(PRIME_FIELD.multiply(part.data, spread), COMPARED_BOUND)
+        costs = PRIME_FIELD.add(costs, priced.sum(register.interval_count).data)
+    used = [one for one in windows if len(one.owners)]
+    return Alone(mpc.wrap(costs, COMPARED_BOUND), failed, used)

@@ -1,0 +1,353 @@
+"""A sealed day from its data to its plan: who knows what, the machines, and one way to run them."""
+
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+
+from veilgrid.coordination.coordinator import ExchangeSettings
+from veilgrid.coordination.outcome import (
+    Coordination,
+    Interrupted,
+    Progress,
+    ProgressSink,
+    RefusedPlan,
+    RunStatus,
+)
+from veilgrid.coordination.public.float_bytes import doubles_in
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, plans_alone
+from veilgrid.errors import RunAborted
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Floats
+from veilgrid.grid.site import Site
+from veilgrid.machine import Machine, NodeId
+from veilgrid.runtime.in_memory import InMemory
+from veilgrid.sealed.iteration.program import Tolerances
+from veilgrid.sealed.keys import AGENT_NODE, SITES, Keys
+from veilgrid.sealed.messages import SplittingStates, Stopped
+from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.proofs.loss_margins import narrowed
+from veilgrid.sealed.schedule import TaskSchedule
+from veilgrid.sealed.site.journal_records import SiteOutcome
+from veilgrid.sealed.site.settlement_agent import SettlementAgent
+from veilgrid.sealed.site.site import SiteGroup
+from veilgrid.sealed.task_kinds import DONE
+from veilgrid.sealed.warm_start import Start
+from veilgrid.secret import Randomness, Secret
+
+
+@dataclass(frozen=True)
+class Incarnation:
+    """The part of a day that one program plays, for everybody: begun before, or new.
+
+    Attributes
+    ----------
+    keys, day
+        Everybody's keys and the day's name; those of the earlier incarnation.
+    records
+        What the machines of an earlier incarnation persisted, by name.
+    keep
+        Called with each record of this incarnation; it is durable when the call returns.
+    """
+
+    keys: Keys
+    day: bytes
+    records: Mapping[NodeId, Sequence[Any]]
+    keep: Callable[[NodeId, Any], None]
+
+    @staticmethod
+    def name(randomness: Randomness) -> bytes:
+        """Draw a day's name."""
+        return b"day " + randomness.octets(16).hex().encode()
+
+
+@dataclass(frozen=True)
+class Cast:
+    """The machines of one day, and the threads that solve sites."""
+
+    machines: dict[NodeId, Machine]
+    group: SiteGroup
+    pool: ThreadPoolExecutor
+
+
+def cast_of(
+    public: PublicDay,
+    sites: Mapping[int, Site],
+    plans_alone: Mapping[int, Floats],
+    randomness: Randomness,
+    *,
+    party_count: int = 3,
+    degree: int = 1,
+    start: SplittingStates | None = None,
+    incarnation: Incarnation | None = None,
+) -> Cast:
+    """Make all parties, one group with all sites, and the settlement agent.
+
+    Keys are fresh unless those of an incarnation.
+    """
+    keys = (
+        incarnation.keys if incarnation else Keys.drawn(party_count, len(public.shapes), randomness)
+    )
+    agreement = keys.agreement(
+        incarnation.day if incarnation else Incarnation.name(randomness), degree
+    )
+    records = incarnation.records if incarnation else {}
+    verify_keys = {
+        name: signer.verify_key
+        for name, signer in zip(agreement.parties, keys.signers, strict=True)
+    }
+    machines: dict[NodeId, Machine] = {
+        name: SealedParty(
+            name,
+            agreement,
+            TaskSchedule.of(public),
+            public.shapes,
+            Tolerances.of(public),
+            box_key=Secret(bytes(box)),
+            signer=signer,
+            verify_keys=verify_keys,
+            randomness=randomness,
+            records=records.get(name, ()),
+        )
+        for name, box, signer in zip(agreement.parties, keys.boxes, keys.signers, strict=True)
+    }
+    pool = ThreadPoolExecutor()
+    group = SiteGroup(
+        SITES,
+        agreement,
+        TaskSchedule.of(public),
+        sites,
+        plans_alone,
+        keys=keys.sites,
+        randomness=randomness,
+        executor=pool,
+        records=records.get(SITES, ()),
+        start=start,
+    )
+    machines[SITES] = group
+    machines[AGENT_NODE] = SettlementAgent(
+        AGENT_NODE,
+        agreement,
+        public.register.unit,
+        signer=keys.agent,
+        randomness=randomness,
+        records=records.get(AGENT_NODE, ()),
+    )
+    return Cast(machines, group, pool)
+
+
+@dataclass
+class Driven:
+    """What came of running machines: outcomes in order, messages and their octets."""
+
+    outcomes: Mapping[NodeId, list[Any]]
+    message_count: int
+    byte_count: int
+
+
+def step_in_memory(
+    machines: Mapping[NodeId, Machine],
+    watch: Callable[[], None] | None = None,
+    *,
+    until: NodeId | None = None,
+    keep: Callable[[NodeId, Any], None] | None = None,
+) -> Driven:
+    """Run machines in this process until nobody has anything left to do.
+
+    Timers fire only where ``until`` names a machine that has to come to an end. ``watch`` and
+    ``keep`` are those of :class:`~veilgrid.runtime.in_memory.InMemory`.
+    """
+    memory = InMemory(machines, watch=watch, keep=keep)
+    memory.run(lambda: until is not None and not memory.outcomes[until])
+    return Driven(memory.outcomes, sum(memory.frames.values()), sum(memory.sent.values()))
+
+
+def plan_sealed(
+    day: Day,
+    limits: Limits,
+    *,
+    randomness: Randomness,
+    settings: ExchangeSettings = SETTINGS,
+    party_count: int = 3,
+    degree: int = 1,
+    progress: ProgressSink | None = None,
+    is_recorded: bool = False,
+    start: object = None,
+    incarnation: Incarnation | None = None,
+    alone: Mapping[int, Floats] | None = None,
+) -> Coordination:
+    """Plan a day under `sealed`, all parties and sites as machines in this process.
+
+    Parameters
+    ----------
+    day, limits
+        What to plan and within which limits. One program holds all sites' data here; what each
+        machine gets is what it would get in a deployment.
+    randomness
+        The system's, unless a run is to be repeated.
+    settings
+        Of the coordination.
+    party_count, degree
+        Of the committee.
+    progress
+        Called once an iteration; an exception from it ends the run.
+    is_recorded
+        Whether the day goes on a ledger, in this process as well.
+    start
+        ``warm`` of the last day's outcome, used from the second iteration on; one that does not
+        fit (:meth:`.start.Start.misfit`), or anything else, is left aside.
+    incarnation
+        What an earlier run left of the same day, and where this one keeps what machines persist.
+    alone
+        By bus, the plan that gains are measured against; ``None`` = the cheapest at the tariff.
+
+    Raises
+    ------
+    RunAborted
+        The parties ended without a result; names the culprit where one is known.
+    """
+    public = PublicDay.of(day, limits, settings)
+    cast = cast_of(
+        public,
+        dict(enumerate(day.sites)),
+        alone or plans_alone(day),
+        randomness,
+        party_count=party_count,
+        degree=degree,
+        start=Start.fitted(start, day),
+        incarnation=incarnation,
+    )
+    shown = IterationWatch(cast.group.schedule, public.register.unit, progress)
+    with cast.pool:
+        try:
+            driven = step_in_memory(
+                cast.machines, shown, keep=incarnation.keep if incarnation else None
+            )
+        except Interrupted:
+            return blank(day, RunStatus.ABORTED, shown.history)
+    found = coordination_of(day, driven, SITES, public.register.unit, limits)
+    if found.status is RunStatus.CONVERGED and cast.group.schedule.task.kind == DONE:
+        found = replace(found, warm=Start.of(day, cast.group.stand()))
+    if not is_recorded or found.status is not RunStatus.CONVERGED:
+        return found
+    party = next(one for one in cast.machines.values() if isinstance(one, SealedParty))
+    return on_ledger(day, found, party.bid_digests(), cast.group.salts(), randomness)
+
+
+def on_ledger(
+    day: Day,
+    found: Coordination,
+    digests: Mapping[int, bytes],
+    salts: Mapping[int, bytes],
+    randomness: Randomness,
+) -> Coordination:
+    """Put a day that has its plan on a ledger, open until it is settled.
+
+    ``digests`` are of committed bids, ``salts`` of commitments to payments, by bus.
+    """
+    from veilgrid.sealed.ledger.record import recorded
+
+    names = [str(site.name) for site in day.sites]
+    bids = {names[bus]: digest for bus, digest in digests.items()}
+    left_out = [names[int(bus)] for bus in found.opened["excluded"] if names[int(bus)] in bids]
+    own_salts = {names[bus]: salt for bus, salt in salts.items()}
+    record = recorded(day.name, bids, own_salts, left_out, found.opened, randomness)
+    return replace(found, record=record)
+
+
+def _narrowed(
+    day: Day, outcome: Coordination, limits: Limits, refused: list[dict[str, Any]]
+) -> Coordination:
+    """Add the plans that the AC power flow refused, and the limits of the last one."""
+    own, plans = PublicDay.of(day, limits).register.voltage_limits, []
+    for one in refused:
+        places = {
+            name: tuple((int(bus), int(t), missed) for bus, t, missed in one["shown"][name])
+            for name in ("low", "high", "over")
+        }
+        plans.append(RefusedPlan(float(one["cost"]), int(one["iterations"]), limits, places))
+        limits = narrowed(limits, own, day.interval_count, one["shown"])
+    return replace(outcome, refused=tuple(plans), limits=limits)
+
+
+class IterationWatch:
+    """Shows iterations as they open."""
+
+    def __init__(self, schedule: TaskSchedule, unit: float, progress: ProgressSink | None) -> None:
+        self._schedule, self._unit, self._progress = schedule, unit, progress
+        self.history: list[Progress] = []
+        self._shown = 0
+
+    def __call__(self) -> None:
+        """Show what is new."""
+        seen = self._schedule.history
+        if len(seen) < self._shown:
+            self._shown = 0  # The coordination began anew.
+        while self._shown < len(seen):
+            one = seen[self._shown]
+            self._shown += 1
+            gap = one.gap * self._unit
+            self.history.append(Progress(one.iteration, one.residual, gap, one.cost * self._unit))
+            if self._progress is not None:
+                self._progress(self.history[-1])
+
+
+def blank(day: Day, status: RunStatus, history: Sequence[Progress]) -> Coordination:
+    """Return what is known of a day that was ended before it had a plan."""
+    prices = np.zeros((len(day.sites), day.interval_count))
+    return Coordination(
+        status=status, setpoints=[], price_p=prices, price_q=prices, history=tuple(history)
+    )
+
+
+def coordination_of(
+    day: Day, driven: Driven, group: NodeId, unit: float, limits: Limits | None = None
+) -> Coordination:
+    """Put together what a run came to, from what each site knows for itself.
+
+    ``limits`` are those of the day at its beginning; ``None`` = of its network.
+    """
+    outcomes = driven.outcomes.get(group, [])
+    # The sites' word first: they name whom more parties blame than may be corrupt.
+    all_ends = [outcomes, *driven.outcomes.values()]
+    stopped = [one for each in all_ends for one in each if isinstance(one, Stopped)]
+    if stopped or not outcomes or not isinstance(outcomes[0], SiteOutcome):
+        reason = stopped[0].reason if stopped else "the sites got no result"
+        culprits = stopped[0].culprits if stopped else []
+        raise RunAborted(reason, ", ".join(culprits) or None)
+    found = outcomes[0]
+    public = found.public
+    price_p = np.zeros((len(day.sites), day.interval_count))
+    price_q = np.zeros_like(price_p)
+    for bus in found.price_p:
+        price_p[bus] = doubles_in(found.price_p[bus])
+        price_q[bus] = doubles_in(found.price_q[bus])
+    setpoints = list(day.uncontrolled)
+    for bus, x in found.setpoints.items():
+        setpoints[bus] = doubles_in(x)
+    status = RunStatus(public["status"])
+    certificate = public["certificate"]
+    outcome = Coordination(
+        status=status,
+        setpoints=setpoints,
+        price_p=price_p,
+        price_q=price_q,
+        rent=float(certificate.get("rent", 0.0)),
+        history=tuple(
+            Progress(int(i), float(residual), float(gap) * unit, float(cost) * unit)
+            for i, cost, gap, residual, _ in public["history"]
+        ),
+        message_count=driven.message_count,
+        byte_count=driven.byte_count,
+        opened={**certificate, "excluded": public["excluded"]},
+        payments=dict(found.payments) if certificate else None,
+    )
+    if public["refused"]:
+        outcome = _narrowed(day, outcome, limits or Limits.of(day.network), public["refused"])
+    if status is RunStatus.INFEASIBLE:
+        worst = [(int(row), int(t), float(excess)) for row, t, excess in public["unmet"]]
+        return replace(outcome, setpoints=[], violations=tuple(worst))
+    return outcome

@@ -1,0 +1,1 @@
+"""The state machines of a site and of the settlement agent."""

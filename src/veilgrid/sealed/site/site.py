@@ -1,0 +1,542 @@
+"""The sites of a sealed day: bids, states, answers and proofs from own secrets [sealed 4.1].
+
+A group holds the edge devices of several sites that run in one process. Each site signs and
+shares its own messages; the group only saves solving small problems one by one. What it hears
+and says is here, its numbers are in :mod:`.sites_own`, its solving in :mod:`.sites_solve`.
+"""
+
+import copy
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+
+from veilgrid.coordination.public.float_bytes import octets_of
+from veilgrid.coordination.public.public_parameters import FACTOR_BITS, POWER_BITS, Integers
+from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.coordination.site_step import SiteAnswer
+from veilgrid.errors import invariant
+from veilgrid.grid.network import Floats
+from veilgrid.grid.site import Site
+from veilgrid.machine import (
+    START,
+    Compute,
+    Computed,
+    Decide,
+    Effect,
+    Event,
+    NodeId,
+    Persist,
+    Received,
+    Send,
+    SetTimer,
+    TimerFired,
+)
+from veilgrid.mpc.field.fields import approximate
+from veilgrid.mpc.inputs.client import (
+    LaterInput,
+    Seeds,
+    digest_of,
+    submit_each,
+    submit_with_seeds,
+    unpadded_each,
+)
+from veilgrid.mpc.messages import Submission
+from veilgrid.sealed.ephemeral_keys import KEYS, KEYS_NS, DayKeys
+from veilgrid.sealed.iteration.inputs import BID, client_of
+from veilgrid.sealed.iteration.program import Binding
+from veilgrid.sealed.keys import SiteKeys
+from veilgrid.sealed.messages import (
+    Again,
+    Agreement,
+    Began,
+    DayKey,
+    DayOver,
+    Notice,
+    Rejoined,
+    SplittingStates,
+    Stopped,
+)
+from veilgrid.sealed.proofs.bid import bid_of
+from veilgrid.sealed.proofs.kkt import COST_BITS
+from veilgrid.sealed.quorum import WORDS, WORDS_NS, Stops, agreed
+from veilgrid.sealed.schedule import TaskSchedule
+from veilgrid.sealed.site._local_solver import Cheapest, cheapest, free_of_cost, near
+from veilgrid.sealed.site._private_state import OwnSites
+from veilgrid.sealed.site.journal_records import Proved, SiteOutcome, SiteRecord
+from veilgrid.sealed.task_kinds import (
+    ANSWER,
+    CERTIFICATE,
+    CHALLENGE,
+    DONE,
+    INFEASIBILITY,
+    RAY,
+    SITE_GAP,
+    STATE,
+)
+from veilgrid.secret import Randomness, Secret
+
+_ANSWERED: Final = "answered"
+_CHEAPEST: Final = "cheapest"
+STATES_KEPT_INTERVAL: Final = 4
+"""Iterations from one record of where the sites stand to the next."""
+
+
+def _octets(own: list[int], arrays: Floats | list[Floats]) -> dict[int, bytes]:
+    return {bus: octets_of(one) for bus, one in zip(own, arrays, strict=True)}
+
+
+class SiteGroup:
+    """Sites of one process, over all tasks of a day.
+
+    Parameters
+    ----------
+    me
+        Name of the process.
+    agreement
+        Who takes part.
+    schedule
+        Where the day starts; a copy for this group alone.
+    sites : by bus
+        The sites' own problems.
+    plans_alone : by bus, (variable,), per-unit
+        What each would do alone at the tariff; who gains is measured against it.
+    keys : by bus
+        Each site's own keys.
+    executor
+        Where sites are solved side by side.
+    records
+        What an earlier incarnation of this process persisted.
+    start
+        Where the sites stood when the last day ended: from there the second iteration begins,
+        if the same sites take part. The first answers the tariff in any case.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        agreement: Agreement,
+        schedule: TaskSchedule,
+        sites: Mapping[int, Site],
+        plans_alone: Mapping[int, Floats],
+        *,
+        keys: Mapping[int, SiteKeys],
+        randomness: Randomness,
+        executor: ThreadPoolExecutor,
+        records: Sequence[SiteRecord] = (),
+        start: SplittingStates | None = None,
+    ) -> None:
+        self.me, self.agreement, self.schedule = me, agreement, schedule
+        self._sites, self._alone, self._keys = dict(sites), dict(plans_alone), dict(keys)
+        self._shapes = {bus: Shape.of(site) for bus, site in sites.items()}
+        self._randomness, self._executor = randomness, executor
+        self._notices: dict[int, dict[NodeId, Notice]] = {}
+        self._seeds: dict[int, Seeds] = {}
+        self._sessions: set[bytes] = set()
+        self._payments: dict[int, float] = {}
+        self._own_costs: dict[int, float] = {}
+        self._is_over = False
+        self._stops = Stops()
+        self._opening, self._agains = copy.deepcopy(schedule), dict[NodeId, Again]()
+        self._is_back = False
+        self._last_states: SplittingStates | None = None
+        self._start = start
+        self._ended: SiteOutcome | None = None
+        self._proved: Proved | None = None
+        self._overs: dict[NodeId, DayOver] = {}
+        self.bid_digests: dict[int, bytes] = {}
+        self._day_keys, self._is_waiting = DayKeys(agreement), False
+        self._restore(records)
+        self._arrange()
+
+    def _restore(self, records: Sequence[SiteRecord]) -> None:
+        """Take up what an earlier incarnation left; it says nothing more in that attempt."""
+        for record in records:
+            match record:
+                case Began(attempt, _, bids, seeds):
+                    self.bid_digests = dict(bids)
+                    n, degree = len(self.agreement.parties), self.agreement.degree
+                    self._seeds = {bus: Seeds(n, degree, Secret(one)) for bus, one in seeds.items()}
+                    self._is_back = True
+                    self.agreement = replace(self.agreement, attempt=attempt)
+                case SplittingStates():
+                    self._last_states = record
+                case Proved():
+                    self._proved = record
+                case SiteOutcome():
+                    self._ended = record
+
+    def _arrange(self) -> None:
+        """Prepare for the sites that still take part."""
+        own = [bus for bus in self.schedule.members if bus in self._sites]
+        memory = self.schedule.settings.memory
+        self._mine = OwnSites(self._sites, own, self.schedule.register, memory, self._executor)
+        self._cheapest: Cheapest | None = None
+
+    # -- events ---------------------------------------------------------------------------------
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event. All branching on event kind happens here."""
+        if self._is_over:
+            return []
+        match event:
+            case TimerFired(name) if name == START:
+                return self._back() if self._is_back else self._bid()
+            case Received(sender, DayKey() as told) if sender in self.agreement.parties:
+                self._day_keys.take(sender, told)
+                is_due = self._is_waiting and self._day_keys.are_known
+                return self._bid_now() if is_due else []
+            case TimerFired(name) if name == KEYS and self._is_waiting:
+                is_due = self._day_keys.are_enough
+                return self._bid_now() if is_due else self._ask(is_new=True)
+            case Received(sender, DayOver() as over) if sender in self.agreement.parties:
+                return self._on_over(sender, over)
+            case Received(_, Notice()) if self._is_back:
+                return []
+            case Computed((_, number), value) if number == self._job:
+                return self._on_computed(value)
+            case Received(sender, Notice() as notice) if sender in self.agreement.parties:
+                return self._on_notice(sender, notice)
+            case Received(sender, Stopped() as stopped) if sender in self.agreement.parties:
+                return self._on_word(sender, stopped)
+            case TimerFired(name) if name == WORDS and self._stops.last is not None:
+                return self._on_stopped(self._stops.last)
+            case Received(sender, Again() as again) if sender in self.agreement.parties:
+                return self._on_again(sender, again)
+            case _:
+                return []
+
+    def _back(self) -> list[Effect]:
+        """Ask for another attempt: what an earlier incarnation said cannot be gone on with."""
+        if self._ended is not None:
+            self._is_over = True
+            return [Decide(self._ended)]
+        return self._ask()
+
+    def _ask(self, *, is_new: bool = False) -> list[Effect]:
+        """Ask for another attempt, or for the keys that parties told an earlier incarnation."""
+        word = Rejoined(self.agreement.day, self.agreement.attempt, is_new)
+        again: list[Effect] = [SetTimer(KEYS, KEYS_NS)] if is_new else []
+        return [*(Send(party, word) for party in self.agreement.parties), *again]
+
+    def _on_over(self, sender: NodeId, over: DayOver) -> list[Effect]:
+        """End with the plan that was proved: the day ended while this process was away."""
+        if not (self._is_back or self._is_waiting) or over.day != self.agreement.day:
+            return []
+        self._overs[sender] = over
+        told, proved = agreed(self._overs, self.agreement), self._proved
+        if told is None:
+            return []
+        opened, ended = msgspec.msgpack.decode(told.public), (told.attempt, told.task)
+        is_last = proved is not None and (proved.attempt, proved.task + 1) == ended
+        if proved is None or not is_last or not opened["certificate"]:
+            reason = "the day ended while this process was away, and its part is lost"
+            return self._on_stopped(Stopped(self.agreement.day, told.task, reason, []))
+        session = replace(self.agreement, attempt=told.attempt).session(proved.task)
+        self._read_amounts(told.own, session)
+        outcome = msgspec.structs.replace(
+            proved.plan,
+            payments=self._payments,
+            own_costs=self._own_costs,
+            public=opened,
+        )
+        self._is_over = True
+        return [Persist(outcome), Decide(outcome)]
+
+    def _read_amounts(self, own: Mapping[int, bytes], session: bytes) -> None:
+        """Read payments and costs; who never bid pays nothing."""
+        unit = self.schedule.register.unit
+        self._payments = dict.fromkeys(self._sites, 0.0)
+        self._own_costs = dict.fromkeys(self._sites, 0.0)
+        for bus, octets in own.items():
+            values = self._seeds[bus].unpadded(octets, session)
+            amounts = [value / 2.0 ** (COST_BITS + 1) * unit for value in values]
+            self._payments[bus], self._own_costs[bus] = amounts
+
+    def _bid(self) -> list[Effect]:
+        """Bid as soon as the parties' keys of the day are known, or the time for them is over."""
+        if self._day_keys.are_known:
+            return self._bid_now()
+        self._is_waiting = True
+        return [SetTimer(KEYS, KEYS_NS)]
+
+    def _bid_now(self) -> list[Effect]:
+        self._is_waiting = False
+        unit = self.schedule.register.unit
+        bids = {bus: bid_of(site, unit, self._alone[bus]) for bus, site in self._sites.items()}
+        said = self._submit(bids, BID)
+        return [Persist(self._began()), *said]
+
+    def _began(self) -> Began:
+        """Return the record of the present attempt, and of what the bids' pads come from."""
+        seeds = {
+            bus: one.octets.reveal_to("own encrypted journal") for bus, one in self._seeds.items()
+        }
+        return Began(self.agreement.attempt, bids=self.bid_digests, seeds=seeds)
+
+    def _submit(self, vectors: Mapping[int, Integers | list[int]], name: str) -> list[Effect]:
+        """Share one vector a site with all parties, for the present task."""
+        session = self.agreement.session(self.schedule.task.number)
+        invariant(session not in self._sessions, "a site sends once in a session")
+        self._sessions.add(session)
+        if name == BID:
+            messages = [self._message(session, bus, name, one) for bus, one in vectors.items()]
+        else:  # Their seeds follow from those of the bids [sealed 4.2].
+            later = [
+                LaterInput(client_of(bus, name), one, self._seeds[bus], self._keys[bus].signer)
+                for bus, one in vectors.items()
+            ]
+            messages = submit_each(session, later)
+        return [Send(party, one) for one in messages for party in self.agreement.parties]
+
+    def _message(
+        self, session: bytes, bus: int, name: str, vector: Integers | list[int]
+    ) -> Submission:
+        """Seal fresh seeds for a bid."""
+        client, signer = client_of(bus, name), self._keys[bus].signer
+        submission, self._seeds[bus] = submit_with_seeds(
+            session,
+            client,
+            vector,
+            degree=self.agreement.degree,
+            box_keys=self._day_keys.keys,
+            signer=signer,
+            randomness=self._randomness,
+        )
+        self.bid_digests[bus] = digest_of(submission)
+        return submission
+
+    # -- hearing --------------------------------------------------------------------------------
+
+    def _on_notice(self, sender: NodeId, notice: Notice) -> list[Effect]:
+        number = self.schedule.task.number
+        if not self._is_of_now(notice) or not number <= notice.task <= number + 1:
+            return []
+        self._notices.setdefault(notice.task, {})[sender] = notice
+        return self._go_on()
+
+    def _is_of_now(self, said: Notice) -> bool:
+        return (said.day, said.attempt) == (self.agreement.day, self.agreement.attempt)
+
+    @property
+    def _job(self) -> tuple[int, int]:
+        return self.agreement.attempt, self.schedule.task.number
+
+    def _on_again(self, sender: NodeId, again: Again) -> list[Effect]:
+        """Begin again once more parties say so than may be corrupt, from the last states."""
+        agreement = self.agreement
+        if again.day != agreement.day or again.attempt <= agreement.attempt:
+            return []
+        self._agains[sender] = again
+        if list(self._agains.values()).count(again) <= agreement.degree:
+            return []
+        self._agains.clear()
+        self._notices.clear()
+        self.agreement = replace(agreement, attempt=again.attempt)
+        is_warm = self.schedule.task.iteration > 1
+        former, was_back, self._is_back = self._mine, self._is_back, False
+        if again.is_from_bids or was_back:
+            self.schedule = copy.deepcopy(self._opening)
+        if again.is_from_bids:
+            self._arrange()
+            return self._bid()
+        if was_back:
+            self.schedule.advance(msgspec.msgpack.decode(again.bids))
+        self.schedule.begin_again()
+        self._arrange()
+        if is_warm:
+            self._start = SplittingStates(former.own, former.packed())
+        elif was_back:
+            self._start = self._last_states
+        return [Persist(self._began()), *self._act()]
+
+    def _on_word(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
+        """Stop once more parties say so than may be corrupt."""
+        is_clear = self._stops.take(sender, stopped, self.agreement)
+        if is_clear and self._stops.last is not None:
+            return self._on_stopped(self._stops.last)
+        return [SetTimer(WORDS, WORDS_NS)] if self._stops.last else []
+
+    def _on_stopped(self, stopped: Stopped) -> list[Effect]:
+        self._is_over = True
+        return [Decide(stopped)]
+
+    def _go_on(self) -> list[Effect]:
+        """Do the next task once enough parties agree on what the last one opened."""
+        task = self.schedule.task
+        notice = agreed(self._notices.get(task.number, {}), self.agreement)
+        if notice is None:
+            return []
+        result = msgspec.msgpack.decode(notice.result)
+        self._read(notice.own, result)
+        self._notices.pop(task.number, None)
+        before = set(self.schedule.excluded), len(self.schedule.refused)
+        if task.kind == STATE and not result.get("missing"):
+            self._mine.count_moves(is_counted=self.schedule.is_moving_counted)
+        self.schedule.advance(result)
+        if (set(self.schedule.excluded), len(self.schedule.refused)) != before:
+            self._start = self.stand()  # Fits where a plan was refused, not where a site was.
+            self._arrange()
+        elif self._mine.is_of_other_rules(self.schedule.register):
+            self._mine.reweigh(self.schedule.register)
+        return self._act()
+
+    def _read(self, own: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
+        """Take the pads off what opens to the sites of this group alone."""
+        task, unit = self.schedule.task, self.schedule.register.unit
+        session = self.agreement.session(task.number)
+        if task.kind == CERTIFICATE:
+            self._read_amounts(own, session)
+            return
+        if not own:
+            return
+        elements = unpadded_each([self._seeds[bus] for bus in own], list(own.values()), session)
+        values = approximate(elements).reshape(len(own), -1)
+        prices = values * (unit / 2.0 ** (POWER_BITS + FACTOR_BITS))
+        if task.kind == STATE:  # Reactive prices that are known to be zero do not open.
+            times = self.schedule.register.interval_count
+            congested = msgspec.convert(result["binding"], Binding).congested
+            opened, prices = prices, np.zeros((len(own), 2 * times))
+            prices[:, [*range(times), *(times + one for one in congested)]] = opened
+        for bus, its in zip(own, prices, strict=True):
+            self._mine.hear(bus, its, is_ray=task.kind == RAY)
+
+    # -- acting ---------------------------------------------------------------------------------
+
+    def _act(self) -> list[Effect]:
+        """Do what the present task asks of the sites."""
+        task = self.schedule.task
+        if task.kind == DONE:
+            self._is_over = True
+            outcome = self._outcome()
+            return [Persist(outcome), Decide(outcome)]
+        if not self._mine.own:
+            return []
+        if task.kind == STATE:
+            if task.iteration == 2:
+                self._begin_warm()
+            if task.iteration > 1:
+                return self._send_state() if self._mine.is_stepped else [self._answer()]
+            mine = self._mine
+            nothing = np.zeros_like(mine.price_p)
+            own = (mine.alone_steps, mine.price_p, mine.price_q, nothing, nothing)
+            return [Compute((_ANSWERED, self._job), near, own)]
+        if task.kind == ANSWER:
+            if task.iteration == 1:
+                return self._send_answer()
+            return [self._answer()]
+        if task.kind == RAY:
+            return []
+        if task.kind == INFEASIBILITY:
+            sites = [free_of_cost(site) for site in self._mine.members]
+            asked = (sites, self._mine.ray_p, self._mine.ray_q)
+            return [Compute((_CHEAPEST, self._job), cheapest, asked)]
+        if task.kind == CHALLENGE:
+            asked = (self._mine.members, *self._moved_prices())
+            return [Compute((_CHEAPEST, self._job), cheapest, asked)]
+        if task.kind in (SITE_GAP, CERTIFICATE) and self._cheapest is None:
+            agreed = (self._mine.members, self._mine.price_p.copy(), self._mine.price_q.copy())
+            return [Compute((_CHEAPEST, self._job), cheapest, agreed)]
+        return self._send_proof()
+
+    def _begin_warm(self) -> None:
+        """Go on from where the last day or a refused plan ended, once, as after a loss."""
+        start, self._start = self._start, None
+        if start is not None and start.own == self._mine.own:
+            self._mine.restore(start.values)
+
+    def stand(self) -> SplittingStates:
+        """Return where the sites stand: secret like their data."""
+        return SplittingStates(self._mine.own, self._mine.packed())
+
+    def _answer(self) -> Compute:
+        mine = self._mine
+        arguments = (mine.steps, mine.price_p, mine.price_q, *mine.targets)
+        return Compute((_ANSWERED, self._job), near, arguments)
+
+    def _on_computed(self, value: SiteAnswer | Cheapest) -> list[Effect]:
+        if isinstance(value, SiteAnswer):
+            return self._on_answered(value)
+        task = self.schedule.task
+        if task.kind == INFEASIBILITY:
+            return self._submit(self._mine.excess_proofs(value), self._name())
+        if task.kind == CHALLENGE:
+            return self._send_proofs(value, *self._moved_prices())
+        self._cheapest = value
+        if task.kind == SITE_GAP:
+            return self._submit(self._mine.site_gaps(value), self._name())
+        return self._send_proof()
+
+    def _on_answered(self, answer: SiteAnswer) -> list[Effect]:
+        task = self.schedule.task
+        self._mine.take(answer.setpoints)
+        self._cheapest = None
+        if task.iteration > 1:
+            self._measure()
+        if task.kind == ANSWER:
+            return self._send_answer()
+        if task.iteration > 1:
+            return self._send_state()
+        self._mine.state_first()
+        return self._send_state()
+
+    def _measure(self) -> None:
+        self._mine.measure(self.schedule.settings.relaxation)
+
+    def _products(self) -> list[list[int]]:
+        """Return each site's products that the present message carries, in steps."""
+        if not self.schedule.product_count:
+            return [[] for _ in self._mine.own]
+        is_due = self.schedule.task.kind == ANSWER and self.schedule.rule.is_due
+        return self._mine.products(is_due=is_due)
+
+    def _send_state(self) -> list[Effect]:
+        iteration = self.schedule.task.iteration
+        mixture = self.schedule.mixture if iteration > 1 else None
+        states = self._mine.next_states(
+            self._products(), mixture, is_balanced=self.schedule.is_balanced
+        )
+        kept: list[Effect] = []
+        if iteration % STATES_KEPT_INTERVAL == 0:
+            kept.append(Persist(SplittingStates(self._mine.own, self._mine.packed())))
+        return [*kept, *self._submit(states, self._name())]
+
+    def _name(self) -> str:
+        task = self.schedule.task
+        return f"{task.kind} {task.number}"
+
+    def _send_answer(self) -> list[Effect]:
+        return self._submit(self._mine.answers(self._products()), self._name())
+
+    def _moved_prices(self) -> tuple[Floats, Floats]:
+        register = self.schedule.registers[self.schedule.task.iteration - 1]
+        return self._mine.moved_prices(register)
+
+    def _send_proof(self) -> list[Effect]:
+        found = self._cheapest
+        invariant(found is not None, "the cheapest answers are known")
+        agreement, task = self.agreement, self.schedule.task
+        kept = Persist(Proved(agreement.attempt, task.number, self._outcome()))
+        sent = self._send_proofs(found, self._mine.price_p, self._mine.price_q)  # type: ignore[arg-type]
+        return [kept, *sent]
+
+    def _send_proofs(self, found: Cheapest, price_p: Floats, price_q: Floats) -> list[Effect]:
+        return self._submit(self._mine.proofs(found, price_p, price_q), self._name())
+
+    def salts(self) -> dict[int, bytes]:
+        """Return each site's salt of commitments on this day, from its own key [sealed 6.5]."""
+        return {bus: keys.salt(self.agreement.day, bus) for bus, keys in self._keys.items()}
+
+    def _outcome(self) -> SiteOutcome:
+        mine = self._mine
+        return SiteOutcome(
+            setpoints=_octets(mine.own, mine.setpoints),
+            payments=self._payments,
+            own_costs=self._own_costs,
+            price_p=_octets(mine.own, mine.price_p),
+            price_q=_octets(mine.own, mine.price_q),
+            public=self.schedule.outcome(),
+        )

@@ -1,0 +1,1 @@
+"""Manipulation experiments behind `veilgrid attack`."""

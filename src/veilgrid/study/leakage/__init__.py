@@ -1,0 +1,1 @@
+"""Leakage measurements behind `veilgrid audit`."""

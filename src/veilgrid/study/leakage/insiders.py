@@ -1,0 +1,223 @@
+"""Attacks by who takes part in a sealed day, or steals from it later [sealed 8.2].
+
+A site that is curious, or lies once, solves its own prices for what all others draw; a party
+computes with other numbers than the rest, so that there is something to settle; a thief takes old
+messages, journals and lasting keys. Each is scored beside a guess without any view.
+"""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, cast
+
+import numpy as np
+from nacl.exceptions import CryptoError
+from nacl.public import PrivateKey, SealedBox
+
+from veilgrid.coordination.outcome import Interrupted
+from veilgrid.coordination.public.public_day import PublicDay, plans_alone
+from veilgrid.coordination.public.public_parameters import POWER_BITS, Register
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Floats, Integers
+from veilgrid.machine import Effect
+from veilgrid.mpc.field.fields import PRIME_FIELD, Words, decode, words_of
+from veilgrid.mpc.prss import Members, client_words
+from veilgrid.sealed.iteration.active_set import AT_LOW, FREE
+from veilgrid.sealed.iteration.dual import fresh_grain
+from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.scheme import cast_of, step_in_memory
+from veilgrid.sealed.task_kinds import STATE
+from veilgrid.secret import Randomness
+from veilgrid.study.attacks.sealed_adversaries import Change, DeviantGroup
+from veilgrid.study.leakage.score import Recovered, Target, beside
+from veilgrid.study.leakage.views import RecordedViews
+
+CURIOUS: Final = "a curious site"
+LIAR: Final = "a site that lies once"
+OTHER: Final = "a party whose numbers differ"
+THIEF: Final = "a thief of old journals and lasting keys"
+
+INSIDE: Final = 1e-6
+"""Part of the tariff by which a price that tells something lies between buying and selling."""
+
+
+class Remembering(DeviantGroup):
+    """Sites of which some may lie; they remember the states that they shared, by iteration."""
+
+    shared: dict[int, dict[int, list[int]]]
+
+    def _submit(self, vectors: Mapping[int, Integers | list[int]], name: str) -> list[Effect]:
+        task = self.schedule.task
+        if task.kind == STATE:
+            own = {bus: [int(value) for value in one] for bus, one in vectors.items()}
+            lies = {
+                bus: lie(STATE, task.iteration, own[bus])
+                for bus, lie in self.lies.items()
+                if bus in own
+            }
+            self.shared[task.iteration] = own | {bus: one or [] for bus, one in lies.items()}
+        return super()._submit(vectors, name)
+
+
+def between(register: Register, me: int, guess: Floats, at: int) -> Change:
+    """Return a lie that puts the substation's price between the tariffs, in one iteration.
+
+    Parameters
+    ----------
+    register
+        The public model.
+    me
+        Who lies.
+    guess : (interval,), per-unit
+        What all others draw, as far as it can tell.
+    at
+        When.
+    """
+    inverse_penalty = float(register.inverse_penalty_p.sum())
+    aim = (register.buy + register.sell) / 2.0 * inverse_penalty
+    state = aim - guess - register.buy * (inverse_penalty - register.inverse_penalty_p[me])
+    most = register.state_max[0, me]
+    steps = np.clip(np.rint(state * 2.0**POWER_BITS), -most, most).astype(np.int64).tolist()
+
+    def lie(kind: str, iteration: int, own: list[int]) -> list[int]:
+        return [*steps, *own[len(steps) :]] if kind == STATE and iteration == at else own
+
+    return lie
+
+
+def play_up_to(
+    day: Day, limits: Limits, draw: Randomness, lies: Mapping[int, Change], at: int
+) -> Remembering:
+    """Play a day up to the prices of an iteration; return its sites, of which some lie."""
+    public = PublicDay.of(day, limits)
+    players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), draw)
+    players.group.__class__ = Remembering
+    group = cast(Remembering, players.group)
+    group.lies, group.pretended, group.shared = lies, {}, {}
+
+    def watch() -> None:
+        if at in group.schedule.bindings:
+            raise Interrupted
+
+    with players.pool, suppress(Interrupted):
+        step_in_memory(players.machines, watch)
+    return group
+
+
+def attack_total(
+    day: Day, limits: Limits, me: int, draw: Randomness, *, at: int = 1, is_lying: bool = False
+) -> list[Recovered]:
+    """Read what the states of all others add up to off a site's own prices.
+
+    Where the price lies between the tariffs it is this sum over that of the inverse penalties. In
+    the first iteration a state is what a site draws, plus what everybody knows.
+
+    Parameters
+    ----------
+    day, limits, draw
+        As of any audit of `sealed`.
+    me
+        The site that attacks.
+    at
+        In which iteration.
+    is_lying
+        Whether it lies so that the price tells something; it then knows the others' mean load.
+    """
+    register, times = PublicDay.of(day, limits).register, day.interval_count
+    mean = np.full(times, sum(float(one.load_p.mean()) for one in day.sites))
+    lies = {me: between(register, me, mean, at)} if is_lying else {}
+    group = play_up_to(day, limits, draw, lies, at)
+    if at not in group.schedule.bindings or me not in group._mine.own:
+        return []
+    register, own = group.schedule.registers[at], group._mine
+    price = own.price_p[own.own.index(me)]
+    states = {bus: np.array(one[:times]) for bus, one in group.shared[at].items()}
+    inverse_penalty = float(register.inverse_penalty_p.sum()) * register.softness
+    read = price * inverse_penalty - states[me] / 2.0**POWER_BITS
+    truth = np.zeros(times)
+    for bus, site in enumerate(day.sites):
+        if bus != me:
+            truth += states[bus] / 2.0**POWER_BITS if bus in states else site.load_p
+    active, inside = group.schedule.bindings[at].active(), INSIDE * register.unit
+    told = [
+        t
+        for t in range(times)
+        if active.price[t] == FREE
+        and all(one == AT_LOW for one in active.rows[t].values())
+        and register.sell[t] + inside < price[t] < register.buy[t] - inside
+    ]
+    if not told:
+        return []
+    base, fresh = day.network.base_mva, group.schedule.fresh(at)
+    shut = [max(register.grain, fresh_grain(register, t) if t in fresh else 0) for t in told]
+    coarse = register.unit * float(
+        max(np.exp2(np.array(shut) - POWER_BITS) * inverse_penalty[told])
+    )
+    quantity = "what the states of all others add up to"
+    target = Target(quantity, 0, "", np.array(told), truth[told] * base, "MW", 1.0)
+    how = f"its own prices in {len(told)} intervals, in steps of {coarse * base:.2g} MW"
+    return [beside(target, LIAR if is_lying else CURIOUS, read[told] * base, how)]
+
+
+def attack_dispute(
+    day: Day, limits: Limits, target: Target, draw: Randomness
+) -> tuple[list[Recovered], tuple[str, ...]]:
+    """Compute with other numbers than the other parties, and read a bid off what they then say.
+
+    Returns
+    -------
+    tuple
+        What it got, and whom the others name.
+    """
+    public = PublicDay.of(day, limits)
+    players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), draw)
+    parties = [one for one in players.machines.values() if isinstance(one, SealedParty)]
+    own, register = parties[0], public.register
+    own.schedule.register = replace(register, buy=np.nextafter(register.buy, np.inf))
+    with players.pool:
+        driven = step_in_memory(players.machines)
+    received = own._mailboxes[0].received.get(target.name)
+    if received is None:
+        guess = np.zeros_like(target.truth)
+    else:
+        guess = _left(received.submission.correction, [received.seeds], target)
+    ends = [one for party in parties[1:] for one in driven.outcomes[party.me]]
+    named = {name for one in ends for name in getattr(one, "culprits", [])}
+    how = "its own seeds and all that others said when numbers did not agree"
+    return [beside(target, OTHER, guess, how)], tuple(sorted(named))
+
+
+def attack_stolen(
+    views: RecordedViews, target: Target, *, with_day_keys: bool = False
+) -> Recovered:
+    """Read a bid with all parties' lasting keys, from the messages that their journals keep.
+
+    ``with_day_keys`` is a control: keys that are erased when the day is over.
+    """
+    seeds = []
+    for place, party in enumerate(views.parties):
+        secret = party._day_key if with_day_keys else party._box_key
+        box = SealedBox(PrivateKey(secret.reveal_to("an attacker of the audit")))
+        received = party.mailbox(target.task).received[target.name]
+        with suppress(CryptoError):
+            box.decrypt(received.submission.boxes[place])
+            seeds.append(received.seeds)
+    sent = views.parties[0].mailbox(target.task).received[target.name].submission.correction
+    role = f"{THIEF}, and of keys of the day" if with_day_keys else THIEF
+    how = f"{len(seeds)} of {len(views.parties)} boxes open"
+    return beside(target, role, _left(sent, seeds, target), how)
+
+
+def _left(correction: bytes, known: Sequence[Mapping[Members, bytes]], target: Target) -> Floats:
+    """Return what is left of a vector when known seeds are taken off, as numbers."""
+    total: Words = PRIME_FIELD.from_words(words_of(correction))
+    for members, seed in {key: one for seeds in known for key, one in seeds.items()}.items():
+        words = client_words(seed, members, 2 * len(total))
+        total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(words))
+    numbers = [float(value) for value in decode(np.ascontiguousarray(total))]
+    found: Floats = np.array(numbers)[target.places] * target.factor
+    return found
+
+
+__all__ = ["attack_dispute", "attack_stolen", "attack_total", "between", "play_up_to"]

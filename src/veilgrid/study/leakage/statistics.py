@@ -1,0 +1,253 @@
+"""Statistical tests on recorded views of a sealed day [sealed 8.2].
+
+They compare the views of two days whose secrets differ, and one view with uniform numbers.
+"""
+
+from collections.abc import Sequence
+from itertools import combinations, pairwise
+from typing import Final, NamedTuple
+
+import numpy as np
+from scipy import special
+
+from veilgrid.mpc.field.fields import PRIME_FIELD, Words
+from veilgrid.mpc.field.lagrange import lagrange
+from veilgrid.study.leakage.views import PartyView
+
+BINS: Final = 64
+
+ALPHA: Final = 1e-6
+"""A family of tests fails if its least p-value times their number is below this.
+
+An audit has eleven families: at 1e-3 one of a hundred called honest views a leak. With a thousand
+numbers and more, what is told apart is so by far less than this.
+"""
+
+
+SAMPLES_MIN: Final = 1000
+"""Below so many numbers a test of their bits would say nothing."""
+
+ROUND_MIN: Final = 24
+"""Numbers opened in a round from which on they are compared by themselves."""
+
+NEAR_BITS: Final = 108
+"""Opened numbers of two days that differ by less are near each other."""
+
+NEAR_SHARE: Final = 2.0**-11
+"""Share of opened numbers, masked by 119 bits or more, that are near by chance, at most."""
+
+
+class FamilyResult(NamedTuple):
+    """One family of tests.
+
+    Attributes
+    ----------
+    p_least : in [0, 1]
+        Least p-value, times the number of tests.
+    """
+
+    what: str
+    role: str
+    tests: int
+    samples: int
+    p_least: float
+
+    @property
+    def is_passed(self) -> bool:
+        """Whether nothing was told apart."""
+        return self.p_least > ALPHA
+
+
+def low_and_high(elements: Words) -> list["np.typing.NDArray[np.int64]"]:
+    """Return low and high bits of field elements, 6 each."""
+    flat = elements.reshape(-1, 2)
+    low = (flat[:, 0] & np.uint64(BINS - 1)).astype(np.int64)
+    high = (flat[:, 1] >> np.uint64(63 - 6)).astype(np.int64)
+    return [low, high]
+
+
+def chi_square(values: "np.typing.NDArray[np.int64]", bins: int = BINS) -> float:
+    """Return the p-value of values being uniform below ``bins``."""
+    found = np.bincount(values, minlength=bins)
+    expected = len(values) / bins
+    return float(special.chdtrc(bins - 1, float(((found - expected) ** 2).sum() / expected)))
+
+
+def chi_square_two(
+    one: "np.typing.NDArray[np.int64]", other: "np.typing.NDArray[np.int64]", bins: int
+) -> float:
+    """Return the p-value of two samples coming from one distribution."""
+    a, b = np.bincount(one, minlength=bins), np.bincount(other, minlength=bins)
+    both = a + b
+    present = both > 0
+    scale = (len(one) / len(other)) ** 0.5
+    off = (a[present] / scale - b[present] * scale) ** 2 / both[present]
+    return float(special.chdtrc(max(int(present.sum()) - 1, 1), float(off.sum())))
+
+
+def kolmogorov(one: Words, other: Words) -> float:
+    """Return the two-sample Kolmogorov-Smirnov p-value of field elements as fractions."""
+    wide = [part.reshape(-1, 2).astype(np.float64) for part in (one, other)]
+    parts = [np.sort(part[:, 1] * 2.0**64 + part[:, 0]) for part in wide]
+    both = np.concatenate(parts)
+    steps = [np.searchsorted(part, both, side="right") / len(part) for part in parts]
+    distance = float(np.max(np.abs(steps[0] - steps[1])))
+    size = (len(parts[0]) * len(parts[1]) / (len(parts[0]) + len(parts[1]))) ** 0.5
+    return float(special.kolmogorov(size * distance))
+
+
+def combined(shares: Sequence[Words]) -> list[Words]:
+    """Return each party's shares and sums with small coefficients of any two parties'."""
+    out = list(shares)
+    add, subtract = PRIME_FIELD.add, PRIME_FIELD.subtract
+    for one, other in combinations(shares, 2):
+        out += [add(one, other), subtract(one, other), subtract(add(one, one), other)]
+    return out
+
+
+def tell_shares_apart(
+    role: str, first: Sequence[Words], second: Sequence[Words]
+) -> list[FamilyResult]:
+    """Test a coalition's shares of two different secrets.
+
+    Parameters
+    ----------
+    role
+        Who the coalition is.
+    first, second
+        Shares of each of the secrets, one array a member of the coalition.
+    """
+    pairs = list(zip(combined(first), combined(second), strict=True))
+    uniform = [chi_square(bits) for pair in pairs for part in pair for bits in low_and_high(part)]
+    apart = [kolmogorov(*pair) for pair in pairs]
+    apart += [
+        chi_square_two(mine, other, BINS)
+        for pair in pairs
+        for mine, other in zip(*(low_and_high(part) for part in pair), strict=True)
+    ]
+    samples = sum(len(part) for part in first)
+    return [
+        FamilyResult(
+            "low and high bits of shares are uniform", role, len(uniform), samples, _least(uniform)
+        ),
+        FamilyResult("shares of two secrets are alike", role, len(apart), samples, _least(apart)),
+    ]
+
+
+def tell_padded_apart(
+    role: str, first: Sequence[Words], second: Sequence[Words]
+) -> list[FamilyResult]:
+    """Test what opened behind pads on two days with different secrets.
+
+    Parameters
+    ----------
+    role
+        Whose view it is.
+    first, second
+        Elements of each day, one array a task.
+
+    Notes
+    -----
+    Prices hardly change from task to task, so a pad that served twice would show in differences
+    of successive tasks: they would be small, and alike.
+    """
+    subtract, parts = PRIME_FIELD.subtract, []
+    for day in (first, second):
+        steps = [subtract(two, one) for one, two in pairwise(day) if len(one) == len(two)]
+        parts.append([np.concatenate(day), np.concatenate(steps or list(day[:1]))])
+    # A chi-square test wants a few numbers in each bin.
+    bins = BINS if min(len(part) for day in parts for part in day) >= SAMPLES_MIN else BINS // 8
+    uniform = [
+        chi_square(bits * bins // BINS, bins)
+        for day in parts
+        for part in day
+        for bits in low_and_high(part)
+    ]
+    again = [float(len(np.unique(day[0], axis=0)) == len(day[0])) for day in parts]
+    apart = [kolmogorov(one, other) for one, other in zip(*parts, strict=True)]
+    apart += [
+        chi_square_two(mine * bins // BINS, other * bins // BINS, bins)
+        for pair in zip(*parts, strict=True)
+        for mine, other in zip(*(low_and_high(part) for part in pair), strict=True)
+    ]
+    count = sum(len(part) for part in parts[0])
+    what = "what opens behind pads, and its changes, are uniform"
+    alike = "what opens behind pads on two days is alike"
+    return [
+        FamilyResult(what, role, len(uniform + again), count, _least(uniform + again)),
+        FamilyResult(alike, role, len(apart), count, _least(apart)),
+    ]
+
+
+def openings(first: PartyView, second: PartyView, n: int) -> list[tuple[Words, Words]]:
+    """Return what a party works out from all words of each round, on each of two days.
+
+    Words of all parties are added with the factors that open a sharing, and as they are, which
+    opens a product. Only rounds in which as much was said on both days are compared: what is
+    computed follows from what opened.
+    """
+    weights = [
+        PRIME_FIELD.vector([1] * n),
+        PRIME_FIELD.vector(lagrange(PRIME_FIELD, list(range(1, n + 1)), 0)),
+    ]
+    out = []
+    for task, number, author in first:
+        keys = [(task, number, other) for other in range(n)]
+        sizes = {view[key].size for view in (first, second) for key in keys if key in view}
+        is_whole = all(key in view for view in (first, second) for key in keys)
+        if author or not is_whole or len(sizes) > 1 or sizes.pop() % 2:
+            continue
+        said = [
+            np.stack([PRIME_FIELD.from_words(view[key]) for key in keys])
+            for view in (first, second)
+        ]
+        out += [
+            (PRIME_FIELD.combine(one, said[0]), PRIME_FIELD.combine(one, said[1]))
+            for one in weights
+        ]
+    return out
+
+
+def nearness(pairs: Sequence[tuple[Words, Words]]) -> float:
+    """Return the p-value of so many opened numbers lying near those at their place another day.
+
+    What opens at one place on two days comes from like secrets, but from masks of its own. Where a
+    mask is too short, the two lie near each other.
+    """
+    near = count = 0
+    edge = np.uint64((1 << (127 - NEAR_BITS)) - 1)
+    for one, other in pairs:
+        top = PRIME_FIELD.subtract(one, other)[:, 1] >> np.uint64(NEAR_BITS - 64)
+        near += int(((top == 0) | (top == edge)).sum())
+        count += len(one)
+    return float(special.pdtrc(near - 1, NEAR_SHARE * count)) if near else 1.0
+
+
+def tell_words_apart(role: str, first: PartyView, second: PartyView, n: int) -> FamilyResult:
+    """Test what a party works out from all that is said on two days with different secrets.
+
+    Parameters
+    ----------
+    role
+        Whose view it is.
+    first, second
+        What was heard, with own words.
+    n
+        Number of parties.
+    """
+    pairs = openings(first, second, n)
+    found = [nearness(pairs)]
+    found += [kolmogorov(*pair) for pair in pairs if len(pair[0]) >= ROUND_MIN]
+    nothing = np.zeros((0, 2), np.uint64)
+    one, other = (np.concatenate([nothing, *(pair[k] for pair in pairs)]) for k in (0, 1))
+    found += [
+        chi_square_two(mine, his, BINS)
+        for mine, his in zip(low_and_high(one), low_and_high(other), strict=True)
+        if len(mine) >= SAMPLES_MIN
+    ]
+    what = "what is said and opened on two days is alike"
+    return FamilyResult(what, role, len(found), len(one), _least(found))
+
+
+def _least(found: Sequence[float]) -> float:
+    return min(1.0, min(found, default=1.0) * len(found))

@@ -1,0 +1,241 @@
+"""What parties, sites and everybody else hold of a sealed day, recorded as it runs [sealed 8.2].
+
+A view is all that somebody receives or works out from it: a party's shares of what sites sent,
+every word that it receives, what opens to all.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+
+from veilgrid.coordination.public.public_day import PublicDay, plans_alone
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.machine import Effect, Event, NodeId, Received, Send
+from veilgrid.mpc import Mailbox
+from veilgrid.mpc.field.fields import PRIME_FIELD, Words, words_of
+from veilgrid.mpc.messages import Said
+from veilgrid.mpc.prss import client_words
+from veilgrid.sealed.iteration.inputs import vector
+from veilgrid.sealed.keys import AGENT_NODE, SITES
+from veilgrid.sealed.messages import DayOver, Notice
+from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.scheme import cast_of, coordination_of, step_in_memory
+from veilgrid.secret import Randomness
+
+WORDS_MAX: Final = 1 << 22
+"""Words of a party's view of what is said that are kept."""
+
+PartyView = dict[tuple[str, int, int], Words]
+"""Words by task, round and author, as long as a view keeps them."""
+
+
+OPEN: Final = ("output", "roster")
+"""How rounds are labelled in which results open, which is the policy's, and who sent what."""
+
+
+class RecordingParty(SealedParty):
+    """An honest party that keeps everything it received."""
+
+    words: dict[tuple[int, int, int], Words]
+    _word_count: int
+    _results: set[tuple[bytes, int]]
+    _sessions: dict[bytes, int]
+    _kinds: dict[int, str]
+
+    def watch(self) -> None:
+        """Begin to keep."""
+        self.words, self._word_count, self._results = {}, 0, set()
+        self._sessions, self._kinds = {}, {}
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Keep what is said, then do as any party."""
+        match event:
+            case Received(sender, Said() as said) if sender in self.agreement.parties:
+                self._keep_words(said, sender)
+        self._keep_kind()
+        effects = super().handle(event)
+        for effect in effects:
+            if isinstance(effect, Send) and isinstance(effect.message, Said):
+                self._leave_out_results()
+                self._keep_words(effect.message, self.me)
+        return effects
+
+    def _leave_out_results(self) -> None:
+        """Remember rounds in which results open: those are the policy's, and differ."""
+        for party in (self._inner, self._former):
+            for place, spoken in enumerate(party.state.spoken if party is not None else []):
+                if any(one in spoken.label for one in OPEN):
+                    self._results.add((party.session, place))  # type: ignore[union-attr]
+
+    def hidden(self) -> PartyView:
+        """Return what was heard in rounds in which no result opens.
+
+        Tasks go by kind and how many of it came before, so that those of two days are matched.
+        """
+        results = {(self._task_of(session), place) for session, place in self._results}
+        return {
+            (self._kinds.get(task, "-"), place, author): words
+            for (task, place, author), words in self.words.items()
+            if (task, place) not in results
+        }
+
+    def _keep_kind(self) -> None:
+        task = self.schedule.task
+        if task.number not in self._kinds:
+            earlier = sum(kind.startswith(f"{task.kind} ") for kind in self._kinds.values())
+            self._kinds[task.number] = f"{task.kind} {earlier}"
+
+    def _keep_words(self, said: Said, author: NodeId) -> None:
+        key = (self._task_of(said.session), said.round, self.agreement.parties.index(author))
+        if key not in self.words and self._word_count < WORDS_MAX and said.shared:
+            words = words_of(said.shared)
+            self._word_count += words.size
+            self.words[key] = words
+
+    def _task_of(self, session: bytes) -> int:
+        for number in range(len(self._sessions), self.schedule.task.number + 2):
+            self._sessions[self.agreement.session(number)] = number
+        return self._sessions.get(session, -1)
+
+    def _forget(self) -> None:
+        """Forget nothing."""
+
+    def mailbox(self, number: int) -> Mailbox:
+        """Return what sites sent for a task."""
+        return self._mailboxes[number]
+
+    def shares(self, number: int, name: str) -> Words:
+        """Return own shares of what a site sent for a task."""
+        engine = self._inner.state.engine if self._inner is not None else None
+        return vector(engine, self._mailboxes[number], name, 2**60).data  # type: ignore[arg-type]
+
+
+@dataclass
+class RecordedViews:
+    """One recorded day.
+
+    Attributes
+    ----------
+    opened
+        What opened to all, task by task.
+    padded
+        What opened to all behind the pads of one site, by task and bus, as octets.
+    payments : by bus, currency
+        What the settlement agent heard.
+    """
+
+    public: PublicDay
+    parties: list[RecordingParty]
+    coordination: Any
+    degree: int
+    tasks: list[tuple[int, str, int]] = field(default_factory=list)
+    opened: list[dict[str, Any]] = field(default_factory=list)
+    padded: dict[int, dict[int, bytes]] = field(default_factory=dict)
+    payments: dict[int, float] = field(default_factory=dict)
+
+    def known_part(self, coalition: Sequence[int], number: int, name: str) -> Words:
+        """Return a site's vector less all that a coalition's seeds stand for."""
+        total = PRIME_FIELD.from_words(
+            words_of(
+                self.parties[coalition[0]].mailbox(number).received[name].submission.correction
+            )
+        )
+        seen = set()
+        for place in coalition:
+            received = self.parties[place].mailbox(number).received[name]
+            for members, seed in received.seeds.items():
+                if members not in seen:
+                    seen.add(members)
+                    words = client_words(seed, members, 2 * len(total))
+                    total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(words))
+        return np.asarray(total)
+
+    def names(self, number: int) -> list[str]:
+        """Return who sent something for a task."""
+        return sorted(self.parties[0].mailbox(number).received)
+
+    def numbers(self) -> list[int]:
+        """Return the tasks for which sites sent something."""
+        return sorted(
+            n for n in self.parties[0]._mailboxes if self.parties[0]._mailboxes[n].received
+        )
+
+
+def record(
+    day: Day,
+    limits: Limits,
+    randomness: Randomness,
+    *,
+    party_count: int = 3,
+    degree: int = 1,
+) -> RecordedViews:
+    """Run a day and keep everybody's view."""
+    public = PublicDay.of(day, limits)
+    cast = cast_of(
+        public,
+        dict(enumerate(day.sites)),
+        plans_alone(day),
+        randomness,
+        party_count=party_count,
+        degree=degree,
+    )
+    parties: list[RecordingParty] = []
+    for machine in cast.machines.values():
+        if isinstance(machine, SealedParty):
+            machine.__class__ = RecordingParty
+            machine.watch()  # type: ignore[attr-defined]
+            parties.append(machine)  # type: ignore[arg-type]
+    group = cast.group
+    seen: list[tuple[int, str, int]] = []
+
+    def follow() -> None:
+        task = group.schedule.task
+        if not seen or seen[-1][0] != task.number:
+            seen.append((task.number, task.kind, task.iteration))
+
+    notices, agent = _Notices(group.handle), cast.machines[AGENT_NODE]
+    group.handle = notices  # type: ignore[method-assign]
+    agent.handle = notices.passing(agent.handle)  # type: ignore[method-assign,assignment]
+    with cast.pool:
+        driven = step_in_memory(cast.machines, follow)
+    plan = coordination_of(day, driven, SITES, public.register.unit)
+    payments = driven.outcomes[AGENT_NODE][0].payments
+    opened = notices.results()
+    return RecordedViews(public, parties, plan, degree, seen, opened, notices.padded, payments)
+
+
+class _Notices:
+    """Keeps what opens to all on its way to the sites and to the settlement agent."""
+
+    def __init__(self, passed: Any) -> None:
+        self._passed = passed
+        self._by_task: dict[int, bytes] = {}
+        self.padded: dict[int, dict[int, bytes]] = {}
+
+    def __call__(self, event: Event) -> list[Effect]:
+        if isinstance(event, Received) and isinstance(event.message, Notice):
+            self._by_task.setdefault(event.message.task, event.message.result)
+            if event.message.own:
+                self.padded.setdefault(event.message.task, event.message.own)
+        return self._passed(event)  # type: ignore[no-any-return]
+
+    def passing(self, passed: Callable[[Event], list[Effect]]) -> Callable[[Event], list[Effect]]:
+        """Keep what the settlement agent is told, too."""
+
+        def handle(event: Event) -> list[Effect]:
+            match event:
+                case Received(_, DayOver(task=after, own=own)) if own:
+                    self.padded[after - 1] = {**self.padded.get(after - 1, {}), **own}
+            return passed(event)
+
+        return handle
+
+    def results(self) -> list[dict[str, Any]]:
+        return [
+            msgspec.msgpack.decode(result) | {"task": number}
+            for number, result in sorted(self._by_task.items())
+        ]

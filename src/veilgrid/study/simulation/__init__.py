@@ -1,0 +1,1 @@
+"""Days on a simulated network, behind `veilgrid simulate`."""

@@ -1,0 +1,119 @@
+"""Dishonest participants of a masked day, for simulations and attacks [masked 7, 10]."""
+
+from collections.abc import Iterable, Mapping
+from functools import partial
+from typing import Any
+
+import numpy as np
+
+from veilgrid.machine import Effect, Event, NodeId, Send
+from veilgrid.masked.assembly import MaskedCast
+from veilgrid.masked.edge_device import SitePrices
+from veilgrid.masked.masking.dense_solver import DenseSolution
+from veilgrid.masked.messages import CHEAPEST, Offered
+from veilgrid.masked.operator import Operator
+from veilgrid.masked.site import EdgeDevices
+from veilgrid.masked.task import SolveTask, WorkerSolution, claimed, replace_signature
+from veilgrid.masked.validator import Validator
+from veilgrid.masked.worker import Worker
+from veilgrid.study.simulation.faults import Liar
+
+_WRONG_SOLUTIONS = ("infeasible", "suboptimal", "stale", "unsigned")
+
+
+def cast_of(liars: Iterable[Liar]) -> MaskedCast:
+    """Return who plays the roles; lies about messages are put around these machines."""
+    kinds = {liar.node: (liar.kind, liar.since) for liar in liars}
+
+    def validator(me: NodeId, *given: Any, **named: Any) -> Validator:
+        is_wrong = me in kinds and kinds[me][0] == "wrong-verdicts"
+        return (WrongVerdicts if is_wrong else Validator)(me, *given, **named)
+
+    def worker(me: NodeId, *given: Any) -> Worker:
+        if me in kinds and kinds[me][0] in _WRONG_SOLUTIONS:
+            return LyingWorker(me, *given, kind=kinds[me][0])
+        return Worker(me, *given)
+
+    lies = {site: lie for site, lie in kinds.items() if site.startswith("site:")}
+    sites = partial(LyingGroup, lies=lies) if lies else EdgeDevices
+    return MaskedCast(validator=validator, worker=worker, sites=sites)
+
+
+class FavouringOperator(Operator):
+    """Offer one site a premium on its prices, currency per per-unit; check at the true ones."""
+
+    def __init__(self, *given: Any, site: str, premium: float, **named: Any) -> None:
+        super().__init__(*given, **named)
+        self._favoured, self._premium = site, premium
+
+    def _prices(self, site: str) -> SitePrices:
+        due = super()._prices(site)
+        if site != self._favoured or self._running().kind == CHEAPEST:
+            return due
+        return due._replace(price_p=due.price_p + self._premium)
+
+
+class LyingWorker(Worker):
+    """Solve, and submit something else, signed as well as it can be."""
+
+    def __init__(self, *given: Any, kind: str) -> None:
+        super().__init__(*given)
+        self.kind = kind
+        self._first: dict[str, DenseSolution] = {}
+
+    def _told(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:
+        claim, solution = submission
+        if self.kind == "unsigned":
+            return WorkerSolution(replace_signature(claim, bytes(64)), solution)
+        return claimed(task, self._lie(task.site, solution), self.me, self._solver.signer)
+
+    def _lie(self, site: str, found: DenseSolution) -> DenseSolution:
+        if self.kind == "stale":
+            return self._first.setdefault(site, found)
+        if self.kind == "suboptimal":
+            return DenseSolution(y=found.y, multipliers=found.multipliers // 2 + 10_000_000)
+        return DenseSolution(y=found.y + np.int64(500_000_000), multipliers=found.multipliers)
+
+
+class WrongVerdicts(Validator):
+    """Agree on the order, and refuse every sound claim."""
+
+    def _verdict(self, is_accepted: bool) -> bool:
+        return not is_accepted
+
+
+class LyingGroup(EdgeDevices):
+    """A process of sites of which some are silent or announce what does not follow."""
+
+    def __init__(self, *given: Any, lies: Mapping[str, tuple[str, int]], **named: Any) -> None:
+        super().__init__(*given, **named)
+        self.lies = lies
+        self._bid |= {site for site, (kind, _) in lies.items() if kind == "no-bid"}
+
+    def _announced(self, offered: Offered, digest: bytes) -> bytes | None:
+        kind, since = self.lies.get(offered.site, ("", 0))
+        if kind == "silent" and offered.step >= since:
+            return None
+        if kind == "falsifying" and offered.step >= since:
+            return bytes([digest[0] ^ 1]) + digest[1:]
+        return digest
+
+
+class SilentSince:
+    """Behave until a step of the ledger, then say nothing."""
+
+    def __init__(self, machine: Any, since: int) -> None:
+        self._machine, self._since = machine, since
+
+    @property
+    def ledger(self) -> Any:
+        """As of the wrapped machine."""
+        return self._machine.ledger
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Drop what it would send."""
+        effects: list[Effect] = self._machine.handle(event)
+        view = getattr(self._machine, "view", None) or self._machine.ledger.view
+        if view.iteration < self._since:
+            return effects
+        return [effect for effect in effects if type(effect) is not Send]

@@ -1,0 +1,1 @@
+"""The reader for CSV files and workbooks that every command uses."""

@@ -1,0 +1,117 @@
+"""Bytes of a file as text, whatever program saved them; names in one spelling."""
+
+import codecs
+import re
+import unicodedata
+from functools import lru_cache
+from typing import Final
+
+from veilgrid.tables.diagnostics import Notes, shown
+
+SAVE_AS_TEXT: Final = 'save it as "CSV UTF-8"'
+_KINDS: Final = {
+    b"%PDF": "a PDF",
+    b"PAR1": "a Parquet file",
+    b"SQLite": "a database",
+    b"\x89PNG": "a picture",
+    b"\xff\xd8\xff": "a picture",
+    b"BZh": "compressed with bzip2",
+    b"\xfd7zXZ": "compressed with xz",
+    b"7z\xbc\xaf": "a 7z archive",
+    b"\x28\xb5\x2f\xfd": "compressed with zstd",
+    b"PK\x03\x04": "a zip archive or workbook",
+    b"\x1f\x8b": "compressed with gzip",
+    b"\xd0\xcf\x11\xe0": "a workbook of Excel 97 or one with a password",
+}
+_MARKS: Final = (
+    (codecs.BOM_UTF8, "utf-8-sig"),
+    (codecs.BOM_UTF32_LE, "utf-32"),
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+_INVISIBLE: Final = str.maketrans(dict.fromkeys("\u200b\u2060\ufeff\u00ad"))
+_OTHER_CODE_PAGE: Final = re.compile(
+    r"[^\x00-\x7f’‘“”–—…€]{3}|[^\W\d_][\u00a1-\u00b6\u00b8-\u00bf\u00d7\u00f7]+[^\W\d_]"
+)
+"""What Western words never have: three letters with accents in a row, a sign between letters."""
+
+
+def decoded(file: str, data: bytes, notes: Notes) -> str | None:
+    """Return the text of a file; ``None`` if it is none or cannot be told, which is noted.
+
+    UTF-8 and UTF-16 are told from each other by their marks and zeros; what is neither counts as
+    Windows-1252, the code page of Western Europe, if its words can be that, with a remark.
+    """
+    for head, kind in _KINDS.items():
+        if data.startswith(head):
+            notes.fault(file, f"is no text but {kind}", SAVE_AS_TEXT)
+            return None
+    encoding = next((name for mark, name in _MARKS if data.startswith(mark)), _unmarked(data))
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = data[: error.start].count(b"\n") + 1
+        western = _western(data) if encoding == "utf-8" else "is not UTF-8 text"
+        if isinstance(western, str):
+            notes.fault(f"{file} row {line}", western, SAVE_AS_TEXT)
+            return None
+        text, word = western
+        problem = f"is read as Windows-1252 text, {shown(word)} for example"
+        notes.remark(f"{file} row {line}", problem, f"if that is not the word, {SAVE_AS_TEXT}")
+    if "\0" in text:
+        notes.fault(file, "holds NUL characters: it is not UTF-8 text", SAVE_AS_TEXT)
+        return None
+    if not text.strip("\ufeff \t\r\n"):
+        notes.fault(file, "is empty")
+        return None
+    return text
+
+
+def _unmarked(data: bytes) -> str:
+    """Tell UTF-16 by the zeros that it has beside each plain letter."""
+    head = data[:400]
+    if len(head) >= 4 and len(data) % 2 == 0:
+        for name, zeros, letters in (
+            ("utf-16-le", head[1::2], head[::2]),
+            ("utf-16-be", head[::2], head[1::2]),
+        ):
+            if zeros.count(0) > 0.7 * len(zeros) and letters.count(0) == 0:
+                return name
+    return "utf-8"
+
+
+def _western(data: bytes) -> tuple[str, str] | str:
+    """Decode Windows-1252; return text and a word that shows it, or why it cannot be that."""
+    if re.search(rb"[A-Za-z][\xc3-\xc5][\x80-\xbf]([A-Za-z,;\s]|$)", data):
+        return "is not UTF-8 text, other rows are"
+    text = data.decode("cp1252", errors="replace")
+    has_signs = any(letter < " " and letter not in "\t\r\n\f" for letter in text[:10_000])
+    if "\ufffd" in text or has_signs or _OTHER_CODE_PAGE.search(text):
+        return "is not UTF-8 text, and its code page cannot be told"
+    found = re.search(r"[^\s,;\t|\"]*[^\x00-\x7f][^\s,;\t|\"]*", text)
+    return text, found[0] if found else ""
+
+
+def plain(text: str) -> str:
+    """Return a name with accents joined to their letters, single spaces and nothing invisible."""
+    if not text.isascii():
+        text = unicodedata.normalize("NFC", text.translate(_INVISIBLE))
+    return " ".join(text.split())
+
+
+@lru_cache(maxsize=1 << 12)  # Headers are looked at once for each separator and file.
+def folded(text: str) -> str:
+    """Return what a name has in common with its other spellings: letters and digits, one case.
+
+    Numbers stay apart: ``home 1-2`` is not ``home 12``.
+    """
+    wide = unicodedata.normalize("NFKC", text).casefold()
+    joined = re.sub(r"(?<=\d)[\W_]+(?=\d)", "\0", wide)
+    return re.sub(r"[^\w%‰€$£\0]|_", "", joined)
+
+
+def keyword(text: str) -> str:
+    """Return a word as the format writes it: ``EV charger`` is ``ev_charger``."""
+    wide = unicodedata.normalize("NFKC", text).casefold()
+    return re.sub(r"[\W_]+", "_", wide).strip("_")

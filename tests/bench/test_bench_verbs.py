@@ -1,0 +1,53 @@
+"""Growth of whole commands: measured in processes of their own, told as an exponent."""
+
+from collections.abc import Sequence
+
+import pytest
+
+from veilgrid.bench import commands
+from veilgrid.bench._resource_usage import Usage, measured
+from veilgrid.bench.commands import bench_growth
+from veilgrid.errors import SetupError
+
+ALONE = ["run", "six-bus", "--scheme", "alone"]
+
+
+def test_the_exponent_is_that_of_what_grows(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Three seconds to start, then with the power 1.5 of the input; memory in proportion."""
+
+    def cost(arguments: Sequence[str], _: Sequence[str]) -> tuple[Usage, Usage]:
+        size = int(arguments[1].rpartition("-")[2])
+        grown = (size - 300) / 1000
+        return Usage(3.0, 200.0), Usage(grown**1.5, 50.0 * grown)
+
+    monkeypatch.setattr(commands, "measured", cost)
+    rows = bench_growth(["market"], (1, 10, 100))
+    assert [row["size"] for row in rows] == [1_000, 10_000, 100_000]
+    assert rows[0]["exponent"] is None
+    assert [row["exponent"] for row in rows[1:]] == pytest.approx([1.5, 1.5])
+    assert rows[2]["memory_exponent"] == pytest.approx(1.0)
+
+
+def test_what_grows_in_proportion_has_the_exponent_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The start is timed on the usual day, whose sites are part of every larger one."""
+    monkeypatch.setattr(commands, "_command", lambda _, size, __: [str(size)])
+    monkeypatch.setattr(
+        commands,
+        "measured",
+        lambda words, least: (Usage(3.5, 300), Usage((int(words[0]) - int(least[0])) / 40, 0)),
+    )
+    assert bench_growth(["plan"])[2]["exponent"] == pytest.approx(1.0)
+
+
+def test_the_memory_of_a_command_is_not_that_of_who_measures_it() -> None:
+    held = b"x" * 700_000_000
+    found, _ = measured(ALONE, ALONE)
+    assert found.megabytes < len(held) / 1e6
+
+
+def test_commands_are_really_run_and_their_faults_told() -> None:
+    start, more = measured([*ALONE, "--seed", "1"], ALONE)
+    assert start.megabytes > 10
+    assert abs(more.seconds) < start.seconds / 2, "the same day once more is not another start"
+    with pytest.raises(SetupError, match="no such folder"):
+        measured(["run", "nowhere"], ALONE)

@@ -1,0 +1,204 @@
+"""A committee's market clears what `veilgrid market` clears, and nobody reads another's award."""
+
+import math
+from itertools import combinations
+from typing import Any
+
+import msgspec
+import numpy as np
+import pytest
+
+from tests.committee.test_standing_committee import run
+from tests.support.standing_committee import Played, Source, agreed_on, parties_of
+from veilgrid.analytics.market.run import play
+from veilgrid.cli.analytics._read_orders import read_orders
+from veilgrid.committee.config import Agreed
+from veilgrid.errors import InputError
+from veilgrid.machine import Effect, Event, Machine
+from veilgrid.runtime.simulator import canary_forms
+from veilgrid.source import messages as wire
+from veilgrid.source import sharing
+
+COUNT = 12
+MARKED = 11.141593
+PRICES = {"price_upper": 200.0, "price_step": 0.1}
+
+
+def market_of(count: int = COUNT, **more: Any) -> Agreed:
+    return agreed_on("market", count, 3, **{**PRICES, **more})
+
+
+class Trader(Source):
+    """Sends orders: a quantity, below zero to sell, and a price."""
+
+    def reading(self, opening: wire.Opening, value: Any) -> wire.Reading:
+        form = self.agreed.form(self.name)
+        assert isinstance(form, wire.OrderForm)
+        elements = sharing.elements_of_order(form, *value)
+        said = sharing.submission_of(
+            opening.session, self.name, elements, *self.kept[opening.members]
+        )
+        about = wire.about_reading(said)
+        return wire.Reading(said, wire.signed(self.agreed.name, wire.READING, self.signer, *about))
+
+    def award(self, figure: dict[str, Any], session: bytes) -> float:
+        form = self.agreed.form(self.name)
+        assert isinstance(form, wire.OrderForm)
+        masters, _ = self.kept[(1, 2, 3)]
+        size = self.agreed.computation.layout.size
+        padded = bytes.fromhex(figure["awards"][self.name])
+        return sharing.award_of(form, padded, session, size, masters)
+
+
+def cleared(
+    agreed: Agreed, intervals: list[dict[str, tuple[float, float]]]
+) -> list[tuple[dict[str, Any], dict[str, float]]]:
+    """Return each figure, and what each source read of its own award."""
+    traders = {name: Trader(agreed, name) for name in agreed.rows}
+    figures = run(Played(agreed, intervals, traders))  # type: ignore[arg-type]
+    found = []
+    for figure in figures:
+        session = agreed.terms.session(figure["round"], [1, 2, 3], 1)
+        awards = {name: traders[name].award(figure, session) for name in figure["awards"]}
+        found.append((figure, awards))
+    return found
+
+
+def orders(seed: int, count: int = COUNT) -> dict[str, tuple[float, float]]:
+    """Half buy and half sell; whoever does may be seen from nothing that opens."""
+    rng = np.random.default_rng(seed)
+    quantities = rng.integers(1, 5, count) * rng.permutation([1, -1] * (count // 2))
+    prices = np.round(rng.normal(100, 20, count) + 15 * np.sign(quantities), 1)
+    drawn = zip(quantities.tolist(), prices.tolist(), strict=True)
+    return {f"meter-{k}": (float(quantity), price) for k, (quantity, price) in enumerate(drawn)}
+
+
+def by_the_verb(said: dict[str, tuple[float, float]], tmp_path: Any, rule: str) -> dict[str, Any]:
+    rows = [
+        f"{name},{'buy' if quantity > 0 else 'sell'},{price},{abs(quantity)}"
+        for name, (quantity, price) in said.items()
+    ]
+    path = tmp_path / "bids.csv"
+    path.write_text("\n".join(["participant,side,price,quantity", *rows]))
+    return play(read_orders(path, with_bus=False, skips_bad_rows=False)[0], rule, 1)
+
+
+@pytest.mark.parametrize("rule", ["uniform-price", "trade-reduction"])
+def test_price_volume_and_awards_are_the_verbs(rule: str, tmp_path: Any) -> None:
+    """One source is out of its bounds in the second round, and one sends nothing."""
+    said = [orders(1), orders(2)]
+    del said[1]["meter-3"]
+    said[1]["meter-4"] = (13.0, 100.0)
+    for (figure, awards), sent in zip(cleared(market_of(rule=rule), said), said, strict=True):
+        counted = {name: one for name, one in sent.items() if abs(one[0]) < 13}
+        verb = by_the_verb(counted, tmp_path, rule)
+        assert figure["price"] == pytest.approx(verb["price"])
+        assert figure["volume"] == pytest.approx(verb["volume"])
+        assert set(awards) == set(counted)
+        rejected = {one["source"]: one["reason"] for one in figure["rejected"]}
+        assert rejected.keys() == {f"meter-{k}" for k in range(COUNT)} - set(counted)
+        assert "not within its bounds" in rejected.get("meter-4", "not within its bounds")
+        assert sum(awards.values()) == pytest.approx(0, abs=1e-4)
+        if rule == "uniform-price":  # The longer side is served in another order, else.
+            signs = {"buy": 1, "sell": -1}
+            trades = {
+                one["participant"]: signs[one["side"]] * one["quantity"] for one in verb["trades"]
+            }
+            for name, award in awards.items():
+                assert award == pytest.approx(trades.get(name, 0), abs=1e-5), name
+
+
+def test_what_parties_hold_together_says_nothing_of_an_award() -> None:
+    """An attacker with all seeds of any one party, and the figure, is as far off as by chance."""
+    agreed = market_of()
+    traders = {name: Trader(agreed, name) for name in agreed.rows}
+    said = orders(1)
+    (figure,) = run(Played(agreed, [said], traders))  # type: ignore[arg-type]
+    session = agreed.terms.session(figure["round"], [1, 2, 3], 1)
+    form, size = agreed.form("meter-0"), agreed.computation.layout.size
+    assert isinstance(form, wire.OrderForm)
+    for name, trader in traders.items():
+        padded = bytes.fromhex(figure["awards"][name])
+        masters, _ = trader.kept[(1, 2, 3)]
+        own = sharing.award_of(form, padded, session, size, masters)
+        assert abs(own) <= abs(said[name][0]) + 1e-6, "the source itself reads it"
+        for party in (1, 2, 3):
+            seen = {members: one for members, one in masters.items() if party in members}
+            assert len(seen) == len(list(combinations(range(3), 2))) - 1
+            assert abs(sharing.award_of(form, padded, session, size, seen)) > 1e6
+
+
+class Overheard:
+    """A party whose every word is written down: what it hears, says and keeps."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine, self.heard = machine, bytearray()
+
+    def handle(self, event: Event) -> list[Effect]:
+        effects = self.machine.handle(event)
+        said = [event, *effects]
+        for one in said:
+            told = getattr(one, "message", None) or getattr(one, "record", None)
+            self.heard += msgspec.msgpack.encode(told)
+        return effects
+
+
+def test_a_marked_order_is_in_no_frame_and_no_record() -> None:
+    """It trades in full, so its award is the marked quantity, too."""
+    agreed = market_of(rule="uniform-price")
+    said = dict.fromkeys(agreed.rows, (-5.0, 60.0)) | {"meter-0": (MARKED, 187.3)}
+    said["meter-1"] = (7.0, 150.0)
+    parties = {name: Overheard(make(())) for name, make in parties_of(agreed).items()}
+    traders = {name: Trader(agreed, name) for name in agreed.rows}
+    (figure,) = run(Played(agreed, [said], traders), parties)  # type: ignore[arg-type]
+    session = agreed.terms.session(figure["round"], [1, 2, 3], 1)
+    assert traders["meter-0"].award(figure, session) == pytest.approx(MARKED, abs=1e-5)
+    steps = round(MARKED * 10**6)
+    forms = [*canary_forms(MARKED), *canary_forms(steps), *canary_forms(187.3)]
+    for party in parties.values():
+        assert b"meter-0" in party.heard
+        assert [form for form in forms if form in party.heard] == []
+
+
+def test_a_limit_between_two_prices_never_costs_who_gave_it() -> None:
+    """Buyers' limits are rounded down and sellers' up; beyond all prices they mean the same."""
+    form = market_of().form("meter-0")
+    assert isinstance(form, wire.OrderForm)
+    half = len(sharing.elements_of_order(form, 1, 0)) // 2
+
+    def ticks(quantity: float, price: float) -> tuple[int, int]:
+        elements = sharing.elements_of_order(form, quantity, price)
+        own = elements[:half] if quantity > 0 else elements[half:]
+        weights = form.buy if quantity > 0 else form.sell
+        steps = sum(bit * weight for bit, weight in zip(own, weights, strict=False))
+        bits = own[-len(form.price) :]
+        return sum(bit * one for bit, one in zip(bits, form.price, strict=True)), steps
+
+    assert ticks(1, 0.3) == (3, 10**6)
+    assert ticks(1, 0.39) == (3, 10**6)
+    assert ticks(-1, 0.31) == (4, 10**6)
+    assert ticks(1, 1e9) == (2000, 10**6)
+    assert ticks(-1, -5) == (0, 10**6)
+    assert ticks(-1, 200.1) == (2000, 0)
+    assert ticks(1, -0.1) == (0, 0)
+    assert math.prod((16,) * form.digits) > 2001
+
+
+def test_a_price_beyond_the_last_is_no_valid_order() -> None:
+    """A client of its own could write digits that stand for a price that is not offered."""
+    agreed = market_of()
+    layout, form = agreed.computation.layout, agreed.form("meter-0")
+    assert isinstance(form, wire.OrderForm)
+    good = sharing.elements_of_order(form, 1, 200.0)
+    far = msgspec.structs.replace(form, price=tuple(1 << k for k in range(len(form.price))))
+    bad = sharing.elements_of_order(far, 1, 203.0)
+    rows = np.array([good, bad])
+    assert layout.of_rows(np.array([0, 0])).is_valid(rows).tolist() == [True, False]
+
+
+def test_a_market_in_which_nobody_may_sell_is_refused() -> None:
+    agreed = market_of()
+    source = tuple(msgspec.structs.replace(one, lower=0.0) for one in agreed.file.source)
+    file = msgspec.structs.replace(agreed.file, source=source)
+    with pytest.raises(InputError, match="nobody may sell"):
+        _ = Agreed(agreed.name, file, agreed.terms).computation

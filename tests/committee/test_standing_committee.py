@@ -1,0 +1,295 @@
+"""A committee that stands: interval after interval, its figure is NumPy's on what counted."""
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+import numpy as np
+import pytest
+
+from tests.support.standing_committee import (
+    COORDINATOR,
+    Played,
+    Source,
+    agreed_on,
+    keys_of,
+    parties_of,
+    signer_of,
+)
+from veilgrid.analytics.reputation.update import reliabilities_of
+from veilgrid.analytics.reputation.weights import Standing, TrustSettings, weights_for
+from veilgrid.committee.dp_budget import Charged
+from veilgrid.committee.messages import Due, Published, Requested, RoundTime
+from veilgrid.committee.reputation import Learnt, read
+from veilgrid.machine import (
+    START,
+    Decide,
+    Effect,
+    Event,
+    Machine,
+    NodeId,
+    Persist,
+    Received,
+    Send,
+    TimerFired,
+)
+from veilgrid.mpc.session.messages import Call, RoundVerdict, signed_call, signed_verdict
+from veilgrid.runtime.in_memory import InMemory
+from veilgrid.source import messages as wire
+
+COUNT = 12
+
+
+def readings(seed: int, count: int = COUNT) -> dict[str, float]:
+    drawn = np.random.default_rng(seed).uniform(-5, 12, count).round(3)
+    return {f"meter-{k}": float(value) for k, value in enumerate(drawn)}
+
+
+def run(played: Played, parties: dict[NodeId, Machine] | None = None) -> list[dict[str, Any]]:
+    """Play all intervals; return the figures that every party has published."""
+    everyone = parties or {name: make(()) for name, make in parties_of(played.agreed).items()}
+    memory = InMemory({**everyone, COORDINATOR: played})
+    memory.run(lambda: played.at < len(played.intervals))
+    keys = {str(name): key for name, key in keys_of(played.agreed).items()}
+    lines = [
+        [one.line for one in memory.outcomes[name] if isinstance(one, Published)]
+        for name in (COORDINATOR, *everyone)
+    ]
+    assert all(one == lines[0] for one in lines)
+    found = [msgspec.json.decode(line, type=wire.SignedFigure) for line in lines[0]]
+    assert all(len(wire.signers_of(one, keys)) > played.agreed.terms.degree for one in found)
+    return [json.loads(bytes(one.figure)) for one in found]
+
+
+@pytest.mark.parametrize(
+    ("function", "oracle"),
+    [("mean", np.mean), ("median", np.median), ("variance", lambda x: np.var(x, ddof=1))],
+)
+def test_every_interval_has_its_figure(
+    function: str, oracle: Callable[[np.ndarray[Any, Any]], float]
+) -> None:
+    """Sources register in the first round and send one message in each."""
+    intervals = [readings(1), readings(2), readings(3)]
+    del intervals[1]["meter-4"]
+    intervals[2]["meter-5"] = 13.0
+    played = Played(agreed_on(function, COUNT), intervals)
+    first, second, third = run(played)
+    assert [one["time"] for one in (first, second, third)] == [60, 120, 180]
+    for figure, sent in zip((first, second, third), intervals, strict=True):
+        counted = [value for value in sent.values() if value <= 12]
+        assert figure["value"] == pytest.approx(oracle(np.array(counted)), abs=1e-5)
+        assert figure["accepted"] == len(counted)
+    assert second["rejected"] == [{"source": "meter-4", "reason": "no reading in time"}]
+    assert [one["source"] for one in third["rejected"]] == ["meter-5"]
+    assert "not within its bounds" in third["rejected"][0]["reason"]
+    registered = [name for name, answer in played.told if answer.reason == "registered"]
+    assert sorted(registered) == sorted(played.sources)
+
+
+def test_who_has_another_key_than_its_invitation_named_is_refused() -> None:
+    """An invitation is used up by the first who takes part with it."""
+    agreed = agreed_on("mean", COUNT)
+    played = Played(agreed, [readings(1), readings(2)])
+    real = played.sources["meter-3"]
+    handle = played.handle
+
+    def swapped(event: Any) -> Any:
+        if played.at == 1:
+            played.sources = {**played.sources, "meter-3": thief}
+        return handle(event)
+
+    thief = Source(agreed, "meter-3", key="of a thief")
+    played.handle = swapped  # type: ignore[method-assign]
+    _, second = run(played)
+    assert real.signer.verify_key != thief.signer.verify_key
+    assert [one["source"] for one in second["rejected"]] == ["meter-3"]
+    told = [answer.detail for name, answer in played.told if name == "meter-3"]
+    assert "used its invitation before" in told[-1]
+
+
+def test_too_few_readings_open_nothing_and_the_committee_goes_on() -> None:
+    few = {name: readings(1)[name] for name in ("meter-0", "meter-1")}
+    first, second = run(Played(agreed_on("mean", COUNT, minimum=5), [few, readings(2)]))
+    assert first["value"] is None
+    assert "only 2 of 12 inputs are valid" in first["withheld"]
+    assert second["accepted"] == COUNT
+
+
+class Mortal:
+    """A party that is dead during some intervals, and comes back with its journal only."""
+
+    def __init__(self, make: Callable[[Any], Machine], played: Played, dead: set[int]) -> None:
+        self.make, self.played, self.dead = make, played, dead
+        self.records: list[Any] = []
+        self.machine: Machine | None = make(())
+
+    def handle(self, event: Event) -> list[Effect]:
+        if self.played.at in self.dead:
+            self.machine = None
+            return []
+        before: list[Effect] = []
+        if self.machine is None:
+            self.machine = self.make(tuple(self.records))
+            before = self.machine.handle(TimerFired(START))
+        effects = [*before, *self.machine.handle(event)]
+        self.records += [one.record for one in effects if isinstance(one, Persist)]
+        return effects
+
+
+@pytest.mark.parametrize(("parties", "expected"), [(4, [4, 3, 3, 4]), (3, [3, 3, 3])])
+def test_a_party_that_dies_and_comes_back_does_not_stop_the_rounds(
+    parties: int, expected: list[int]
+) -> None:
+    """Four go on with three; three have no figure for that interval, and the next one again."""
+    intervals = [readings(1), readings(2), readings(3), readings(4)]
+    agreed = agreed_on("mean", COUNT, parties)
+    played = Played(agreed, intervals)
+    makes = parties_of(agreed)
+    everyone: dict[NodeId, Machine] = {name: make(()) for name, make in makes.items()}
+    last = agreed.terms.parties[-1]
+    everyone[last] = Mortal(makes[last], played, {1})
+    memory = InMemory({**everyone, COORDINATOR: played})
+    memory.run(lambda: played.at < len(played.intervals))
+    lines = [one.line for one in memory.outcomes[COORDINATOR] if isinstance(one, Published)]
+    figures = [json.loads(line)["figure"] for line in lines]
+    by_time = {one["time"] // 60 - 1: one for one in figures}
+    for at, figure in by_time.items():
+        assert figure["value"] == pytest.approx(np.mean(list(intervals[at].values())), abs=1e-5)
+    assert [len(one["parties"]) for one in figures] == expected
+
+
+@pytest.mark.parametrize("function", ["mean", "median"])
+def test_a_days_figures_share_one_privacy_budget(function: str) -> None:
+    """Noise is planned for the rounds of a day, and nobody gets one more: two and two repeated."""
+    count = 40
+    intervals = [readings(seed, count) for seed in range(5)]
+    agreed = agreed_on(function, count, 3, every_s=43_200, epsilon=8.0)
+    played = Played(agreed, intervals)
+    figures = run(played)
+    assert len(figures) == 4
+    for figure, sent in zip(figures, intervals, strict=False):
+        exact = float(getattr(np, function)(list(sent.values())))
+        assert figure["value"] != exact
+        assert figure["value"] == pytest.approx(exact, abs=12)
+        assert figure["privacy"]["epsilon"] == 8.0
+        assert figure["privacy"]["releases"] == 4
+        assert figure["accepted"] == count
+
+
+def test_a_party_counts_the_days_rounds_by_itself() -> None:
+    """Whatever the coordinator calls, and also after a restart."""
+    agreed = agreed_on("mean", COUNT, 3, every_s=43_200, epsilon=8.0)
+    terms, coordinator = agreed.terms, signer_of(COORDINATOR)
+    spent = [Charged(number, 0) for number in range(1, 5)]
+    party = parties_of(agreed)[terms.parties[0]](spent)
+    for number, time_s, is_entered in ((5, 60, False), (6, 86_460, True)):
+        call = Call(terms.committee, number, 0, [1, 2, 3], terms.degree, [])
+        party.handle(Received(COORDINATOR, RoundTime(number, time_s)))
+        effects = party.handle(Received(COORDINATOR, signed_call(call, coordinator)))
+        reasons = [one.outcome.reason for one in effects if isinstance(one, Decide)]
+        assert reasons == ([] if is_entered else ["the privacy budget of the day is spent"])
+        entered = [one.record for one in effects if isinstance(one, Persist)]
+        assert (Charged(number, 1) in entered) == is_entered
+
+
+def test_a_party_believes_its_own_clock() -> None:
+    """A coordinator that names another day gets no round for it."""
+    agreed = agreed_on("mean", COUNT, 3)
+    party = parties_of(agreed)[agreed.terms.parties[0]](())
+    party.handle(Received(party.me, Due(600)))
+    party.handle(Received(COORDINATOR, RoundTime(1, 7200)))
+    call = Call(agreed.terms.committee, 1, 0, [1, 2, 3], agreed.terms.degree, [])
+    (told,) = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
+    assert "6600 s ahead" in told.outcome.reason
+
+
+def test_a_party_gives_a_figure_between_intervals_only_if_all_agreed_on_it() -> None:
+    """Else whoever runs the coordinator could watch the street by the second."""
+    for on_request, reasons in ((False, ["for no interval"]), (True, [])):
+        agreed = agreed_on("mean", COUNT, 3, on_request=on_request)
+        party = parties_of(agreed)[agreed.terms.parties[0]](())
+        party.handle(Received(party.me, Due(600)))
+        party.handle(Received(COORDINATOR, RoundTime(1, 621)))
+        call = Call(agreed.terms.committee, 1, 0, [1, 2, 3], agreed.terms.degree, [])
+        effects = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
+        told = [one.outcome.reason for one in effects if isinstance(one, Decide)]
+        assert len(told) == len(reasons)
+        assert all(reason in text for reason, text in zip(reasons, told, strict=True))
+
+
+def test_a_figure_that_is_asked_for_leaves_the_next_interval_its_own() -> None:
+    """Close to its end, and while a round runs, the next figure is the answer."""
+    agreed = agreed_on("mean", COUNT, 4, on_request=True)
+    machine = Played(agreed, []).machine
+
+    def called(time_s: int) -> list[int]:
+        effects = machine.handle(Received(COORDINATOR, Requested(time_s)))
+        sent = [one.message for one in effects if isinstance(one, Send)]
+        return [one.time_s for one in sent if isinstance(one, RoundTime)][:1]
+
+    assert called(118) == []
+    assert called(90) == [90]
+    assert called(91) == []
+
+
+def test_weights_follow_what_sources_did_also_where_a_party_was_away() -> None:
+    """One source is far off in every round; it moves the figure less and less."""
+    intervals = []
+    for seed in range(5):
+        sent = {name: value / 40 for name, value in readings(seed).items()}
+        intervals.append(sent | {"meter-0": 12.0})
+    agreed = agreed_on("weighted-mean", COUNT, 4, learns=True)
+    played = Played(agreed, intervals)
+    makes = parties_of(agreed)
+    everyone: dict[NodeId, Machine] = {name: make(()) for name, make in makes.items()}
+    last = agreed.terms.parties[-1]
+    everyone[last] = Mortal(makes[last], played, {1})
+    memory = InMemory({**everyone, COORDINATOR: played})
+    memory.run(lambda: played.at < len(played.intervals))
+    lines = [one.line for one in memory.outcomes[COORDINATOR] if isinstance(one, Published)]
+    figures = [json.loads(line)["figure"] for line in lines]
+    assert [len(one["parties"]) for one in figures] == [4, 3, 3, 4, 4]
+    names, tiers, settings = list(agreed.rows), ["household"] * COUNT, TrustSettings()
+    standings: dict[str, Standing] = {}
+    shares = []
+    for figure, sent in zip(figures, intervals, strict=True):
+        known = reliabilities_of(names, standings, settings, [None] * COUNT)
+        weights = weights_for(tiers, known, settings)
+        expected = np.average([sent[name] for name in names], weights=weights)
+        assert figure["value"] == pytest.approx(expected, abs=1e-5)
+        shares.append(weights[0] / weights.sum())
+        standings = read(figure)
+    assert shares == sorted(shares, reverse=True)
+    assert shares[-1] < shares[0] / 4
+
+
+def test_nobody_makes_a_committee_forget() -> None:
+    """A party that knows a later figure goes by no earlier one, and not by none."""
+    agreed = agreed_on("weighted-mean", COUNT, 3, learns=True)
+    party = parties_of(agreed)[agreed.terms.parties[0]]([Learnt(5)])
+    party.handle(Received(COORDINATOR, RoundTime(6, 60)))
+    call = Call(agreed.terms.committee, 6, 0, [1, 2, 3], agreed.terms.degree, [])
+    (told,) = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
+    assert told.outcome.reason == "the coordinator has lost the last figure"
+
+
+def test_a_round_that_is_repeated_is_for_the_present_interval() -> None:
+    """Parties enter no round of a time that has passed, so an old one would hold up the next."""
+    agreed = agreed_on("mean", COUNT, 4)
+    machine = Played(agreed, []).machine
+    first = machine.handle(Received(COORDINATOR, Due(60)))
+    (session,) = {
+        agreed.terms.session(one.message.number, one.message.members, one.message.degree)
+        for one in first
+        if isinstance(one, Send) and isinstance(one.message, Call)
+    }
+    machine.handle(Received(COORDINATOR, Due(120)))
+    effects = []
+    for party_index, name in enumerate(agreed.terms.parties[:3], 1):
+        verdict = signed_verdict(
+            RoundVerdict(session, 1, party_index, "silent", b"", [4]), signer_of(name)
+        )
+        effects += machine.handle(Received(name, verdict))
+    sent = [one.message for one in effects if isinstance(one, Send)]
+    assert [one for one in sent if isinstance(one, RoundTime)] == [RoundTime(2, 120)] * 4

@@ -1,0 +1,1 @@
+"""Fixtures, oracles, adversaries and sweeps that several test modules share."""

@@ -1,0 +1,235 @@
+"""Small days on which parties and sites run, and sites that lie."""
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from types import MappingProxyType
+from typing import Any
+
+import numpy as np
+
+from veilgrid.coordination.coordinator import ExchangeSettings
+from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, plans_alone
+from veilgrid.grid.day import Day
+from veilgrid.grid.devices import Battery, Generator, Photovoltaic
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Branch, Bus, BusId, Network
+from veilgrid.machine import (
+    START,
+    Compute,
+    Computed,
+    Decide,
+    Effect,
+    Event,
+    NodeId,
+    Received,
+    Send,
+    SetTimer,
+    TimerFired,
+)
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.messages import Collected, DayEnded, Stopped
+from veilgrid.sealed.scheme import SITES, Cast, cast_of
+from veilgrid.sealed.site.journal_records import SiteOutcome
+from veilgrid.secret import SeededRandomness
+from veilgrid.study.attacks.sealed_adversaries import Change, DeviantGroup
+
+
+def small(intervals: int = 4, *, rating: float = np.inf, low: float | None = None) -> Scenario:
+    """A feeder of five buses: sun, a battery, two dear generators, load everywhere."""
+    names = [BusId(name) for name in ("s", "a", "b", "c", "d")]
+    branches = tuple(
+        Branch(
+            parent=names[k - 1],
+            child=names[k],
+            resistance_pu=0.01,
+            reactance_pu=0.01,
+            rating_mva=rating if k == 1 else np.inf,
+        )
+        for k in range(1, 5)
+    )
+    network = Network(
+        buses=tuple(Bus(name=n, kind="customer" if k else "slack") for k, n in enumerate(names)),
+        branches=branches,
+        base_mva=1.0,
+        base_kv=10.0,
+        slack_bus=names[0],
+        slack_voltage_pu=1.0,
+        voltage_min_pu=low,
+        voltage_max_pu=None if low is None else 1.1,
+        voltage_margin_pu=0.0,
+    )
+    times = np.arange(intervals)
+    sun = 0.4 * np.abs(np.sin(1.0 + times))
+    load = 0.2 + 0.1 * np.abs(np.cos(times + np.arange(5)[:, np.newaxis]))
+    load[0] = 0.0
+    devices = (
+        Photovoltaic(name="sun", bus=names[1], available_mw=sun, p_max_mw=0.5, cost_linear=2.0),
+        Battery(
+            name="store",
+            bus=names[2],
+            charge_max_mw=0.2,
+            discharge_max_mw=0.2,
+            energy_max_mwh=0.3,
+            energy_initial_mwh=0.1,
+            energy_final_min_mwh=0.1,
+            charge_efficiency=0.95,
+            discharge_efficiency=0.95,
+            cost_linear=1.0,
+        ),
+        Generator(
+            name="gas",
+            bus=names[3],
+            p_min_mw=0.0,
+            p_max_mw=0.4,
+            q_per_p=0.1,
+            cost_linear=50.0,
+            cost_quadratic=60.0,
+        ),
+        Generator(
+            name="oil",
+            bus=names[4],
+            p_min_mw=0.0,
+            p_max_mw=0.5,
+            q_per_p=0.0,
+            cost_linear=55.0,
+            cost_quadratic=40.0,
+        ),
+    )
+    return Scenario(
+        name="small",
+        description="",
+        currency="EUR",
+        horizon=Horizon(
+            start="2024-05-01T00:00:00+02:00",
+            interval_count=intervals,
+            interval_minutes=60,
+        ),
+        network=network,
+        devices=devices,
+        load_p_mw=load,
+        load_q_mvar=0.2 * load,
+        buy=60.0 + 20.0 * np.sin(times),
+        sell=30.0 + 10.0 * np.sin(times),
+    )
+
+
+class LiarGroup(DeviantGroup):
+    """Sites of which some send other numbers than they should."""
+
+    pretended = MappingProxyType({})
+
+
+@dataclass
+class Ended:
+    """How a day ended: what sites got, what parties saw, who stopped, and every message."""
+
+    sites: SiteOutcome | None = None
+    agent: Collected | None = None
+    parties: list[DayEnded] = field(default_factory=list)
+    stopped: dict[NodeId, Stopped] = field(default_factory=dict)
+    now_ns: int = 0
+    sent: list[tuple[NodeId, NodeId, Any]] = field(default_factory=list)
+
+    @property
+    def public(self) -> dict[str, Any]:
+        assert self.sites is not None, self.stopped
+        return self.sites.public
+
+    @property
+    def excluded(self) -> dict[int, str]:
+        return {int(bus): reason for bus, reason in self.public["excluded"].items()}
+
+
+def cast_for(day: Day, limits: Limits, *, seed: int = 1, **more: Any) -> Cast:
+    settings: ExchangeSettings = more.pop("settings", SETTINGS)
+    public = PublicDay.of(day, limits, settings)
+    return cast_of(
+        public, dict(enumerate(day.sites)), plans_alone(day), SeededRandomness(seed), **more
+    )
+
+
+def run_day(
+    day: Day,
+    limits: Limits,
+    lies: dict[int, Change] | None = None,
+    meddle: Callable[[NodeId, NodeId, Any], Any] | None = None,
+    **more: Any,
+) -> Ended:
+    """Run a day; messages in order, timers when nothing else is left to do."""
+    cast = cast_for(day, limits, **more)
+    if lies:
+        cast.group.__class__ = LiarGroup
+        cast.group.lies = lies  # type: ignore[attr-defined]
+    return run_cast(cast, meddle)
+
+
+def run_cast(cast: Cast, meddle: Callable[[NodeId, NodeId, Any], Any] | None = None) -> Ended:
+    """Run machines that are there."""
+    ended, machines = Ended(), cast.machines
+    queue: deque[tuple[NodeId, Event]] = deque((name, TimerFired(START)) for name in machines)
+    timers: dict[tuple[NodeId, str], int] = {}
+    with cast.pool:
+        while queue or (timers and ended.sites is None):
+            if not queue:
+                ended.now_ns = min(timers.values())
+                due = [key for key, at_ns in timers.items() if at_ns == ended.now_ns]
+                queue.extend((name, TimerFired(timer)) for name, timer in due)
+                for key in due:
+                    del timers[key]
+            name, event = queue.popleft()
+            for effect in machines[name].handle(event):
+                _carry_out(name, effect, queue, timers, ended, meddle, machines)
+    return ended
+
+
+def _carry_out(
+    name: NodeId,
+    effect: Effect,
+    queue: deque[tuple[NodeId, Event]],
+    timers: dict[tuple[NodeId, str], int],
+    ended: Ended,
+    meddle: Callable[[NodeId, NodeId, Any], Any] | None,
+    machines: dict[NodeId, Any],
+) -> None:
+    match effect:
+        case Send(to, message) if to in machines:
+            ended.sent.append((name, to, message))
+            shown = message if meddle is None else meddle(name, to, message)
+            if shown is not None:
+                queue.append((to, Received(name, shown)))
+        case SetTimer(timer, delay_ns):
+            timers[name, timer] = ended.now_ns + delay_ns
+        case Compute(job, kernel, arguments):
+            queue.append((name, Computed(job, kernel(*arguments))))
+        case Decide(SiteOutcome() as outcome):
+            ended.sites = outcome
+        case Decide(Collected() as outcome):
+            ended.agent = outcome
+        case Decide(DayEnded() as outcome):
+            ended.parties.append(outcome)
+        case Decide(Stopped() as stopped):
+            ended.stopped[name] = stopped
+
+
+def setpoints_of(day: Day, ended: Ended) -> list[np.ndarray]:
+    """Return the plan; excluded sites do what nobody coordinates."""
+    assert ended.sites is not None
+    out = list(day.uncontrolled)
+    for bus, octets in ended.sites.setpoints.items():
+        out[bus] = np.frombuffer(octets, "<f8")
+    return out
+
+
+__all__ = [
+    "SITES",
+    "Change",
+    "Ended",
+    "LiarGroup",
+    "cast_for",
+    "run_cast",
+    "run_day",
+    "setpoints_of",
+    "small",
+]

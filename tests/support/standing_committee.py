@@ -1,0 +1,155 @@
+"""A standing committee whose machines and sources share one process and one seed."""
+
+import hashlib
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from veilgrid.committee.config import Agreed, CommitteeFile, SourceEntry
+from veilgrid.committee.coordinator import CommitteeCoordinator
+from veilgrid.committee.messages import Due, Handed, RoundOpened, RoundOver, SourceAnswer
+from veilgrid.committee.party import CommitteeParty
+from veilgrid.deploy.node.sealed_roles import box_key_of, box_of
+from veilgrid.machine import START, Decide, Effect, Event, NodeId, Send, SetTimer, TimerFired
+from veilgrid.mpc.session.messages import Terms
+from veilgrid.mpc.session.run_local import Timing
+from veilgrid.secret import Secret, SeededRandomness
+from veilgrid.signature import Signer
+from veilgrid.source import messages as wire
+from veilgrid.source import sharing
+
+COORDINATOR = NodeId("coordinator")
+SECOND_NS = 1_000_000_000
+TIMING = Timing(3 * SECOND_NS, SECOND_NS // 2, 2)
+
+
+def signer_of(name: str) -> Signer:
+    return Signer(Secret(hashlib.sha256(name.encode()).digest()))
+
+
+def agreed_on(function: str, count: int, parties: int = 4, **more: Any) -> Agreed:
+    sources = tuple(
+        SourceEntry(
+            name=f"meter-{k}",
+            tier="household",
+            lower=-5,
+            upper=12,
+            invitation=signer_of(f"invitation {k}").verify_key.hex(),
+        )
+        for k in range(count)
+    )
+    asked = {"every_s": 60, "window_s": 2.0, **more}
+    file = CommitteeFile(format=1, function=function, source=sources, **asked)
+    party_names = tuple(NodeId(f"p{k}") for k in range(1, parties + 1))
+    return Agreed("street", file, Terms(b"street", party_names, (parties - 1) // 2))
+
+
+class Source:
+    """Answers openings with its own reading; has registered once for each set of parties."""
+
+    def __init__(self, agreed: Agreed, name: str, key: str = "") -> None:
+        self.agreed, self.name = agreed, name
+        self.signer = signer_of(key or f"key of {name}")
+        self.kept: dict[tuple[int, ...], Any] = {}
+
+    def joining(self, opening: wire.Opening) -> wire.Joining:
+        agreed = self.agreed
+        invitation = signer_of(f"invitation {self.name.removeprefix('meter-')}")
+        key = self.signer.verify_key
+        signature = wire.signed(agreed.name, wire.ENROLMENT, invitation, self.name, key)
+        members = opening.members
+        scope = wire.scope_of(agreed.name, members, opening.degree, agreed.form(self.name))
+        boxes = [box_of(signer_of(agreed.terms.parties[one - 1]).verify_key) for one in members]
+        draw = SeededRandomness(hash(members) % 1000).octets
+        said, *keys = sharing.register(scope, self.name, opening.degree, boxes, self.signer, draw)
+        self.kept[members] = keys
+        enrolment = wire.Enrolment(self.name, key, signature)
+        return wire.Joining(members, opening.degree, enrolment, said)
+
+    def reading(self, opening: wire.Opening, value: float) -> wire.Reading:
+        elements = sharing.elements_of(self.agreed.form(self.name), value)
+        said = sharing.submission_of(
+            opening.session, self.name, elements, *self.kept[opening.members]
+        )
+        about = wire.about_reading(said)
+        signature = wire.signed(self.agreed.name, wire.READING, self.signer, *about)
+        return wire.Reading(said, signature)
+
+
+class Played:
+    """The coordinator with its sources: each interval's readings are sent as rounds open.
+
+    ``answers`` are by source and round what it was told.
+    """
+
+    def __init__(
+        self,
+        agreed: Agreed,
+        intervals: Sequence[Mapping[str, float]],
+        sources: Mapping[str, Source] | None = None,
+    ) -> None:
+        self.agreed, self.intervals, self.at = agreed, intervals, -1
+        self.machine = CommitteeCoordinator(
+            COORDINATOR,
+            agreed,
+            signer=signer_of(COORDINATOR),
+            verify_keys=keys_of(agreed),
+            timing=TIMING,
+        )
+        self.sources = sources or {name: Source(agreed, name) for name in agreed.rows}
+        self.opening: wire.Opening | None = None
+        self.told: list[tuple[str, wire.Answer]] = []
+        self.rounds: dict[bytes, wire.Answer] = {}
+
+    def handle(self, event: Event) -> list[Effect]:
+        if event == TimerFired("interval"):
+            self.at += 1
+            if self.at == len(self.intervals):
+                return []
+            due = Send(COORDINATOR, Due(60 * (self.at + 1)))
+            return [due, SetTimer("interval", 60 * SECOND_NS)]
+        effects = self.machine.handle(event)
+        for effect in list(effects):
+            match effect:
+                case Decide(RoundOpened(opening)):
+                    self.opening = opening
+                    effects += [self.send(name) for name in self.intervals[self.at]]
+                case Decide(SourceAnswer(_, source, answer)):
+                    self.told.append((source, answer))
+                    if answer.reason == "registered":
+                        effects.append(self.send(source))
+                case Decide(RoundOver(session, answer)):
+                    self.rounds[session] = answer
+        if event == TimerFired(START):
+            effects.append(SetTimer("interval", SECOND_NS))
+        return effects
+
+    def send(self, name: str) -> Effect:
+        source, opening = self.sources[name], self.opening
+        assert opening is not None
+        if opening.members not in source.kept:
+            return Send(COORDINATOR, Handed(0, source.joining(opening)))
+        value = self.intervals[self.at][name]
+        return Send(COORDINATOR, Handed(0, source.reading(opening, value)))
+
+
+def keys_of(agreed: Agreed) -> dict[NodeId, bytes]:
+    return {name: signer_of(name).verify_key for name in (*agreed.terms.parties, COORDINATOR)}
+
+
+def parties_of(agreed: Agreed, seed: int = 0) -> dict[NodeId, Callable[[Sequence[Any]], Any]]:
+    """Return how to make each party from its records."""
+
+    def build(name: NodeId) -> Callable[[Sequence[Any]], CommitteeParty]:
+        return lambda records: CommitteeParty(
+            name,
+            agreed,
+            COORDINATOR,
+            signer=signer_of(name),
+            verify_keys=keys_of(agreed),
+            box_key=box_key_of(signer_of(name)),
+            randomness=SeededRandomness(seed + agreed.terms.parties.index(name)),
+            records=records,
+            timing=TIMING,
+        )
+
+    return {name: build(name) for name in agreed.terms.parties}

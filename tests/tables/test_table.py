@@ -1,0 +1,533 @@
+"""Tables as spreadsheets, meters and people write them: the same rows, or a refusal with cause."""
+
+import gzip
+import io
+import random
+import re
+import zipfile
+from collections.abc import Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from html import escape
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from veilgrid.tables.reader import (
+    Notes,
+    Wanted,
+    check_strangers,
+    number,
+    read_table,
+    told_once,
+)
+
+FLEET = ("device", "capacity_kw", "failure_probability")
+
+
+def read(
+    data: bytes | str, wanted: Wanted | Sequence[str] = FLEET, optional: Sequence[str] = ()
+) -> tuple[list[dict[str, str]], Notes]:
+    """Return the rows of a table and what was noted."""
+    notes = Notes()
+    contents = data.encode() if isinstance(data, str) else data
+    table = read_table("table.csv", contents, wanted, notes, optional)
+    return [dict(row.cells) for row in table.rows] if table else [], notes
+
+
+@dataclass(frozen=True)
+class Odd:
+    """A cell of a workbook that is more than text or number."""
+
+    attributes: str
+    inner: str
+
+
+PERCENT = Odd('s="1"', "<v>0.125</v>")
+"""What people see as 12.5 %."""
+
+
+def workbook(sheets: dict[str, Sequence[Sequence[object]]]) -> bytes:
+    """Write a workbook, numbers as numbers."""
+
+    def cell(place: str, value: object) -> str:
+        if isinstance(value, Odd):
+            return f'<c r="{place}" {value.attributes}>{value.inner}</c>'
+        if isinstance(value, int | float | Decimal):
+            return f'<c r="{place}"><v>{value}</v></c>'
+        text = f'<t xml:space="preserve">{escape(str(value))}</t>'
+        return f'<c r="{place}" t="inlineStr"><is>{text}</is></c>'
+
+    kind = "application/vnd.openxmlformats-officedocument.spreadsheetml"
+    office = "http://schemas.openxmlformats.org"
+    names, stream = list(sheets), io.BytesIO()
+    with zipfile.ZipFile(stream, "w") as archive:
+        archive.writestr(
+            "[Content_Types].xml",
+            f'<Types xmlns="{office}/package/2006/content-types">'
+            f'<Default Extension="rels" ContentType="application/vnd.openxmlformats-package'
+            f'.relationships+xml"/><Override PartName="/xl/workbook.xml" '
+            f'ContentType="{kind}.sheet.main+xml"/></Types>',
+        )
+        archive.writestr(
+            "_rels/.rels",
+            f'<Relationships xmlns="{office}/package/2006/relationships"><Relationship Id="r1" '
+            f'Type="{office}/officeDocument/2006/relationships/officeDocument" '
+            'Target="xl/workbook.xml"/></Relationships>',
+        )
+        archive.writestr(
+            "xl/styles.xml",
+            f'<styleSheet xmlns="{office}/spreadsheetml/2006/main"><cellXfs count="2">'
+            '<xf numFmtId="0"/><xf numFmtId="10"/></cellXfs></styleSheet>',
+        )
+        archive.writestr(
+            "xl/workbook.xml",
+            f'<workbook xmlns="{office}/spreadsheetml/2006/main" xmlns:r="{office}/officeDocument/'
+            f'2006/relationships"><sheets>'
+            + "".join(
+                f'<sheet name="{escape(name)}" sheetId="{at}" r:id="r{at}"/>'
+                for at, name in enumerate(names, 1)
+            )
+            + "</sheets></workbook>",
+        )
+        archive.writestr(
+            "xl/_rels/workbook.xml.rels",
+            f'<Relationships xmlns="{office}/package/2006/relationships">'
+            + "".join(
+                f'<Relationship Id="r{at}" Type="{office}/officeDocument/2006/relationships/'
+                f'worksheet" Target="worksheets/sheet{at}.xml"/>'
+                for at in range(1, len(names) + 1)
+            )
+            + "</Relationships>",
+        )
+        for at, rows in enumerate(sheets.values(), 1):
+            lines = "".join(
+                f'<row r="{line}">'
+                + "".join(cell(f"{'ABCDEF'[k]}{line}", value) for k, value in enumerate(row))
+                + "</row>"
+                for line, row in enumerate(rows, 1)
+            )
+            archive.writestr(
+                f"xl/worksheets/sheet{at}.xml",
+                f'<worksheet xmlns="{office}/spreadsheetml/2006/main"><sheetData>{lines}'
+                "</sheetData></worksheet>",
+            )
+    return stream.getvalue()
+
+
+# -- all forms, alone and combined -----------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Form:
+    """How a table is written."""
+
+    separator: str
+    mark: str
+    thousands: str
+    encoding: str
+    header: int
+    megawatts: bool
+    percent: int
+    above: int
+    gap: bool
+    spare: bool
+    packed: bool
+    quoted: bool
+    ends: str
+
+
+FORMS = st.builds(
+    Form,
+    separator=st.sampled_from([",", ";", "\t", "|", "workbook"]),
+    mark=st.sampled_from([".", ","]),
+    thousands=st.sampled_from(["", "", "other", " ", "\u202f", "'"]),
+    encoding=st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "cp1252"]),
+    header=st.integers(0, 4),
+    megawatts=st.booleans(),
+    percent=st.integers(0, 3),
+    above=st.integers(0, 3),
+    gap=st.booleans(),
+    spare=st.booleans(),
+    packed=st.booleans(),
+    quoted=st.booleans(),
+    ends=st.sampled_from(["\n", "\r\n", "\r"]),
+)
+NAMES = st.sampled_from(
+    ["Mill", "Café 3", "Zürich Süd", "pv-1", "14", "A,B", 'the "old" one', "x;y"]
+)
+ROWS = st.lists(
+    st.tuples(
+        NAMES,
+        st.integers(0, 9_999_999).map(lambda units: Decimal(units).scaleb(-3)),
+        st.integers(0, 1000).map(lambda units: Decimal(units).scaleb(-3)),
+    ),
+    min_size=1,
+    max_size=6,
+)
+
+
+def spelt(value: Decimal, form: Form) -> str:
+    """Write a number in a form: 1234.5 may be 1.234,5."""
+    thousands = {"other": "," if form.mark == "." else "."}.get(form.thousands, form.thousands)
+    if form.encoding == "cp1252":  # which has one kind of fixed space
+        thousands = thousands.replace("\u202f", "\xa0")
+    text = f"{value.normalize():,f}".replace(",", "T").replace(".", form.mark)
+    return text.replace("T", thousands)
+
+
+def table_in(form: Form, rows: list[tuple[str, Decimal, Decimal]]) -> tuple[bytes, list[str]]:
+    """Write a fleet in a form; return the file and its cells with numbers as they stand in it."""
+    in_sheet = form.separator == "workbook"
+    unit = "MW" if form.megawatts else "kW"
+    share = "%" if form.percent in (1, 2) else "-"
+    headers = [
+        ["device", f"capacity_{unit.lower()}", "failure_probability"],
+        ["Device", f"Capacity ({unit})", "Failure Probability"],
+        ["DEVICE", f"CAPACITY [{unit}]", "FAILURE PROBABILITY"],
+        ["device ", f"capacity {unit}", "failure-probability"],
+        ["device", "capacity", "failure probability"],
+    ]
+    header = headers[form.header]
+    lines: list[list[object]] = [["Our fleet"], ["as of May"]][: form.above]
+    lines += [[]] * (form.above == 3)
+    if form.percent == 1 and form.header != 4:
+        header = [*header[:2], f"{header[2].strip()} (%)"]
+    lines.append([*header])
+    if form.header == 4:
+        lines.append(["", unit, share])
+    cells = []
+    for name, capacity, probability in rows:
+        size = capacity / 1000 if form.megawatts else capacity
+        part = probability * 100 if form.percent in (1, 2) else probability
+        is_plain = form.percent != 2 or form.header == 4
+        if in_sheet:
+            lines.append([name, size, part if is_plain else f"{spelt(part, form)} %"])
+            continue
+        texts = [spelt(size, form), spelt(part, form)]
+        cells += texts
+        lines.append([name, texts[0], texts[1] if is_plain else f"{texts[1]} %"])
+        lines += [[]] * form.gap
+    if form.spare:
+        lines = [[*line, *[""] * (4 - len(line))] if len(line) == 3 else line for line in lines]
+    if in_sheet:
+        return workbook({"Fleet": lines}), cells
+    text = "".join(written(line, form) + form.ends for line in lines)
+    data = text.encode(form.encoding)
+    return (gzip.compress(data, mtime=0) if form.packed else data), cells
+
+
+def written(line: Sequence[object], form: Form) -> str:
+    """Write a row as a spreadsheet does: quotes where they are needed, or everywhere."""
+    marks = (form.separator, '"')
+    return form.separator.join(
+        '"' + str(cell).replace('"', '""') + '"'
+        if form.quoted or any(mark in str(cell) for mark in marks)
+        else str(cell)
+        for cell in line
+    )
+
+
+@settings(max_examples=400, deadline=None)
+@given(form=FORMS, rows=ROWS)
+def test_a_table_is_the_same_in_every_form_or_the_cause_is_named(
+    form: Form, rows: list[tuple[str, Decimal, Decimal]]
+) -> None:
+    data, cells = table_in(form, rows)
+    found, notes = read(data)
+    assert notes.findings == []
+    assert [row["device"] for row in found] == [name for name, _, _ in rows]
+    undecided = {text for text in cells if re.fullmatch(r"[1-9]\d{0,2}[.,]\d{3}", text)}
+    for row, (_, capacity, probability) in zip(found, rows, strict=True):
+        for column, right in (("capacity_kw", capacity), ("failure_probability", probability)):
+            value, problem = number(row[column])
+            if problem:
+                assert undecided, row[column]
+                assert " or " in problem
+            elif undecided and (form.separator, form.mark) == (",", ","):
+                # Commas between cells and nothing else to go by: the form of the documentation.
+                assert value == pytest.approx(float(right), rel=1e-12) or "." in row[column]
+            else:
+                assert value == pytest.approx(float(right), rel=1e-12)
+
+
+# -- what has one meaning is read ------------------------------------------------------------------
+
+READINGS = ("source", "value", "tier")
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("12,5", 12.5),
+        ("1.234,5", 1234.5),
+        ("1,234.5", 1234.5),
+        ("1 234,5", 1234.5),
+        ("1'234.50", 1234.5),
+        ("12,34,567.5", 1234567.5),
+        ("\u22125", -5),
+        ("5-", -5),
+        ("(5.5)", -5.5),
+        ("1,5E+03", 1500),
+        ("\uff11\uff12", 12),
+        (".5", 0.5),
+        ("7,5 kW", 7.5),
+        ("2 MW", 2000),
+        ("500W", 0.5),
+    ],
+)
+def test_a_number_with_one_reading_is_that_number(text: str, value: float) -> None:
+    rows, notes = read(f"device;capacity_kw;failure_probability\nA;{text};0\n")
+    assert number(rows[0]["capacity_kw"]) == (value, "")
+    assert notes.findings == []
+
+
+@pytest.mark.parametrize(
+    "text", ["04.05.2026", "12:30", "1 2 3", "1,2,3", "10 km", "about 12", "#N/A"]
+)
+def test_what_is_no_number_stays_none(text: str) -> None:
+    rows, _ = read(f"device;capacity_kw;failure_probability\nA;{text};0\n")
+    assert text in number(rows[0]["capacity_kw"])[1]
+
+
+@pytest.mark.parametrize(
+    ("other", "value"), [("10,5", 1250), ("10.5", 1.25), ("0,125", 1250), ("2.000.000", 1250)]
+)
+def test_other_cells_say_what_a_point_before_three_digits_is(other: str, value: float) -> None:
+    rows, _ = read(f"device;capacity_kw;failure_probability\nA;1.250;0\nB;{other};0\n")
+    assert number(rows[0]["capacity_kw"])[0] == value
+
+
+def test_where_no_cell_says_it_both_readings_are_named() -> None:
+    rows, _ = read("device;capacity_kw;failure_probability\nA;1.250;0\n")
+    assert "1.250 or 1250" in number(rows[0]["capacity_kw"])[1]
+    rows, _ = read('device,capacity_kw,failure_probability\nA,"1,250",0\n')
+    assert "1250 or 1.250" in number(rows[0]["capacity_kw"])[1]
+
+
+def test_the_form_of_the_documentation_has_decimal_points_without_proof() -> None:
+    """Who writes commas between cells writes 1.250 for one and a quarter."""
+    rows, notes = read("device,capacity_kw,failure_probability\nA,1.250,0\n")
+    assert number(rows[0]["capacity_kw"]) == (1.25, "")
+    assert notes.remarks == []
+
+
+def test_wide_columns_find_their_names_and_units() -> None:
+    buses = ("home-1", "M\u00fchle", "station", "Home 2")
+    wanted = Wanted(required=("interval",), names=buses, unit="MW", written={"*": "kW"}, hours=0.25)
+    header = "interval;HOME 1;Mu\u0308hle [MW];station (kWh);Home\u00a02;Home 3"
+    rows, notes = read(f"{header}\n0;500;0,25;2;1;9\n", wanted)
+    assert notes.findings == []
+    assert list(rows[0]) == ["interval", *buses, "Home 3"]
+    values = [number(rows[0][bus])[0] for bus in buses]
+    assert values == pytest.approx([0.5, 0.25, 0.008, 0.001])
+
+
+def test_a_column_that_may_be_two_buses_is_refused() -> None:
+    wanted = Wanted(required=("interval",), names=("home-1", "home 1"), unit="MW")
+    _, notes = read("interval,Home_1\n0,1\n", wanted)
+    assert [one.where for one in notes.findings] == ["table.csv row 1, column Home_1"]
+    assert "home 1 or home-1" in notes.findings[0].problem
+
+
+@pytest.mark.parametrize(
+    ("header", "price"),
+    [("buy [ct/kWh]", 250), ("buy (EUR/kWh)", 25000), ("Buy \u20ac/MWh", 25), ("buy", 25)],
+)
+def test_prices_are_handed_out_per_megawatt_hour(header: str, price: float) -> None:
+    wanted = Wanted(required=("interval", "buy"), currency="EUR")
+    rows, notes = read(f"interval,{header}\n0,25\n", wanted)
+    assert notes.findings == []
+    assert number(rows[0]["buy"])[0] == price
+
+
+def test_another_currency_is_no_price_of_the_scenario() -> None:
+    wanted = Wanted(required=("interval", "buy"), currency="EUR")
+    _, notes = read("interval,buy [USD/MWh]\n0,25\n", wanted)
+    assert notes.findings
+    rows, _ = read("interval,buy\n0,25 $\n", wanted)
+    assert "25 $" in number(rows[0]["buy"])[1]
+
+
+def test_readings_share_the_unit_that_one_of_them_says() -> None:
+    wanted = Wanted(required=("source", "value", "upper"), alike=("value", "upper"))
+    rows, _ = read("source,value [kWh],upper (Wh)\nA,1.5,20000\n", wanted)
+    assert [number(rows[0][name])[0] for name in ("value", "upper")] == [1.5, 20]
+
+
+def test_the_sheet_with_the_table_is_read_and_said() -> None:
+    table = [["Fleet of May"], [], [*FLEET], ["A", 1.125, 0.02]]
+    rows, notes = read(workbook({"Notes": [["made by us"]], "Data": table}))
+    assert number(rows[0]["capacity_kw"]) == (1.125, "")
+    assert "sheet Data" in str(notes.remarks[0])
+    _, notes = read(workbook({"May": table, "June": table}))
+    assert "May and June" in notes.findings[0].problem
+
+
+@pytest.mark.parametrize("header", ["failure_probability", "Failure probability (%)"])
+def test_per_cent_of_a_workbook_is_what_people_see(header: str) -> None:
+    rows, _ = read(workbook({"Data": [[*FLEET[:2], header], ["A", 1, PERCENT]]}))
+    assert number(rows[0]["failure_probability"]) == (0.125, "")
+
+
+@pytest.mark.parametrize(
+    ("cell", "shown"),
+    [
+        (Odd('t="e"', "<f>1/0</f><v>#DIV/0!</v>"), "#DIV/0!"),
+        (Odd("", "<f>1+1</f><v></v>"), "a formula without its result"),
+    ],
+)
+def test_a_cell_without_a_value_is_not_an_empty_one(cell: Odd, shown: str) -> None:
+    rows, _ = read(workbook({"Data": [[*FLEET], ["A", cell, 0], ["B", 1, 0]]}))
+    assert shown in number(rows[0]["capacity_kw"])[1]
+
+
+def test_a_number_without_the_unit_of_its_neighbours_is_unclear() -> None:
+    rows, _ = read("source,value\nA,10 kWh\nB,500 Wh\nC,500\nD,0\n", ("source", "value"))
+    assert [number(row["value"])[0] for row in rows[:2]] == [10, 0.5]
+    assert "without a unit" in number(rows[2]["value"])[1]
+    assert number(rows[3]["value"]) == (0, "")
+
+
+def test_a_title_and_an_index_above_and_beside_are_said_and_not_read() -> None:
+    text = "sep=,\nFleet\n,device,capacity_kw,failure_probability\n0,A,1,0\n"
+    rows, notes = read(text)
+    assert [row["device"] for row in rows] == ["A"]
+    assert notes.findings == []
+    told = " ".join(map(str, notes.remarks))
+    assert all(what in told for what in ("row 3: is the header", "has no name"))
+
+
+def test_comments_are_no_data_wherever_they_stand() -> None:
+    text = "# device, capacity_kw, failure_probability: of 2026, 3 in all\n"
+    text += "device,capacity_kw,failure_probability\nA,1,0\n# spare ones, 2\n#B,1,0\nC,2,0\n"
+    rows, notes = read(text)
+    assert [row["device"] for row in rows] == ["A", "C"]
+    assert notes.findings == []
+    assert [one.where for one in notes.remarks] == ["table.csv row 5"]
+
+
+def test_names_that_all_begin_with_a_number_sign_are_names() -> None:
+    rows, notes = read("device,capacity_kw,failure_probability\n#1,1,0\n#2,1,0\n")
+    assert [row["device"] for row in rows] == ["#1", "#2"]
+    assert notes.remarks == []
+
+
+# -- what has two meanings, or none, is named ------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("text", "where", "problem"),
+    [
+        ("A,1,0,1", "row 2", "has 4 cells, the header has 3"),
+        ("A,1", "row 2", "has 2 cells, the header has 3"),
+        ('A,1,0\n\nB,"2,0\nC,3,0', "row 4", "a quote opens here and is not closed"),
+        ('A,1,0\nB,"2,0\nC,3,0\nD,4",0', "row 3", "a quote opens here and is not closed"),
+        ("A,1,0\nTotal,1,0", "row 3", "is a row of totals"),
+    ],
+)
+def test_a_row_that_does_not_fit_is_named(text: str, where: str, problem: str) -> None:
+    _, notes = read(f"{','.join(FLEET)}\n{text}\n")
+    assert [one.where for one in notes.findings] == [f"table.csv {where}"]
+    assert problem in notes.findings[0].problem
+
+
+@pytest.mark.parametrize(
+    ("header", "column", "problem"),
+    [
+        ("device,capacity_kw,failure_probability,Capacity_kW", "capacity_kw", "more than once"),
+        ("device,capacity_kw,failure_probability,device", "device", "more than once"),
+        ("device,capacity,failure_probability", "capacity_kw", "is missing"),
+        ("device,capacity_kwh,failure_probability", "capacity_kw", "is missing"),
+        ("device,capacity_kw [MW],failure_probability", "capacity_kw", "is missing"),
+        ("device,capacity_kw,failure_probability\n,MW,-", "capacity_kw", "one unit in its name"),
+        ("device,capacity,failure_probability\n,kWh,-", "capacity", "a unit that capacity_kw"),
+    ],
+)
+def test_a_header_with_two_meanings_is_refused(header: str, column: str, problem: str) -> None:
+    _, notes = read(f"{header}\nA,1,0,2\n")
+    assert any(
+        one.where.endswith(f"column {column}") and problem in one.problem for one in notes.findings
+    )
+
+
+def test_a_misspelt_optional_column_is_a_fault_and_a_further_one_a_remark() -> None:
+    notes = Notes()
+    text = b"source,value,reliabilty,comment\nA,1,1,new\n"
+    table = read_table("table.csv", text, ("source", "value"), notes, ("reliability",))
+    assert table is not None
+    check_strangers(table, ("source", "value", "reliability"), notes)
+    assert [one.where for one in notes.findings] == ["table.csv row 1, column reliabilty"]
+    assert [one.where for one in notes.remarks] == ["table.csv row 1, column comment"]
+
+
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [
+        (b"", "is empty"),
+        (b"\n \n", "is empty"),
+        (b"%PDF-1.7", "a PDF"),
+        (b"\xd0\xcf\x11\xe0" + bytes(600), "a password"),
+        (b"PK\x03\x04 broken", "no workbook that can be read"),
+        (gzip.compress(b"device", mtime=0)[:-3], "a damaged gzip file"),
+        (gzip.compress(b"device", mtime=0)[:12] + bytes(9), "a damaged gzip file"),
+        (b"x" * 10_000_000, "more than 100,000 characters"),
+        (
+            "device,capacity_kw\n\u043c\u0435\u043b\u044c\u043d\u0438\u0446\u0430,1".encode(
+                "cp1251"
+            ),
+            "code page",
+        ),
+        ("device\nCaf\u00e9\n".encode() + "M\u00fchle\n".encode("cp1252"), "other rows are"),
+    ],
+)
+def test_a_file_that_is_no_table_gets_one_sentence(data: bytes, cause: str) -> None:
+    _, notes = read(data)
+    assert len(notes.findings) == 1
+    assert cause in notes.findings[0].problem
+
+
+def test_a_fault_that_repeats_is_told_once_with_its_rows() -> None:
+    notes = Notes()
+    for row in range(2, 500):
+        notes.fault(f"table.csv row {row}, column value", f"is '{row}x', a finite number is needed")
+    notes.fault("table.csv row 9, column tier", "is empty")
+    first, second = told_once(notes.findings)
+    assert first.problem.startswith(
+        "is '2x', a finite number is needed; 497 more rows likewise: 3, 4"
+    )
+    assert second.where == "table.csv row 9, column tier"
+
+
+def test_a_file_of_something_else_is_told_by_its_first_words() -> None:
+    _, notes = read('"device" "capacity_kw" "failure_probability"\n"A" 1 0\n')
+    assert len(notes.findings) == 1
+    assert "has none of the columns device" in notes.findings[0].problem
+
+
+def test_keywords_stand_in_any_letters() -> None:
+    rows, _ = read("device;kind\nA;EV-Charger\nB; ev charger.\nC;ev_charger\n", ("device", "kind"))
+    assert {row["kind"] for row in rows} == {"ev_charger"}
+
+
+def test_a_gzip_file_in_several_pieces_is_read_whole() -> None:
+    """Days that were appended to each other: all but the first were lost without a word."""
+    pieces = (b"device,capacity_kw,failure_probability\na,1,0\n", b"b,2,0\n")
+    rows, notes = read(b"".join(map(gzip.compress, pieces)))
+    assert [row["device"] for row in rows] == ["a", "b"]
+    assert notes.findings == []
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_a_damaged_workbook_gets_one_sentence(seed: int) -> None:
+    """Some damage asks for features that the standard library does not have."""
+    draw, buffer = random.Random(seed), io.BytesIO()
+    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
+        for name in ("xl/workbook.xml", "xl/_rels/workbook.xml.rels", "xl/worksheets/sheet1.xml"):
+            archive.writestr(name, "<sheet/>" * 9)
+    data = bytearray(buffer.getvalue())
+    for _ in range(6):
+        data[draw.randrange(4, len(data))] = draw.randrange(256)
+    _, notes = read(bytes(data))
+    assert len(notes.findings) == 1
