@@ -1,0 +1,1 @@
+"""Bill metered energy in a community: sharing keys, statements, and the same under MPC."""

@@ -1,0 +1,162 @@
+"""Sharing keys: allocate a community's feed-in to its consumers, and price the allocation.
+
+In each interval ``c_i`` is a member's draw, ``g_i`` its feed-in, ``C`` and ``G`` their sums, and
+``k_i`` the agreed shares, which sum to one. A member receives ``e_i``:
+
+========  ==========================================================================
+static    ``min(c_i, k_i G)``
+pro-rata  ``c_i min(1, G / C)``
+hybrid    the static amount, then the remaining feed-in in proportion to unmet demand
+repeated  ``min(c_i, level k_i)`` with the highest level that the feed-in covers
+========  ==========================================================================
+
+Producers supply the shared energy in proportion to their feed-in.
+"""
+
+from dataclasses import dataclass
+from typing import Final, Literal, NamedTuple
+
+import numpy as np
+from numpy.typing import ArrayLike
+
+from veilgrid.grid.network import Floats
+
+Key = Literal["pro-rata", "static", "hybrid", "repeated"]
+KEYS: Final[tuple[Key, ...]] = ("pro-rata", "static", "hybrid", "repeated")
+
+
+class Allocation(NamedTuple):
+    """Shared energy in kWh, with shape (members, intervals). Neither array is negative."""
+
+    received_kwh: Floats
+    supplied_kwh: Floats
+
+
+@dataclass(frozen=True, kw_only=True)
+class Charges:
+    """Energy charges in currency, with shape (members, intervals). Credits are negative.
+
+    Attributes
+    ----------
+    grid_import, grid_export
+        The energy that is not shared, at the tariff's buying and selling price.
+    received, supplied
+        The shared energy at the community price.
+    alone
+        The cost of the same readings at the tariff, without any sharing.
+    """
+
+    grid_import: Floats
+    grid_export: Floats
+    received: Floats
+    supplied: Floats
+    alone: Floats
+
+    @property
+    def total(self) -> Floats:
+        """What each member pays for energy in each interval."""
+        return self.grid_import + self.grid_export + self.received + self.supplied
+
+
+def allocate(
+    net_kwh: ArrayLike, key: str = "pro-rata", shares: ArrayLike | None = None
+) -> Allocation:
+    """Allocate the feed-in of each interval to the members that draw energy in it.
+
+    Parameters
+    ----------
+    net_kwh : (members, intervals)
+        Net demand; feed-in is negative.
+    key
+        One of `KEYS`.
+    shares : (members,) or (members, intervals)
+        Non-negative weights, which are scaled to sum to one in each interval. The default is
+        equal shares. The pro-rata key does not use them.
+
+    Raises
+    ------
+    ValueError
+        If the key is unknown, or an array has the wrong shape or an invalid value.
+    """
+    net = np.asarray(net_kwh, dtype=np.float64)
+    if key not in KEYS:
+        raise ValueError(f"unknown sharing key {key!r}; choose one of {', '.join(KEYS)}")
+    if net.ndim != 2 or not np.isfinite(net).all():
+        raise ValueError("net_kwh must be a finite array with shape (members, intervals)")
+    drawn, fed_in = np.maximum(net, 0.0), np.maximum(-net, 0.0)
+    generation = fed_in.sum(axis=0)
+    fractions = normalise_shares(shares, net.shape)
+    if key == "pro-rata":
+        received = _share_pro_rata(drawn, generation)
+    elif key == "repeated":
+        received = _share_repeatedly(drawn, generation, fractions)
+    else:
+        received = np.minimum(drawn, fractions * generation)
+        if key == "hybrid":
+            rest = np.maximum(generation - received.sum(axis=0), 0.0)
+            received = np.minimum(received + _share_pro_rata(drawn - received, rest), drawn)
+    return Allocation(received, _share_pro_rata(fed_in, received.sum(axis=0)))
+
+
+def price_allocation(
+    net_kwh: ArrayLike,
+    allocation: Allocation,
+    buy: ArrayLike,
+    sell: ArrayLike,
+    community_price: ArrayLike,
+) -> Charges:
+    """Price shared energy at the community price and all other energy at the tariff.
+
+    Prices are in currency per kWh: scalars, or arrays with shape (intervals,) or
+    (members, intervals).
+    """
+    net = np.asarray(net_kwh, dtype=np.float64)
+    drawn, fed_in = np.maximum(net, 0.0), np.maximum(-net, 0.0)
+    buy, sell, community = (np.asarray(p, dtype=np.float64) for p in (buy, sell, community_price))
+    return Charges(
+        grid_import=(drawn - allocation.received_kwh) * buy,
+        grid_export=-(fed_in - allocation.supplied_kwh) * sell,
+        received=allocation.received_kwh * community,
+        supplied=-allocation.supplied_kwh * community,
+        alone=drawn * buy - fed_in * sell,
+    )
+
+
+def normalise_shares(shares: ArrayLike | None, shape: tuple[int, ...]) -> Floats:
+    """Return shares of the given shape that sum to one, or to zero where no member has any."""
+    weights = np.ones(shape[0]) if shares is None else np.asarray(shares, dtype=np.float64)
+    if weights.shape not in (shape[:1], shape):
+        raise ValueError("shares must have shape (members,) or (members, intervals)")
+    if not np.isfinite(weights).all() or (weights < 0).any():
+        raise ValueError("shares must be finite and not negative")
+    weights = weights[:, None] if weights.ndim == 1 else weights
+    return np.broadcast_to(_divide(weights, weights.sum(axis=0)), shape)
+
+
+def _divide(numerator: Floats, denominator: Floats) -> Floats:
+    """Divide, with a result of zero where the denominator is zero."""
+    result = np.zeros(np.broadcast_shapes(numerator.shape, denominator.shape))
+    return np.divide(numerator, denominator, out=result, where=denominator > 0)
+
+
+def _share_pro_rata(claims: Floats, available: Floats) -> Floats:
+    """Meet the same fraction of every claim, as far as the available energy goes."""
+    total = claims.sum(axis=0)
+    return claims * _divide(np.minimum(available, total), total)
+
+
+def _share_repeatedly(drawn: Floats, generation: Floats, fractions: Floats) -> Floats:
+    """Return the limit of repeating the static key among the members with unmet demand.
+
+    Each pass satisfies at least one more member in an interval or leaves it unchanged, so the
+    loop ends after at most one pass for each member.
+    """
+    satisfied = np.zeros(drawn.shape, dtype=bool)
+    while True:
+        rest = np.maximum(generation - (drawn * satisfied).sum(axis=0), 0.0)
+        open_shares = fractions * ~satisfied
+        offered = _divide(open_shares, open_shares.sum(axis=0)) * rest
+        newly = (open_shares > 0) & (drawn <= offered)
+        if not newly.any():
+            return np.where(satisfied, drawn, offered)
+        satisfied |= newly
