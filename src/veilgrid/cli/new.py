@@ -23,9 +23,11 @@ Examples:
 @click.command(epilog=_EXAMPLES)
 @click.argument("kind", type=click.Choice(list(BEGINNINGS)))
 @click.argument("folder", type=click.Path(path_type=Path))
-@click.option("--day", help="To plan, e.g. 2026-05-04. Default: tomorrow.")
-@click.option("--time-zone", default="Europe/Berlin", show_default=True, help="Of its clocks.")
-@click.option("--seed", type=int, help="Accepted by every verb; nothing here is random.")
+@click.option("--day", help="Day to plan, e.g. 2026-05-04. Default: tomorrow.")
+@click.option(
+    "--time-zone", default="Europe/Berlin", show_default=True, help="Time zone of the scenario."
+)
+@click.option("--seed", type=int, help="Accepted by every command; it has no effect here.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def new(
     kind: str,
@@ -35,10 +37,11 @@ def new(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> None:
-    """Write a small scenario into the new FOLDER, to be changed by hand: a street or a feeder.
+    """Write a small example scenario into the new FOLDER, to be edited by hand.
 
-    A street is six homes on a low-voltage transformer, a feeder five places at 20 kV. All tables
-    are in kW and local times, and say what they hold.
+    A building has four members and needs no network data, which also suits a community whose
+    cables are unknown. A street has six homes behind a low-voltage transformer, and a feeder has
+    five sites at 20 kV. All tables are in kW and local times.
     """
     chosen = _day(day, time_zone)
     name = folder.absolute().name
@@ -56,7 +59,7 @@ def new(
         click.echo(json.dumps({"scenario": str(target), "kind": kind, "day": chosen.isoformat()}))
         return
     click.echo(f"{target}: a {kind} with {len(BEGINNINGS[kind].load_kw)} customers on {chosen}")
-    click.echo(f"next: veilgrid run {folder}; {folder}/README.md says what to change where")
+    click.echo(f"next: veilgrid run {folder}; {folder}/README.md explains the files")
 
 
 def _day(text: str | None, time_zone: str) -> date:

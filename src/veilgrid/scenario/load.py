@@ -4,6 +4,7 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
+from veilgrid.scenario import members
 from veilgrid.scenario.discovery import found_files
 from veilgrid.scenario.files.branches import read_branches
 from veilgrid.scenario.files.buses import network_of, read_buses
@@ -20,7 +21,7 @@ from veilgrid.tables.reader import Notes, several
 REQUIRED_FILES = {
     "scenario.toml": "names the horizon, the currency and the substation",
     "buses.csv": "lists the buses",
-    "branches.csv": "lists the branches",
+    "branches.csv": "lists the branches; to plan without a network, leave out the voltage limits",
     "devices.csv": "lists the devices; a header alone is enough if there are none",
     "load_p_mw.csv": "holds the active load of each bus",
     "load_q_mvar.csv": "holds the reactive load of each bus; load_power_factor may stand for it",
@@ -44,16 +45,10 @@ def read_files(
     if SETTINGS_FILE in reading.files:
         reading.settings = read_settings(reading.files[SETTINGS_FILE].data, notes)
         reading.horizon = horizon_of(reading.settings, notes)
-    for file, role in REQUIRED_FILES.items():
-        is_replaced = file == "load_q_mvar.csv" and (
-            "load_power_factor" in reading.settings or not reading.settings
-        )
-        if file not in reading.files and not is_replaced:
-            notes.fault(file, "is missing", f"it {role}")
+    members.settle_base_voltage(reading)
+    _check_required_files(reading)
     _tell_units(reading)
-    read_buses(reading)
-    _take_slack(reading)
-    read_branches(reading)
+    _read_network(reading)
     read_device_rows(reading)
     load_p, load_q = read_loads(reading, "load_p_mw.csv"), read_loads(reading, "load_q_mvar.csv")
     if load_p is not None and "load_q_mvar.csv" not in reading.files:
@@ -63,6 +58,7 @@ def read_files(
     devices = built_devices(reading)
     tariff = read_tariff(reading)
     contracts = read_contracts(reading)
+    members.name_member_list(reading)
     if notes.findings or reading.horizon is None or tariff is None:
         return None, notes
     if load_p is None or load_q is None or reading.buses is None or reading.branches is None:
@@ -82,6 +78,26 @@ def read_files(
     }
     check_plausible(parts, reading)
     return (None if notes.findings else parts), notes
+
+
+def _check_required_files(reading: PartialScenario) -> None:
+    optional = set(members.NETWORK_FILES if members.lacks_network(reading) else ())
+    if "load_power_factor" in reading.settings or not reading.settings:
+        optional.add("load_q_mvar.csv")
+    for file, role in REQUIRED_FILES.items():
+        if file not in reading.files and file not in optional:
+            reading.notes.fault(file, "is missing", f"it {role}")
+
+
+def _read_network(reading: PartialScenario) -> None:
+    if members.lacks_network(reading):
+        read_buses(reading, has_network=False)
+        members.infer_members(reading)
+        members.connect_members(reading)
+    else:
+        read_buses(reading)
+        _take_slack(reading)
+        read_branches(reading)
 
 
 def _take_slack(reading: PartialScenario) -> None:

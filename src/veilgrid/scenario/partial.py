@@ -8,8 +8,8 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Branch, Bus, Floats
 from veilgrid.scenario.discovery import File
 from veilgrid.scenario.resample import ROW_COLUMNS, Placed, placed, read_values
-from veilgrid.tables.reader import Notes, Row, Table, Wanted, read_table
-from veilgrid.tables.units import unit_of
+from veilgrid.tables.reader import TOTALS, Notes, Row, Table, Wanted, number, read_table
+from veilgrid.tables.units import stem_and_unit, unit_of
 
 _UNITS: Final = {"mw": "{}W", "mvar": "{}var", "mva": "{}VA", "mwh": "{}Wh", "mvarh": "{}varh"}
 """Units of the format, and how the scenario's own are called where it states ``kW`` or ``W``."""
@@ -80,9 +80,27 @@ class PartialScenario:
             required=required,
             optional=optional,
             written={column: unit for column, unit in written.items() if unit},
+            also={"bus": ("member",)} if "bus" in required else {},
             currency=self.settings.get("currency", ""),
         )
         return read_table(self.files[file].name, self.files[file].data, wanted, self.notes)
+
+    def member_names(self, file: str) -> list[str]:
+        """Return the names of the numeric columns of a table by interval, without their units."""
+        own, notes = self.files[file], Notes()
+        wanted = Wanted(required=(), optional=ROW_COLUMNS, also=_TIMES)
+        table = read_table(own.name, own.data, wanted, notes)
+        if table is None:
+            return []
+        names = [
+            stem_and_unit(column)[0]
+            for column in table.header
+            if column not in ROW_COLUMNS and not TOTALS.fullmatch(column)
+            if any(not number(row.cells[column].replace(",", "."))[1] for row in table.rows[:100])
+        ]
+        if not names:
+            self.notes.fault(own.name, "has no column of numbers", "give every member a column")
+        return list(dict.fromkeys(names))
 
     def _stated(self, column: str) -> str:
         """Return the unit that the settings state for a column of the format; empty if none."""

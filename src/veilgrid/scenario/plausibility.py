@@ -42,7 +42,7 @@ def check_plausible(parts: dict[str, Any], reading: PartialScenario) -> None:
     network, notes = parts["network"], reading.notes
     before = len(notes.findings)
     kilovolt = {bus.name: kv for bus, kv in zip(network.buses, network.nominal_kv, strict=True)}
-    for line, branch in reading.branches or ():
+    for line, branch in (reading.branches or ()) if reading.branch_rows else ():
         ends = kilovolt[branch.parent], kilovolt[branch.child]
         _check_branch(reading.branch_rows[line], branch, ends, network.base_mva, notes)
     rows = {row.cells["device"]: row for row, _ in reading.devices}

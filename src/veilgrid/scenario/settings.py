@@ -30,7 +30,7 @@ _PER_UNIT = "per-unit: 1.0 is nominal, so 10.3 kV on a base of 10 kV is 1.03"
 NUMBERS = {
     "interval_minutes": _Number(1, 1440, "whole minutes, e.g. 15", is_whole=True, is_required=True),
     "interval_count": _Number(1, INTERVAL_COUNT_MAX, "a day of 15 minutes has 96", is_whole=True),
-    "base_kv": _Number(0.05, 1500.0, "in kV, not V", is_required=True),
+    "base_kv": _Number(0.05, 1500.0, "in kV, not V"),
     "base_mva": _Number(1e-4, 1e4, "in MVA, not kVA; 1.0 is usual"),
     "slack_voltage_pu": _Number(0.5, 1.5, _PER_UNIT),
     "voltage_min_pu": _Number(0.5, 1.5, _PER_UNIT),

@@ -1,4 +1,4 @@
-"""A first scenario folder of one's own: small tables in kW and local times, to change by hand."""
+"""Templates for ``veilgrid new``: small scenarios in kW and local times, to be edited by hand."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -42,18 +42,18 @@ _PRICE: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Beginning:
-    """What a folder is about; figures by hour are lists of 24.
+    """A scenario template. Hourly series have 24 values.
 
     Attributes
     ----------
     lines
-        Rows of branches.csv: from, to, type, km.
+        Rows of branches.csv: from, to, type, km. Without any, the scenario has no network.
     types
-        Names that fit here, for people.
+        Cable and transformer types that the README suggests.
     devices
         Rows of devices.csv.
     load_kw, available_kw, heat_kw
-        By bus or device.
+        Hourly series by bus or device.
     """
 
     about: str
@@ -74,7 +74,7 @@ def _times(shape: Sequence[int], size: float) -> list[float]:
 _CABLE: Final = "NAYY 4x150 SE"
 _HOMES: Final = tuple(f"home-{number}" for number in range(1, 7))
 STREET: Final = Beginning(
-    about="Six homes on one cable behind a transformer, with sun, batteries, a car, a heat pump",
+    about="Six homes on one cable behind a transformer, with PV, batteries, a car, a heat pump",
     base_kv=0.4,
     lines=(
         ("grid", "station", "0.4 MVA 20/0.4 kV", ""),
@@ -105,7 +105,7 @@ STREET: Final = Beginning(
 _VILLAGES: Final = ("mill", "harbour", "school", "farm", "quarry")
 _LINE: Final = "NA2XS2Y 1x150 RM/25 12/20 kV"
 FEEDER: Final = Beginning(
-    about="Five places on a cable of 20 kV, with a solar park, wind, a battery and an engine",
+    about="Five sites on a 20 kV cable, with a solar park, wind, a battery and an engine",
     base_kv=20.0,
     lines=(
         ("grid", "substation", "25 MVA 110/20 kV", ""),
@@ -131,25 +131,44 @@ FEEDER: Final = Beginning(
     available_kw={"solar-park": _times(_SUN, 3000), "wind-harbour": _times(_WIND, 2000)},
     heat_kw={},
 )
-BEGINNINGS: Final = {"street": STREET, "feeder": FEEDER}
+BUILDING: Final = Beginning(
+    about="Three flats and the common rooms of one building share PV and a battery",
+    base_kv=0.4,
+    lines=(),
+    types="",
+    columns=STREET.columns[:-1],
+    devices=(
+        ("roof", "common", "pv", 12),
+        ("battery", "common", "battery", "", 5, 5, 10, 2, 2, 0.95, 0.95),
+        ("car", "flat-2", "ev_charger", "", 11, "", "", "", "", 0.92, "", 10, "17:00", "24:00"),
+    ),
+    load_kw={
+        **{f"flat-{number}": _times(_HOME, 4 + 2 * number) for number in (1, 2, 3)},
+        "common": [0.2] * 24,
+    },
+    available_kw={"roof": _times(_SUN, 12)},
+    heat_kw={},
+)
+BEGINNINGS: Final = {"street": STREET, "feeder": FEEDER, "building": BUILDING}
 
 _SETTINGS: Final = """\
-# What the tables beside this file are about. Lines that begin with # are for people.
+# Settings of this scenario. Lines that begin with # are comments.
 
 name = "{name}"
 description = "{about}"
 
 start = "{day} 00:00"        # the day to plan
-time_zone = "{time_zone}"  # whose clocks start and the tables follow
-interval_minutes = 60             # plan in hours; 15 for quarter hours, the tables may stay
+time_zone = "{time_zone}"  # of start and of the times in the tables
+interval_minutes = 60             # 15 plans in quarter hours; the tables can stay as they are
 
 currency = "EUR"
 price_unit = "EUR/kWh"            # of tariff.csv and of costs in devices.csv
-
+"""
+_NETWORK_SETTINGS: Final = """
 base_kv = {base_kv}                   # nominal voltage of the cables, kV
-voltage_min_pu = 0.9              # all places keep 0.9 to 1.1 times their nominal voltage
+voltage_min_pu = 0.9              # every bus stays within 0.9 to 1.1 times its nominal voltage
 voltage_max_pu = 1.1
-load_power_factor = 0.95          # of the loads: tells their reactive power
+load_power_factor = 0.95          # determines the reactive power of the loads
 """
 _README: Final = """\
 # {name}
@@ -158,60 +177,63 @@ _README: Final = """\
 
     veilgrid run {folder} --out {folder}-results
 
-Then open {folder}-results/report.html. Change what you like here, and plan again.
+Then open {folder}-results/report.html. Edit the files in this folder and plan again.
 
-| file | a row is |
+| file | one row holds |
 |---|---|
-| scenario.toml | a setting: which day, which currency |
-| buses.csv | a place |
-| branches.csv | a cable or transformer |
-| devices.csv | a battery, car, heat pump, solar roof or the like |
-| load_p_kw.csv | an hour, with what each customer uses |
-| available_kw.csv | an hour, with what sun and wind can give |
-{heat}| tariff.csv | an hour, with the prices |
-
-- **Another customer** needs a row in buses.csv, one in branches.csv and a column in load_p_kw.csv.
-- **Types** for branches.csv: {types}; or any other of pandapower's library.
-- **Your own readings and prices** may have dates beside the times, quarter hours and units behind
-  the names, `home-1 (W)` for example. They may be saved as .xlsx: leave one file of each name.
-- A mistake is told with file, row and cure. Nothing is planned until all are mended.
+{files}
+{advice}
+- **Your own readings and prices** may have dates, quarter hours and units in the column names, for
+  example `home-1 (W)`. Downloads from a market or a meter can replace a table as they are. Tables
+  may also be saved as .xlsx; keep one file of each name.
+- Errors are reported with file, row and remedy. Nothing is planned until all are corrected.
 """
-_HEAT_ROW: Final = "| heat_kw.csv | an hour, with the heat that each heat pump has to make |\n"
+_NETWORK_ADVICE: Final = """\
+- **Another customer** needs a row in buses.csv, one in branches.csv and a column in load_p_kw.csv.
+- **Types** for branches.csv: {types}; or any other of pandapower's library."""
+_MEMBER_ADVICE: Final = """\
+- **Another member** needs a column in load_p_kw.csv. In devices.csv, `bus` names a device's owner.
+- **No network data is needed.** All members share one grid connection without losses or limits."""
+_ROW_MEANINGS: Final = {
+    "scenario.toml": "a setting, such as the day or the currency",
+    "buses.csv": "a bus: a customer, a junction or the substation",
+    "branches.csv": "a cable or transformer",
+    "devices.csv": "a battery, car, heat pump, PV system or other device",
+    "load_p_kw.csv": "the load of each customer in one hour",
+    "available_kw.csv": "the PV and wind forecast for one hour",
+    "tariff.csv": "the prices of one hour",
+    "heat_kw.csv": "the heat demand of each heat pump in one hour",
+}
 _COMMENTS: Final = {
     "buses.csv": (
-        "Places. A customer has a column in load_p_kw.csv and a junction has none.",
-        "The one of kind slack is where the grid above begins.",
+        "Buses. A customer has a column in load_p_kw.csv and a junction has none.",
+        "The bus of kind slack is the connection to the upstream grid.",
     ),
     "branches.csv": (
-        "Cables and transformers from the grid above outwards. No rings.",
+        "Cables and transformers from the upstream grid outwards. Loops are not allowed.",
         "A cable has a type and its length or else r_ohm and x_ohm and rating_a in ampere.",
     ),
     "devices.csv": (
-        "What can be planned. A cell that a kind does not need stays empty.",
+        "Devices to be planned. Leave a cell empty if the kind of device does not need it.",
         "kind: pv wind generator battery ev_charger heat_pump flexible_load inverter",
-        "A car is there from window_start to window_end and then has energy_required_kwh more.",
+        "A car is plugged in from window_start to window_end and gains energy_required_kwh.",
     ),
     "load_p_kw.csv": (
-        "What each customer uses on average in the hour from that time on. Without the devices.",
+        "Mean load of each customer in the hour that begins at the given time. Without devices.",
     ),
-    "available_kw.csv": ("What sun and wind can give. A column for each pv and wind.",),
-    "heat_kw.csv": ("Heat that each heat pump has to make.",),
-    "tariff.csv": ("Prices for a kWh from the grid above and for one that goes there.",),
+    "available_kw.csv": ("Forecast of available power with a column for each pv and wind.",),
+    "heat_kw.csv": ("Heat demand of each heat pump.",),
+    "tariff.csv": ("Prices for a kWh that is bought from the grid and for one that is sold.",),
 }
-"""Lines above the tables; without commas and semicolons, which spreadsheets would split."""
+"""Comments above the tables; without commas and semicolons, which spreadsheets would split."""
 
 
 def files_of(
     beginning: Beginning, *, name: str, folder: str, day: str, time_zone: str
 ) -> dict[str, str]:
     """Return the text of each file of a new folder; ``day`` is its date, e.g. ``2026-05-04``."""
-    buses = dict.fromkeys(end for line in beginning.lines for end in line[:2])
-    first = beginning.lines[0][0]
-    kinds = {bus: "customer" if bus in beginning.load_kw else "junction" for bus in buses}
     about = {"name": name, "about": beginning.about}
-    tables = {
-        "buses.csv": (("bus", "kind"), (kinds | {first: "slack"}).items()),
-        "branches.csv": _filled(_BRANCH_COLUMNS, beginning.lines),
+    tables = _network_tables(beginning) | {
         "devices.csv": _filled(("device", "bus", "kind", *beginning.columns), beginning.devices),
         "load_p_kw.csv": _hours(beginning.load_kw),
         "available_kw.csv": _hours(beginning.available_kw),
@@ -219,16 +241,26 @@ def files_of(
     }
     if beginning.heat_kw:
         tables["heat_kw.csv"] = _hours(beginning.heat_kw)
-    settings = _SETTINGS.format(**about, day=day, time_zone=time_zone, base_kv=beginning.base_kv)
-    readme = _README.format(
-        **about,
-        folder=folder,
-        types=beginning.types,
-        heat=_HEAT_ROW if beginning.heat_kw else "",
-    )
+    settings, advice = _SETTINGS.format(**about, day=day, time_zone=time_zone), _MEMBER_ADVICE
+    if beginning.lines:
+        settings += _NETWORK_SETTINGS.format(base_kv=beginning.base_kv)
+        advice = _NETWORK_ADVICE.format(types=beginning.types)
+    rows = "".join(f"| {file} | {_ROW_MEANINGS[file]} |\n" for file in ("scenario.toml", *tables))
+    readme = _README.format(**about, folder=folder, files=rows, advice=advice)
     return {"README.md": readme, "scenario.toml": settings} | {
         file: "".join(f"# {line}\n" for line in _COMMENTS[file]) + csv_text(*table)
         for file, table in tables.items()
+    }
+
+
+def _network_tables(beginning: Beginning) -> dict[str, _Table]:
+    if not beginning.lines:
+        return {}
+    buses = dict.fromkeys(end for line in beginning.lines for end in line[:2])
+    kinds = {bus: "customer" if bus in beginning.load_kw else "junction" for bus in buses}
+    return {
+        "buses.csv": (("bus", "kind"), (kinds | {beginning.lines[0][0]: "slack"}).items()),
+        "branches.csv": _filled(_BRANCH_COLUMNS, beginning.lines),
     }
 
 

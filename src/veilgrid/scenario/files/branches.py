@@ -33,7 +33,13 @@ def read_branches(reading: PartialScenario) -> None:
     notes = reading.notes
     known_columns = (*BRANCH_COLUMNS, *IN_OHM, *IN_AMPERE)
     table = reading.table("branches.csv", BRANCH_COLUMNS[:2], known_columns[2:])
-    if table is None or not _has_impedances(table, notes):
+    if table is None:
+        return
+    is_ideal = set(table.header) <= {*BRANCH_COLUMNS[:2], "rating_mva", *IN_AMPERE}
+    if is_ideal and table.rows:
+        problem = "gives no impedances, so the branches are lossless and voltages are not checked"
+        notes.remark(table.file, problem, "add r_ohm and x_ohm, or type and length_km")
+    if not is_ideal and not _has_impedances(table, notes):
         return
     check_strangers(table, known_columns, notes)
     known = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
@@ -53,7 +59,7 @@ def read_branches(reading: PartialScenario) -> None:
                 notes.fault(table.at(row.line, column), problem, advice)
                 is_sound = False
         kilovolt = levels.get(ends[1], reading.settings.get("base_kv", 1.0))
-        values = _figures(table, row, kilovolt, reading)
+        values = _figures(table, row, kilovolt, reading, is_ideal=is_ideal)
         if is_sound:
             branch = Branch(
                 parent=BusId(ends[0]),
@@ -118,8 +124,10 @@ def _levels(reading: PartialScenario, table: Table) -> dict[str, float]:
     return levels | own
 
 
-def _figures(table: Table, row: Row, kilovolt: float, reading: PartialScenario) -> dict[str, float]:
-    """Return what a branch has, per-unit: as it says, in Ohm, for each km or of its type."""
+def _figures(
+    table: Table, row: Row, kilovolt: float, reading: PartialScenario, *, is_ideal: bool
+) -> dict[str, float]:
+    """Return the per-unit data of a branch, given directly, in Ohm, per km or by its type."""
     notes, given = reading.notes, {}
     for column in (*BRANCH_COLUMNS[2:], *IN_OHM[:-1], *IN_AMPERE):
         if row.cells.get(column, ""):
@@ -138,7 +146,7 @@ def _figures(table: Table, row: Row, kilovolt: float, reading: PartialScenario) 
         if kind is None:
             advice = meant(name, (*LINE_TYPES, *TRANSFORMER_TYPES)) or "give r_ohm and x_ohm"
             notes.fault(table.at(row.line, "type"), f"is {name!r}, no such type is known", advice)
-    found = dict(DEFAULTS)
+    found = DEFAULTS | ({"r_pu": 0.0, "x_pu": 0.0} if is_ideal else {})
     for figure_, per_km in (("r", "r_ohm_per_km"), ("x", "x_ohm_per_km"), ("b", "c_nf_per_km")):
         each = given.get(per_km, getattr(kind, per_km, None))
         if f"{figure_}_ohm" in given:

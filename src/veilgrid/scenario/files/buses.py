@@ -28,17 +28,19 @@ OWN_FIGURES = {
 """Optional columns: field of :class:`Bus`, range, advice."""
 
 
-def read_buses(reading: PartialScenario) -> None:
-    """Read the buses; every fault is noted."""
-    table, notes = reading.table("buses.csv", ("bus", "kind"), tuple(OWN_FIGURES)), reading.notes
+def read_buses(reading: PartialScenario, *, has_network: bool = True) -> None:
+    """Read the buses. Without a network, the column ``kind`` and a slack bus are optional."""
+    required = ("bus", "kind") if has_network else ("bus",)
+    table, notes = reading.table("buses.csv", required, ("kind", *OWN_FIGURES)), reading.notes
     if table is None:
         return
     check_strangers(table, ("bus", "kind", *OWN_FIGURES), notes)
-    take_spellings(table, "kind", BUS_KINDS, notes, BUS_WORDS)
+    if "kind" in table.header:
+        take_spellings(table, "kind", BUS_KINDS, notes, BUS_WORDS)
     buses: list[Bus] = []
     first: dict[str, int] = {}
     for row in table.rows:
-        name, kind = row.cells["bus"], row.cells["kind"]
+        name, kind = row.cells["bus"], row.cells.get("kind", "customer")
         if not name:
             notes.fault(table.at(row.line, "bus"), "is empty")
         elif name in ("interval", "key"):
@@ -54,7 +56,8 @@ def read_buses(reading: PartialScenario) -> None:
             notes.fault(table.at(row.line, "kind"), problem, advice)
     if not table.rows:
         notes.fault(table.file, "lists no bus")
-    _check_slack(reading, table, first)
+    if has_network or any(bus.kind == "slack" for bus in buses):
+        _check_slack(reading, table, first)
     reading.buses, reading.bus_lines = buses, first
 
 

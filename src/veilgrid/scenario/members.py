@@ -1,0 +1,82 @@
+"""Scenarios without network data: a building or a community that is given by its members.
+
+Every member is connected to one common connection point by a lossless branch without a rating, so
+the rest of the program treats the scenario like any other. The members are listed in ``buses.csv``
+or, without that file, they are the columns of the load table.
+"""
+
+from dataclasses import replace
+from typing import Final
+
+from veilgrid.grid.network import Branch, Bus, BusId
+from veilgrid.scenario.partial import PartialScenario
+from veilgrid.scenario.settings import FILE as SETTINGS_FILE
+
+NETWORK_FILES: Final = ("buses.csv", "branches.csv", "load_q_mvar.csv")
+"""Files that a scenario without network data does not need."""
+LOW_VOLTAGE_KV: Final = 0.4
+CONNECTION_POINT: Final = "grid"
+_LOADS: Final = "load_p_mw.csv"
+
+
+def lacks_network(reading: PartialScenario) -> bool:
+    """Return whether the scenario is meant to have no network.
+
+    Voltage limits show that ``branches.csv`` was forgotten rather than left out.
+    """
+    has_limits = any(key in reading.settings for key in ("voltage_min_pu", "voltage_max_pu"))
+    return "branches.csv" not in reading.files and not has_limits
+
+
+def infer_members(reading: PartialScenario) -> None:
+    """Take the members from the load table if there is no ``buses.csv``."""
+    if "buses.csv" in reading.files or _LOADS not in reading.files:
+        return
+    names = reading.member_names(_LOADS)
+    if names:
+        slack = reading.settings.get("slack_bus")
+        reading.buses = [
+            Bus(name=BusId(name), kind="slack" if name == slack else "customer") for name in names
+        ]
+
+
+def connect_members(reading: PartialScenario) -> None:
+    """Connect every member to the connection point, which is added if it is not listed."""
+    if reading.buses is None:
+        return
+    slack = next((str(bus.name) for bus in reading.buses if bus.kind == "slack"), None)
+    if slack is None:
+        slack = reading.settings.get("slack_bus", CONNECTION_POINT)
+        while any(bus.name == slack for bus in reading.buses):
+            slack += "-connection"
+        reading.buses.insert(0, Bus(name=BusId(slack), kind="slack"))
+    elif "buses.csv" in reading.files:
+        problem = "is absent, so no voltage or line limits are checked"
+        reading.notes.remark("branches.csv", problem, "add it if the network matters")
+    reading.settings["slack_bus"] = slack
+    reading.branches = [
+        (0, Branch(parent=BusId(slack), child=bus.name, resistance_pu=0.0, reactance_pu=0.0))
+        for bus in reading.buses
+        if bus.name != slack
+    ]
+
+
+def name_member_list(reading: PartialScenario) -> None:
+    """Make errors about unknown members name the load table if that is where they are listed."""
+    if "buses.csv" not in reading.files and _LOADS in reading.files:
+        listed = f"is not a column of {reading.files[_LOADS].name}, which lists the members"
+        reading.notes.findings[:] = [
+            replace(error, problem=error.problem.replace("is not in buses.csv", listed))
+            for error in reading.notes.findings
+        ]
+
+
+def settle_base_voltage(reading: PartialScenario) -> None:
+    """Assume low voltage without network data; with a network, ``base_kv`` is required."""
+    if not reading.settings or "base_kv" in reading.settings:
+        return
+    where = f"{SETTINGS_FILE} key base_kv"
+    if lacks_network(reading):
+        reading.settings["base_kv"] = LOW_VOLTAGE_KV
+    elif all(error.where != where for error in reading.notes.findings):
+        reading.notes.fault(where, "is missing", "in kV, not V")
