@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from veilgrid.attest.evidence import OK, Evidence, Forged, QuoteContents
-from veilgrid.attest.x509_chain import fingerprint, parsed, problems_of
+from veilgrid.attest.x509_chain import check_chain, fingerprint, parse_der
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -78,9 +78,9 @@ def inspect(
     if len(evidence.certificates) != len(_NAMES):
         raise Forged("three certificates are needed: the chip's, AMD's intermediate and root")
     chain = [
-        parsed(octets, name) for octets, name in zip(evidence.certificates, _NAMES, strict=True)
+        parse_der(octets, name) for octets, name in zip(evidence.certificates, _NAMES, strict=True)
     ]
-    problems = list(problems_of(chain, _NAMES, roots, now_s))
+    problems = list(check_chain(chain, _NAMES, roots, now_s))
     if not _is_signed(report, chain[0]):
         problems.append("the report's signature does not hold under the chip's key")
     named = _extensions(chain[0])

@@ -2,7 +2,7 @@
 
 import hashlib
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Final, Literal, Protocol
 
 import msgspec
 
@@ -37,6 +37,16 @@ class Evidence(msgspec.Struct, frozen=True, tag=True, kw_only=True):
     statement: bytes
     certificates: tuple[bytes, ...] = ()
     collateral: str = ""
+
+
+class Provider(Protocol):
+    """A source of evidence: the host's hardware, or a software root for development."""
+
+    hardware: bool
+
+    def quote(self, report_data: bytes, now_s: float) -> Evidence:
+        """Return evidence that contains ``report_data``, or raise ``SetupError``."""
+        ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

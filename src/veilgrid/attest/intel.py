@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from veilgrid.attest.evidence import OK, Evidence, Forged, Kind, QuoteContents
-from veilgrid.attest.x509_chain import fingerprint, moment, parsed_all, problems_of, window
+from veilgrid.attest.x509_chain import check_chain, check_validity, fingerprint, moment, parse_pem
 from veilgrid.errors import SetupError
 
 if TYPE_CHECKING:
@@ -51,6 +51,15 @@ STATUSES: Final = frozenset(
 """What a policy may accept; ``Revoked`` it may not."""
 
 
+def load_dcap_qvl() -> Any:
+    """Import the optional library that verifies Intel's quotes, or raise ``SetupError``."""
+    try:
+        import dcap_qvl
+    except ImportError:
+        raise SetupError("SGX and TDX evidence needs dcap-qvl: install veilgrid[attest]") from None
+    return dcap_qvl
+
+
 def inspect(evidence: Evidence, now_s: float) -> QuoteContents:
     """Return what a quote says, if Intel's root vouches for it at that time.
 
@@ -61,11 +70,7 @@ def inspect(evidence: Evidence, now_s: float) -> QuoteContents:
     SetupError
         dcap-qvl is not installed.
     """
-    try:
-        import dcap_qvl
-    except ImportError:
-        raise SetupError("SGX and TDX evidence needs dcap-qvl: install veilgrid[attest]") from None
-
+    dcap_qvl = load_dcap_qvl()
     if (
         len(evidence.statement) < 8
         or struct.unpack_from("<I", evidence.statement, 4)[0] not in _TEE
@@ -135,7 +140,7 @@ def _embedded(quote: Any) -> "list[x509.Certificate]":
     pem = quote.cert_chain_pem_bytes()
     if pem is None:
         raise Forged("the quote holds no certificate of its platform")
-    return parsed_all(pem.replace(b"\x00", b""), "the platform")
+    return parse_pem(pem.replace(b"\x00", b""), "the platform")
 
 
 def _problems(
@@ -150,20 +155,22 @@ def _problems(
     for key, name in (("tcb_info", "TCB info"), ("qe_identity", "quoting enclave's identity")):
         part = json.loads(collateral[key])
         start, end = moment(part["issueDate"]), moment(part["nextUpdate"])
-        yield from window(f"the collateral's {name}", start, end, now_s)
+        yield from check_validity(f"the collateral's {name}", start, end, now_s)
     for key, name in (("root_ca_crl", "root"), ("pck_crl", "platforms")):
         revoked = x509.load_der_x509_crl(bytes.fromhex(collateral[key]))
         following = revoked.next_update_utc
         end = following.timestamp() if following else revoked.last_update_utc.timestamp()
         start = revoked.last_update_utc.timestamp()
-        yield from window(f"the collateral's revocation list of the {name}", start, end, now_s)
+        yield from check_validity(
+            f"the collateral's revocation list of the {name}", start, end, now_s
+        )
     for key, name, length in _CHAINS:
-        chain = parsed_all(collateral[key].encode(), name) if key else certificates
+        chain = parse_pem(collateral[key].encode(), name) if key else certificates
         if len(chain) != length:
             yield f"the chain of {name} has {len(chain)} certificates, not {length}"
             continue
         above = [f"authority {depth} above {name}" for depth in range(1, len(chain))]
-        yield from problems_of(chain, [name, *above], ROOTS, now_s)
+        yield from check_chain(chain, [name, *above], ROOTS, now_s)
 
 
 def _reason(error: Exception) -> str:

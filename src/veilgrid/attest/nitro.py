@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from veilgrid.attest.evidence import OK, Evidence, Forged, QuoteContents
-from veilgrid.attest.x509_chain import fingerprint, parsed, problems_of
+from veilgrid.attest.x509_chain import check_chain, fingerprint, parse_der
 from veilgrid.errors import SetupError
 
 if TYPE_CHECKING:
@@ -45,8 +45,8 @@ def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> 
     document = _document(payload)
     ders = [document["certificate"], *reversed(document["cabundle"])]
     names = ["the enclave", *(f"authority {depth}" for depth in range(1, len(ders) - 1)), "AWS"]
-    chain = [parsed(octets, name) for octets, name in zip(ders, names, strict=True)]
-    problems = list(problems_of(chain, names, roots, now_s))
+    chain = [parse_der(octets, name) for octets, name in zip(ders, names, strict=True)]
+    problems = list(check_chain(chain, names, roots, now_s))
     if not _is_signed(protected, payload, signature, chain[0]):
         problems.append("the document's signature does not hold under the enclave's key")
     if problems:

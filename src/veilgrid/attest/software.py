@@ -10,7 +10,7 @@ import hmac
 import logging
 import os
 from pathlib import Path
-from typing import Final, Literal, Protocol
+from typing import Final, Literal
 
 import msgspec
 
@@ -27,25 +27,6 @@ _MAGIC: Final = b"veilgrid sealed 1 software-not-hardware\n"
 _NONCE_LENGTH: Final = 24
 _TAG_LENGTH: Final = 16
 _log = logging.getLogger("veilgrid.attest")
-
-
-class Provider(Protocol):
-    """What a process asks of the machine that it runs on."""
-
-    hardware: bool
-    measurement: bytes
-
-    def quote(self, report_data: bytes, now_s: float) -> Evidence:
-        """Return evidence that contains ``report_data``."""
-        ...
-
-    def seal(self, secret: Secret[bytes], label: str, to: SealTo = "program") -> bytes:
-        """Return octets that only the same program, or this machine, can open."""
-        ...
-
-    def unseal(self, sealed: bytes, label: str) -> Secret[bytes]:
-        """Return what was sealed under the same label."""
-        ...
 
 
 class SoftwareStatement(msgspec.Struct, frozen=True, kw_only=True):
@@ -119,7 +100,7 @@ class SoftwareProvider:
         return self._signer.verify_key
 
     def quote(self, report_data: bytes, now_s: float) -> Evidence:
-        """Return evidence of kind ``software``; see :class:`Provider`."""
+        """Return evidence of kind ``software`` that contains ``report_data``."""
         invariant(len(report_data) == BINDING_LENGTH, "evidence is bound to 64 octets")
         said = SoftwareStatement(
             measurement=self.measurement,

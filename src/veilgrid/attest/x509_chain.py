@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 
-def parsed(octets: bytes, what: str) -> "x509.Certificate":
+def parse_der(octets: bytes, what: str) -> "x509.Certificate":
     """Return a certificate from DER.
 
     AMD's chip certificates have serial number 0, about which the library warns.
@@ -31,7 +31,9 @@ def parsed(octets: bytes, what: str) -> "x509.Certificate":
         raise Forged(f"the certificate of {what} is malformed") from None
 
 
-def parsed_all(octets: bytes, what: str) -> list["x509.Certificate"]:
+def parse_pem(
+    octets: bytes, what: str, *, allow_serial_zero: bool = False
+) -> list["x509.Certificate"]:
     """Return certificates from PEM, at least one.
 
     Raises
@@ -44,7 +46,7 @@ def parsed_all(octets: bytes, what: str) -> list["x509.Certificate"]:
     try:
         with _without_warnings():
             found = [_sound(one) for one in x509.load_pem_x509_certificates(octets)]
-            if all(one.serial_number > 0 for one in found):
+            if allow_serial_zero or all(one.serial_number > 0 for one in found):
                 return found
             raise ValueError("serial number")
     except _foreign():
@@ -89,7 +91,7 @@ def fingerprint(certificate: "x509.Certificate") -> str:
     return certificate.fingerprint(hashes.SHA256()).hex()
 
 
-def problems_of(
+def check_chain(
     chain: Sequence["x509.Certificate"],
     names: Sequence[str],
     roots: frozenset[str],
@@ -156,7 +158,7 @@ def moment(text: str) -> float:
     return (found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp()
 
 
-def window(what: str, start_s: float, end_s: float, now_s: float) -> Iterator[str]:
+def check_validity(what: str, start_s: float, end_s: float, now_s: float) -> Iterator[str]:
     """Yield why ``now_s`` is outside a time of validity."""
     if now_s < start_s:
         yield f"{what} is dated {_shown(start_s)}, which is after the given time"

@@ -10,9 +10,9 @@ from typing import Final
 import msgspec
 
 from veilgrid.attest.challenge import ANSWER_MAX_S, VALID_S, Gate
-from veilgrid.attest.evidence import EvidenceRefused, binding, decode, encode
+from veilgrid.attest.evidence import EvidenceRefused, Provider, binding, decode, encode
 from veilgrid.attest.policy import Policy, Program, read_policy
-from veilgrid.attest.software import Provider, measure_package
+from veilgrid.attest.software import measure_package
 from veilgrid.errors import ConfigError, SetupError
 from veilgrid.ledger.day.attestation import Judgement, Quote
 from veilgrid.machine import NodeId
@@ -23,14 +23,24 @@ Clock = Callable[[], float]
 HERE: Final = "as installed here"
 """How the name of a program ends that ``veilgrid init`` writes into a policy for development."""
 EXPIRED: Final = "what was shown has expired or is revoked, and nothing new was shown"
+UNAVAILABLE: Final = b"no evidence is available"
+"""The answer of a node whose provider failed. It counts as silence, so the challenge is resent."""
 _log = logging.getLogger("veilgrid.attest")
 
 
 def quote_by(provider: Provider, clock: Clock) -> Quote:
-    """Return how a process makes evidence when it is asked."""
+    """Return the function with which a node answers attestation challenges.
+
+    A failure of the provider does not stop the node. It is logged, and the node answers
+    ``UNAVAILABLE``.
+    """
 
     def quote(public_key: bytes, nonce: bytes) -> bytes:
-        return encode(provider.quote(binding(public_key, nonce), clock()))
+        try:
+            return encode(provider.quote(binding(public_key, nonce), clock()))
+        except SetupError as error:
+            _log.error("no attestation evidence could be produced: %s", error)
+            return UNAVAILABLE
 
     return quote
 
@@ -89,7 +99,11 @@ class PolicyAssessor:
         """Judge an answer; None if it is not one to the question that was asked last."""
         asked, since_s = self._open.get(who, (b"", 0.0))
         now_s = self._clock()
-        if asked != nonce or not 0 <= now_s - since_s <= self._answer_max_s:
+        if (
+            evidence == UNAVAILABLE
+            or asked != nonce
+            or not 0 <= now_s - since_s <= self._answer_max_s
+        ):
             return None
         del self._open[who]
         self._is_overdue.discard(who)

@@ -7,8 +7,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from veilgrid.attest.evidence import Provider
 from veilgrid.attest.policy import development_policy
-from veilgrid.attest.software import Provider, SoftwareProvider
+from veilgrid.attest.software import SoftwareProvider
 from veilgrid.deploy.attestation import PolicyAssessor, quote_by
 from veilgrid.ledger.day.attestation import Attested, AttestingValidator
 from veilgrid.ledger.day.client import LedgerAgreement
