@@ -31,6 +31,8 @@ def own_folder() -> Path:
     """
     import tempfile
 
+    if not hasattr(os, "getuid"):  # On Windows the temporary folder already belongs to the user.
+        return Path(tempfile.gettempdir()) / "veilgrid-kernels"
     folder = Path(tempfile.gettempdir()) / f"veilgrid-kernels-{os.getuid()}"
     folder.mkdir(mode=0o700, exist_ok=True)
     found = folder.lstat()

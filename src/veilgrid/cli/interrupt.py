@@ -1,42 +1,97 @@
-"""Ctrl-C that reaches us whatever the solvers do.
+"""Handle Ctrl-C reliably while solvers run.
 
-OSQP installs its own handler of SIGINT while it solves and puts the former one back afterwards;
-several at once put back each other's, and ours is lost for good. So the signal is blocked in all
-threads, and one thread waits for it: then no handler matters.
+OSQP installs its own SIGINT handler while it solves and restores the previous one afterwards.
+Concurrent solves restore each other's handlers, and ours is then lost. The signal is therefore
+blocked in all threads, and one thread waits for it, which works whatever handler is installed.
+Windows cannot block signals, so an ordinary handler is used there.
 """
 
+import _thread
 import signal
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 
 @contextmanager
 def blocked() -> Iterator[None]:
-    """Block SIGINT in this thread and in those that it starts; one that came is kept for later."""
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    """Block SIGINT in this thread and in those that it starts; a signal is delivered afterwards."""
+    if not hasattr(signal, "pthread_sigmask"):
+        yield
+        return
+    previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
         yield
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
+
+
+@contextmanager
+def on_first_interrupt(callback: Callable[[], None]) -> Iterator[None]:
+    """Call ``callback`` on the first Ctrl-C, and raise ``KeyboardInterrupt`` on any further one."""
+    was_interrupted = False
+
+    def handle(*_: object) -> None:
+        nonlocal was_interrupted
+        if was_interrupted:
+            raise KeyboardInterrupt
+        was_interrupted = True
+        callback()
+
+    if hasattr(signal, "pthread_sigmask"):
+        with _waiting_thread(handle):
+            yield
+        return
+    previous_handler = signal.signal(signal.SIGINT, handle)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, previous_handler)
+
+
+@contextmanager
+def _waiting_thread(handle: Callable[[], None]) -> Iterator[None]:
+    """Block SIGINT and call ``handle`` from a thread that waits for it."""
+    finished = threading.Event()
+
+    def wait() -> None:
+        while signal.sigwait({signal.SIGINT}) and not finished.is_set():
+            try:
+                handle()
+            except KeyboardInterrupt:
+                _thread.interrupt_main()
+
+    thread = threading.Thread(target=wait, name="Ctrl-C", daemon=True)
+    with blocked():
+        thread.start()
+        try:
+            yield
+        finally:
+            finished.set()
+            if thread.ident is not None:
+                signal.pthread_kill(thread.ident, signal.SIGINT)
+            thread.join()
 
 
 @contextmanager
 def asked_to_end() -> Iterator[Callable[[], bool]]:
-    """Return whether Ctrl-C or SIGTERM has asked for an end; a second time interrupts at once.
+    """Yield a function that reports whether Ctrl-C or SIGTERM has requested a shutdown.
 
-    An interruption in the midst of a library's call could leave its locks taken for good.
+    Only a second signal raises ``KeyboardInterrupt``, because an exception in the middle of a
+    library call could leave that library's locks held forever.
     """
-    is_asked = False
+    is_requested = False
 
-    def ask(*_: object) -> None:
-        nonlocal is_asked
-        if is_asked:
+    def request_shutdown(*_: object) -> None:
+        nonlocal is_requested
+        if is_requested:
             raise KeyboardInterrupt
-        is_asked = True
+        is_requested = True
 
-    held = {number: signal.signal(number, ask) for number in (signal.SIGTERM, signal.SIGINT)}
+    numbers = (signal.SIGTERM, signal.SIGINT)
+    previous_handlers = {number: signal.signal(number, request_shutdown) for number in numbers}
     try:
-        yield lambda: is_asked
+        yield lambda: is_requested
     finally:
-        for number, former in held.items():
-            signal.signal(number, former)
+        for number, handler in previous_handlers.items():
+            signal.signal(number, handler)

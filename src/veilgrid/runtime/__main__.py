@@ -1,4 +1,4 @@
-"""Measure transport and journal on this machine: ``python -m veilgrid.node`` [runtime 9]."""
+"""Measure transport and journal on this machine: ``python -m veilgrid.runtime`` [runtime 9]."""
 
 import argparse
 import json
@@ -149,7 +149,7 @@ def _small_round() -> float:
 
 def main() -> None:
     """Print one row for each measurement."""
-    parser = argparse.ArgumentParser(prog="python -m veilgrid.node", description=main.__doc__)
+    parser = argparse.ArgumentParser(prog="python -m veilgrid.runtime", description=main.__doc__)
     parser.add_argument("--tries", type=int, default=3, help="take the best of so many")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     arguments = parser.parse_args()

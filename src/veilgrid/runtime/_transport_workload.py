@@ -1,4 +1,4 @@
-"""Machines and a baseline that ``python -m veilgrid.node`` measures with [runtime 9]."""
+"""State machines and a TLS baseline for ``python -m veilgrid.runtime`` [runtime 9]."""
 
 import asyncio
 import ssl

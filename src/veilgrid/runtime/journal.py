@@ -16,7 +16,6 @@ its sync, or the sync failed, after which the system takes pages for written tha
 everything that is trusted is written anew and synced first.
 """
 
-import fcntl
 import hashlib
 import os
 import secrets
@@ -29,6 +28,7 @@ import msgspec
 
 from veilgrid.errors import JournalCorrupt, SetupError, invariant
 from veilgrid.runtime.codec import Codec, MalformedFrame
+from veilgrid.runtime.posix import require_posix, try_lock
 from veilgrid.secret import Secret
 
 _MAGIC: Final = b"VGJRNL1\n"
@@ -87,6 +87,7 @@ class Journal:
             Another process uses the journal, it cannot be read or written, or the key is not its
             own.
         """
+        require_posix("keeping a journal")
         if key is not None and len(key.reveal_to("length check")) != KEY_LENGTH:
             raise SetupError(f"the key of journal {path} must have {KEY_LENGTH} octets")
         try:
@@ -95,10 +96,8 @@ class Journal:
         except OSError as error:
             raise SetupError(f"journal {path} cannot be opened ({error.strerror})") from None
         try:
-            try:
-                fcntl.flock(journal._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except OSError:
-                raise SetupError(f"journal {path} is in use by another process") from None
+            if not try_lock(journal._descriptor):
+                raise SetupError(f"journal {path} is in use by another process")
             journal._read()
         except OSError as error:
             os.close(journal._descriptor)

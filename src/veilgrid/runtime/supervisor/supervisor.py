@@ -34,6 +34,7 @@ from veilgrid.machine import (
 )
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.in_memory import InMemory
+from veilgrid.runtime.posix import require_posix
 from veilgrid.runtime.supervisor.control import (
     LENGTH,
     Address,
@@ -188,6 +189,7 @@ class Deployment:
         environment: Mapping[str, str] | None = None,
         wiring: Wiring | None = None,
     ) -> None:
+        require_posix("running participants as separate processes")
         names = [spec.node for spec in specs]
         invariant(len(set(names)) == len(names) > 0, "every process has its own name")
         self._specs = {spec.node: spec for spec in specs}

@@ -1,0 +1,27 @@
+"""Operating system features that Linux and macOS have and Windows lacks.
+
+This module can be imported everywhere. Its functions report a missing feature as a
+:class:`~veilgrid.errors.SetupError`, so that commands which do not need it still start on Windows.
+"""
+
+import os
+
+from veilgrid.errors import SetupError
+
+
+def require_posix(feature: str) -> None:
+    """Raise ``SetupError`` unless this system has POSIX processes, signals and file locks."""
+    if not hasattr(os, "fork"):
+        raise SetupError(f"{feature} needs Linux or macOS; on Windows, run it under WSL")
+
+
+def try_lock(descriptor: int) -> bool:
+    """Lock an open file exclusively until it is closed; return False if that is not possible."""
+    require_posix("locking a file")
+    import fcntl
+
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError:
+        return False
+    return True
