@@ -96,7 +96,7 @@ def test_quarter_hours_and_another_window_are_two_cells(street: Path) -> None:
     [
         ("devices.csv", "17:00,24:00", "17:10,24:00", "row 10, column window_start", "17:00 and"),
         ("devices.csv", "17:00,24:00", "late,24:00", "row 10, column window_start", "is 'late'"),
-        ("devices.csv", "17:00,24:00", "17:00,07:00", "row 10, column window_end", "at most 24"),
+        ("devices.csv", "17:00,24:00", "17,31", "row 10, column window_end", "at most 24"),
         ("branches.csv", "0.4 MVA 20/0.4 kV", "400 kVA", "row 4, column type", "no such type"),
         ("buses.csv", "home-6,customer\n", "", "column to_bus", "bus home-6 is not in"),
     ],

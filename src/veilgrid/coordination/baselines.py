@@ -8,7 +8,12 @@ import numpy as np
 from numpy.typing import ArrayLike
 from scipy import sparse
 
-from veilgrid.coordination.integer_choices import bounded, choices_of, gains, is_broken
+from veilgrid.coordination.integer_choices import (
+    bounded,
+    choices_of,
+    is_broken,
+    must_choose_before_bidding,
+)
 from veilgrid.coordination.outcome import Coordination, Progress, RunStatus
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
@@ -133,7 +138,7 @@ def with_own_choices(day: Day, site: Site) -> Site:
     It needs its own problem and the public tariff only. Directions are bound where something may be
     gained by both at once. What the site would do alone stands in ``uncontrolled`` then.
     """
-    if not (site.least.any() or gains(site, day.sell).any()):
+    if not must_choose_before_bidding(site, day.sell):
         return site
     x = chosen_alone(day, site)
     return replace(bounded(site, x, day.sell), uncontrolled=x)

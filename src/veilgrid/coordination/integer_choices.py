@@ -1,25 +1,29 @@
 """What devices choose: to charge or to discharge, to be off or to run at some power at least.
 
 Coordination works on the convex part of each site (:class:`veilgrid.grid.site.Site`); this module
-reads its choices ``either`` and ``least``, says whether set-points keep them, and makes those of a
-plan bounds, so that the rest can be coordinated within them.
+reads its integer decisions, says whether set-points keep them, and turns those of a plan into
+bounds, so that the rest can be coordinated within them.
 """
 
 from collections.abc import Sequence
 from dataclasses import replace
 
 import numpy as np
+from scipy import sparse
 
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
-from veilgrid.qp.mixed_integer import Choices
+from veilgrid.qp.mixed_integer import NOTHING, Choices, Conditions, MinRun
 
 
 def choices_of(sites: Sequence[Site], further: int = 0) -> Choices:
     """Return what stacked sites choose; ``further`` variables without choice come behind them."""
     either, start = [np.zeros((0, 2), dtype=np.int64)], 0
+    min_runs: list[MinRun] = []
     for site in sites:
+        count = site.interval_count
+        min_runs += [MinRun(start + a, start + a + count, length) for a, length in site.min_runs]
         intervals = start + np.arange(site.interval_count)
         either += [np.column_stack([a + intervals, b + intervals]) for a, b in site.either]
         start += len(site.linear)
@@ -29,13 +33,37 @@ def choices_of(sites: Sequence[Site], further: int = 0) -> Choices:
         np.concatenate(either),
         np.concatenate([*least, blank]),
         np.concatenate([*(site.upper for site in sites), blank + np.inf]),
+        tuple(min_runs),
+        _conditions_of(sites, further),
     )
+
+
+def _conditions_of(sites: Sequence[Site], further: int) -> Conditions | None:
+    """Return the conditions of stacked sites, one for each interval; ``None`` if there are none."""
+    width = sum(len(site.linear) for site in sites) + further
+    variables, matrices, tight, loose, start = [], [], [], [], 0
+    for site in sites:
+        count = site.interval_count
+        for variable, row, bound in site.conditions:
+            own = site.matrix[row : row + count].tocsr()
+            parts = (own.data, own.indices + start, own.indptr)
+            matrices.append(sparse.csr_matrix(parts, shape=(count, width)))
+            variables.append(start + variable + np.arange(count))
+            tight.append(bound)
+            loose.append(site.row_upper[row : row + count])
+        start += len(site.linear)
+    if not variables:
+        return None
+    rows = sparse.vstack(matrices, format="csr")
+    return Conditions(np.concatenate(variables), rows, np.concatenate(tight), np.concatenate(loose))
 
 
 def is_broken(site: Site, x: Floats) -> bool:
     """Whether the site's devices cannot carry out set-points because of a choice."""
     own = choices_of([site])
-    return bool(own.broken_pairs(x) or own.broken_steps(x))
+    return bool(
+        own.broken_pairs(x) or own.broken_steps(x) or own.broken_runs(x) or own.broken_conditions(x)
+    )
 
 
 def violation(site: Site, x: Floats) -> float:
@@ -45,12 +73,18 @@ def violation(site: Site, x: Floats) -> float:
     own = choices_of([site])
     both = np.minimum(x[own.either[:, 0]], x[own.either[:, 1]])
     between = np.where(own.least > 0.0, np.minimum(x, own.least - x), 0.0)
-    return float(max(both.max(initial=0.0), between.max(initial=0.0)))
+    short = [own.least[run.start] for run in own.broken_runs(x)]
+    return float(np.concatenate([both, between, short, own.condition_excess(x)]).max(initial=0.0))
 
 
 def chooses(site: Site) -> bool:
     """Whether any of the site's devices has a choice."""
     return bool(site.either) or bool(site.least.any())
+
+
+def must_choose_before_bidding(site: Site, sell: Floats) -> bool:
+    """Whether a convex plan at prices down to ``sell`` may break one of the site's decisions."""
+    return bool(site.least.any() or site.conditions or gains(site, sell).any())
 
 
 def gains(site: Site, price: Floats) -> "np.typing.NDArray[np.bool_]":
@@ -99,7 +133,15 @@ def bounded(site: Site, x: Floats, price: Floats) -> Site:
     runs = x > 0.5 * own.least
     upper[(own.least > 0.0) & ~runs] = 0.0
     lower = np.where((own.least > 0.0) & runs, np.maximum(lower, own.least), lower)
-    return replace(site, lower=np.minimum(lower, upper), upper=upper)
+    row_upper, count = site.row_upper.copy(), site.interval_count
+    for variable, row, bound in site.conditions:
+        power, rows = slice(variable, variable + count), slice(row, row + count)
+        # Where both would do, the device stays available and the row takes the tighter bound.
+        excess = site.matrix[rows] @ x - bound
+        is_allowed = (excess <= np.maximum(x[power], NOTHING * own.scale)) & (upper[power] > 0.0)
+        upper[power] = np.where(is_allowed, upper[power], 0.0)
+        row_upper[rows] = np.where(is_allowed, bound, row_upper[rows])
+    return replace(site, lower=np.minimum(lower, upper), upper=upper, row_upper=row_upper)
 
 
 def tidied(site: Site, x: Floats) -> Floats:

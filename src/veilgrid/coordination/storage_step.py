@@ -32,6 +32,8 @@ KEPT_LEAST = 1e-4
 
 PRODUCERS = (Generator.kind, Photovoltaic.kind, Wind.kind)
 WINDOWED = (ElectricVehicleCharger.kind, FlexibleLoad.kind)
+OWN_ROWS = ("stored energy", "stored heat", "charged energy", "energy in the window", "net demand")
+"""The rows that the pass accounts for; a site with any other row needs the general solver."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -88,6 +90,8 @@ def form_of(site: Site) -> StoreForm | None:
     produce = tuple(span.start for span in site.spans if span.kind in PRODUCERS)
     groups, reactive = {span.group for span in site.spans}, _reactive_share(site)
     if len({span.device for span in stores}) > 1 or "q" in groups or reactive is None:
+        return None
+    if any(what not in OWN_ROWS for _, what, _ in site.row_names):
         return None
     store = _store_of(site, stores)
     if store is None:
@@ -192,12 +196,14 @@ def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
     if not spans:
         return _Store(-1, -1, -1, full, full, -endless, endless, full, zeros)
     kind, start = spans[0].kind, {span.group: span.start for span in spans}
-    first = 0
+    first = length = 0
     for device, _, length in site.row_names:
         if device == spans[0].device:
             break
         first += length
     if kind in WINDOWED:
+        if length > 1:
+            return None
         charge = spans[0].start
         up = _entries(site, slice(first, first + 1), charge)
         floor, ceiling = -endless, endless.copy()

@@ -22,12 +22,15 @@ class Runs(NamedTuple):
     least, highest : MWh
         What one interval takes at the least and at the highest power.
     intervals
-        So many there are.
+        Length of the window.
+    shortest
+        Number of intervals that a run lasts at least.
     """
 
     least: float
     highest: float
     intervals: int
+    shortest: int = 0
 
     def needed(self, energy: float) -> int:
         """Return in how many intervals the device has to run at least to take ``energy``."""
@@ -35,7 +38,7 @@ class Runs(NamedTuple):
             return 0
         if self.highest <= 0.0:
             return self.intervals + 1
-        return math.ceil(energy / self.highest * (1.0 - ROUNDING))
+        return max(math.ceil(energy / self.highest * (1.0 - ROUNDING)), self.shortest)
 
     def smallest(self, energy: float) -> float:
         """Return the least energy from ``energy`` on that can be taken."""
@@ -58,7 +61,7 @@ Reach = list[tuple[float, float]]
 
 
 def viable(
-    source: Floats, kept: float, least: float, highest: float, store: tuple[float, float, float]
+    source: Floats, kept: float, least: Floats, highest: Floats, store: tuple[float, float, float]
 ) -> list[Reach]:
     """Return from which stored energies a device can still serve its demand.
 
@@ -68,7 +71,7 @@ def viable(
         Energy that the demand takes out of the store.
     kept
         Part of the stored energy that is left after an interval.
-    least, highest
+    least, highest : (interval,)
         What one interval stores at the least and at the highest power; off, it stores nothing.
     store
         The least, the final least and the highest energy.
@@ -79,12 +82,12 @@ def viable(
         Before each interval, and at the end.
     """
     low, final, high = store
-    slack = ROUNDING * max(high, highest)
+    slack = ROUNDING * max(high, float(highest.max()))
     found: list[Reach] = [[(final, high)]]
-    for taken in source[::-1].tolist():
+    for taken, smallest, largest in np.column_stack([source, least, highest])[::-1].tolist():
         before: Reach = []
         for start, stop in found[-1]:
-            ways = ((start, stop), (start - highest, stop - least))
+            ways = ((start, stop), (start - largest, stop - smallest))
             before += [((a + taken) / kept, (b + taken) / kept) for a, b in ways]
         cut = sorted((max(a, low), min(b, high)) for a, b in before)
         merged: Reach = []

@@ -38,6 +38,8 @@ class Block:
         A variable is zero or at least this.
     either : pairs of groups
         In each interval at most one of the two is above zero.
+    min_runs : pairs of a group and a number of intervals
+        Once the group is above zero it stays so for at least that many intervals.
     """
 
     groups: tuple[str, ...]
@@ -53,6 +55,7 @@ class Block:
     inject_q: sparse.csr_matrix
     least: Floats
     either: tuple[tuple[str, str], ...] = ()
+    min_runs: tuple[tuple[str, int], ...] = ()
 
 
 class Builder:
@@ -65,6 +68,7 @@ class Builder:
         names = ("quadratic", "linear", "low", "high", "least")
         self.parts: dict[str, list[Floats]] = {name: [] for name in names}
         self.either: list[tuple[str, str]] = []
+        self.min_runs: list[tuple[str, int]] = []
         self.signs: list[tuple[float, float]] = []
         self.rows: list[tuple[str, dict[str, sparse.spmatrix], Floats, Floats]] = []
 
@@ -102,13 +106,15 @@ class Builder:
         low = full * (np.asarray(lower_mw) / self.base)
         self.rows.append((name, terms, low, full * (np.asarray(upper_mw) / self.base)))
 
-    def capability(self, active: dict[str, float], rating_mva: float) -> None:
+    def capability(
+        self, active: dict[str, float], rating_mva: float, present: float | Floats = 1.0
+    ) -> None:
         """Let reactive power ``q`` be free inside the polygon of an inverter's rating.
 
         ``active`` are the groups of active power with their signs; where there is only one, half
-        of the sides is enough.
+        of the sides is enough. ``present`` is zero in intervals in which the device is away.
         """
-        self.variable("q", -rating_mva, rating_mva, inject=(0.0, 1.0))
+        self.variable("q", -rating_mva * present, rating_mva * present, inject=(0.0, 1.0))
         identity = sparse.identity(self.count, format="csc")
         reach = rating_mva * math.cos(math.pi / CAPABILITY_SIDES)
         for side in range(CAPABILITY_SIDES):
@@ -142,6 +148,7 @@ class Builder:
             inject_q=self._injection([q for _, q in self.signs]),
             least=np.concatenate(self.parts["least"]),
             either=tuple(self.either),
+            min_runs=tuple(self.min_runs),
         )
 
     def _injection(self, signs: list[float]) -> sparse.csr_matrix:

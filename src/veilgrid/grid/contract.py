@@ -40,6 +40,13 @@ class Contract:
         Highest power of the billing period so far: only what exceeds it is charged.
     import_max_mw, export_max_mw : >= 0
         Highest power that the connection lets the site take and give.
+    import_limits_mw, export_limits_mw : (interval,), >= 0, or None
+        Further limits that differ by interval (an operating envelope); the lower limit applies.
+    phase
+        ``L1``, ``L2`` or ``L3`` for the site's load and for those of its devices that state no
+        phase; empty if the load is spread evenly.
+    fuse_a : > 0, ampere
+        Rating of the fuse on each phase.
     """
 
     bus: BusId
@@ -51,6 +58,30 @@ class Contract:
     peak_reached_mw: float = 0.0
     import_max_mw: float = math.inf
     export_max_mw: float = math.inf
+    import_limits_mw: Floats | None = field(default=None, repr=False)
+    export_limits_mw: Floats | None = field(default=None, repr=False)
+    phase: str = ""
+    fuse_a: float = math.inf
+
+    @property
+    def import_cap_mw(self) -> float | Floats:
+        """The import limit that applies, a constant or (interval,)."""
+        limits = self.import_limits_mw
+        return self.import_max_mw if limits is None else np.minimum(limits, self.import_max_mw)
+
+    @property
+    def export_cap_mw(self) -> float | Floats:
+        """The export limit that applies, a constant or (interval,)."""
+        limits = self.export_limits_mw
+        return self.export_max_mw if limits is None else np.minimum(limits, self.export_max_mw)
+
+    @property
+    def is_only_wiring(self) -> bool:
+        """Whether the contract states a phase or a fuse and nothing that needs a meter."""
+        series = (self.buy, self.sell, self.import_fee, self.export_fee)
+        is_free = all(prices is None for prices in series) and not self.peak_price
+        is_unlimited = np.isinf(self.import_cap_mw).all() and np.isinf(self.export_cap_mw).all()
+        return is_free and bool(is_unlimited) and (bool(self.phase) or self.fuse_a < math.inf)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,15 +99,15 @@ class Charges:
     export_price: Floats
     peak_price: float = 0.0
     peak_reached_mw: float = 0.0
-    import_max_mw: float = math.inf
-    export_max_mw: float = math.inf
+    import_max_mw: float | Floats = math.inf
+    export_max_mw: float | Floats = math.inf
 
 
 def charges_of(
     contracts: Iterable[Contract], names: Sequence[str], buy: Floats, sell: Floats
 ) -> list[Charges | None]:
     """Return what each site, by name of its bus, pays beyond the tariff at which all trade."""
-    own = {str(contract.bus): contract for contract in contracts}
+    own = {str(contract.bus): contract for contract in contracts if not contract.is_only_wiring}
     is_dearer = bool(np.any(sell > buy))
     plain = [Contract(bus=BusId(name)) if is_dearer else None for name in names]
     found = [own.get(name, none) for name, none in zip(names, plain, strict=True)]
@@ -98,8 +129,8 @@ def _charges(contract: Contract, buy: Floats, sell: Floats) -> Charges:
         export_price=traded_sell(buy, sell) - own_sell + export_fee,
         peak_price=contract.peak_price,
         peak_reached_mw=contract.peak_reached_mw,
-        import_max_mw=contract.import_max_mw,
-        export_max_mw=contract.export_max_mw,
+        import_max_mw=contract.import_cap_mw,
+        export_max_mw=contract.export_cap_mw,
     )
 
 

@@ -5,8 +5,9 @@ after it does. Injection is positive into the grid. Cost in an interval of ``h``
 ``h (cost_linear p + cost_quadratic p^2 / 2)``, where p is the power that the device produces
 (photovoltaic, wind, generator), discharges (battery) or consumes (load, charger, heat pump), MW.
 
-A device that is off or runs at ``p_min_mw`` or more, and a battery that charges or discharges, have
-choices besides; their blocks name them (``least``, ``either``).
+A device that is off or runs at ``p_min_mw`` or more, and a battery that charges or discharges, also
+make integer decisions, which their blocks list (``least``, ``either``, ``min_runs``). Rules that
+involve several devices of a site are in :mod:`veilgrid.grid.site_rules`.
 """
 
 import math
@@ -22,6 +23,7 @@ from veilgrid.grid._on_off import Reach, Runs, nearest, viable
 from veilgrid.grid.constraints import Block, Builder
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
+from veilgrid.grid.windows import Window, presence, window_findings, window_sums, windows_in
 
 
 class Device(Protocol):
@@ -37,6 +39,11 @@ class Device(Protocol):
     @property
     def bus(self) -> BusId:
         """Where it is connected."""
+        ...
+
+    @property
+    def phase(self) -> str:
+        """``L1``, ``L2``, ``L3``, ``all``, or empty for the phase of the site's load."""
         ...
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:
@@ -69,60 +76,59 @@ def _not_negative(device: object, *names: str) -> Iterator[Finding]:
             yield Finding(name, f"is {value}, must be >= 0")
 
 
-def _window(start: int, stop: int, horizon: Horizon) -> Floats:
-    mask = np.zeros(horizon.interval_count)
-    mask[start:stop] = 1.0
-    return mask
-
-
-def _window_findings(start: int, stop: int, horizon: Horizon) -> Iterator[Finding]:
-    count = horizon.interval_count
-    if not 0 <= start < count:
-        yield Finding("window_start", f"is {start}, must be in 0 … {count - 1}")
-    if not start < stop <= count:
-        yield Finding(
-            "window_end",
-            f"is {stop}, must be after window_start {start} and at most {count}",
-            "window_end is the first interval outside the window"
-            + _later_start(start, stop, horizon),
-        )
-
-
-def _later_start(start: int, stop: int, horizon: Horizon) -> str:
-    """Advise to begin half a day later where a window goes on beyond the end of a day."""
-    count, half = horizon.interval_count, horizon.interval_count // 2
-    beyond = stop - count if stop > count else stop
-    is_overnight = half <= start < count and 0 < beyond <= half
-    begins_at_midnight = horizon.start[11:16] == "00:00" and horizon.hours * count == 24.0
-    if not (is_overnight and begins_at_midnight):
-        return ""
-    return (
-        "; for one over midnight let the horizon begin at noon (start in scenario.toml, and all "
-        f"tables 12 hours later): then window_start is {start - half}, window_end {beyond + half}"
-    )
-
-
 def _least_findings(low: float, high: float, high_name: str) -> Iterator[Finding]:
     if low > high:
         yield Finding("p_min_mw", f"is {low}, above {high_name} {high}")
 
 
+def _loss_findings(loss_per_hour: float, horizon: Horizon) -> Iterator[Finding]:
+    if not 0.0 <= loss_per_hour * horizon.hours < 1.0:
+        problem = f"is {loss_per_hour}, must be >= 0 and lose less than everything in an interval"
+        yield Finding("loss_per_hour", problem, "0.005 stands for 0.5 % an hour")
+
+
 @dataclass(frozen=True, kw_only=True)
-class _Renewable:
-    """Curtailable production up to a forecast.
+class _Connected:
+    """The fields that every device has; see :class:`Device`."""
+
+    name: str
+    bus: BusId
+    phase: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Windowed(_Connected):
+    """A device that runs in ``[window_start, window_end)``, with ``window_daily`` on every day."""
+
+    window_start: int
+    window_end: int
+    window_daily: bool = False
+
+    def windows(self, horizon: Horizon) -> tuple[Window, ...]:
+        """Return the occurrences of the window within the horizon."""
+        return windows_in(horizon, self.window_start, self.window_end, is_daily=self.window_daily)
+
+    def _window_findings(self, horizon: Horizon) -> Iterator[Finding]:
+        start, end = self.window_start, self.window_end
+        return window_findings(horizon, start, end, is_daily=self.window_daily)
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Renewable(_Connected):
+    """Production up to a forecast, or exactly the forecast if it is not ``curtailable``.
 
     ``available_mw`` (interval,) is the forecast; with ``s_max_mva`` the inverter's reactive power
     is free inside its rating, otherwise ``q = q_per_p p``.
     """
 
-    name: str
-    bus: BusId
     available_mw: Floats = field(repr=False)
     p_max_mw: float = math.inf
     q_per_p: float = 0.0
     cost_linear: float = 0.0
     cost_quadratic: float = 0.0
     s_max_mva: float | None = None
+    curtailable: bool = True
+    inverter: str = ""
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:
         yield from _not_negative(self, "p_max_mw", "cost_quadratic", "s_max_mva")
@@ -132,16 +138,17 @@ class _Renewable:
             yield Finding("available_mw", "holds a negative or missing value")
 
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - one protocol
-        """Yield nothing: it owes nobody anything."""
+        """Yield nothing: the device has no demand to meet."""
         yield from ()
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         builder = Builder(horizon, base_mva)
         follows = 0.0 if self.s_max_mva is not None else self.q_per_p
+        most = np.minimum(self.available_mw, math.inf if self.s_max_mva is None else self.s_max_mva)
         builder.variable(
             "p",
-            0.0,
-            np.minimum(self.available_mw, math.inf if self.s_max_mva is None else self.s_max_mva),
+            0.0 if self.curtailable else most,
+            most,
             cost=(self.cost_linear, self.cost_quadratic),
             inject=(1.0, follows),
         )
@@ -159,28 +166,26 @@ class _Renewable:
 
 @dataclass(frozen=True, kw_only=True)
 class Photovoltaic(_Renewable):
-    """Curtailable solar production up to its forecast."""
+    """Solar production up to its forecast."""
 
     kind: ClassVar[str] = "pv"
 
 
 @dataclass(frozen=True, kw_only=True)
 class Wind(_Renewable):
-    """Curtailable wind production up to its forecast."""
+    """Wind production up to its forecast."""
 
     kind: ClassVar[str] = "wind"
 
 
 @dataclass(frozen=True, kw_only=True)
-class Generator:
+class Generator(_Connected):
     """Dispatchable production between ``p_min_mw`` and ``p_max_mw``, ``q = q_per_p p``.
 
     With ``can_be_off`` it may also stand still; its least power counts only while it runs.
     """
 
     kind: ClassVar[str] = "generator"
-    name: str
-    bus: BusId
     p_max_mw: float
     p_min_mw: float = 0.0
     q_per_p: float = 0.0
@@ -194,7 +199,7 @@ class Generator:
         yield from _least_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
 
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - one protocol
-        """Yield nothing: it owes nobody anything."""
+        """Yield nothing: the device has no demand to meet."""
         yield from ()
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
@@ -217,17 +222,19 @@ class Generator:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Battery:
+class Battery(_Connected):
     """Storage with terminal powers ``charge`` and ``discharge`` and stored energy ``e``.
 
-    ``e_t = e_(t-1) + charge_efficiency charge h - discharge h / discharge_efficiency``,
-    ``energy_min_mwh <= e <= energy_max_mwh`` and ``e_last >= energy_final_min_mwh``; it charges or
-    discharges, never both. One that begins below its reserve ``energy_min_mwh`` is filled first.
+    ``e_t = (1 - loss_per_hour h) e_(t-1) + charge_efficiency charge h - discharge h /
+    discharge_efficiency``, ``energy_min_mwh <= e <= energy_max_mwh`` and ``e_last >=
+    energy_final_min_mwh``; it charges or discharges, never both. A battery that begins below its
+    reserve ``energy_min_mwh`` is filled first.
+
+    With a window it is a car that feeds back: it arrives with ``energy_initial_mwh``, leaves with
+    at least ``energy_final_min_mwh``, and neither charges nor discharges while it is away.
     """
 
     kind: ClassVar[str] = "battery"
-    name: str
-    bus: BusId
     charge_max_mw: float
     discharge_max_mw: float
     energy_max_mwh: float
@@ -240,26 +247,79 @@ class Battery:
     cost_quadratic: float = 0.0
     s_max_mva: float | None = None
     energy_min_mwh: float = 0.0
+    loss_per_hour: float = 0.0
+    window_start: int | None = None
+    window_end: int | None = None
+    window_daily: bool = False
+    charge_from_grid: bool = True
+    discharge_to_grid: bool = True
+    inverter: str = ""
+    charger: str = ""
+    charger_max_mw: float | None = None
 
     @property
     def _charge_mw(self) -> float:
         """Highest charging power, MW: the inverter's rating counts too."""
         return min(self.charge_max_mw, math.inf if self.s_max_mva is None else self.s_max_mva)
 
+    def windows(self, horizon: Horizon) -> tuple[Window, ...]:
+        """Return when the battery is connected: throughout the horizon unless it is a car."""
+        if self.window_start is None or self.window_end is None:
+            return (Window(0, horizon.interval_count),)
+        return windows_in(horizon, self.window_start, self.window_end, is_daily=self.window_daily)
+
+    def energies(self, window: Window) -> tuple[float, float]:
+        """Return the energy at the start of a window and the least energy at its end, MWh.
+
+        Where the horizon cuts the window, the energy at the cut is interpolated linearly.
+        """
+        initial, final = self.energy_initial_mwh, self.energy_final_min_mwh
+        if not (window.before or window.after):
+            return initial, final
+        step = (final - initial) / window.full_length
+        return initial + step * window.before, final - step * window.after
+
+    def _filled(self, horizon: Horizon, window: Window, charge_mw: float) -> Floats:
+        """Return the energy after each interval of a window at a constant charging power, MWh."""
+        retention = 1.0 - self.loss_per_hour * horizon.hours
+        decay = np.cumprod(np.append(1.0, np.full(window.length, retention)))
+        step = charge_mw * self.charge_efficiency * horizon.hours
+        return np.asarray(self.energies(window)[0] * decay[1:] + step * np.cumsum(decay[:-1]))
+
     def _floor(self, horizon: Horizon) -> Floats:
         """Return the least stored energy after each interval, (interval,), MWh."""
-        step = REFILL * self._charge_mw * self.charge_efficiency * horizon.hours
-        filled = self.energy_initial_mwh + step * np.arange(1, horizon.interval_count + 1)
-        floor = np.minimum(self.energy_min_mwh, filled)
-        floor[-1] = max(floor[-1], self.energy_final_min_mwh)
-        return np.asarray(floor)
+        floor = np.zeros(horizon.interval_count)
+        refill_mw = REFILL * self._charge_mw if self.charge_from_grid else 0.0
+        for window in self.windows(horizon):
+            filled = self._filled(horizon, window, refill_mw)
+            floor[window.start : window.end] = np.minimum(self.energy_min_mwh, filled)
+            floor[window.end - 1] = max(floor[window.end - 1], self.energies(window)[1])
+        return floor
 
-    def findings(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - one protocol
+    def _dynamics(self, horizon: Horizon) -> tuple[Floats, Floats]:
+        """Return ``a`` and ``b`` of ``e_t = a_t e_(t-1) + b_t`` without flows, both (interval,)."""
+        retention = 1.0 - self.loss_per_hour * horizon.hours
+        carried, source = np.ones(horizon.interval_count), np.zeros(horizon.interval_count)
+        source[0] = self.energy_initial_mwh
+        for window in self.windows(horizon):
+            carried[window.start : window.end] = retention
+            carried[window.start] = 0.0
+            source[window.start] = retention * self.energies(window)[0]
+        return carried, source
+
+    def findings(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield each rule that the battery breaks."""
         yield from _not_negative(
             self, "charge_max_mw", "discharge_max_mw", "energy_max_mwh", "cost_quadratic"
         )
-        yield from _not_negative(self, "s_max_mva")
+        yield from _not_negative(self, "s_max_mva", "charger_max_mw")
+        yield from _loss_findings(self.loss_per_hour, horizon)
+        start, end = self.window_start, self.window_end
+        if start is not None and end is not None:
+            yield from window_findings(horizon, start, end, is_daily=self.window_daily)
+        elif start is not None or end is not None:
+            missing = "window_start" if start is None else "window_end"
+            yield Finding(missing, "is empty, but a window needs both a start and an end")
         for name in ("charge_efficiency", "discharge_efficiency"):
             if not 0.0 < getattr(self, name) <= 1.0:
                 advice = "0.9 stands for 90 %" if getattr(self, name) > 1.0 else ""
@@ -273,185 +333,240 @@ class Battery:
 
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield a final energy that charging all the time does not reach."""
-        duration = horizon.hours * horizon.interval_count
-        reach = self.energy_initial_mwh + self._charge_mw * self.charge_efficiency * duration
-        if self.energy_final_min_mwh > reach:
-            yield Finding(
-                "energy_final_min_mwh",
-                f"is {self.energy_final_min_mwh}, but charging all the time reaches {reach:.6g}",
-                LACKING,
-            )
+        for window in self.windows(horizon):
+            reach = float(self._filled(horizon, window, self._charge_mw)[-1])
+            if self.energies(window)[1] > reach + 1e-12:
+                problem = f"is {self.energy_final_min_mwh}, but charging all the time reaches"
+                yield Finding("energy_final_min_mwh", f"{problem} {reach:.6g}", LACKING)
+                return
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the battery's block; see :class:`Block`."""
         builder = Builder(horizon, base_mva)
         count, hours = horizon.interval_count, horizon.hours
         follows = 0.0 if self.s_max_mva is not None else self.q_per_p
-        builder.variable("charge", 0.0, self.charge_max_mw, inject=(-1.0, -follows))
+        present = presence(self.windows(horizon), horizon)
+        builder.variable("charge", 0.0, self.charge_max_mw * present, inject=(-1.0, -follows))
         builder.variable(
             "discharge",
             0.0,
-            self.discharge_max_mw,
+            self.discharge_max_mw * present,
             cost=(self.cost_linear, self.cost_quadratic),
             inject=(1.0, follows),
         )
         builder.variable("energy", self._floor(horizon), self.energy_max_mwh)
         builder.either.append(("charge", "discharge"))
-        initial = np.zeros(count)
-        initial[0] = self.energy_initial_mwh
+        carried, source = self._dynamics(horizon)
+        previous = sparse.diags(carried, format="csc") @ sparse.eye(count, k=-1, format="csc")
         identity = sparse.identity(count, format="csc")
         builder.row(
             "stored energy",
             {
-                "energy": identity - sparse.eye(count, k=-1, format="csc"),
+                "energy": identity - previous,
                 "charge": identity * (-self.charge_efficiency * hours),
                 "discharge": identity * (hours / self.discharge_efficiency),
             },
-            initial,
-            initial,
+            source,
+            source,
         )
         if self.s_max_mva is not None:
-            builder.capability({"charge": -1.0, "discharge": 1.0}, self.s_max_mva)
+            builder.capability({"charge": -1.0, "discharge": 1.0}, self.s_max_mva, present)
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
         """Idle; charge from the first interval on only as far as its rules demand it."""
         count, step = horizon.interval_count, self.charge_efficiency * horizon.hours
-        missing = max(float(self._floor(horizon).max()) - self.energy_initial_mwh, 0.0)
-        charge = Runs(0.0, self._charge_mw * step, count).at_once(missing) / step
-        energy = self.energy_initial_mwh + np.cumsum(charge) * step
+        floor, (carried, source) = self._floor(horizon), self._dynamics(horizon)
+        charge, energy = np.zeros(count), np.full(count, self.energy_initial_mwh)
+        for window in self.windows(horizon):
+            target, stored = float(floor[window.start : window.end].max()), 0.0
+            for t in range(window.start, window.end):
+                stored = carried[t] * stored + source[t]
+                charge[t] = min(max(target - stored, 0.0) / step, self._charge_mw)
+                energy[t] = stored = stored + charge[t] * step
+            energy[window.end :] = stored
         blank = np.zeros(count)
         groups = [charge, blank, energy] + ([] if self.s_max_mva is None else [blank])
-        return np.concatenate(groups) / base_mva
+        return np.asarray(np.concatenate(groups) / base_mva)
 
 
 @dataclass(frozen=True, kw_only=True)
-class FlexibleLoad:
-    """A load that needs ``energy_required_mwh`` in ``[window_start, window_end)``, when is free.
+class FlexibleLoad(_Windowed):
+    """A load that needs ``energy_required_mwh`` in each window, at any time within it.
 
-    With ``can_be_off`` it may pause; its least power counts only while it runs.
+    With ``can_be_off`` it may pause, and its least power counts only while it runs. With
+    ``min_run_minutes`` it is off until it starts and then runs for at least that long.
     """
 
     kind: ClassVar[str] = "flexible_load"
-    name: str
-    bus: BusId
     p_max_mw: float
     energy_required_mwh: float
-    window_start: int
-    window_end: int
     p_min_mw: float = 0.0
     q_per_p: float = 0.0
     cost_linear: float = 0.0
     cost_quadratic: float = 0.0
     can_be_off: bool = False
+    min_run_minutes: float = 0.0
 
-    def _runs(self, horizon: Horizon) -> Runs:
-        low, high = self.p_min_mw * horizon.hours, self.p_max_mw * horizon.hours
-        return Runs(low, high, self.window_end - self.window_start)
+    @property
+    def is_switched(self) -> bool:
+        """Whether the load may be off within its window."""
+        return self.can_be_off or self.min_run_minutes > 0.0
+
+    def min_run(self, horizon: Horizon) -> int:
+        """Return for how many intervals the load runs at least once it has started."""
+        return math.ceil(self.min_run_minutes / horizon.interval_minutes - 1e-9)
+
+    def least_mw(self, horizon: Horizon) -> float:
+        """Return the least average power of an interval in which the load runs.
+
+        A minimum run that does not fill whole intervals is spread evenly over them. Without
+        ``p_min_mw`` it takes all the required energy, as far as ``p_max_mw`` allows.
+        """
+        if not self.min_run(horizon):
+            return self.p_min_mw
+        run_hours = self.min_run_minutes / 60.0
+        power = self.p_min_mw or min(self.p_max_mw, self.energy_required_mwh / run_hours)
+        return power * run_hours / (self.min_run(horizon) * horizon.hours)
+
+    def required_mwh(self, window: Window) -> float:
+        """Return the energy to take in a window, of which the horizon may hold only a part.
+
+        A part takes its share. A switched load cannot be divided at will and runs in the larger
+        part, so that the plans of consecutive horizons run it exactly once.
+        """
+        share = float(window.is_larger_part) if self.is_switched else window.share
+        return self.energy_required_mwh * share
+
+    def _runs(self, horizon: Horizon, window: Window) -> Runs:
+        low, high = self.least_mw(horizon) * horizon.hours, self.p_max_mw * horizon.hours
+        return Runs(low, high, window.length, self.min_run(horizon))
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield each rule that the load breaks."""
         names = ("p_min_mw", "p_max_mw", "energy_required_mwh", "cost_quadratic")
-        yield from _not_negative(self, *names)
-        yield from _window_findings(self.window_start, self.window_end, horizon)
+        yield from _not_negative(self, *names, "min_run_minutes")
+        yield from self._window_findings(horizon)
         yield from _least_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
 
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
-        """Yield an energy that the window does not allow."""
-        runs, energy = self._runs(horizon), self.energy_required_mwh
-        low = 0.0 if self.can_be_off else runs.least * runs.intervals
-        high = runs.highest * runs.intervals
-        if not low - 1e-12 <= energy <= high + 1e-12:
-            problem = f"is {energy}, the window allows {low:.6g} … {high:.6g}"
-            yield Finding("energy_required_mwh", problem, LACKING if energy > high else "")
-        elif self.can_be_off and runs.smallest(energy) > energy + 1e-12:
-            problem = f"is {energy}, at p_min_mw {self.p_min_mw} it takes {runs.smallest(energy):g}"
-            yield Finding("energy_required_mwh", problem)
+        """Yield an energy or a run that a window does not allow."""
+        for window in self.windows(horizon):
+            runs, energy = self._runs(horizon, window), self.required_mwh(window)
+            low = 0.0 if self.is_switched else runs.least * runs.intervals
+            high, stated = runs.highest * runs.intervals, f"is {self.energy_required_mwh}"
+            if not low - 1e-12 <= energy <= high + 1e-12:
+                problem = f"{stated}, the window allows {low:.6g} … {high:.6g}"
+                yield Finding("energy_required_mwh", problem, LACKING if energy > high else "")
+            elif energy > 0.0 and runs.shortest > runs.intervals:
+                minutes = runs.intervals * horizon.interval_minutes
+                problem = f"is {self.min_run_minutes:g}, but the window has {minutes} minutes"
+                yield Finding("min_run_minutes", problem)
+            elif self.is_switched and runs.smallest(energy) > energy + 1e-12:
+                problem = f"at p_min_mw {self.p_min_mw} it takes {runs.smallest(energy):g}"
+                yield Finding("energy_required_mwh", f"{stated}, {problem}")
+            else:
+                continue
+            return
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the load's block; see :class:`Block`."""
-        builder = Builder(horizon, base_mva)
-        mask = _window(self.window_start, self.window_end, horizon)
+        builder, windows = Builder(horizon, base_mva), self.windows(horizon)
+        mask = presence(windows, horizon)
         builder.variable(
             "consumption",
-            0.0 if self.can_be_off else self.p_min_mw * mask,
+            0.0 if self.is_switched else self.p_min_mw * mask,
             self.p_max_mw * mask,
             cost=(self.cost_linear, self.cost_quadratic),
             inject=(-1.0, -self.q_per_p),
-            least_mw=self.p_min_mw if self.can_be_off else 0.0,
+            least_mw=self.least_mw(horizon) if self.is_switched else 0.0,
         )
-        energy = self.energy_required_mwh
-        row = sparse.csc_matrix((mask * horizon.hours)[np.newaxis, :])
-        builder.row("energy in the window", {"consumption": row}, energy, energy)
+        if self.min_run(horizon) > 1 and self.least_mw(horizon) > 0.0:
+            builder.min_runs.append(("consumption", self.min_run(horizon)))
+        energy = np.array([self.required_mwh(window) for window in windows])
+        sums = window_sums(windows, horizon, horizon.hours)
+        builder.row("energy in the window", {"consumption": sums}, energy, energy)
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
-        """Consume evenly over the window; one that can be off runs at once."""
-        mask = _window(self.window_start, self.window_end, horizon)
-        hours = float(mask.sum()) * horizon.hours
-        if self.can_be_off:
-            taken = self._runs(horizon).at_once(self.energy_required_mwh)
-            mask[self.window_start : self.window_end] = taken / (horizon.hours * base_mva)
-            return mask
-        return np.asarray(mask * (self.energy_required_mwh / (hours * base_mva)))
+        """Consume evenly over each window; a switched load runs at once."""
+        power = np.zeros(horizon.interval_count)
+        for window in self.windows(horizon):
+            energy, inside = self.required_mwh(window), slice(window.start, window.end)
+            if self.is_switched:
+                taken = self._runs(horizon, window).at_once(energy)
+                power[inside] = taken / (horizon.hours * base_mva)
+            else:
+                power[inside] = energy / (window.length * horizon.hours * base_mva)
+        return power
 
 
 @dataclass(frozen=True, kw_only=True)
-class ElectricVehicleCharger:
+class ElectricVehicleCharger(_Windowed):
     """A vehicle present in ``[window_start, window_end)`` that leaves with enough energy.
 
     At least ``energy_required_mwh`` enters the battery, ``charge_efficiency`` of what is drawn;
     at most ``energy_max_mwh`` fits, without it no more than is required. The charger is off or
-    draws ``p_min_mw`` or more.
+    draws ``p_min_mw`` or more. A window that the horizon cuts takes its share of the energy.
     """
 
     kind: ClassVar[str] = "ev_charger"
-    name: str
-    bus: BusId
     charge_max_mw: float
     energy_required_mwh: float
-    window_start: int
-    window_end: int
     energy_max_mwh: float = math.inf
     charge_efficiency: float = 1.0
     q_per_p: float = 0.0
     cost_linear: float = 0.0
     cost_quadratic: float = 0.0
     p_min_mw: float = 0.0
+    charger: str = ""
+    charger_max_mw: float | None = None
 
-    def _runs(self, horizon: Horizon) -> Runs:
+    def _runs(self, horizon: Horizon, window: Window) -> Runs:
         """Return what enters the battery while the vehicle is present."""
         step = self.charge_efficiency * horizon.hours
-        count = self.window_end - self.window_start
-        return Runs(self.p_min_mw * step, self.charge_max_mw * step, count)
+        return Runs(self.p_min_mw * step, self.charge_max_mw * step, window.length)
+
+    def required_mwh(self, window: Window) -> float:
+        """Return the least energy that enters the battery in a window."""
+        return self.energy_required_mwh * window.share
+
+    def allowed_mwh(self, horizon: Horizon, window: Window) -> float:
+        """Return the most energy that enters the battery in a window."""
+        smallest = self._runs(horizon, window).smallest(self.required_mwh(window))
+        if math.isinf(self.energy_max_mwh):
+            return smallest
+        if window.share == 1.0:
+            return self.energy_max_mwh
+        return max(self.energy_max_mwh * window.share, smallest)
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield each rule that the charger breaks."""
         names = ("charge_max_mw", "energy_required_mwh", "p_min_mw", "cost_quadratic")
-        yield from _not_negative(self, *names)
-        yield from _window_findings(self.window_start, self.window_end, horizon)
+        yield from _not_negative(self, *names, "charger_max_mw")
+        yield from self._window_findings(horizon)
         yield from _least_findings(self.p_min_mw, self.charge_max_mw, "charge_max_mw")
         if not 0.0 < self.charge_efficiency <= 1.0:
             yield Finding("charge_efficiency", f"is {self.charge_efficiency}, must be in (0, 1]")
 
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield an energy that cannot be charged while the vehicle is present."""
-        runs, energy = self._runs(horizon), self.energy_required_mwh
-        reach = min(runs.highest * runs.intervals, self.energy_max_mwh)
-        if not energy <= reach + 1e-12:
-            yield Finding(
-                "energy_required_mwh",
-                f"is {energy}, at most {reach:.6g} can be charged while present",
-                LACKING,
-            )
-        elif runs.smallest(energy) > self.energy_max_mwh + 1e-12:
-            problem = f"is {self.p_min_mw}, at which {runs.smallest(energy):.6g} are charged"
-            yield Finding("p_min_mw", f"{problem}, above energy_max_mwh {self.energy_max_mwh}")
+        for window in self.windows(horizon):
+            runs, energy = self._runs(horizon, window), self.energy_required_mwh
+            reach = min(runs.highest * window.full_length, self.energy_max_mwh)
+            if not energy <= reach + 1e-12:
+                problem = f"is {energy}, at most {reach:.6g} can be charged while present"
+                yield Finding("energy_required_mwh", problem, LACKING)
+                return
+            if runs.smallest(energy) > self.energy_max_mwh + 1e-12:
+                problem = f"is {self.p_min_mw}, at which {runs.smallest(energy):.6g} are charged"
+                yield Finding("p_min_mw", f"{problem}, above energy_max_mwh {self.energy_max_mwh}")
+                return
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the charger's block; see :class:`Block`."""
-        builder = Builder(horizon, base_mva)
-        mask = _window(self.window_start, self.window_end, horizon)
+        builder, windows = Builder(horizon, base_mva), self.windows(horizon)
+        mask = presence(windows, horizon)
         builder.variable(
             "charge",
             0.0,
@@ -460,33 +575,32 @@ class ElectricVehicleCharger:
             inject=(-1.0, -self.q_per_p),
             least_mw=self.p_min_mw,
         )
-        row = sparse.csc_matrix((mask * horizon.hours * self.charge_efficiency)[np.newaxis, :])
-        low, high = self.energy_required_mwh, self.energy_max_mwh
-        if math.isinf(high):
-            high = self._runs(horizon).smallest(low)
-        builder.row("charged energy", {"charge": row}, low, high)
+        sums = window_sums(windows, horizon, horizon.hours * self.charge_efficiency)
+        low = np.array([self.required_mwh(window) for window in windows])
+        high = np.array([self.allowed_mwh(horizon, window) for window in windows])
+        builder.row("charged energy", {"charge": sums}, low, high)
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
         """Charge at full power from arrival until the required energy is in."""
         power = np.zeros(horizon.interval_count)
         step = self.charge_efficiency * horizon.hours * base_mva
-        taken = self._runs(horizon).at_once(self.energy_required_mwh)
-        power[self.window_start : self.window_end] = taken / step
+        for window in self.windows(horizon):
+            taken = self._runs(horizon, window).at_once(self.required_mwh(window))
+            power[window.start : window.end] = taken / step
         return power
 
 
 @dataclass(frozen=True, kw_only=True)
-class HeatPump:
+class HeatPump(_Connected):
     """A heat pump that serves a heat demand through a thermal store.
 
     ``e_t = (1 - loss_per_hour h) e_(t-1) + cop p h - heat h`` with ``0 <= e <= energy_max_mwh``
     of heat; ``heat_mw`` (interval,) is the demand. It is off or draws ``p_min_mw`` or more.
+    ``cop_by_interval`` (interval,) replaces the constant ``cop``.
     """
 
     kind: ClassVar[str] = "heat_pump"
-    name: str
-    bus: BusId
     p_max_mw: float
     heat_mw: Floats = field(repr=False)
     cop: float = 3.0
@@ -498,6 +612,13 @@ class HeatPump:
     cost_linear: float = 0.0
     cost_quadratic: float = 0.0
     p_min_mw: float = 0.0
+    cop_by_interval: Floats | None = field(default=None, repr=False)
+
+    def cops(self, horizon: Horizon) -> Floats:
+        """Return the coefficient of performance in each interval, (interval,)."""
+        if self.cop_by_interval is None:
+            return np.full(horizon.interval_count, self.cop)
+        return self.cop_by_interval
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:
         """Yield each rule that the heat pump breaks."""
@@ -505,8 +626,11 @@ class HeatPump:
         yield from _least_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
         if not self.cop > 0.0:
             yield Finding("cop", f"is {self.cop}, must be > 0")
-        if not 0.0 <= self.loss_per_hour * horizon.hours < 1.0:
-            yield Finding("loss_per_hour", f"is {self.loss_per_hour}, loses all in an interval")
+        elif self.cops(horizon).shape != (horizon.interval_count,):
+            yield Finding("cop", f"needs {horizon.interval_count} intervals")
+        elif not bool((self.cops(horizon) > 0.0).all()):
+            yield Finding("cop", "must be > 0 in every interval")
+        yield from _loss_findings(self.loss_per_hour, horizon)
         for name in ("energy_initial_mwh", "energy_final_min_mwh"):
             if not 0.0 <= getattr(self, name) <= self.energy_max_mwh:
                 yield Finding(
@@ -521,10 +645,13 @@ class HeatPump:
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
         """Follow the store at full power: what it cannot serve then, nothing can."""
         hours = horizon.hours
-        stored, made = self.energy_initial_mwh, self.cop * self.p_max_mw * hours
+        stored, made = (
+            self.energy_initial_mwh,
+            (self.cops(horizon) * self.p_max_mw * hours).tolist(),
+        )
         kept = 1.0 - self.loss_per_hour * hours
         for interval, heat in enumerate(self.heat_mw.tolist()):
-            stored = min(kept * stored + made - heat * hours, self.energy_max_mwh)
+            stored = min(kept * stored + made[interval] - heat * hours, self.energy_max_mwh)
             if stored < -1e-9:
                 missing = f"{-stored / hours:.6g} MW of heat are missing in interval {interval}"
                 problem = f"is {self.p_max_mw}, even at full power {missing}"
@@ -534,7 +661,7 @@ class HeatPump:
             problem = f"is {self.energy_final_min_mwh}, at full power {stored:.6g} is reached"
             yield Finding("energy_final_min_mwh", problem, LACKING)
         elif self.p_min_mw > 0.0:
-            reach, initial = self._viable(hours)[0], self.energy_initial_mwh
+            reach, initial = self.viable_energies(horizon)[0], self.energy_initial_mwh
             if not any(low - 1e-9 <= initial <= high + 1e-9 for low, high in reach):
                 yield Finding(
                     "p_min_mw",
@@ -543,9 +670,10 @@ class HeatPump:
                     "a larger store or a smaller least power",
                 )
 
-    def _viable(self, hours: float) -> list[Reach]:
+    def viable_energies(self, horizon: Horizon) -> list[Reach]:
         """Return the stored energies from which the demand can be served, interval by interval."""
-        step = self.cop * hours
+        hours = horizon.hours
+        step = self.cops(horizon) * hours
         store = (0.0, self.energy_final_min_mwh, self.energy_max_mwh)
         kept = 1.0 - self.loss_per_hour * hours
         powers = self.p_min_mw * step, self.p_max_mw * step
@@ -574,7 +702,7 @@ class HeatPump:
             "stored heat",
             {
                 "energy": identity - kept * sparse.eye(count, k=-1, format="csc"),
-                "consumption": identity * (-self.cop * hours),
+                "consumption": sparse.diags(-self.cops(horizon) * hours, format="csc"),
             },
             source,
             source,
@@ -584,25 +712,27 @@ class HeatPump:
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
         """Follow the heat demand and hold the store as well as the least power allows."""
         count, hours = horizon.interval_count, horizon.hours
-        kept, step = 1.0 - self.loss_per_hour * hours, self.cop * hours
+        kept, step = 1.0 - self.loss_per_hour * hours, self.cops(horizon) * hours
         low, high = self.p_min_mw * step, self.p_max_mw * step
         stored, power, energy = self.energy_initial_mwh, np.zeros(count), np.zeros(count)
-        for t, allowed in enumerate(self._viable(hours)[1:]):
+        for t, allowed in enumerate(self.viable_energies(horizon)[1:]):
             before = kept * stored - self.heat_mw[t] * hours
-            reachable = [(before, before), (before + low, before + high)]
+            reachable = [(before, before), (before + low[t], before + high[t])]
             chosen = nearest(self.energy_initial_mwh, allowed, reachable)
             energy[t] = stored = before if chosen is None else chosen
-            power[t] = (stored - before) / step
+            power[t] = (stored - before) / step[t]
         return np.concatenate([power, energy]) / base_mva
 
 
 @dataclass(frozen=True, kw_only=True)
-class Inverter:
-    """Reactive power alone, inside a rating: a compensator, or an inverter at night."""
+class Inverter(_Connected):
+    """An inverter that supplies reactive power and limits the devices behind it to its rating.
+
+    :func:`veilgrid.grid.site_rules.behind_inverters` says which devices those are. Without any it
+    is a reactive power compensator.
+    """
 
     kind: ClassVar[str] = "inverter"
-    name: str
-    bus: BusId
     s_max_mva: float
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - one protocol
@@ -610,7 +740,7 @@ class Inverter:
         yield from _not_negative(self, "s_max_mva")
 
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - one protocol
-        """Yield nothing: it owes nobody anything."""
+        """Yield nothing: the device has no demand to meet."""
         yield from ()
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:

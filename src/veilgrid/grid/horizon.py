@@ -52,6 +52,12 @@ class Horizon:
         first = datetime.fromisoformat(self.start).astimezone(UTC)
         return (first + timedelta(minutes=self.interval_minutes * interval)).astimezone(self.zone)
 
+    def days_later(self, interval: int, days: int) -> int:
+        """Return the interval that begins at the same wall-clock time some days later."""
+        later = (self.local_time(interval) + timedelta(days=days)).astimezone(UTC)
+        elapsed = later - datetime.fromisoformat(self.start)
+        return round(elapsed / timedelta(minutes=self.interval_minutes))
+
     def local_times(self) -> tuple[datetime, ...]:
         """Return when each interval begins; see :meth:`local_time`."""
         return tuple(self.local_time(interval) for interval in range(self.interval_count))

@@ -1,10 +1,10 @@
 """A site: all that hangs on one bus, as one constraint block and one cost block, per-unit."""
 
-from collections.abc import Iterable
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import accumulate
-from typing import NewType
+from typing import NamedTuple, NewType
 
 import numpy as np
 from scipy import sparse
@@ -15,6 +15,9 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 
 SiteId = NewType("SiteId", str)
+
+PHASES = ("L1", "L2", "L3")
+ALL_PHASES = "all"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,14 +30,30 @@ class Span:
     start: int
 
 
+class Condition(NamedTuple):
+    """A bound on a row that applies only in intervals in which a variable is above zero.
+
+    Attributes
+    ----------
+    variable, row
+        The first of a group of variables and of a group of rows, both one an interval.
+    bound : (interval,), per-unit
+        Replaces the row's upper bound, which is finite.
+    """
+
+    variable: int
+    row: int
+    bound: Floats
+
+
 @dataclass(frozen=True, kw_only=True)
 class Site:
     """The devices and the load of one bus.
 
     Its convex problem is ``min sum(quadratic x^2) / 2 + linear . x`` over
     ``row_lower <= matrix x <= row_upper``, ``lower <= x <= upper``; net demand is
-    ``load_p - inject_p x`` and ``load_q - inject_q x``. ``either`` and ``least`` say what a convex
-    problem cannot.
+    ``load_p - inject_p x`` and ``load_q - inject_q x``. ``either``, ``least``, ``min_runs`` and
+    ``conditions`` are its integer decisions, which a convex problem cannot express.
 
     Attributes
     ----------
@@ -52,6 +71,13 @@ class Site:
         At most one of ``x[a + t]`` and ``x[b + t]`` is above zero in each interval t.
     least : (variable,), per-unit
         A variable is zero or at least this; empty where no device has such a rule.
+    min_runs : pairs of the start of a group of variables and a number of intervals
+        Once the group is above zero it stays so for at least that many intervals.
+    conditions
+        Rows that are tighter while a variable is above zero.
+    load_phase, device_phases
+        One of :data:`PHASES` for the load and for each single-phase device, by name. Everything
+        else is spread evenly over the three phases.
     """
 
     name: SiteId
@@ -72,6 +98,10 @@ class Site:
     uncontrolled: Floats = field(repr=False)
     either: tuple[tuple[int, int], ...] = field(default=(), repr=False)
     least: Floats = field(default_factory=lambda: np.zeros(0), repr=False)
+    min_runs: tuple[tuple[int, int], ...] = field(default=(), repr=False)
+    conditions: tuple[Condition, ...] = field(default=(), repr=False)
+    load_phase: str = ""
+    device_phases: tuple[tuple[str, str], ...] = field(default=(), repr=False)
 
     @classmethod
     def of(
@@ -105,10 +135,12 @@ class Site:
             for row, column, block in zip(rows, columns, blocks, strict=True)
         ]
         spans, either, start = [], list[tuple[int, int]](), 0
+        min_runs: list[tuple[int, int]] = []
         for device, block in zip(own, blocks, strict=True):
             first = {group: start + k * count for k, group in enumerate(block.groups)}
             spans += [Span(device.name, device.kind, *place) for place in first.items()]
             either += [(first[one], first[other]) for one, other in block.either]
+            min_runs += [(first[group], length) for group, length in block.min_runs]
             start += len(first) * count
         return cls(
             name=SiteId(name),
@@ -135,6 +167,7 @@ class Site:
             ),
             either=tuple(either),
             least=joined("least"),
+            min_runs=tuple(min_runs),
         )
 
     @property
@@ -159,6 +192,63 @@ class Site:
             for r in range(rows.shape[0])
         )
 
+    @property
+    def has_phases(self) -> bool:
+        """Whether the load or a device is connected to a single phase."""
+        return bool(self.load_phase or self.device_phases)
+
+    def variables_of(self, devices: Collection[str]) -> Floats:
+        """Return one for the variables of some devices and zero for the others, (variable,)."""
+        mask = np.zeros(len(self.linear))
+        for span in self.spans:
+            if span.device in devices:
+                mask[span.start : span.start + self.interval_count] = 1.0
+        return mask
+
+    @cached_property
+    def phase_shares(self) -> tuple[Floats, Floats]:
+        """The share of each phase in the load, (phase,), and in variables, (phase, variable)."""
+        load = phase_shares(self.load_phase)
+        variables, phases = np.outer(load, np.ones(len(self.linear))), dict(self.device_phases)
+        for span in self.spans:
+            shares = phase_shares(phases.get(span.device, ""))
+            variables[:, span.start : span.start + self.interval_count] = shares[:, np.newaxis]
+        return load, variables
+
+    def phase_demands(self, x: Floats) -> tuple[Floats, Floats]:
+        """Return the active and reactive net demand, each (phase, interval), per-unit."""
+        load, variables = self.phase_shares
+        active = np.outer(load, self.load_p) - (self.inject_p @ (variables * x).T).T
+        return active, np.outer(load, self.load_q) - (self.inject_q @ (variables * x).T).T
+
+    def with_rows(
+        self,
+        owner: str,
+        what: str,
+        matrix: sparse.spmatrix,
+        lower: float | Floats,
+        upper: float | Floats,
+    ) -> "Site":
+        """Return the site with further rows ``lower <= matrix x <= upper``, per-unit."""
+        (height, width), added = self.matrix.shape, matrix.shape[0]
+        parts = [(0, 0, self.matrix), (height, 0, matrix)]
+        return replace(
+            self,
+            matrix=assembled(parts, (height + added, width)).tocsc(),
+            row_lower=np.append(self.row_lower, np.broadcast_to(lower, added)),
+            row_upper=np.append(self.row_upper, np.broadcast_to(upper, added)),
+            row_names=(*self.row_names, (owner, what, added)),
+        )
+
+    def range_of(self, matrix: sparse.spmatrix) -> tuple[Floats, Floats]:
+        """Return the least and the greatest ``matrix x`` that the bounds of x allow, (row,)."""
+        rows = sparse.csr_matrix(matrix)
+        rising, falling = rows.maximum(0.0), rows.minimum(0.0)
+        rising.eliminate_zeros()
+        falling.eliminate_zeros()
+        least = rising @ self.lower + falling @ self.upper
+        return least, rising @ self.upper + falling @ self.lower
+
     def demand_p(self, x: Floats) -> Floats:
         """Net active demand of set-points x, (interval,), per-unit."""
         return np.asarray(self.load_p - self.inject_p @ x)
@@ -170,3 +260,8 @@ class Site:
     def cost(self, x: Floats) -> float:
         """Cost of set-points x over the horizon, currency."""
         return float(0.5 * (self.quadratic * x) @ x + self.linear @ x)
+
+
+def phase_shares(phase: str) -> Floats:
+    """Return how power is divided among the three phases, (phase,)."""
+    return np.eye(3)[PHASES.index(phase)] if phase in PHASES else np.full(3, 1.0 / 3.0)

@@ -8,6 +8,7 @@ day.
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
+from itertools import pairwise
 from typing import Any, Final
 
 import numpy as np
@@ -163,7 +164,7 @@ class _Soft:
         row_lower, row_upper = site.row_lower.copy(), site.row_upper.copy()
         for wish, amount in zip(self.wishes, missed, strict=False):
             if wish.what == "final energy":
-                lower[_last_energy(site, wish.device)] -= amount
+                lower[_first_energy(site, wish.device) + wish.last] -= amount
                 continue
             row_lower[wish.row] -= wish.sign * amount
             if site.row_upper[wish.row] == site.row_lower[wish.row]:
@@ -283,18 +284,22 @@ def _wishes(site: Site) -> Iterator[_Wish]:
                 row = place.start + interval
                 yield _Wish(device, "heat", row, sign, np.inf, interval, interval)
         elif what == "stored energy":
-            last = _last_energy(site, device)
-            most = float(site.lower[last])
-            yield _Wish(device, "final energy", place.stop - 1, sign, most, 0, count - 1)
+            energy = _first_energy(site, device)
+            # The energy of a car does not depend on the interval before its arrival.
+            arrivals = [t for t in range(1, count) if not matrix[place.start + t, energy + t - 1]]
+            for first, end in pairwise([0, *arrivals, count]):
+                wanted = np.flatnonzero(site.lower[energy + first : energy + end])
+                last = first + int(wanted[-1]) if len(wanted) else end - 1
+                most, row = float(site.lower[energy + last]), place.start + last
+                yield _Wish(device, "final energy", row, sign, most, first, last)
         else:
-            own = matrix.indices[matrix.indptr[place.start] : matrix.indptr[place.start + 1]]
-            window = own % count
-            first, last = (int(window.min()), int(window.max())) if len(own) else (0, count - 1)
-            most = float(site.row_lower[place.start])
-            yield _Wish(device, "energy", place.start, sign, most, first, last)
+            for row in range(place.start, place.stop):
+                window = matrix.indices[matrix.indptr[row] : matrix.indptr[row + 1]] % count
+                first, last = (window.min(), window.max()) if len(window) else (0, count - 1)
+                most = float(site.row_lower[row])
+                yield _Wish(device, "energy", row, sign, most, int(first), int(last))
 
 
-def _last_energy(site: Site, device: str) -> int:
-    """Return which variable is the energy that a device ends with."""
-    own = next(span for span in site.spans if (span.device, span.group) == (device, "energy"))
-    return own.start + site.interval_count - 1
+def _first_energy(site: Site, device: str) -> int:
+    """Return the variable that holds a device's energy after the first interval."""
+    return next(s.start for s in site.spans if (s.device, s.group) == (device, "energy"))

@@ -25,6 +25,9 @@ PRICE_MAX: Final = 2**45
 WINDOWED: Final = (FlexibleLoad.kind, ElectricVehicleCharger.kind)
 """Kinds of devices that take energy within a window of their own."""
 
+WINDOW_ROWS: Final = ("charged energy", "energy in the window")
+"""The rows of these devices, one for each window."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Shape:
@@ -164,18 +167,23 @@ def entries_of(site: Site) -> tuple[Integers, Integers, Floats]:
     """Return rows, columns and values of a site's matrix where it may have entries.
 
     They follow from the kinds of its devices alone: a row about the energy of a window has one for
-    every interval, though those outside are zero. When a car comes and goes is nobody's business.
+    every interval, though those outside are zero, and a battery's energy has one for the previous
+    interval, which is zero when a car arrives. So the entries do not show when a car is at home.
     """
     own = site.matrix.tocoo()
     places = zip(own.col.tolist(), own.row.tolist(), strict=True)
     found = dict(zip(places, own.data.tolist(), strict=True))
     windowed = {span.device: span.start for span in site.spans if span.kind in WINDOWED}
+    stored = {span.device: span.start for span in site.spans if span.group == "energy"}
     first = 0
-    for device, _, count in site.row_names:
-        if device in windowed:
+    for device, what, count in site.row_names:
+        if what in WINDOW_ROWS:
             for row in range(first, first + count):
                 for interval in range(site.interval_count):
                     found.setdefault((windowed[device] + interval, row), 0.0)
+        elif what == "stored energy":
+            for interval in range(1, count):
+                found.setdefault((stored[device] + interval - 1, first + interval), 0.0)
         first += count
     order = sorted(found)
     pairs = np.array(order, dtype=np.int64).reshape(-1, 2)

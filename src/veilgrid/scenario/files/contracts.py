@@ -1,12 +1,15 @@
-"""``contracts.csv`` and the prices of single sites by interval, read and written."""
+"""``contracts.csv`` and the prices and limits of single sites by interval, read and written."""
 
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.network import BusId, Floats
+from veilgrid.grid.site import PHASES
 from veilgrid.scenario.content import Content
+from veilgrid.scenario.files._device_rules import PHASE_ADVICE, read_phase, series_text
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import HARD_CURRENCIES, POWER_PER_KV
 from veilgrid.scenario.resample import ROW_COLUMNS
@@ -22,21 +25,31 @@ CONTRACT_COLUMNS = (
 )
 PRICE_MIN, PEAK_PRICE_MIN = 1.0, 20.0
 """Hard currency per MWh and per MW; lower prices may be meant per kWh and per kW."""
-CONTRACT_FILES = (FILE, *(f"{price}.csv" for price in PRICES))
+WIRING_COLUMNS = ("phase", "fuse_a")
+"""Further columns, which are written only where a contract uses them."""
+LIMIT_FILES = {"import_max_mw.csv": "import_limits_mw", "export_max_mw.csv": "export_limits_mw"}
+"""The files of connection limits by interval, and the field of a contract that each fills."""
+ENVELOPE_FILE = "operating_envelope_mw.csv"
+"""Another name for the export limits."""
+CONTRACT_FILES = (FILE, *(f"{price}.csv" for price in PRICES), *LIMIT_FILES, ENVELOPE_FILE)
 
 
 def read_contracts(reading: PartialScenario) -> tuple[Contract, ...]:
     """Read all contracts; every fault is noted."""
     fields: dict[str, dict[str, Any]] = {}
-    table = reading.table(FILE, CONTRACT_COLUMNS[:1], CONTRACT_COLUMNS[1:])
+    table = reading.table(FILE, CONTRACT_COLUMNS[:1], (*CONTRACT_COLUMNS[1:], *WIRING_COLUMNS))
     if table is not None:
-        check_strangers(table, CONTRACT_COLUMNS, reading.notes)
+        check_strangers(table, (*CONTRACT_COLUMNS, *WIRING_COLUMNS), reading.notes)
         known = [str(bus.name) for bus in reading.buses or ()]
         take_spellings(table, "bus", known, reading.notes)
         _read_rows(reading, table, fields)
     for price in PRICES:
         _read_prices(reading, price, fields)
+    for file, field in LIMIT_FILES.items():
+        _read_limits(reading, file, field, fields)
+    _read_envelope(reading, fields)
     _check_units(reading, fields)
+    _report_phase_limits(reading, fields)
     return tuple(Contract(bus=BusId(bus), **own) for bus, own in fields.items())
 
 
@@ -52,7 +65,13 @@ def _read_rows(reading: PartialScenario, table: Table, fields: dict[str, dict[st
             continue
         lines[bus] = row.line
         own = fields.setdefault(bus, {})
-        for column in CONTRACT_COLUMNS[1:]:
+        if row.cells.get("phase"):
+            phase = read_phase(row.cells["phase"])
+            if phase is None:
+                notes.fault(table.at(row.line, "phase"), f"is {row.cells['phase']}", PHASE_ADVICE)
+            elif phase in PHASES:
+                own["phase"] = phase
+        for column in (*CONTRACT_COLUMNS[1:], "fuse_a"):
             text, here = row.cells.get(column, ""), table.at(row.line, column)
             if not text:
                 continue
@@ -115,11 +134,59 @@ def _read_prices(reading: PartialScenario, price: str, fields: dict[str, dict[st
         own[price] = series
 
 
+def _read_limits(
+    reading: PartialScenario, file: str, field: str, fields: dict[str, dict[str, Any]]
+) -> None:
+    """Read connection limits by interval, one column for each site that has some."""
+    table = reading.by_interval(file, [str(bus.name) for bus in reading.buses or ()], "MW")
+    if table is None:
+        return
+    columns = [column for column in table.header if column not in ROW_COLUMNS]
+    present = [name for name in columns if _is_known(reading, table.at(table.head, name), name)]
+    values = reading.values(table, present, lambda limit: "must be >= 0" * (limit < 0.0))
+    for bus, series in zip(present, [] if values is None else values, strict=False):
+        own = fields.setdefault(bus, {})
+        if field in own:
+            problem = f"the export limits of bus {bus} are in two files"
+            reading.notes.fault(table.at(table.head, bus), problem, "keep one of them")
+        own[field] = series
+
+
+def _read_envelope(reading: PartialScenario, fields: dict[str, dict[str, Any]]) -> None:
+    """Read an operating envelope as export limits, by default in the unit of the loads."""
+    if ENVELOPE_FILE not in reading.files:
+        return
+    file, loads = reading.files[ENVELOPE_FILE], reading.files.get("load_p_mw.csv")
+    problem = "is read as the limits on export"
+    if not file.unit and loads and loads.unit and "power_unit" not in reading.settings:
+        problem += f", in the unit of {loads.name}"
+        files = {**reading.files, ENVELOPE_FILE: replace(file, unit=loads.unit)}
+        reading = replace(reading, files=files)
+    advice = "the names export_max_kw.csv and import_max_kw.csv say the direction and the unit"
+    reading.notes.remark(file.name, problem, advice)
+    _read_limits(reading, ENVELOPE_FILE, "export_limits_mw", fields)
+
+
+def _report_phase_limits(reading: PartialScenario, fields: dict[str, dict[str, Any]]) -> None:
+    """Report the connections whose limit on each phase is derived from their import limit."""
+    buses = {row.cells["bus"] for row, own in reading.devices if own.get("phase") in PHASES}
+    derived = [
+        bus
+        for bus, own in fields.items()
+        if bus in buses and "import_max_mw" in own and not {*WIRING_COLUMNS} & own.keys()
+    ]
+    if derived:
+        problem = f"a third of it is taken as the limit of each phase for {several(derived)}"
+        advice = "column fuse_a states the fuse of each phase"
+        reading.notes.remark(f"{FILE} column import_max_mw", problem, advice)
+
+
 def written_contracts(scenario: Content) -> dict[str, str]:
     """Return the text of each file that is needed; none without contracts."""
     if not scenario.contracts:
         return {}
     varying: dict[str, dict[str, Floats]] = {price: {} for price in PRICES}
+    is_wired = any(own.phase or own.fuse_a < np.inf for own in scenario.contracts)
     rows = []
     for contract in scenario.contracts:
         cells: list[object] = [contract.bus]
@@ -130,11 +197,12 @@ def written_contracts(scenario: Content) -> dict[str, str]:
                 series = None
             cells.append("" if series is None else figure(float(series[0])))
         numbers = [getattr(contract, column) for column in CONTRACT_COLUMNS[len(cells) :]]
-        rows.append((*cells, *map(figure, numbers)))
-    files = {FILE: csv_text(CONTRACT_COLUMNS, rows)}
-    for price, columns in varying.items():
-        if columns:
-            header = ("interval", *columns)
-            lines = zip(*(map(figure, series.tolist()) for series in columns.values()), strict=True)
-            files[f"{price}.csv"] = csv_text(header, ((t, *line) for t, line in enumerate(lines)))
+        wiring = (contract.phase, figure(contract.fuse_a)) if is_wired else ()
+        rows.append((*cells, *map(figure, numbers), *wiring))
+    files = {FILE: csv_text((*CONTRACT_COLUMNS, *(WIRING_COLUMNS if is_wired else ())), rows)}
+    files |= {f"{price}.csv": series_text(series) for price, series in varying.items() if series}
+    for file, field in LIMIT_FILES.items():
+        limits = {str(contract.bus): getattr(contract, field) for contract in scenario.contracts}
+        stated = {bus: series for bus, series in limits.items() if series is not None}
+        files |= {file: series_text(stated)} if stated else {}
     return files

@@ -1,6 +1,7 @@
 """``devices.csv``: the devices of a scenario folder, read and written."""
 
 import dataclasses
+from functools import cache
 from typing import Any
 
 import numpy as np
@@ -10,6 +11,16 @@ from veilgrid.grid.devices import DEVICE_KINDS, Battery, Device, ElectricVehicle
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId
 from veilgrid.scenario.content import Content
+from veilgrid.scenario.files._device_rules import (
+    COP_FILE,
+    PHASE_ADVICE,
+    as_feeding_car,
+    check_site_rules,
+    read_cops,
+    read_phase,
+    series_text,
+    settle_window,
+)
 from veilgrid.scenario.files._soc_columns import ChargeColumn, charge_columns
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.timestamps import interval_at
@@ -54,20 +65,50 @@ FURTHER_DEVICE_COLUMNS = (
     "energy_min_mwh",
     "can_be_off",
 )
+RULE_COLUMNS = (
+    "window_daily",
+    "min_run_minutes",
+    "curtailable",
+    "charge_from_grid",
+    "discharge_to_grid",
+    "inverter",
+    "charger",
+    "charger_max_mw",
+    "phase",
+)
+"""The columns of the household rules in docs/device-models.md."""
+KNOWN_COLUMNS = (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS, *RULE_COLUMNS)
 SPARED_COLUMNS = ("energy_min_mwh", "can_be_off")
 """Further columns that are written only where a device makes use of them."""
+OPTIONAL_DEVICE_FILES = (COP_FILE,)
 YES_OR_NO = {"1": True, "yes": True, "true": True, "0": False, "no": False, "false": False}
 SERIES_OF_KIND = {"pv": "available_mw", "wind": "available_mw", "heat_pump": "heat_mw"}
 
 
+@cache
 def _fields(kind: str) -> dict[str, "dataclasses.Field[Any]"]:
     """Columns that a kind of device reads."""
-    apart = ("name", "bus", *SERIES_OF_KIND.values())
+    apart = ("name", "bus", "cop_by_interval", *SERIES_OF_KIND.values())
     return {f.name: f for f in dataclasses.fields(DEVICE_KINDS[kind]) if f.name not in apart}
 
 
+def _model_kind(row: Row) -> str:
+    """Return the kind that models a row: a charger that can discharge is a battery."""
+    kind, discharge = row.cells["kind"], number(row.cells.get("discharge_max_mw", ""))[0]
+    return Battery.kind if kind == ElectricVehicleCharger.kind and discharge > 0.0 else kind
+
+
+def _row_fields(row: Row) -> dict[str, "dataclasses.Field[Any]"]:
+    """Return the columns that a row is read by."""
+    own, model = _fields(row.cells["kind"]), _fields(_model_kind(row))
+    return {column: own.get(column, rule) for column, rule in model.items()} | {
+        column: rule for column, rule in own.items() if column == "energy_required_mwh"
+    }
+
+
 def read_device_rows(reading: PartialScenario) -> None:
-    notes, known_columns = reading.notes, (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS)
+    """Read the rows of the file and note every fault."""
+    notes, known_columns = reading.notes, KNOWN_COLUMNS
     table = reading.table("devices.csv", known_columns[:3], known_columns[3:])
     if table is None:
         return
@@ -100,6 +141,9 @@ def read_device_rows(reading: PartialScenario) -> None:
         for column, meaning in charges.items():
             if meaning is not None:
                 _add_charge(table, row, column, meaning, values, notes)
+        settle_window(table, row, values, reading)
+        if _model_kind(row) != kind:
+            as_feeding_car(table, row, values, notes)
         if name and name not in first:
             reading.devices.append((row, values))
         first.setdefault(name, row.line)
@@ -112,6 +156,7 @@ def _read(text: str, wanted: object, horizon: Horizon | None, after: int) -> tup
 
     A time is the interval that begins then, from ``after`` on.
     """
+    wanted = int if wanted == int | None else wanted
     if wanted is bool:
         answer = YES_OR_NO.get(text.lower())
         return bool(answer), "" if answer is not None else f"is {shown(text)}", "1 = yes, 0 = no"
@@ -130,7 +175,7 @@ def _device_values(
     table: Table, row: Row, kind: str, needed: dict[str, str], reading: PartialScenario
 ) -> dict[str, Any]:
     """Read a device's own columns; columns that are absent altogether go to ``needed``."""
-    notes, fields, values = reading.notes, _fields(kind), dict[str, Any]()
+    notes, fields, values = reading.notes, _row_fields(row), dict[str, Any]()
     for column, rule in fields.items():
         has_default = rule.default is not dataclasses.MISSING
         if column not in row.cells:
@@ -142,12 +187,26 @@ def _device_values(
             if not has_default:
                 notes.fault(here, f"is empty, a {kind} needs it")
             continue
+        if rule.type is str:
+            written = row.cells.written(column)
+            values[column] = read_phase(written) if column == "phase" else written
+            if values[column] is None:
+                notes.fault(here, f"is {shown(written)}", PHASE_ADVICE)
+                del values[column]
+            continue
         after = values.get("window_start", -1) + 1
         value, problem, advice = _read(text, rule.type, reading.horizon, after)
         if problem:
             notes.fault(here, problem, advice)
         else:
             values[column] = value
+    _report_unused(table, row, notes)
+    return values
+
+
+def _report_unused(table: Table, row: Row, notes: Notes) -> None:
+    """Report the cells of a row that its kind of device does not read."""
+    fields, kind = _row_fields(row), row.cells["kind"]
     for column in (*DEVICE_COLUMNS[3:], *FURTHER_DEVICE_COLUMNS):
         text = row.cells.get(column, "")
         value, problem = number(text) if text else (0.0, "")
@@ -157,7 +216,10 @@ def _device_values(
                 notes.fault(here, problem)
             else:
                 notes.remark(here, f"is {row.cells.written(column)}, a {kind} does not use it")
-    return values
+    for column in RULE_COLUMNS:
+        if column not in fields and row.cells.get(column, "") not in ("", "0"):
+            problem = f"is {row.cells.written(column)}, a {kind} does not use it"
+            notes.remark(table.at(row.line, column), problem)
 
 
 def _add_charge(
@@ -168,7 +230,7 @@ def _add_charge(
     if not text:
         return
     value, problem = number(text)
-    if row.cells["kind"] != Battery.kind:
+    if _model_kind(row) != Battery.kind:
         written, kind = row.cells.written(column), row.cells["kind"]
         notes.remark(here, f"is {written}, a {kind} does not use it")
     elif problem:
@@ -184,12 +246,13 @@ def built_devices(reading: PartialScenario) -> list[Device]:
     table, horizon, devices = reading.devices_table, reading.horizon, []
     if table is None or horizon is None:
         return []
+    cops = read_cops(reading)
     for row, values in reading.devices:
-        name, kind = row.cells["device"], row.cells["kind"]
+        name, kind = row.cells["device"], _model_kind(row)
         fields = _fields(kind)
         if any(f.default is dataclasses.MISSING and c not in values for c, f in fields.items()):
             continue
-        own = dict(values)
+        own = values | ({"cop_by_interval": cops[name]} if name in cops else {})
         series = SERIES_OF_KIND.get(kind)
         if series is not None:
             blank = np.zeros(horizon.interval_count)
@@ -204,6 +267,7 @@ def built_devices(reading: PartialScenario) -> list[Device]:
                 here = f"{series}.csv column {name}"
             reading.notes.fault(here, _as_written(table, row, finding), finding.advice)
         devices.append(device)
+    check_site_rules(table, devices, reading)
     return devices
 
 
@@ -218,18 +282,39 @@ def _as_written(table: Table, row: Row, finding: Finding) -> str:
     return finding.problem
 
 
+def _is_set(device: Device, column: str) -> bool:
+    """Whether a device has a value in a column that differs from the default."""
+    rule = _fields(device.kind).get(column)
+    return rule is not None and bool(getattr(device, column) != rule.default)
+
+
+def _is_blank_by_default(device: Device, column: str) -> bool:
+    """Whether the default is left out, which keeps the files of earlier versions as they were."""
+    kinds = {
+        "p_min_mw": (ElectricVehicleCharger.kind, HeatPump.kind),
+        "loss_per_hour": (Battery.kind,),
+    }
+    return column in RULE_COLUMNS or device.kind in kinds.get(column, ())
+
+
 def _is_written(device: Device, column: str) -> bool:
-    value = getattr(device, column, None)
-    return bool(value) if column in SPARED_COLUMNS else value is not None
+    if column in SPARED_COLUMNS or _is_blank_by_default(device, column):
+        return _is_set(device, column)
+    return getattr(device, column, None) is not None
 
 
 def _written(device: Device, column: str) -> str:
+    if _is_blank_by_default(device, column) and not _is_set(device, column):
+        return ""
     value = getattr(device, column, None)
-    is_off_by_default = column == "p_min_mw" and device.kind in (
-        ElectricVehicleCharger.kind,
-        HeatPump.kind,
-    )
-    return "" if is_off_by_default and not value else figure(value)
+    return value if isinstance(value, str) else figure(value)
+
+
+def written_cops(scenario: Content) -> dict[str, str]:
+    """Return the text of ``cop.csv`` by its name, if a heat pump has a COP by interval."""
+    pumps = [device for device in scenario.devices if isinstance(device, HeatPump)]
+    cops = {pump.name: pump.cop_by_interval for pump in pumps if pump.cop_by_interval is not None}
+    return {COP_FILE: series_text(cops)} if cops else {}
 
 
 def written_devices(scenario: Content) -> str:
@@ -237,7 +322,7 @@ def written_devices(scenario: Content) -> str:
     devices = scenario.devices
     further = [
         column
-        for column in FURTHER_DEVICE_COLUMNS
+        for column in (*FURTHER_DEVICE_COLUMNS, *RULE_COLUMNS)
         if any(_is_written(device, column) for device in devices)
     ]
     columns = (*DEVICE_COLUMNS, *further)

@@ -1,0 +1,210 @@
+"""Rules that involve several devices of a site: shared inverters and chargers, fuses, the grid.
+
+:func:`build_site` joins the devices of one bus and adds these rules as linear rows, so that every
+scheme handles them like a device's own constraints. docs/device-models.md describes each rule.
+"""
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+import numpy as np
+from scipy import sparse
+
+from veilgrid.errors import Finding
+from veilgrid.grid.constraints import CAPABILITY_SIDES
+from veilgrid.grid.contract import Contract
+from veilgrid.grid.devices import Battery, Device, ElectricVehicleCharger, Inverter, Photovoltaic
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats, Network
+from veilgrid.grid.site import PHASES, Condition, Site
+
+OWN_INVERTER = "none"
+"""The value of ``inverter`` for a device that is not behind any inverter of its site."""
+
+Car = Battery | ElectricVehicleCharger
+
+
+def behind_inverters(devices: Sequence[Device]) -> dict[Inverter, list[Device]]:
+    """Return the devices behind each inverter of one site.
+
+    A device names its inverter. If none does, and the site has a single inverter beside PV and a
+    stationary battery without ratings of their own, it is their hybrid inverter.
+    """
+    inverters = [device for device in devices if isinstance(device, Inverter)]
+    if len(inverters) == 1 and not any(getattr(device, "inverter", "") for device in devices):
+        unrated = [d for d in devices if isinstance(d, Photovoltaic | Battery) and not d.s_max_mva]
+        members: list[Device] = [d for d in unrated if getattr(d, "window_end", None) is None]
+        is_hybrid = {device.kind for device in members} == {Photovoltaic.kind, Battery.kind}
+        return {inverters[0]: members if is_hybrid else []}
+    return {
+        inverter: [device for device in devices if getattr(device, "inverter", "") == inverter.name]
+        for inverter in inverters
+    }
+
+
+def shared_chargers(devices: Sequence[Device]) -> dict[str, tuple[float, list[Car]]]:
+    """Return the rating in MW and the cars of each named charger of one site.
+
+    Without ``charger_max_mw`` the rating is the highest charging power of its cars.
+    """
+    cars: dict[str, list[Car]] = {}
+    for device in devices:
+        if isinstance(device, Car) and device.charger:
+            cars.setdefault(device.charger, []).append(device)
+    chargers = {}
+    for name, members in cars.items():
+        stated = [car.charger_max_mw for car in members if car.charger_max_mw is not None]
+        chargers[name] = min(stated, default=max(car.charge_max_mw for car in members)), members
+    return chargers
+
+
+def device_phases(devices: Sequence[Device], load_phase: str) -> dict[str, str]:
+    """Return the phase of each single-phase device of one site.
+
+    A device that states none has that of its inverter, or else that of the site's load.
+    """
+    inherited = {
+        device.name: inverter.phase
+        for inverter, members in behind_inverters(devices).items()
+        for device in members
+    }
+    phases = {d.name: d.phase or inherited.get(d.name) or load_phase for d in devices}
+    return {name: phase for name, phase in phases.items() if phase in PHASES}
+
+
+def phase_limits_mw(
+    devices: Sequence[Device], contract: Contract | None, nominal_kv: float
+) -> tuple[float, float]:
+    """Return the highest import and export on each phase of a connection.
+
+    A fuse limits both, at nominal voltage. Without one, a three-phase connection with single-phase
+    devices carries a third of its import limit on each phase.
+    """
+    if contract is None:
+        return math.inf, math.inf
+    if contract.fuse_a < math.inf:
+        phase_kv = 0.23 if nominal_kv == 0.4 else nominal_kv / math.sqrt(3.0)
+        return (contract.fuse_a * phase_kv / 1e3,) * 2
+    if not contract.phase and device_phases(devices, ""):
+        return contract.import_max_mw / 3.0, math.inf
+    return math.inf, math.inf
+
+
+def rule_findings(devices: Sequence[Device]) -> Iterator[tuple[Device, Finding]]:
+    """Yield references between the devices of one site that do not hold."""
+    inverters = {inverter.name for inverter in behind_inverters(devices)}
+    for device in devices:
+        name = getattr(device, "inverter", "")
+        if name and name not in (*inverters, OWN_INVERTER):
+            problem = f"is {name!r}, but bus {device.bus} has no inverter of that name"
+            yield device, Finding("inverter", problem, "add a row of kind inverter with its rating")
+        if isinstance(device, Car) and device.charger_max_mw is not None and not device.charger:
+            yield device, Finding("charger", "is empty, but charger_max_mw needs a charger's name")
+    for name, (rating, cars) in shared_chargers(devices).items():
+        for car in cars:
+            if car.charger_max_mw not in (None, rating):
+                problem = f"differs from that of another car on charger {name}"
+                yield car, Finding("charger_max_mw", problem, "state one rating for each charger")
+
+
+def build_site(
+    network: Network,
+    bus: int,
+    devices: Sequence[Device],
+    contract: Contract | None,
+    horizon: Horizon,
+    loads: tuple[Floats, Floats],
+) -> Site:
+    """Return the site of a bus with all rules of its devices, before the charges of its contract.
+
+    ``loads`` are its active and reactive load, (interval,), MW and Mvar.
+    """
+    base, load_phase = network.base_mva, contract.phase if contract else ""
+    name = network.buses[bus].name
+    site = Site.of(name, bus, devices, horizon, base, loads[0] / base, loads[1] / base)
+    phases = tuple(device_phases(devices, load_phase).items())
+    if load_phase or phases:
+        site = replace(site, load_phase=load_phase, device_phases=phases)
+    own_row_count = len(site.row_lower)
+    for inverter, members in behind_inverters(devices).items():
+        if members:
+            site = _with_inverter(site, inverter.name, members, inverter.s_max_mva / base)
+    for charger, (rating, cars) in shared_chargers(devices).items():
+        drawn = -site.inject_p @ sparse.diags(site.variables_of([car.name for car in cars]))
+        site = site.with_rows(charger, "power of the charger", drawn, -rating / base, rating / base)
+    import_mw, export_mw = phase_limits_mw(devices, contract, float(network.nominal_kv[bus]))
+    if import_mw < math.inf:
+        site = _with_fuses(site, import_mw / base, export_mw / base)
+    for device in devices:
+        if isinstance(device, Battery) and not device.charge_from_grid:
+            site = _with_grid_rule(site, device.name, "charge")
+        if isinstance(device, Battery) and not device.discharge_to_grid:
+            site = _with_grid_rule(site, device.name, "discharge")
+    return site if len(site.row_lower) == own_row_count else _with_feasible_fallback(site)
+
+
+def _with_inverter(site: Site, inverter: str, members: Sequence[Device], rating: float) -> Site:
+    """Keep the joint apparent power of an inverter's devices inside the polygon of its rating."""
+    mask = site.variables_of([inverter, *(device.name for device in members)])
+    active, reactive = (part @ sparse.diags(mask) for part in (site.inject_p, site.inject_q))
+    angles = 2.0 * math.pi * (np.arange(CAPABILITY_SIDES) + 0.5) / CAPABILITY_SIDES
+    reach = rating * math.cos(math.pi / CAPABILITY_SIDES)
+    # The inverter clips even PV that cannot be curtailed on request.
+    produced = active.maximum(0.0)
+    share = rating / np.maximum(produced @ site.lower, max(rating, 1e-300))
+    site = replace(site, lower=site.lower * (1.0 + produced.T @ (share - 1.0)))
+    sides = [math.cos(angle) * active + math.sin(angle) * reactive for angle in angles]
+    return site.with_rows(inverter, "power of the inverter", sparse.vstack(sides), -np.inf, reach)
+
+
+def _with_fuses(site: Site, import_max: float, export_max: float) -> Site:
+    """Limit the active power on each phase; limits are per-unit."""
+    load, variables = site.phase_shares
+    for phase, load_share, shares in zip(PHASES, load, variables, strict=True):
+        drawn, fixed = -site.inject_p @ sparse.diags(shares), load_share * site.load_p
+        what = f"limit of phase {phase}"
+        site = site.with_rows("connection", what, drawn, -export_max - fixed, import_max - fixed)
+    return site
+
+
+def _with_grid_rule(site: Site, battery: str, group: str) -> Site:
+    """Forbid charging while the site imports, or discharging while it exports.
+
+    The rule is a :class:`Condition`. The power is also bounded by the greatest surplus or deficit
+    that the rest of the site can have, which on most days makes the convex problem exact.
+    """
+    sign = 1.0 if group == "charge" else -1.0
+    flow, bound = -sign * site.inject_p, -sign * site.load_p
+    others = flow @ sparse.diags(1.0 - site.variables_of([battery]))
+    start = next(s.start for s in site.spans if (s.device, s.group) == (battery, group))
+    power, upper = slice(start, start + site.interval_count), site.upper.copy()
+    upper[power] = np.clip(bound - site.range_of(others)[0], 0.0, upper[power])
+    condition = Condition(start, len(site.row_lower), bound)
+    site = replace(site, upper=upper, conditions=(*site.conditions, condition))
+    what = "import while charging" if group == "charge" else "export while discharging"
+    return site.with_rows(battery, what, flow, -np.inf, np.maximum(site.range_of(flow)[1], bound))
+
+
+def _with_feasible_fallback(site: Site) -> Site:
+    """Move the uncontrolled set-points as little as possible to keep the site's linear rows."""
+    wanted, activity = site.uncontrolled, site.matrix @ site.uncontrolled
+    excess = (activity - site.row_upper, site.row_lower - activity, wanted - site.upper)
+    if not len(wanted) or max(part.max() for part in excess) <= 1e-12:
+        return site
+    from scipy.optimize import Bounds, LinearConstraint, milp  # slow to import and seldom needed
+
+    wanted = np.clip(wanted, site.lower, site.upper)
+    unit, activity = float(np.abs(wanted).max()) or 1.0, site.matrix @ wanted
+    rows = sparse.hstack([site.matrix, -site.matrix])
+    result = milp(
+        np.ones(2 * len(wanted)),
+        bounds=Bounds(0.0, np.concatenate([site.upper - wanted, wanted - site.lower]) / unit),
+        constraints=LinearConstraint(
+            rows, (site.row_lower - activity) / unit, (site.row_upper - activity) / unit
+        ),
+    )
+    if result.x is None:  # The planner reports which rows contradict each other.
+        return site
+    raised, lowered = np.split(result.x * unit, 2)
+    return replace(site, uncontrolled=wanted + raised - lowered)

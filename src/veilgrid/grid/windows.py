@@ -1,0 +1,121 @@
+"""The windows in which a car is plugged in or an appliance may run: once, or every day."""
+
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from typing import NamedTuple
+
+import numpy as np
+from scipy import sparse
+
+from veilgrid.errors import Finding
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+
+MINUTES_A_DAY = 1440
+
+
+class Window(NamedTuple):
+    """The part of one window that lies inside the horizon.
+
+    Attributes
+    ----------
+    start, end
+        The first interval inside the window and the first one after it.
+    before, after
+        How many intervals of the window lie before and after the horizon.
+    """
+
+    start: int
+    end: int
+    before: int = 0
+    after: int = 0
+
+    @property
+    def length(self) -> int:
+        """Number of intervals inside the horizon."""
+        return self.end - self.start
+
+    @property
+    def full_length(self) -> int:
+        """Number of intervals, including those outside the horizon."""
+        return self.before + self.length + self.after
+
+    @property
+    def share(self) -> float:
+        """Fraction of the window that lies inside the horizon."""
+        return self.length / self.full_length if self.before or self.after else 1.0
+
+    @property
+    def is_larger_part(self) -> bool:
+        """Whether most of the window is inside the horizon; a tie goes to the earlier half."""
+        return self.length > self.before and self.length >= self.after
+
+
+@lru_cache(maxsize=1024)
+def windows_in(horizon: Horizon, start: int, end: int, *, is_daily: bool) -> tuple[Window, ...]:
+    """Return the occurrences of a window within a horizon, in order.
+
+    A daily window recurs at the same wall-clock times, also across a change of the clocks and also
+    on the day before the horizon, from which it may reach into the first intervals.
+    """
+    if not is_daily:
+        return (Window(start, end),)
+    count, windows = horizon.interval_count, []
+    first_day = -2 - start * horizon.interval_minutes // MINUTES_A_DAY
+    for day in range(first_day, first_day + horizon.minutes // MINUTES_A_DAY + 5):
+        opens, closes = horizon.days_later(start, day), horizon.days_later(end, day)
+        first, last = max(opens, 0), min(closes, count)
+        if first < last:
+            windows.append(Window(first, last, first - opens, closes - last))
+    return tuple(windows)
+
+
+def window_findings(horizon: Horizon, start: int, end: int, *, is_daily: bool) -> Iterator[Finding]:
+    """Yield what is wrong with a window."""
+    count = horizon.interval_count
+    if is_daily:
+        if not start < end <= horizon.days_later(start, 1):
+            problem = f"is {end}, must be after window_start {start} and within a day of it"
+            yield Finding("window_end", problem)
+        elif not windows_in(horizon, start, end, is_daily=True):
+            yield Finding("window_start", f"is {start}, the window lies outside the horizon")
+        return
+    if not 0 <= start < count:
+        yield Finding("window_start", f"is {start}, must be in 0 … {count - 1}")
+    if not start < end <= count:
+        yield Finding(
+            "window_end",
+            f"is {end}, must be after window_start {start} and at most {count}",
+            "window_end is the first interval outside the window" + _overnight(start, end, horizon),
+        )
+
+
+def _overnight(start: int, end: int, horizon: Horizon) -> str:
+    """Return advice for a window of interval numbers that seems to cross midnight."""
+    count, half = horizon.interval_count, horizon.interval_count // 2
+    beyond = end - count if end > count else end
+    is_overnight = half <= start < count and 0 < beyond <= half
+    begins_at_midnight = horizon.start[11:16] == "00:00" and horizon.hours * count == 24.0
+    if not (is_overnight and begins_at_midnight):
+        return ""
+    return (
+        f"; for a window across midnight write times, {horizon.local_time(start):%H:%M} and "
+        f"{horizon.local_time(beyond):%H:%M}, or let the horizon begin at noon: then window_start "
+        f"is {start - half}, window_end {beyond + half}"
+    )
+
+
+def presence(windows: Sequence[Window], horizon: Horizon) -> Floats:
+    """Return one inside the windows and zero elsewhere, (interval,)."""
+    mask = np.zeros(horizon.interval_count)
+    for window in windows:
+        mask[window.start : window.end] = 1.0
+    return mask
+
+
+def window_sums(windows: Sequence[Window], horizon: Horizon, factor: float) -> sparse.csc_matrix:
+    """Return the matrix (window, interval) that sums each window and multiplies by a factor."""
+    columns = np.concatenate([np.arange(window.start, window.end) for window in windows])
+    rows = np.repeat(np.arange(len(windows)), [window.length for window in windows])
+    shape = (len(windows), horizon.interval_count)
+    return sparse.csc_matrix((np.full(len(rows), factor), (rows, columns)), shape=shape)
