@@ -28,17 +28,20 @@ def opening(mpc: Any) -> Any:
     return [known, signs, told, (yield from mpc.open((yield from mpc.multiply(squares, squares))))]
 
 
-def labels_of(party: Party) -> list[list[str]]:
-    return [
-        [label for label, _ in spoken.parts(party.n)] for spoken in party.state.spoken if spoken
-    ]
-
-
 def played(n: int, degree: int, program: Any) -> tuple[Any, list[list[str]]]:
-    machines = parties_of(n, degree, program)
+    """Return the result, and the labels of each round."""
+    machines, labels = parties_of(n, degree, program), []
+    party = machines[NodeId("p1")]
+    speak = party._speak
+
+    def recording(spoken: Round) -> Any:
+        labels.append(spoken.label.split("+"))
+        return speak(spoken)
+
+    party._speak = recording  # type: ignore[method-assign]
     outcome = run(dict(machines))[NodeId("p1")]
     assert isinstance(outcome, Finished), outcome
-    return outcome.result, labels_of(machines[NodeId("p1")])
+    return outcome.result, labels
 
 
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from tests.support.mpc_committee import parties_of, run
-from veilgrid.mpc import Engine, Finished, Steps, boolean
+from veilgrid.mpc import Engine, Finished, Steps
 from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, encode
 from veilgrid.mpc.inputs.range_proofs import (
     DRAWS,
@@ -17,11 +17,6 @@ from veilgrid.mpc.inputs.range_proofs import (
     not_negative,
     out_of_range,
 )
-
-
-@pytest.fixture(autouse=True, params=[0, 2**60], ids=["low places first", "all places"])
-def either_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(boolean, "SUMMANDS_MIN", request.param)
 
 
 def vector(rng: random.Random, count: int) -> list[int]:

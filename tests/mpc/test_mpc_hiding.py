@@ -186,7 +186,7 @@ def test_digests_are_compared_before_a_short_mask_opens(
     bent.by = 0
     for number, engine in enumerate(engines):
         engine.digest = bytes([number] * 32).__bytes__
-    with pytest.raises(CheckFailed, match="did not hear the same"):
+    with pytest.raises(CheckFailed, match="received different messages"):
         lockstep(shared(engines, whole))
     assert bent.seen == []
 

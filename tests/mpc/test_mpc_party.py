@@ -1,6 +1,5 @@
-"""Parties as machines: who deviates is named, nobody honest is, and nothing wrong is accepted."""
+"""Parties as machines: a deviation aborts, no honest party is named, no wrong result counts."""
 
-import hashlib
 import random
 from collections.abc import Callable
 from typing import Any
@@ -8,10 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.support.mpc_committee import names_of, parties_of, run
+from tests.support.mpc_committee import names_of, parties_of, resigned, run
 from veilgrid.machine import Effect, Event, Machine, NodeId, Send
 from veilgrid.mpc import comparison, engine, messages
-from veilgrid.mpc.messages import Aborted, Finished, Said, private_statement, statement
+from veilgrid.mpc.messages import Aborted, Finished, Said
 from veilgrid.mpc.party.party import Party
 from veilgrid.runtime.simulator import CALM, Replaying, Rushing, Silent, Tampering, Weather, World
 
@@ -49,44 +48,16 @@ class Liar:
         said, party = effect.message, self._party
         if said.shared:
             self._lie = self._lie or self._flipped(said.shared)
-            digest = hashlib.sha256(self._lie).digest()
-            text = statement(party.session, said.round, party.number, digest)
-            return msgspec.structs.replace(said, shared=self._lie, signature=party.sign(text))
+            return resigned(party, msgspec.structs.replace(said, shared=self._lie), effect.to)
         part = len(said.private) // 3  # What fills up a last king's slice changes nothing.
         private = self._flipped(said.private[:part]) + said.private[part:]
-        digest = hashlib.sha256(private).digest()
-        receiver = party.parties.index(effect.to) + 1
-        text = private_statement(party.session, said.round, party.number, receiver, digest)
-        return msgspec.structs.replace(said, private=private, private_signature=party.sign(text))
+        return resigned(party, msgspec.structs.replace(said, private=private), effect.to)
 
     def _flipped(self, octets: bytes) -> bytes:
         out = bytearray(octets)
         place = self._rng.randrange(len(out))
         out[place] ^= 1 << self._rng.randrange(8)
         return bytes(out)
-
-
-class Denying:
-    """A liar that lies again when everybody tells what it computed: a dispute over a key."""
-
-    def __init__(self, machine: Machine, party: Party) -> None:
-        self._machine, self._party = machine, party
-
-    def handle(self, event: Event) -> list[Effect]:
-        return [self._denied(effect) for effect in self._machine.handle(event)]
-
-    def _denied(self, effect: Effect) -> Effect:
-        if not isinstance(effect, Send) or not isinstance(effect.message, messages.DisputeFinding):
-            return effect
-        found, party = effect.message, self._party
-        if found.step != 1:
-            return effect
-        body = bytearray(found.body)
-        body[-3] ^= 1
-        digest = hashlib.sha256(bytes(body)).digest()
-        text = statement(party.session, -1, party.number, digest)
-        changed = msgspec.structs.replace(found, body=bytes(body), signature=party.sign(text))
-        return Send(effect.to, changed)
 
 
 def round_count(n: int, degree: int) -> int:
@@ -106,73 +77,68 @@ def verdicts(
     return {name: decided.get(name) for name in machines if name != liar}
 
 
-def check_named(found: dict[NodeId, Any], liar: NodeId, *, all_of_them: bool) -> None:
-    named = 0
-    for name, outcome in found.items():
+def check_aborted(outcomes: dict[NodeId, Any], liars: set[NodeId], *, all_of_them: bool) -> None:
+    """Check that honest parties abort, and name only liars or list them among the suspects."""
+    aborted = 0
+    for name, outcome in outcomes.items():
         if isinstance(outcome, Finished):
             assert outcome.result == RIGHT
             continue
         assert isinstance(outcome, Aborted), f"{name} decided nothing"
-        assert set(outcome.culprits) <= {liar}, "an honest party is never named"
-        named += outcome.culprits == [liar]
-    assert named >= (len(found) if all_of_them else 1)
+        assert outcome.kind == "cheated"
+        assert set(outcome.culprits) <= liars, "an honest party is never named"
+        assert outcome.culprits or liars <= set(outcome.suspects)
+        aborted += 1
+    assert aborted >= (len(outcomes) if all_of_them else 1)
 
 
 @pytest.mark.parametrize("two_faced", [False, True])
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (4, 1), (5, 2)])
-def test_a_lie_in_any_round_is_named(n: int, degree: int, two_faced: bool) -> None:
-    """Otherwise a minority could abort for ever without being found out."""
+def test_a_lie_in_any_round_aborts_and_equivocation_is_named(
+    n: int, degree: int, two_faced: bool
+) -> None:
     rng = random.Random(n)
     last = round_count(n, degree)
-    rounds = sorted(rng.sample(range(last), 12 if n == 3 else 5))
-    for number in rounds:
+    for number in sorted(rng.sample(range(last), 12 if n == 3 else 5)):
         liar = rng.choice(names_of(n))
-        found = verdicts(
-            n,
-            degree,
-            liar,
-            lambda party, at=number: Liar(party, at, at, two_faced=two_faced),
+        outcomes = verdicts(
+            n, degree, liar, lambda party, at=number: Liar(party, at, at, two_faced=two_faced)
         )
-        # Who got the true share of the last opening has its right result and needs no culprit.
-        check_named(found, liar, all_of_them=not (two_faced and number == last - 1))
+        # A party that got the true share of the last opening has the right result.
+        check_aborted(outcomes, {liar}, all_of_them=not (two_faced and number == last - 1))
+        if two_faced:
+            aborted = [one for one in outcomes.values() if isinstance(one, Aborted)]
+            assert [one.culprits for one in aborted] == [[liar]] * len(aborted)
 
 
 @pytest.mark.parametrize("two_faced", [False, True])
-def test_lies_to_kings_are_named_too(two_faced: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Large vectors travel through kings, who then show what was signed to them."""
+def test_lies_to_kings_abort_too(two_faced: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Large vectors are opened through kings, in private messages."""
     monkeypatch.setattr(engine, "KING_WORDS", 6)
     last = round_count(3, 1)
     # With other seeds a lie may hit what fills up the last king's slice: it changes nothing.
     rng = random.Random(7)
     for number in sorted(rng.sample(range(last), 9)):
         liar = rng.choice(names_of(3))
-        found = verdicts(
+        outcomes = verdicts(
             3, 1, liar, lambda party, at=number: Liar(party, at, at, two_faced=two_faced)
         )
-        check_named(found, liar, all_of_them=not (two_faced and number == last - 1))
+        check_aborted(outcomes, {liar}, all_of_them=not (two_faced and number == last - 1))
 
 
-@pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])
-def test_who_denies_a_lie_is_named_by_who_holds_its_key(n: int, degree: int) -> None:
-    """Others know that one of those at odds lies; no key is shown to tell them which."""
-    rng = random.Random(n)
-    last = round_count(n, degree)
-    for number in sorted(rng.sample(range(3, last), 4)):
-        liar = rng.choice(names_of(n))
-        found = verdicts(
-            n,
-            degree,
-            liar,
-            lambda party, at=number: Denying(Liar(party, at, at, two_faced=False), party),
-        )
-        check_named(found, liar, all_of_them=False)
-        for outcome in found.values():
-            assert isinstance(outcome, Aborted)
-            assert outcome.culprits == [liar] or liar in outcome.at_odds
+@pytest.mark.parametrize(("n", "culprits"), [(3, []), (4, ["p2"])])
+def test_a_wrong_share_names_its_sender_only_where_error_correction_can(
+    n: int, culprits: list[str]
+) -> None:
+    last = round_count(n, 1) - 1
+    outcomes = verdicts(n, 1, NodeId("p2"), lambda party: Liar(party, last, 1, two_faced=False))
+    for outcome in outcomes.values():
+        assert outcome.culprits == culprits
+        assert outcome.suspects == ([] if culprits else ["p1", "p2", "p3"])
 
 
-def test_a_lie_in_prepared_comparisons_is_named() -> None:
-    """Long sorts prepare their masks in advance; replaying must follow the same path."""
+def test_a_lie_in_prepared_comparisons_aborts() -> None:
+    """Long sorts prepare their masks in advance."""
     values = [(7 * k) % 41 for k in range(40)]
 
     def long_sort(mpc: Any) -> Any:
@@ -184,12 +150,12 @@ def test_a_lie_in_prepared_comparisons_is_named() -> None:
         liar = NodeId(f"p{number % 3 + 1}")
         machines[liar] = Liar(machines[liar], number, number, two_faced=False)  # type: ignore[arg-type]
         decided = run(machines)
-        for name in set(machines) - {liar}:
-            assert isinstance(decided[name], Aborted)
-            assert decided[name].culprits == [liar]
+        check_aborted(
+            {name: decided[name] for name in {*machines} - {liar}}, {liar}, all_of_them=True
+        )
 
 
-def test_two_liars_of_seven_are_named() -> None:
+def test_two_liars_of_seven_get_no_honest_party_named() -> None:
     rng = random.Random(7)
     for number in (9, 30):
         machines: dict[NodeId, Machine] = dict(parties_of(7, 3, program))
@@ -197,10 +163,9 @@ def test_two_liars_of_seven_are_named() -> None:
         for name in liars:
             machines[name] = Liar(machines[name], number, number, two_faced=False)  # type: ignore[arg-type]
         decided = run(machines)
-        for name in set(machines) - liars:
-            assert isinstance(decided[name], Aborted)
-            assert set(decided[name].culprits) <= set(liars)
-            assert decided[name].culprits
+        check_aborted(
+            {name: decided[name] for name in {*machines} - liars}, liars, all_of_them=True
+        )
 
 
 @pytest.mark.parametrize("after", [0, 1, 7, 40])
@@ -213,7 +178,7 @@ def test_who_falls_silent_is_named_as_silent(after: int) -> None:
 
 
 def test_speaking_last_helps_nobody() -> None:
-    """A rushing party that is otherwise honest changes nothing; one that lies is named."""
+    """A rushing party that is otherwise honest changes nothing; one that lies causes an abort."""
     liar = NodeId("p3")
     peers = [NodeId("p1"), NodeId("p2")]
     found = verdicts(3, 1, liar, lambda party: Rushing(party, peers, 10**9))
@@ -221,7 +186,7 @@ def test_speaking_last_helps_nobody() -> None:
     found = verdicts(
         3, 1, liar, lambda party: Rushing(Liar(party, 6, 1, two_faced=False), peers, 10**9)
     )
-    check_named(found, liar, all_of_them=True)
+    check_aborted(found, {liar}, all_of_them=True)
 
 
 def test_replayed_messages_change_nothing() -> None:
@@ -245,7 +210,7 @@ def test_unsigned_or_foreign_messages_change_nothing() -> None:
             assert outcome.culprits == ["p1"]
 
 
-def test_false_alarm_names_who_raised_it() -> None:
+def test_a_false_alarm_aborts_and_names_nobody() -> None:
     class Alarmist:
         def __init__(self, party: Party) -> None:
             self._party, self._is_done = party, False
@@ -255,13 +220,13 @@ def test_false_alarm_names_who_raised_it() -> None:
             if not self._is_done and self._party.state.round == 5:
                 self._is_done = True
                 party = self._party
-                text = statement(party.session, 5, party.number, b"alarm")
-                alarm = messages.Alarm(party.session, 5, party.number, party.sign(text))
+                alarm = messages.Alarm(party.session, 5, [])
                 effects = [*effects, *(Send(peer, alarm) for peer in party.parties)]
             return effects
 
     found = verdicts(3, 1, NodeId("p2"), Alarmist)
-    check_named(found, NodeId("p2"), all_of_them=True)
+    check_aborted(found, {NodeId("p2")}, all_of_them=True)
+    assert [outcome.culprits for outcome in found.values()] == [[], []]
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -120,7 +120,7 @@ def test_who_refuses_words_to_their_carrier_is_to_blame() -> None:
 
 def test_while_a_check_is_judged_nobody_is_blamed_for_silence() -> None:
     committee = Committee(3)
-    committee.parties[WITNESS].state.is_disputing = True
+    committee.parties[WITNESS].state.failure = "a multiplication was wrong"
     assert committee.blamed() == []
 
 

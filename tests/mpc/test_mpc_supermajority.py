@@ -1,4 +1,4 @@
-"""Degrees beyond half: when is a wrong share noticed, and when is its sender named [mpc 8.4]?"""
+"""Degrees beyond half: when is a wrong share noticed [mpc 8.3]?"""
 
 import random
 from collections.abc import Callable
@@ -27,8 +27,9 @@ def linear(mpc: Engine) -> Any:
 
 @pytest.mark.parametrize("two_faced", [False, True])
 @pytest.mark.parametrize(("n", "degree"), BEYOND_HALF)
-def test_one_liar_is_named_in_any_round_at_any_degree(n: int, degree: int, two_faced: bool) -> None:
-    """Error correction names nobody here; computing the summands again does."""
+def test_one_liar_is_noticed_in_any_round_at_any_degree(
+    n: int, degree: int, two_faced: bool
+) -> None:
     for number in range(ROUND_COUNT):
         machines: dict[NodeId, Machine] = dict(parties_of(n, degree, linear))
         liar = NodeId(f"p{number % n + 1}")
@@ -42,11 +43,14 @@ def test_one_liar_is_named_in_any_round_at_any_degree(n: int, degree: int, two_f
                 assert number == ROUND_COUNT - 1
                 assert outcome.result == RIGHT
             else:
-                assert (outcome.kind, outcome.culprits) == ("cheated", [str(liar)])
+                assert outcome.kind == "cheated"
+                assert outcome.culprits == [liar] or (not two_faced and liar in outcome.suspects)
 
 
 @pytest.mark.parametrize(("n", "degree"), [(6, 3), (7, 4)])
-def test_as_many_liars_as_leave_an_honest_member_in_each_set_are_named(n: int, degree: int) -> None:
+def test_as_many_liars_as_leave_an_honest_member_in_each_set_are_noticed(
+    n: int, degree: int
+) -> None:
     """``n - degree - 1`` of them: no set of ``n - degree`` parties is theirs alone."""
     rng = random.Random(n)
     for number in (2, 3):
@@ -58,7 +62,7 @@ def test_as_many_liars_as_leave_an_honest_member_in_each_set_are_named(n: int, d
         for name in set(machines) - liars:
             assert isinstance(decided[name], Aborted)
             named = {NodeId(one) for one in decided[name].culprits}
-            assert named, "at least the first one that is proved"
+            assert named or liars <= set(decided[name].suspects)
             assert named <= liars
 
 

@@ -18,7 +18,7 @@ from veilgrid.coordination.public.public_parameters import Register
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.mpc.engine import OTHER_NUMBERS
-from veilgrid.mpc.messages import DisputeFinding, Said
+from veilgrid.mpc.messages import Said
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.iteration.active_set import ActiveSet, changed
 from veilgrid.sealed.iteration.dual import public_of
@@ -100,7 +100,6 @@ def test_a_party_with_other_public_numbers_is_found_out_before_they_meet_shares(
     ended: Ended = run_cast(cast)
     told = {str(name): (one.reason, one.culprits) for name, one in ended.stopped.items()}
     assert told["party-2"] == told["party-3"] == told["sites"] == (OTHER_NUMBERS, ["party-1"])
-    assert not any(isinstance(message, DisputeFinding) for _, _, message in ended.sent)
     said = [message for _, _, message in ended.sent if isinstance(message, Said)]
     last = {one.round for one in said if one.session == said[-1].session}
     assert is_late or last == {0}, "a share was said under other numbers"

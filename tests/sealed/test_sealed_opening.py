@@ -1,4 +1,4 @@
-"""What opens to one site: to it alone, and who bends it is named or told apart [sealed 3.4]."""
+"""What opens to one site: to it alone, and tampering with it aborts [sealed 3.4]."""
 
 from collections import Counter
 from itertools import pairwise
@@ -7,17 +7,12 @@ from typing import Any
 import msgspec
 import numpy as np
 import pytest
-from msgspec.structs import replace
 
-from tests.support.sealed_days import Ended, cast_for, run_cast, run_day, setpoints_of, small
+from tests.support.sealed_days import Ended, cast_for, run_day, setpoints_of, small
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import START, NodeId, Received, TimerFired
-from veilgrid.mpc import Party
 from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, words_of
-from veilgrid.mpc.messages import DisputeFinding, Said, Sealed, SealingAccusation
-from veilgrid.mpc.party import _accusation
-from veilgrid.mpc.party._accusation import Recomputed, recompute
-from veilgrid.mpc.rounds import Round
+from veilgrid.mpc.messages import Receipt, Said
 from veilgrid.sealed import scheme as sealed_day
 from veilgrid.sealed.messages import Notice
 from veilgrid.sealed.party.party import SealedParty
@@ -62,61 +57,27 @@ def with_deviant(monkeypatch: pytest.MonkeyPatch, task: int, place: int) -> Ende
 
 
 @pytest.mark.parametrize("kind", ["state", "certificate"])
-def test_a_party_that_bends_a_price_or_a_payment_is_named(
+def test_a_party_that_bends_a_price_or_a_payment_aborts_the_day(
     monkeypatch: pytest.MonkeyPatch, honest: Ended, kind: str
 ) -> None:
-    """Three shares of degree one contradict each other without saying which; parties find out."""
+    """Three shares of degree one contradict each other without showing which is wrong."""
     paid = [one.task for one in notices(honest) if one.own]
     task = paid[0] if kind == "state" else paid[-1]
     last = max(one.round for one in said_in(honest)[task])
     ended = with_deviant(monkeypatch, task, last)
     assert ended.sites is None
-    assert ended.stopped[SITES].culprits == [LIAR]
+    assert ended.stopped[SITES].culprits == []
+    assert "suspects: party-1, party-2, party-3" in ended.stopped[SITES].reason
 
 
 @pytest.mark.parametrize("place", [2, 4, 6])
-def test_a_party_that_bends_a_comparison_from_an_earlier_tasks_stock_is_named(
+def test_a_party_that_bends_a_comparison_from_an_earlier_tasks_stock_aborts_the_day(
     monkeypatch: pytest.MonkeyPatch, honest: Ended, place: int
 ) -> None:
     task = [one.task for one in notices(honest) if one.own][-2]
     assert max(one.round for one in said_in(honest)[task]) == 7, "a last step has openings alone"
-    assert with_deviant(monkeypatch, task, place).stopped[SITES].culprits == [LIAR]
-
-
-def test_a_dispute_shows_no_key_and_no_seed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A party that lies and denies it is at odds with one other; nobody gets their keys to see."""
-    day = small(2).day()
-    cast = cast_for(day, Limits.of(day.network))
-    real = Party._speak
-    seen: dict[str, set[bytes]] = {"secret": set()}
-
-    def speak(party: Party, spoken: Round) -> Any:
-        keyring = party.state.keyring
-        if keyring is not None:
-            seen["secret"] |= {part for parts in keyring.contributions.values() for part in parts}
-            seen["secret"] |= {one for own in keyring.seeds.values() for one in own.values()}
-        if party.me == LIAR and spoken.label == "output" and spoken.shared.size:
-            spoken = replace(spoken, shared=spoken.shared ^ np.uint64(1))
-        return real(party, spoken)
-
-    def denied(party: Party) -> bytes | None:
-        body = recompute(party)
-        if party.me != LIAR or body is None:
-            return body
-        claims = msgspec.msgpack.decode(body, type=Recomputed)
-        other = {k: bytes([one[0] ^ 1]) + one[1:] for k, one in claims.summands.items()}
-        return msgspec.msgpack.encode(Recomputed(claims.round, other))
-
-    monkeypatch.setattr(Party, "_speak", speak)
-    monkeypatch.setattr(_accusation, "recompute", denied)
-    ended = run_cast(cast)
-    assert set(ended.stopped) >= {NodeId("party-1"), NodeId("party-3"), SITES}
-    for name, stopped in ended.stopped.items():
-        assert name == LIAR or set(stopped.culprits) <= {str(LIAR)}, "nobody honest is named"
-    told = [one.body for _, _, one in ended.sent if isinstance(one, DisputeFinding)]
-    assert told
-    assert seen["secret"]
-    assert not [one for one in seen["secret"] for body in told if one in body]
+    stopped = with_deviant(monkeypatch, task, place).stopped[SITES]
+    assert (stopped.culprits, LIAR in stopped.reason) == ([], True)
 
 
 def test_what_one_party_tells_sites_alone_changes_nothing(honest: Ended) -> None:
@@ -159,10 +120,10 @@ def test_what_opens_behind_pads_is_uniform_and_no_pad_is_used_twice(honest: Ende
 
 
 def test_a_message_that_belongs_to_no_task_is_ignored() -> None:
-    """Proof of a false box is part of a testimony; alone it must not stop an honest party."""
+    """A message without a session must not stop an honest party."""
     cast = cast_for(DAY, LIMITS)
-    proof = SealingAccusation(Sealed(b"", 0, 1, 2, b"", b"", b""), b"")
+    receipt = Receipt(0, 1, b"", b"")
     with cast.pool:
         party = cast.machines[NodeId("party-1")]
         party.handle(TimerFired(START))
-        assert party.handle(Received(LIAR, proof)) == []
+        assert party.handle(Received(LIAR, receipt)) == []

@@ -9,12 +9,13 @@ from typing import Any
 import msgspec
 from nacl.public import PrivateKey
 
+from tests.support.mpc_committee import resigned
 from veilgrid.machine import Effect, Event, Machine, NodeId, Send
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.inputs.batch import BulkMailbox, bulk_intake
 from veilgrid.mpc.inputs.client import Enrolled, Mailbox, submit
 from veilgrid.mpc.inputs.layout import Layout, Number
-from veilgrid.mpc.messages import Said, private_statement, statement
+from veilgrid.mpc.messages import Said
 from veilgrid.mpc.party.party import Program
 from veilgrid.mpc.rounds import Steps
 from veilgrid.mpc.session.coordinator import Gateway, RoundCoordinator, RoundReport
@@ -235,14 +236,9 @@ class Liar:
         party = self._member.parties[said.session]
         if said.shared:
             lie = self._lies.setdefault(said.session, self._flipped(said.shared))
-            digest = hashlib.sha256(lie).digest()
-            text = statement(party.session, said.round, party.number, digest)
-            return msgspec.structs.replace(said, shared=lie, signature=party.sign(text))
-        private = self._flipped(said.private)
-        digest = hashlib.sha256(private).digest()
-        receiver = party.parties.index(effect.to) + 1
-        text = private_statement(party.session, said.round, party.number, receiver, digest)
-        return msgspec.structs.replace(said, private=private, private_signature=party.sign(text))
+            return resigned(party, msgspec.structs.replace(said, shared=lie), effect.to)
+        changed = msgspec.structs.replace(said, private=self._flipped(said.private))
+        return resigned(party, changed, effect.to)
 
     def _flipped(self, octets: bytes) -> bytes:
         if not octets:

@@ -1,6 +1,5 @@
 """Run parties in one process, in order or with somebody who deviates."""
 
-import hashlib
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -21,7 +20,7 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc import Engine, Party, Program, Shares, Steps
 from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD
-from veilgrid.mpc.messages import Said, statement
+from veilgrid.mpc.messages import Said, sign_broadcast, sign_private
 from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.session.workload import lockstep
 from veilgrid.mpc.shamir import share
@@ -42,6 +41,14 @@ class TestSigner:
         return self._key.sign(canonical(domain, payload)).signature
 
 
+def resigned(party: Party, said: Said, to: NodeId) -> Said:
+    """Sign a changed message with the key of the party that tampered with it."""
+    said = sign_broadcast(said, party.number, party._signer)
+    if not said.private:
+        return msgspec.structs.replace(said, private_signature=b"")
+    return sign_private(said, party.number, party.parties.index(to) + 1, party._signer)
+
+
 class Bending:
     """A party that flips a bit of what it says to all in one round, and signs that."""
 
@@ -56,9 +63,8 @@ class Bending:
         if not isinstance(said, Said) or said.round != self._number:
             return effect
         lie = bytes([said.shared[0] ^ 1]) + said.shared[1:]
-        text = statement(party.session, said.round, party.number, hashlib.sha256(lie).digest())
         return Send(
-            effect.to, msgspec.structs.replace(said, shared=lie, signature=party.sign(text))
+            effect.to, resigned(party, msgspec.structs.replace(said, shared=lie), effect.to)
         )
 
 

@@ -1,11 +1,9 @@
 """Parties that deviate, in whatever way a seed draws: what mpc_naming.py plays.
 
-A deviant holds a real party and its key. It changes what that party computes, says to all, to some
-or to each alike or differently, testifies, finds when it computes again, or alarms; it may deny,
-fall silent, answer late, replay, forge and pass on forgeries.
+A deviant holds a real party and its key. It changes what that party computes or sends, to all or
+to some; it may fall silent, answer late, replay, forge, and raise false alarms with false receipts.
 """
 
-import hashlib
 import random
 from collections.abc import Callable
 from typing import Any
@@ -14,25 +12,11 @@ import msgspec
 import numpy as np
 from nacl.public import PublicKey, SealedBox
 
+from tests.support.mpc_committee import resigned
 from veilgrid.machine import Effect, Event, NodeId, Send
-from veilgrid.mpc import NextStage, Program
 from veilgrid.mpc.field.fields import PRIME_FIELD, encode
-from veilgrid.mpc.messages import (
-    Alarm,
-    AskAgain,
-    DisputeEvidence,
-    DisputeFinding,
-    Passed,
-    Relay,
-    Said,
-    Sealed,
-    SealingAccusation,
-    private_statement,
-    statement,
-)
+from veilgrid.mpc.messages import Alarm, AskAgain, Receipt, Relay, Said, Sealed, statement
 from veilgrid.mpc.party import _relay
-from veilgrid.mpc.party._accusation import Recomputed
-from veilgrid.mpc.party._replay import ReplayEngine
 from veilgrid.mpc.party.party import Party
 from veilgrid.mpc.prss import Stream
 
@@ -111,23 +95,7 @@ class Deviant:
 
     def signed(self, said: Said, to: NodeId) -> Said:
         """Sign a lie."""
-        party = self.party
-        digest = hashlib.sha256(said.shared).digest()
-        text = statement(said.session, said.round, party.number, digest)
-        private = b""
-        if said.private:
-            digest = hashlib.sha256(said.private).digest()
-            receiver = party.parties.index(to) + 1
-            private = party.sign(
-                private_statement(said.session, said.round, party.number, receiver, digest)
-            )
-        return msgspec.structs.replace(said, signature=party.sign(text), private_signature=private)
-
-    def found(self, finding: DisputeFinding, body: bytes) -> DisputeFinding:
-        party = self.party
-        digest = hashlib.sha256(body).digest()
-        text = statement(party.session, -finding.step, party.number, digest)
-        return msgspec.structs.replace(finding, body=body, signature=party.sign(text))
+        return resigned(self.party, said, to)
 
 
 # -- octets that lie ------------------------------------------------------------
@@ -353,41 +321,71 @@ def forgery(deviant: Deviant) -> Change:
 
 
 def alarm(deviant: Deviant) -> Change:
-    """Raise an alarm without a cause, of some round or in another's name."""
+    """Raise an alarm without a cause, with receipts that try to frame another party."""
     rng, number, whom = deviant.rng, _a_round(deviant), deviant.some()
     shift = rng.choice([0, 0, 0, -1, -2, 1, 3, 10**9, -(10**9)])
-    is_own = rng.random() < 0.8
 
     def inject() -> list[Effect]:
         party = deviant.party
         at = party.state.round + shift
-        raiser = party.number if is_own else rng.randrange(-1, party.n + 2)
-        text = statement(party.session, at, raiser, b"alarm")
-        made = Alarm(party.session, at, raiser, party.sign(text))
-        deviant.note(f"alarm: of round {at} as {raiser}, in round {number}, to {sorted(whom)}")
+        made = Alarm(party.session, at, _false_receipts(deviant))
+        deviant.note(f"alarm: of round {at}, in round {number}, to {sorted(whom)}")
         return [Send(name, made) for name in sorted(whom)]
 
     deviant.at(number, inject)
     return lambda effect: [effect]
 
 
+def _false_receipts(deviant: Deviant) -> list[Receipt]:
+    """Return genuine receipts under other rounds and senders, and ones that it signed itself."""
+    party, rng = deviant.party, deviant.rng
+    genuine = [
+        Receipt(number, sender, record.fingerprints[sender], said.signature)
+        for number, record in party.state.rounds.items()
+        for sender, said in record.said.items()
+    ]
+    changed = [
+        msgspec.structs.replace(receipt, **change)
+        for receipt in genuine
+        for change in (
+            {"round": receipt.round + 1},
+            {"sender": rng.randrange(-1, party.n + 2)},
+            {"fingerprint": _flipped(receipt.fingerprint, rng)},
+        )
+    ]
+    number, sender, digest = party.state.round, rng.randint(1, party.n), rng.randbytes(64)
+    own = Receipt(
+        number, sender, digest, party.sign(statement(party.session, number, sender, digest))
+    )
+    receipts = [*genuine, *changed, own]
+    return rng.sample(receipts, rng.randint(0, len(receipts)))
+
+
+def testifies(deviant: Deviant) -> Change:
+    """Withhold its alarm when a check has failed, or put false receipts into it."""
+    whom, is_withheld = deviant.some(), deviant.rng.random() < 0.3
+
+    def change(effect: Send) -> list[Effect]:
+        if not isinstance(effect.message, Alarm) or effect.to not in whom:
+            return [effect]
+        deviant.note(f"testifies: {'nothing' if is_withheld else 'falsely'} to {sorted(whom)}")
+        changed = msgspec.structs.replace(effect.message, receipts=_false_receipts(deviant))
+        return [] if is_withheld else [Send(effect.to, changed)]
+
+    return change
+
+
 def computes(deviant: Deviant) -> Change:
-    """Compute something else and say what follows from it; admit that later, or deny it."""
+    """Compute something else, and send what follows from it."""
     rng, party = deviant.rng, deviant.party
-    how = rng.choice(list(TAMPERED))
-    call, is_open = rng.randrange(6), rng.random() < 0.5
+    how, call, usual = rng.choice(list(TAMPERED)), rng.randrange(6), party.program
 
-    def tampered(usual: Program) -> Program:
-        def program(mpc: Any) -> Any:
-            if is_open or not isinstance(mpc, ReplayEngine):
-                deviant.note(f"computes: {how}, call {call}{', admits it' if is_open else ''}")
-                TAMPERED[how](mpc, call, random.Random(call))
-            found = yield from usual(mpc)
-            return NextStage(tampered(found.program)) if isinstance(found, NextStage) else found
+    def program(mpc: Any) -> Any:
+        deviant.note(f"computes: {how}, call {call}")
+        TAMPERED[how](mpc, call, random.Random(call))
+        return (yield from usual(mpc))
 
-        return program
-
-    party.program = tampered(party.program)
+    party.program = program
     return lambda effect: [effect]
 
 
@@ -453,217 +451,6 @@ TAMPERED: dict[str, Callable[[Any, int, random.Random], None]] = {
 }
 
 
-def testifies(deviant: Deviant) -> Change:
-    """Testify to what was not heard, or not at all."""
-    rng, whom = deviant.rng, deviant.some()
-    how = rng.choice(list(EVIDENCE))
-    has_faces = rng.random() < 0.2
-
-    def change(effect: Send) -> list[Effect]:
-        told = effect.message
-        if not isinstance(told, DisputeEvidence) or effect.to not in whom:
-            return [effect]
-        deviant.note(f"testifies: {how} to {sorted(whom)}")
-        if how == "withheld":
-            return []
-        key = ("evidence", effect.to if has_faces else "")
-        return [Send(effect.to, deviant.once(key, lambda: EVIDENCE[how](told, deviant)))]
-
-    return change
-
-
-def _digests_changed(told: DisputeEvidence, deviant: Deviant) -> DisputeEvidence:
-    return msgspec.structs.replace(told, digests=_flipped(told.digests, deviant.rng))
-
-
-def _hears_nothing(told: DisputeEvidence, deviant: Deviant) -> DisputeEvidence:
-    place = deviant.rng.randrange(max(len(told.digests) // 32, 1))
-    digests = told.digests[: 32 * place] + bytes(32) + told.digests[32 * place + 32 :]
-    return msgspec.structs.replace(told, digests=digests[: len(told.digests)])
-
-
-def _short(told: DisputeEvidence, _: Deviant) -> DisputeEvidence:
-    return msgspec.structs.replace(told, digests=told.digests[:-7])
-
-
-def _fewer_rounds(told: DisputeEvidence, deviant: Deviant) -> DisputeEvidence:
-    count = deviant.rng.randrange(max(told.round_count, 1))
-    n = deviant.party.n
-    return msgspec.structs.replace(
-        told,
-        round_count=count,
-        digests=told.digests[: 32 * n * count],
-        signatures=told.signatures[: 64 * n * count],
-    )
-
-
-def _more_rounds(told: DisputeEvidence, deviant: Deviant) -> DisputeEvidence:
-    n = deviant.party.n
-    return msgspec.structs.replace(
-        told,
-        round_count=told.round_count + 2,
-        digests=told.digests + deviant.rng.randbytes(64 * n),
-        signatures=told.signatures + bytes(128 * n),
-    )
-
-
-def _negative(told: DisputeEvidence, _: Deviant) -> DisputeEvidence:
-    return msgspec.structs.replace(told, round_count=-1)
-
-
-def _no_private(told: DisputeEvidence, _: Deviant) -> DisputeEvidence:
-    return msgspec.structs.replace(told, private=[])
-
-
-def _private_changed(told: DisputeEvidence, deviant: Deviant) -> DisputeEvidence:
-    private = [
-        (number, sender, _flipped(words, deviant.rng), signature)
-        for number, sender, words, signature in told.private
-    ]
-    return msgspec.structs.replace(told, private=private)
-
-
-def _strange_alarms(told: DisputeEvidence, deviant: Deviant) -> DisputeEvidence:
-    party, rng = deviant.party, deviant.rng
-    raiser, number = rng.randrange(-1, party.n + 2), rng.choice([-5, 0, 2, 7, 10**6])
-    text = statement(party.session, number, party.number, b"alarm")
-    strange = (raiser, number, party.sign(text))
-    kept = told.alarms if rng.random() < 0.5 else []
-    return msgspec.structs.replace(told, alarms=[*kept, strange])
-
-
-def _no_alarms(told: DisputeEvidence, _: Deviant) -> DisputeEvidence:
-    return msgspec.structs.replace(told, alarms=[])
-
-
-def _false_accusation(told: DisputeEvidence, deviant: Deviant) -> DisputeEvidence:
-    party, rng = deviant.party, deviant.rng
-    sealed = Sealed(party.session, 1, rng.randrange(-1, party.n + 2), party.number, b"", b"", b"")
-    return msgspec.structs.replace(told, accusations=[SealingAccusation(sealed, rng.randbytes(32))])
-
-
-def _strange_private(told: DisputeEvidence, deviant: Deviant) -> DisputeEvidence:
-    party = deviant.party
-    strange = []
-    for number in (-1, 0, 1, 5, 10**6):
-        for sender in (-3, 0, party.number, party.n + 4):
-            words = deviant.rng.randbytes(deviant.rng.choice([3, 8, 16]))
-            digest = hashlib.sha256(words).digest()
-            text = private_statement(party.session, number, sender, party.number, digest)
-            strange.append((number, sender, words, party.sign(text)))
-    return msgspec.structs.replace(told, private=[*told.private, *strange])
-
-
-def _as_it_was(told: DisputeEvidence, _: Deviant) -> DisputeEvidence:
-    return told
-
-
-EVIDENCE: dict[str, Callable[[DisputeEvidence, Deviant], DisputeEvidence]] = {
-    "withheld": _as_it_was,
-    "a digest nobody signed": _digests_changed,
-    "heard nothing of somebody": _hears_nothing,
-    "too short": _short,
-    "fewer rounds": _fewer_rounds,
-    "more rounds": _more_rounds,
-    "rounds below zero": _negative,
-    "no words to kings": _no_private,
-    "other words to kings": _private_changed,
-    "strange words to kings": _strange_private,
-    "other alarms": _strange_alarms,
-    "no alarms": _no_alarms,
-    "a false accusation": _false_accusation,
-}
-
-
-def finds(deviant: Deviant) -> Change:
-    """Find something else when everybody computes again."""
-    rng, whom = deviant.rng, deviant.some()
-    how = rng.choice(list(FINDINGS))
-    has_faces = rng.random() < 0.2
-
-    def change(effect: Send) -> list[Effect]:
-        told = effect.message
-        if not isinstance(told, DisputeFinding) or effect.to not in whom:
-            return [effect]
-        deviant.note(f"finds: {how} in step {told.step}, to {sorted(whom)}")
-        if how == "withheld":
-            return []
-        key = ("finding", told.step, effect.to if has_faces else "")
-        body = deviant.once(key, lambda: FINDINGS[how](told, deviant))
-        return [Send(effect.to, deviant.found(told, body))]
-
-    return change
-
-
-def _changed_values(
-    told: DisputeFinding, rng: random.Random, change: Callable[[bytes], bytes | None]
-) -> bytes:
-    """Change a claim."""
-    claims = msgspec.msgpack.decode(told.body, type=Recomputed)
-    at = claims.round if rng.random() < 0.8 else rng.randrange(-2, 20)
-    kept = {group: change(words) for group, words in claims.summands.items()}
-    told_again = {group: words for group, words in kept.items() if words is not None}
-    return msgspec.msgpack.encode(Recomputed(at, told_again))
-
-
-def _finding_flipped(told: DisputeFinding, deviant: Deviant) -> bytes:
-    return _changed_values(
-        told,
-        deviant.rng,
-        lambda one: _flipped(one, deviant.rng) if deviant.rng.random() < 0.5 else one,
-    )
-
-
-def _finding_missing(told: DisputeFinding, deviant: Deviant) -> bytes:
-    return _changed_values(
-        told, deviant.rng, lambda one: None if deviant.rng.random() < 0.5 else one
-    )
-
-
-def _finding_odd(told: DisputeFinding, deviant: Deviant) -> bytes:
-    return _changed_values(
-        told, deviant.rng, lambda one: one[: deviant.rng.randrange(len(one) + 1)]
-    )
-
-
-FINDINGS: dict[str, Callable[[DisputeFinding, Deviant], bytes]] = {
-    "withheld": lambda told, _: told.body,
-    "other words": _finding_flipped,
-    "not all": _finding_missing,
-    "words of odd length": _finding_odd,
-    "no message at all": lambda told, deviant: deviant.rng.randbytes(len(told.body)),
-    "another type": lambda _told, _: msgspec.msgpack.encode([1, "two", None]),
-}
-
-
-def early_finding(deviant: Deviant) -> Change:
-    """Send findings before anybody asks, also others' words passed off as their findings."""
-    number = _a_round(deviant)
-
-    def inject() -> list[Effect]:
-        party = deviant.party
-        deviant.note(f"early finding: in round {number}")
-        body = msgspec.msgpack.encode(Recomputed(number, {0: b"", 1: bytes(16), 99: bytes(5)}))
-        made = [
-            deviant.found(DisputeFinding(party.session, step, b"", b""), body)
-            for step in (1, 2, 3, -1)
-        ]
-        confused = [
-            Passed(
-                party.session,
-                author,
-                DisputeFinding(party.session, step, said.shared, said.signature),
-            )
-            for said in deviant.heard.values()
-            for author in range(1, party.n + 1)
-            for step in (0, 1, 99)
-        ]
-        return [Send(name, one) for name in deviant.others() for one in [*made, *confused]]
-
-    deviant.at(number, inject)
-    return lambda effect: [effect]
-
-
 FIRST: tuple[tuple[Callable[[Deviant], Change], int], ...] = (
     (lie, 50),
     (computes, 20),
@@ -674,11 +461,9 @@ FIRST: tuple[tuple[Callable[[Deviant], Change], int], ...] = (
     (false_ask, 4),
 )
 MORE: tuple[tuple[Callable[[Deviant], Change], float], ...] = (
-    (testifies, 0.15),
-    (finds, 0.2),
+    (testifies, 0.3),
     (lie, 0.1),
     (computes, 0.05),
     (silence, 0.05),
     (alarm, 0.05),
-    (early_finding, 0.03),
 )

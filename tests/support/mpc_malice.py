@@ -16,7 +16,6 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.mpc import boolean
 from veilgrid.mpc import engine as engine_module
 from veilgrid.mpc.comparison import sample_sort, sort
 from veilgrid.mpc.engine import CheckFailed, Engine
@@ -197,15 +196,13 @@ def trial(seed: int, n: int, degree: int, function: Function, round_max: int) ->
         if index in deviation.corrupt and deviation.kind == "wrong input share":
             data = PRIME_FIELD.add(data, encode([1 + seed % 5] * len(values)))
         steps.append(function(engine, engine.wrap(data, 1000)))
-    usual, many = engine_module.KING_WORDS, boolean.SUMMANDS_MIN
+    usual = engine_module.KING_WORDS
     # In a quarter of all trials even the smallest vectors travel through kings.
     engine_module.KING_WORDS = 4 if seed % 4 == 0 or deviation.kind == "lie to a king" else usual
-    # In two thirds even a few elements of any size are tried on their low places first.
-    boolean.SUMMANDS_MIN = 0 if seed % 3 else many
     try:
         return stepped(steps, deviation, heads, right_answer(function, values))
     finally:
-        engine_module.KING_WORDS, boolean.SUMMANDS_MIN = usual, many
+        engine_module.KING_WORDS = usual
 
 
 def stepped(

@@ -4,14 +4,14 @@
     python -m tests.support.mpc_naming --first-seed 4711 --trials 1   (replays one trial)
 
 Whole parties (:class:`veilgrid.mpc.party.party.Party`) exchange messages in any order; up to
-``degree`` of them deviate in what they compute, say in any round, testify, find or alarm
+``degree`` of them deviate in what they compute, send in any round, or report in an alarm
 (``mpc_deviant.py``). Every message of an honest party arrives. Then, with any number of corrupt
 parties,
 
 1. no honest party accepts a wrong result;
 2. whoever is named, as a cheater or as silent, is corrupt;
-3. every honest party that has no result names somebody, or those who contradict each other about
-   a key that it lacks: one of them is corrupt.
+3. every honest party that has no result names somebody, or lists a corrupt party as a suspect;
+4. an honest party that has aborted sends nothing but its alarm.
 
 Beyond half of the parties (linear functions) 1 and 3 hold for as many as leave an honest member in
 every set [mpc 8.4]. Signatures are keyed hashes in place of ed25519: ten times as quick, and as
@@ -37,14 +37,12 @@ from nacl.public import PrivateKey, SealedBox
 from tests.support.mpc_committee import names_of
 from tests.support.mpc_deviant import Deviant
 from veilgrid.machine import START, Decide, NodeId, Received, Send, SetTimer, TimerFired
-from veilgrid.mpc import NextStage
 from veilgrid.mpc import engine as engine_module
 from veilgrid.mpc.inputs import client as client_module
 from veilgrid.mpc.inputs.batch import BulkMailbox, bulk_intake
 from veilgrid.mpc.inputs.client import Enrolled, Mailbox, submit
 from veilgrid.mpc.inputs.layout import Layout, Number
-from veilgrid.mpc.inputs.private_output import handed_over
-from veilgrid.mpc.messages import Aborted, Finished, Submission
+from veilgrid.mpc.messages import Aborted, Alarm, Finished, Submission
 from veilgrid.mpc.party.party import Party
 from veilgrid.mpc.shares import concatenate
 from veilgrid.secret import Secret, SeededRandomness
@@ -113,25 +111,10 @@ def clients(mpc: Any, mailbox: Mailbox | None) -> Any:
     return [batch.clients, *opened]
 
 
-def staged(mpc: Any, _: Mailbox | None) -> Any:
-    x = yield from mpc.multiply(mpc.constant([3, -2]), mpc.constant([5, 7]))
-    taken = yield from handed_over(mpc, [x], b"first")
-
-    def square(later: Any) -> Any:
-        (own,) = taken(later)
-        return (yield from later.open((yield from later.multiply(own, own))))
-
-    return NextStage(square)
-
-
 def stocked(mpc: Any, _: Mailbox | None) -> Any:
     yield from mpc.stock_up(64, 2)
-
-    def signs(later: Any) -> Any:
-        below = yield from later.is_negative(later.constant([3, -3]))
-        return (yield from later.open_negative(-below))
-
-    return NextStage(signs)
+    below = yield from mpc.is_negative(mpc.constant([3, -3]))
+    return (yield from mpc.open_negative(-below))
 
 
 RIGHT: dict[Callable[..., Any], list[Any]] = {
@@ -139,16 +122,13 @@ RIGHT: dict[Callable[..., Any], list[Any]] = {
     product: [225, 196],
     inner: [816 * 2 * k for k in range(9)],
     compare: [0, 1],
-    staged: [225, 196],
     stocked: [0, 1],
     clients: [["ada", "bob"], 42, 19 * 19 + 23 * 23],
 }
-ROUNDS = {linear: 5, product: 13, inner: 20, compare: 28, clients: 20, staged: 18, stocked: 42}
+ROUNDS = {linear: 5, product: 13, inner: 20, compare: 28, clients: 20, stocked: 41}
 """About how many rounds each takes; deviations are drawn within."""
 
 WORK = ((linear, 24), (product, 58), (inner, 8), (clients, 9), (compare, 1))
-IN_STAGES = {60: staged, 61: staged, 62: staged, 63: stocked}
-"""By the rest of the seed, so that the other seeds play what they always have."""
 
 SIZES = ((3, 1), (4, 1), (5, 2), (6, 2), (7, 3))
 BEYOND_HALF = ((4, 2), (5, 3), (6, 3), (7, 4))
@@ -171,7 +151,7 @@ def case_of(seed: int) -> Case:
     """Draw a trial; most take the smallest committee, every kind appears."""
     rng = random.Random(seed)
     function = rng.choices([one for one, _ in WORK], [weight for _, weight in WORK])[0]
-    function = IN_STAGES.get(seed % 64, function)
+    function = stocked if seed % 64 == 63 else function
     if function is linear and rng.random() < 0.4:
         n, degree = rng.choices(BEYOND_HALF, (60, 30, 5, 5))[0]
         corrupt_max = min(degree, n - degree - 1)
@@ -283,6 +263,7 @@ class Post:
         self._timers: dict[tuple[NodeId, str], int] = {}
         self._now_ns = 0
         self.decided: dict[NodeId, Any] = {}
+        self._aborted: set[NodeId] = set()
 
     def run(self) -> None:
         """Run until every honest party has decided."""
@@ -322,6 +303,11 @@ class Post:
 
     def _handle(self, name: NodeId, event: Any) -> None:
         for effect in self._machines[name].handle(event):
+            match effect:
+                case Send(_, Alarm()) | Decide(Aborted(kind="cheated" | "silent")):
+                    self._aborted.add(name)
+                case Send(_, message) if name in self._aborted - self._corrupt:
+                    raise Wrong(f"{name} sent a {type(message).__name__} after it had aborted")
             match effect:
                 case Send(to, message) if to in self._machines:
                     self._links.setdefault((name, to), []).append(message)
@@ -397,7 +383,7 @@ def judged(result: Result) -> Result:
             raise Wrong(f"{name} decided nothing")
         if not set(outcome.culprits) <= corrupt:
             raise Wrong(f"{name} names {outcome.culprits}, corrupt is {sorted(corrupt)}")
-        if not outcome.culprits and not set(outcome.at_odds) & corrupt:
+        if not outcome.culprits and not set(outcome.suspects) & corrupt:
             raise Wrong(f"{name} names nobody: {outcome.reason}")
     return result
 

@@ -15,7 +15,7 @@ from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.inputs.client import Enrolled, Mailbox, submit
 from veilgrid.mpc.messages import Aborted, Finished, Message, Submission
 from veilgrid.mpc.party.party import Party
-from veilgrid.mpc.party.state import NextStage, Program
+from veilgrid.mpc.party.state import Program
 from veilgrid.mpc.rounds import Steps, together
 from veilgrid.mpc.shares import Shares, concatenate, public_matrix
 
@@ -27,7 +27,6 @@ __all__ = [
     "Mailbox",
     "Message",
     "Mpc",
-    "NextStage",
     "Party",
     "Plain",
     "Program",

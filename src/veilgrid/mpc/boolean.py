@@ -16,7 +16,6 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.errors import Finding, InputError, invariant
-from veilgrid.mpc._membership import are_among
 from veilgrid.mpc.field import binary
 from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, Words, encode, encode_words
 from veilgrid.mpc.field.lagrange import key_sets
@@ -35,9 +34,6 @@ WHOLE: Final = np.uint64(2**63 - 1)
 """High word of the largest summand of a mask that is uniform in the field."""
 
 COMPARABLE_BITS: Final = MASK_BITS - HIDING_BITS - 1
-
-SUMMANDS_MIN: Final = 1 << 13
-"""Of all elements of any size together; with fewer, all their gates cost less than a check more."""
 
 _HALF: Final = pow(2, -1, PRIME)
 
@@ -371,13 +367,12 @@ def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     return quotient.claim((x.bound >> shift) + 1 + sets)
 
 
-def _upper_places(engine: Arithmetic, split: _Split, shift: int, added: int = 0) -> Shares:
-    """Divide what was opened behind a short mask, and a constant, by two to the ``shift``.
+def _upper_places(engine: Arithmetic, split: _Split, shift: int) -> Shares:
+    """Divide what was opened behind a short mask by two to the ``shift``.
 
     What the low places of the masks carry, at most their number, is added to the result.
     """
-    more = _repeated(added, split.count)
-    opened = PRIME_FIELD.from_words(PRIME_FIELD.add(split.opened, more))
+    opened = PRIME_FIELD.from_words(split.opened)
     total = engine.source.constant(_shifted(opened[:, 0], opened[:, 1], shift))
     masks = [_shifted(one[:, 0], one[:, 1], shift) for one in split.masks.values()]
     known = engine.source.with_known(PRIME_FIELD.zeros(split.count), masks)
@@ -407,50 +402,21 @@ def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -
 def signs_of_parts(
     engine: Arithmetic, parts: Sequence[tuple[Shares, int]]
 ) -> Steps[list[SignBits]]:
-    """Do the same for vectors that each have their own honest bound and dropped bits.
-
-    Of many elements only the places that honest ones take up go through gates at first.
-    """
+    """Do the same for vectors that each have their own honest bound and dropped bits."""
     honest_max = max(x.bound for x, _ in parts)
     invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
     sets = len(_all_sets(engine))
     bits = MASK_BITS + sets.bit_length()
     centred = [x + lost_max(engine, dropped) // 2 for x, dropped in parts]
     split = yield from _split_short(engine, concatenate(centred), 2**bits, 0)
-    is_worth_it = sets * split.count >= SUMMANDS_MIN
-    first, outside, opened = 0, [], []
+    first, outside, circuits = 0, [], []
     for x, dropped in parts:
         own, offset = split.part(first, len(x)), 2**bits + lost_max(engine, dropped) // 2
         low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
         outside.append(_is_below(own.opened, low) | ~_is_below(own.opened, high))
-        opened.append((own, dropped, (x.bound + lost_max(engine, dropped)).bit_length() + 1))
+        circuits.append(_bit_is_zero(engine, own, dropped, bits))
         first += len(x)
-    found = (yield from _signs_if_small(engine, opened, bits)) if is_worth_it else None
-    if found is None:
-        whole = (_bit_is_zero(engine, own, dropped, bits) for own, dropped, _ in opened)
-        found = yield from together(*whole)
-    return list(map(SignBits, found, outside))
-
-
-def _signs_if_small(
-    engine: Arithmetic, parts: Sequence[tuple[_Split, int, int]], bits: int
-) -> Steps[Sequence[Words] | None]:
-    """Return signs from the low places alone, or ``None`` if it opens that these are not enough.
-
-    A part is what opened with two to the ``bits`` added, its dropped bits, and the places that
-    honest elements take up with their sign. Above these they leave a carry of the masks; whatever
-    leaves no more is below one more than the largest carry, in units of that place.
-    """
-    most = len(_all_sets(engine))
-    carries = concatenate(
-        _upper_places(engine, own, places, 2 ** (places - 1)) - 2 ** (bits - places)
-        for own, _, places in parts
-    )
-    are_small, *tops = yield from together(
-        are_among(engine, carries.data, most),
-        *(_bit_is_zero(engine, own, low, high + most.bit_length()) for own, low, high in parts),
-    )
-    return [top ^ _ones(engine, top) for top in tops] if are_small else None
+    return list(map(SignBits, (yield from together(*circuits)), outside))
 
 
 def _bit_is_zero(engine: Arithmetic, split: _Split, dropped: int, place: int) -> Steps[Words]:

@@ -16,7 +16,7 @@ from veilgrid.mpc import boolean, comparison_masks, preprocessing
 from veilgrid.mpc.field import binary
 from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME_FIELD, Field, Words, decode, encode
 from veilgrid.mpc.field.lagrange import constants, key_sets, octal_parity, octal_weights, weights
-from veilgrid.mpc.interface import CheckFailed, ShareSource
+from veilgrid.mpc.interface import CheckFailed, ShareSource, canonical, read_elements
 from veilgrid.mpc.multiplication_check import ProductClaim, verify_all
 from veilgrid.mpc.rounds import EMPTY, Round, Steps, others_than_most, together
 from veilgrid.mpc.shamir import open_shares
@@ -35,6 +35,15 @@ OTHER_NUMBERS: Final = (
     "veilgrid, with the same register"
 )
 """Nothing that depends on a share has been said then."""
+
+
+def same_public(public: bytes, degree: int) -> Steps[None]:
+    """Check in one round that all parties hold the same public parameters [mpc 3.2]."""
+    own = np.frombuffer(hashlib.sha256(public).digest(), "<u8").astype(np.uint64)
+    incoming = yield Round(own, label="public numbers")
+    others = others_than_most([one.shared for one in incoming], degree)
+    if others is not None:
+        raise CheckFailed(OTHER_NUMBERS, others)
 
 
 class Engine:
@@ -179,7 +188,7 @@ class Engine:
 
     def _gather(self, field: Field, said: Words) -> Steps[Words]:
         """Open a vector of which every party holds a summand; small ones to all at once."""
-        flat = field.flat(said)
+        flat = canonical(field, said)
         if not self.by_kings(flat.size):
             incoming = yield Round(flat, label="product")
             return self._total(field, [one.shared for one in incoming])
@@ -189,9 +198,9 @@ class Engine:
             EMPTY, private=private, private_length=size, label="product to kings"
         )
         total = self._total(field, [one.private for one in incoming])
-        incoming = yield Round(field.flat(total), label="product from kings")
-        totals = np.concatenate([one.shared for one in incoming])[: flat.size]
-        return field.from_words(totals)
+        incoming = yield Round(canonical(field, total), label="product from kings")
+        totals = read_elements(field, [one.shared for one in incoming])
+        return totals.reshape(-1, *said.shape[1:])[: len(said)]
 
     @staticmethod
     def by_kings(words: int) -> bool:
@@ -209,7 +218,7 @@ class Engine:
 
     @staticmethod
     def _total(field: Field, parts: list[Words]) -> Words:
-        return field.combine(constants(field, (1,) * len(parts)), field.blocks(np.array(parts)))
+        return field.combine(constants(field, (1,) * len(parts)), read_elements(field, parts))
 
     def both(self, a: Words, b: Words) -> Steps[Words]:
         """Return the conjunction of bit-sliced shared bits, shape (..., word, 3) [mpc 5.1]."""
@@ -271,12 +280,12 @@ class Engine:
             self.n <= preprocessing.PARTIES_MAX
             and len(self.stock) < count <= preprocessing.BATCH_MAX
         ):
-            self.stock = yield from preprocessing.made(self, count * times, self.stock)
+            self.stock = yield from preprocessing.made(self, count * times)
 
     def _drawn(self, count: int) -> preprocessing.Drawn | None:
         if not 0 < count <= min(len(self.stock), preprocessing.BATCH_MAX):
             return None
-        drawn, self.stock = self.stock.drawn(self.source, count)
+        drawn, self.stock = self.stock.drawn(count)
         return drawn
 
     def where_negative(
@@ -367,11 +376,7 @@ class Engine:
 
     def same(self, public: bytes) -> Steps[None]:
         """Compare public numbers that came up on the way, before shares meet them [mpc 3.2]."""
-        own = np.frombuffer(hashlib.sha256(public).digest(), "<u8").astype(np.uint64)
-        incoming = yield Round(own, label="public numbers")
-        others = others_than_most([one.shared for one in incoming], self.degree)
-        if others is not None:
-            raise CheckFailed(OTHER_NUMBERS, others)
+        yield from same_public(public, self.degree)
 
     # -- opening --------------------------------------------------------------------------------
 
@@ -381,8 +386,8 @@ class Engine:
         Nothing is corrected here: shares that contradict each other end the computation.
         """
         was_agreed = self._is_agreed
-        incoming = yield Round(PRIME_FIELD.flat(data), label="masked")
-        shares = PRIME_FIELD.read_all([one.shared for one in incoming])
+        incoming = yield Round(canonical(PRIME_FIELD, data), label="masked")
+        shares = read_elements(PRIME_FIELD, [one.shared for one in incoming])
         opening = open_shares(PRIME_FIELD, shares, self.degree)
         if not opening.is_consistent or opening.values is None:
             raise CheckFailed("shares of a masked opening contradict each other", opening.cheaters)
@@ -452,7 +457,7 @@ class Engine:
         own = np.frombuffer(self.digest(), "<u8").astype(np.uint64)
         incoming = yield Round(own, label="agree")
         if any(not np.array_equal(one.shared, own) for one in incoming):
-            raise CheckFailed("the parties did not hear the same")
+            raise CheckFailed("the parties received different messages")
         self._agreed = self.digest()
         # The check that this ends is one; of another that still runs more is to be compared.
         self._is_settled = self._running <= 1
@@ -487,8 +492,8 @@ class Engine:
         """Open field elements, and leave them as they are."""
         yield from self.agree()
         was_agreed = self._is_agreed
-        incoming = yield Round(PRIME_FIELD.flat(data), label="output")
-        shares = PRIME_FIELD.read_all([one.shared for one in incoming])
+        incoming = yield Round(canonical(PRIME_FIELD, data), label="output")
+        shares = read_elements(PRIME_FIELD, [one.shared for one in incoming])
         opening = open_shares(PRIME_FIELD, shares, self.degree)
         if opening.cheaters or opening.values is None:
             raise CheckFailed("shares of an output contradict each other", opening.cheaters)

@@ -3,7 +3,7 @@
 :class:`~veilgrid.mpc.engine.Engine` offers it, with the circuits and checks that are built on it.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 import numpy as np
@@ -15,17 +15,39 @@ from veilgrid.mpc.shares import Shares
 
 
 class CheckFailed(Exception):
-    """Somebody deviated; who, is found out in a dispute [mpc 8].
+    """A check failed, so some party deviated and the computation aborts [mpc 8].
 
     Attributes
     ----------
     cheaters
-        Parties proved to have deviated already.
+        The parties whose own signed message proves that they deviated.
     """
 
     def __init__(self, what: str, cheaters: tuple[int, ...] = ()) -> None:
         self.what, self.cheaters = what, cheaters
         super().__init__(what)
+
+
+def canonical(field: Field, vector: Words) -> Words:
+    """Return a vector as the flat words that are sent: one encoding for each element."""
+    return field.flat(field.from_words(field.flat(vector)))
+
+
+def read_elements(field: Field, parts: Sequence[Words]) -> Words:
+    """Read one vector from each party, in order, as blocks of field elements.
+
+    Raises
+    ------
+    CheckFailed
+        A party sent an element in a non-canonical encoding. Accepting it would let that party
+        give two honest parties equal values but different transcripts.
+    """
+    received = np.array(parts)
+    is_reduced = canonical(field, received).reshape(received.shape) == received
+    if not is_reduced.all():
+        senders = np.flatnonzero(~is_reduced.all(axis=1)) + 1
+        raise CheckFailed("a field element is not in canonical form", tuple(senders.tolist()))
+    return field.blocks(received)
 
 
 class ShareSource(Protocol):
@@ -49,11 +71,6 @@ class ShareSource(Protocol):
     def lasting_words(
         self, members: tuple[int, ...], count: int, purpose: bytes, first: int = 0
     ) -> Words: ...
-    def client_words(
-        self, client: str, members: tuple[int, ...], count: int, purpose: bytes = b""
-    ) -> Words: ...
-    def learn(self, client: str, seeds: Mapping[tuple[int, ...], bytes]) -> None: ...
-    def learn_all(self, seeds: Mapping[str, Mapping[tuple[int, ...], bytes]]) -> None: ...
 
 
 class Arithmetic(Protocol):

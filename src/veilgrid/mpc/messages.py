@@ -1,27 +1,31 @@
-"""What parties and clients say to each other, and what is signed [mpc 7.1]."""
+"""Messages between the parties and clients of a computation, and what is signed [mpc 7.1]."""
 
+import hashlib
 from typing import Any, Final
 
 import msgspec
 
 from veilgrid.machine import NodeId
+from veilgrid.signature import Signs
 
-DOMAIN: Final = "mpc/1/said"
+DOMAIN: Final = "mpc/2/said"
 
 
 class Said(msgspec.Struct, frozen=True, tag=True):
-    """What one party says in one round.
+    """One party's message in one round.
 
     Attributes
     ----------
     shared
-        Little-endian words for everyone; the signature covers its digest.
+        Little-endian words that every party receives.
     private
         Words for this receiver alone.
     signature
-        Of the sender, over session, round, sender and digest of ``shared``.
+        The sender's signature on session, round, sender and :func:`fingerprint`.
     private_signature
-        The same over receiver and digest of ``private``; empty if there is none.
+        The sender's signature on receiver and digest of ``private``; empty if there is none.
+    transcript
+        Hash of all broadcasts of earlier rounds, as the sender received them.
     """
 
     session: bytes
@@ -30,24 +34,41 @@ class Said(msgspec.Struct, frozen=True, tag=True):
     private: bytes = b""
     signature: bytes = b""
     private_signature: bytes = b""
+    transcript: bytes = b""
+
+
+class Receipt(msgspec.Struct, frozen=True, array_like=True):
+    """Proof that ``sender`` signed a broadcast with this :func:`fingerprint` in a round."""
+
+    round: int
+    sender: int
+    fingerprint: bytes
+    signature: bytes
 
 
 class Alarm(msgspec.Struct, frozen=True, tag=True):
-    """A check of ``raiser`` failed in a round: everyone turns to finding out why.
+    """The sender has aborted the computation [mpc 8].
 
-    Who joins in passes it on, so that nobody waits for those who stopped.
+    This is the only message that a party sends after it aborts. It carries no field element.
+
+    Attributes
+    ----------
+    round
+        The last round in which the sender spoke.
+    receipts
+        The signatures that it holds on the other parties' latest broadcasts. Two different ones
+        for the same round and sender prove equivocation.
     """
 
     session: bytes
     round: int
-    raiser: int
-    signature: bytes
+    receipts: list[Receipt]
 
 
 class AskAgain(msgspec.Struct, frozen=True, tag="Ask"):
-    """Ask for what ``sender`` said in a round: it has not arrived at ``asker``.
+    """Request to retransmit the message of ``sender`` in a round, which ``asker`` lacks.
 
-    Private words come sealed for ``box``, which the asker signs.
+    Private words are returned encrypted for the public key ``box``, which the asker signs.
     """
 
     session: bytes
@@ -59,7 +80,7 @@ class AskAgain(msgspec.Struct, frozen=True, tag="Ask"):
 
 
 class Sealed(msgspec.Struct, frozen=True, tag=True):
-    """Private words of ``sender`` and their signature, for the box of ``asker``."""
+    """Private words of ``sender`` with their signature, encrypted for ``asker``."""
 
     session: bytes
     round: int
@@ -70,66 +91,24 @@ class Sealed(msgspec.Struct, frozen=True, tag=True):
     signature: bytes
 
 
-class SealingAccusation(msgspec.Struct, frozen=True, tag=True):
-    """The key of a box shows that its sender sealed what it did not sign."""
-
-    sealed: Sealed
-    key: bytes
-
-
 class Relay(msgspec.Struct, frozen=True, tag=True):
-    """Pass on what ``sender`` said to all."""
+    """A broadcast of ``sender``, forwarded by another party."""
 
     sender: int
     said: Said
 
 
-class DisputeEvidence(msgspec.Struct, frozen=True, tag=True):
-    """What the sender heard: digest and signature of each round and party, in order.
-
-    ``private`` holds, for rounds with kings, the private words received, with signatures, and
-    ``alarms`` who raised an alarm of which round, signed. ``accusations`` prove who sealed
-    nonsense.
-    """
-
-    session: bytes
-    round_count: int
-    digests: bytes
-    signatures: bytes
-    private: list[tuple[int, int, bytes, bytes]]
-    alarms: list[tuple[int, int, bytes]]
-    accusations: list[SealingAccusation]
-    signature: bytes = b""
-
-
-class DisputeFinding(msgspec.Struct, frozen=True, tag="Finding"):
-    """What the sender computed again, in a dispute."""
-
-    session: bytes
-    step: int
-    body: bytes
-    signature: bytes
-
-
-class Passed(msgspec.Struct, frozen=True, tag=True):
-    """Pass on what ``author`` testified or found, so that all have the same in hand."""
-
-    session: bytes
-    author: int
-    told: DisputeEvidence | DisputeFinding
-
-
 class Submission(msgspec.Struct, frozen=True, tag=True):
-    """A client's one message, the same for every party [mpc 7.4].
+    """A client's secret-shared input, identical for every party [mpc 7.4].
 
     Attributes
     ----------
     correction
-        Words that, added to what the seeds give, make up the input.
+        Field elements that give the input when added to the expansion of all seeds.
     commitments
         Digest of each set's seed, in the order of the sets.
     boxes
-        For each party the seeds of its sets, sealed.
+        For each party, the seeds of its sets, encrypted.
     """
 
     session: bytes
@@ -141,28 +120,18 @@ class Submission(msgspec.Struct, frozen=True, tag=True):
     signature: bytes
 
 
-Message = (
-    Said
-    | Alarm
-    | DisputeEvidence
-    | DisputeFinding
-    | Passed
-    | AskAgain
-    | Sealed
-    | Relay
-    | Submission
-)
+Message = Said | Alarm | AskAgain | Sealed | Relay | Submission
 
 
 class Finished(msgspec.Struct, frozen=True, tag=True):
-    """The computation is done.
+    """The computation has a result.
 
     Attributes
     ----------
     result
-        What the function returned.
+        The value that the program returned.
     round_count, octets_sent
-        Of this party.
+        Communication rounds, and bytes that this party sent.
     """
 
     result: Any
@@ -171,40 +140,59 @@ class Finished(msgspec.Struct, frozen=True, tag=True):
 
 
 class Aborted(msgspec.Struct, frozen=True, tag=True):
-    """The computation ended without a result; nothing was opened that was not verified.
+    """The computation ended without a result. No unverified value was revealed.
 
     Attributes
     ----------
     reason
-        What was found.
+        The check that failed.
     culprits
-        Who deviated (kind ``cheated``) or was absent (kind ``silent``); empty if unknown.
-    at_odds
-        Who contradict each other, where it could not be told which of them deviated.
+        Parties that provably deviated (kind ``cheated``) or were absent (kind ``silent``).
+    kind
+        ``cheated``, ``silent``, or ``refused`` if the program rejected its input.
+    suspects
+        If there is no proof against anybody: the parties of which at least one deviated.
     """
 
     reason: str
     culprits: list[str]
     kind: str
-    at_odds: list[str] = []
+    suspects: list[str] = []
 
 
 Outcome = Finished | Aborted
 
 
-def statement(session: bytes, round_number: int, sender: int, digest: bytes) -> bytes:
-    """Return what the sender of a round's shared words signs."""
-    return b"%d:%s|%d|%d|" % (len(session), session, round_number, sender) + digest
+def fingerprint(said: Said) -> bytes:
+    """Return the transcript hash of a broadcast, followed by the digest of its words."""
+    return said.transcript + hashlib.sha256(said.shared).digest()
+
+
+def statement(session: bytes, round_number: int, sender: int, broadcast: bytes) -> bytes:
+    """Return the text that a sender signs for the :func:`fingerprint` of its broadcast."""
+    return b"%d:%s|%d|%d|" % (len(session), session, round_number, sender) + broadcast
 
 
 def private_statement(
-    session: bytes, round_number: int, sender: int, receiver: int, digest: bytes
+    session: bytes, round_number: int, sender: int, receiver: int, private: bytes
 ) -> bytes:
-    """Return what the sender of private words signs."""
+    """Return the text that a sender signs for its private words to one receiver."""
     head = b"private %d:%s|%d|%d|%d|" % (len(session), session, round_number, sender, receiver)
-    return head + digest
+    return head + hashlib.sha256(private).digest()
+
+
+def sign_broadcast(said: Said, sender: int, signer: Signs, digest: bytes | None = None) -> Said:
+    """Sign the broadcast part of a message. ``digest`` is its fingerprint, if already known."""
+    text = statement(said.session, said.round, sender, digest or fingerprint(said))
+    return msgspec.structs.replace(said, signature=signer.sign(DOMAIN, text))
+
+
+def sign_private(said: Said, sender: int, receiver: int, signer: Signs) -> Said:
+    """Sign the private part of a message."""
+    text = private_statement(said.session, said.round, sender, receiver, said.private)
+    return msgspec.structs.replace(said, private_signature=signer.sign(DOMAIN, text))
 
 
 def party_names(parties: tuple[NodeId, ...], numbers: tuple[int, ...]) -> list[str]:
-    """Return the names of 1-based parties."""
+    """Return the names of parties, given their numbers counted from 1."""
     return [str(parties[number - 1]) for number in numbers]

@@ -15,7 +15,7 @@ import numpy as np
 from veilgrid.mpc import gate_check
 from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME_FIELD, Field, Words, octal_basis
 from veilgrid.mpc.field.lagrange import constants, in_a_row
-from veilgrid.mpc.interface import Arithmetic, CheckFailed
+from veilgrid.mpc.interface import Arithmetic, CheckFailed, canonical, read_elements
 from veilgrid.mpc.prss import Stream
 from veilgrid.mpc.rounds import Round, Steps, together
 from veilgrid.mpc.shamir import open_shares
@@ -149,20 +149,16 @@ def _blinded(engine: Arithmetic, field: Field, blocks: Words) -> Words:
 
 def _compared(engine: Arithmetic, field: Field, claim: Claim) -> Steps[None]:
     """Open two blinded vectors and what is claimed to be their inner product."""
-    incoming = yield Round(field.flat(np.concatenate(claim)), label=f"check {field.name}")
-    opened = open_shares(field, field.read_all([one.shared for one in incoming]), engine.degree)
+    incoming = yield Round(canonical(field, np.concatenate(claim)), label=f"check {field.name}")
+    opened = open_shares(
+        field, read_elements(field, [one.shared for one in incoming]), engine.degree
+    )
     if not opened.is_consistent or opened.values is None:
         raise CheckFailed("shares of a check contradict each other", opened.cheaters)
-    product, claimed = both_sides(field, opened.values)
-    if product != claimed:
+    size = len(opened.values) // 2
+    product = field.inner(opened.values[:size], opened.values[size : 2 * size])
+    if field.numbers(product) != field.numbers(opened.values[-1:]):
         raise CheckFailed("a multiplication was wrong")
-
-
-def both_sides(field: Field, claim: Words) -> tuple[int, int]:
-    """Return the inner product of the two vectors that a check ends with, and its last element."""
-    size = len(claim) // 2
-    product = field.inner(claim[:size], claim[size : 2 * size])
-    return field.numbers(product)[0], field.numbers(claim[-1:])[0]
 
 
 def _width(field: Field, length: int) -> int:

@@ -4,11 +4,10 @@ A few hundred comparisons take as many rounds as a million, a third of them for 
 gates. Where such small batches follow each other, all gates are multiplied and checked at once
 beforehand, on masks. What is left opens numbers and wires behind these masks and is linear.
 
-A stock is public: its numbers opened behind pads from the parties' keys, so every later session
-under the same keys takes them up, and a dispute does like any share. None is used twice.
+Each party keeps its shares of the stock in memory, for later sessions of the same parties under
+the same keys. No part of it is used twice.
 """
 
-import hashlib
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -17,7 +16,7 @@ import numpy as np
 from veilgrid.mpc import boolean, comparison_masks
 from veilgrid.mpc.field import binary
 from veilgrid.mpc.field.fields import PRIME_FIELD, Words
-from veilgrid.mpc.interface import Arithmetic, ShareSource
+from veilgrid.mpc.interface import Arithmetic
 from veilgrid.mpc.rounds import Steps, together
 from veilgrid.mpc.shares import Shares
 
@@ -66,19 +65,16 @@ class Drawn:
 
 @dataclass(frozen=True, slots=True)
 class Stock:
-    """What was made in advance, behind pads; public.
+    """One party's shares of preprocessed comparisons.
 
     Attributes
     ----------
-    purpose
-        Of the pads.
     bits : (word, plane, 3); numbers : (word, 2, 64, 2)
         Elements of GF(8); masks and signs of random bits in the prime field.
     used
         Words that were drawn.
     """
 
-    purpose: bytes
     bits: Words
     numbers: Words
     used: int = 0
@@ -87,13 +83,11 @@ class Stock:
         """Return how many comparisons are left."""
         return 64 * (len(self.bits) - self.used)
 
-    def drawn(self, source: ShareSource, count: int) -> "tuple[Drawn, Stock]":
+    def drawn(self, count: int) -> "tuple[Drawn, Stock]":
         """Return own shares for so many comparisons, and the stock without them."""
         words = -(-count // 64)
         part = slice(self.used, self.used + words)
-        pads = _pads(source, self.purpose, self.used, words)
-        bits = (source.constant(self.bits[part]) ^ pads[0]).transpose(1, 0, 2)
-        numbers = PRIME_FIELD.subtract(source.constant(self.numbers[part]).reshape(-1, 2), pads[1])
+        bits, numbers = self.bits[part].transpose(1, 0, 2), self.numbers[part]
         masks, signs = numbers.reshape(words, 2, 64, 2).transpose(1, 0, 2, 3).reshape(2, -1, 2)
         products = bits[2 : 2 + _PRODUCTS].reshape(7, -1, words, 3)
         terms = bits[2 + _PRODUCTS :].reshape(_TERMS, -1, words, 3)
@@ -101,28 +95,14 @@ class Stock:
         return Drawn(masks[:count], bits[0], products, terms, twins), replace(self, used=part.stop)
 
 
-NO_STOCK: Final = Stock(
-    b"", np.zeros((0, _PLANES, 3), np.uint64), np.zeros((0, 2, 64, 2), np.uint64)
-)
-
-
-def _pads(source: ShareSource, purpose: bytes, first: int, words: int) -> tuple[Words, Words]:
-    """Return shares of the pads of some words of a stock: (word, plane, 3) and (number, 2)."""
-    size = 3 * _PLANES + 4 * 64
-    bits, numbers = np.zeros((words, _PLANES, 3), np.uint64), []
-    for members in source.sets:
-        raw = source.lasting_words(members, words * size, purpose, first * size).reshape(words, -1)
-        octal = np.ascontiguousarray(raw[:, : 3 * _PLANES]).reshape(bits.shape)
-        bits ^= source.known_elements(members, octal)
-        numbers.append(raw[:, 3 * _PLANES :].reshape(-1))
-    return bits, source.with_known(PRIME_FIELD.zeros(128 * words), numbers)
+NO_STOCK: Final = Stock(np.zeros((0, _PLANES, 3), np.uint64), np.zeros((0, 2, 64, 2), np.uint64))
 
 
 # -- making ---------------------------------------------------------------------------------------
 
 
-def made(engine: Arithmetic, count: int, former: Stock) -> Steps[Stock]:
-    """Make a stock for at least so many comparisons, in place of a former one."""
+def made(engine: Arithmetic, count: int) -> Steps[Stock]:
+    """Make a stock for at least so many comparisons."""
     words = -(-count // 64)
     masks, summands = comparison_masks.draw(engine, words, _PLACES + 1, _FIRST)
     (top, products), terms, twins = yield from together(
@@ -131,13 +111,7 @@ def made(engine: Arithmetic, count: int, former: Stock) -> Steps[Stock]:
     planes = [one.reshape(-1, words, 3) for one in (top, twins.octal, products, terms)]
     numbers = np.stack([one.reshape(words, 64, 2) for one in (masks, twins.sign)], axis=1)
     yield from engine.agree()
-    purpose = hashlib.sha256(b"veilgrid mpc stock" + former.purpose + engine.digest()).digest()
-    bit_pads, number_pads = _pads(engine.source, purpose, 0, words)
-    bits, opened = yield from together(
-        engine.reveal_octal((np.concatenate(planes).transpose(1, 0, 2) ^ bit_pads).reshape(-1, 3)),
-        engine.reveal(PRIME_FIELD.add(numbers.reshape(-1, 2), number_pads)),
-    )
-    return Stock(purpose, bits.reshape(bit_pads.shape), opened.reshape(numbers.shape))
+    return Stock(np.concatenate(planes).transpose(1, 0, 2), numbers)
 
 
 def _bits(engine: Arithmetic, summands: list[Words]) -> Steps[tuple[Words, Words]]:

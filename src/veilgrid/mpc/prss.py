@@ -115,15 +115,16 @@ class Keyring:
             members: Stream(set_keys[members], b"set" + bytes(members) + session)
             for members in self.sets
         }
-        self._set_keys = dict(set_keys)
+        self._set_keys, self._pair_keys = dict(set_keys), dict(pair_keys)
         self._pairs = {
             pair: Stream(key, b"pair" + bytes(pair) + session) for pair, key in pair_keys.items()
         }
         invariant(len(self._pairs) == n - 1, "a party shares one key with each other party")
         self._octal_spikes = np.array([octal_spike(n, one, me) for one in self.sets], np.uint64)
-        self._learned: dict[str, Mapping[Members, bytes]] = {}
-        self.seeds: Mapping[str, Mapping[Members, bytes]] = self._learned
-        self.contributions: dict[int, list[bytes]] = {}
+
+    def for_session(self, session: bytes) -> "Keyring":
+        """Return the same keys for another session, in which they expand to other numbers."""
+        return Keyring(self.me, self.n, self.degree, self._set_keys, self._pair_keys, session)
 
     def known(self, field: Field, members: Members, vector: Words) -> Words:
         """Return this party's share of what exactly ``members`` know; others pass anything."""
@@ -163,21 +164,6 @@ class Keyring:
     def lasting_words(self, members: Members, count: int, purpose: bytes, first: int = 0) -> Words:
         """Return words of the key of ``members`` that are the same in all its sessions."""
         return lasting_words(self._set_keys[members], members, count, purpose, first)
-
-    def client_words(
-        self, client: str, members: Members, count: int, purpose: bytes = b""
-    ) -> Words:
-        """Return the words that a client chose for one set, which must contain ``me``."""
-        return client_words(self.seeds[client][members], members, count, purpose)
-
-    def learn(self, client: str, seeds: Mapping[Members, bytes]) -> None:
-        """Remember a client's seeds of the own sets."""
-        self._learned[client] = {members: seeds[members] for members in self.sets}
-        self.seeds = self._learned
-
-    def learn_all(self, seeds: Mapping[str, Mapping[Members, bytes]]) -> None:
-        """Remember all clients' seeds of the own sets at once, in place of any before."""
-        self.seeds = seeds
 
     def random(self, field: Field, count: int) -> Words:
         """Return shares of ``count`` uniform elements that nobody knows."""

@@ -1,7 +1,7 @@
 """What a secure computation says and hears in one round [mpc 4.2]."""
 
 from collections.abc import Generator, Mapping, Sequence
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 import numpy as np
@@ -25,7 +25,7 @@ class Round(msgspec.Struct, frozen=True):
     private_length
         Words expected from each party in its private section.
     label
-        What the round is for; it appears in accusations and profiles.
+        What the round is for; it appears in profiles and in the leakage audit.
     """
 
     shared: Words
@@ -33,14 +33,6 @@ class Round(msgspec.Struct, frozen=True):
     private: tuple[Words, ...] | None = None
     private_length: int = 0
     label: str = "open"
-    sections: tuple[tuple[str, tuple[int, ...]], ...] = ()
-
-    def parts(self, n: int) -> tuple[tuple[str, tuple[int, ...]], ...]:
-        """Return label and words of each party for each of the rounds that were put together."""
-        return self.sections or ((self.label, self.lengths or (self.shared.size,) * n),)
-
-
-KEY_SHARES: Final = "key shares"
 
 
 class Spoken(Protocol):
@@ -53,15 +45,11 @@ class Spoken(Protocol):
 
 
 def misshapen(spoken: Round | None, said: Mapping[int, Spoken], me: int) -> tuple[int, ...]:
-    """Return who said more or fewer words than the round asks for.
-
-    Keys are left out: who got none that fits its commitment complains of it openly [mpc 3.2].
-    """
+    """Return who said more or fewer words than the round asks for."""
     wrong = []
     for number, one in said.items() if spoken is not None else ():
         size = spoken.shared.size if spoken.lengths is None else spoken.lengths[number - 1]  # type: ignore[union-attr]
-        is_open = number == me or spoken.label == KEY_SHARES  # type: ignore[union-attr]
-        is_private_right = is_open or len(one.private) == 8 * spoken.private_length  # type: ignore[union-attr]
+        is_private_right = number == me or len(one.private) == 8 * spoken.private_length  # type: ignore[union-attr]
         if len(one.shared) != 8 * size or not is_private_right:
             wrong.append(number)
     return tuple(wrong)
@@ -126,8 +114,8 @@ def _advance(
 
 def _merged(rounds: list[Round]) -> Round:
     n = next((len(one.lengths) for one in rounds if one.lengths is not None), 0)
-    sections = tuple(part for one in rounds for part in one.parts(n or 7))
-    lengths = tuple(sum(sizes[i] for _, sizes in sections) for i in range(n)) if n else None
+    sizes = [one.lengths or (one.shared.size,) * n for one in rounds]
+    lengths = tuple(map(sum, zip(*sizes, strict=True))) if n else None
     private: tuple[Words, ...] | None = None
     telling = [one for one in rounds if one.private is not None]
     if telling:
@@ -141,7 +129,6 @@ def _merged(rounds: list[Round]) -> Round:
         private,
         sum(one.private_length for one in rounds),
         "+".join(one.label for one in rounds),
-        sections,
     )
 
 

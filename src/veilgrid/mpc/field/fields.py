@@ -5,7 +5,7 @@ GF(8) and checked in its extension GF(2**63). A vector of the prime field has sh
 one of the large binary field shape (element,); both are sliced along their first axis.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final
@@ -85,10 +85,6 @@ class Field:
     def blocks(self, rows: Words) -> Words:
         """Return rows of words (block, word) in the shape that ``combine`` takes."""
         return rows if self.words == 1 else rows.reshape(len(rows), -1, 2)
-
-    def read_all(self, parts: Sequence[Words]) -> Words:
-        """Read flat arrays of one length as blocks of elements."""
-        return self.blocks(self.from_words(np.concatenate(parts)).reshape(len(parts), -1))
 
     def flat(self, vector: Words) -> Words:
         """Return ``vector`` as a flat array of words."""

@@ -1,7 +1,7 @@
 """Submissions of many clients as rows of arrays [figures 1]."""
 
 import weakref
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from itertools import compress
 from typing import Final
 
@@ -144,24 +144,6 @@ class Rows:
             bit = np.uint64(1 << self._sets.index(members))
             bad |= np.where(self._has_seed[:, place] | ~self.is_present, np.uint64(0), bit)
         return np.concatenate([digests, bad[:, np.newaxis]], axis=1).reshape(-1)
-
-
-class RowSeeds(Mapping[str, Mapping[Members, bytes]]):
-    """The own seeds of the clients whose inputs are used, read where they are needed."""
-
-    def __init__(self, rows: Rows, names: Sequence[str]) -> None:
-        self._rows, self._names = rows, dict.fromkeys(names)
-
-    def __getitem__(self, name: str) -> Mapping[Members, bytes]:
-        if name not in self._names:
-            raise KeyError(name)
-        return self._rows.seeds(self._rows.place[name])
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._names)
-
-    def __len__(self) -> int:
-        return len(self._names)
 
 
 def with_pad(correction: Words) -> Words:

@@ -129,7 +129,7 @@ def _forward(
     for name, holder in lacking:
         lengths[holder - 1] += _size(mailbox, name)
         received = mailbox.received.get(name)
-        if holder == mailbox.party and received is not None:
+        if holder == mpc.me and received is not None:
             own.append(_padded(received.submission, _size(mailbox, name)))
     incoming = yield Round(np.concatenate(own), tuple(lengths), label="submissions")
     at = [0] * mpc.n
@@ -175,14 +175,15 @@ def _seeds(
 
     Either that member is corrupt and knew the seed, or the client is and has no secret.
     """
-    sets, tables = key_sets(mpc.n, mpc.degree), _table(entries)
+    sets, tables = key_sets(mailbox.n, mailbox.degree), _table(entries)
     shown: list[tuple[str, Members, int]] = []
     for row, name in enumerate(names):
         if name not in chosen:
             continue
         for place, members in enumerate(sets):
-            bad = [p for p in members if int(tables[p - 1][row, 4]) >> place & 1]
-            good = [p for p in members if p not in bad]
+            holders = mailbox.holders(members)
+            bad = [p for p in holders if int(tables[p - 1][row, 4]) >> place & 1]
+            good = [p for p in holders if p not in bad]
             if bad and not good:
                 flags[name] = "unreadable"
                 del chosen[name]
@@ -196,7 +197,7 @@ def _seeds(
     lengths = [0] * mpc.n
     for name, members, holder in shown:
         lengths[holder - 1] += 2
-        if holder == mailbox.party:
+        if holder == mpc.me:
             own.append(words_of(mailbox.received[name].seeds.get(members, bytes(16))))
     incoming = yield Round(np.concatenate(own), tuple(lengths), label="seeds")
     at = [0] * mpc.n

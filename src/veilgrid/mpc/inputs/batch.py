@@ -31,11 +31,11 @@ from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, Words, encode_words, words_of
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.inputs._batch_kernels import column_sums, project
-from veilgrid.mpc.inputs._rows import INVALID, UNCHECKED, VALID, Rows, RowSeeds, with_pad
+from veilgrid.mpc.inputs._rows import INVALID, UNCHECKED, VALID, Rows
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
 from veilgrid.mpc.inputs.client import Enrolled, Mailbox
 from veilgrid.mpc.inputs.layout import Equal, Integers, Layout, Number, OneHot, Scaled, Spike
-from veilgrid.mpc.prss import Keyring, Stream
+from veilgrid.mpc.prss import Stream
 from veilgrid.mpc.rounds import Round, Steps
 from veilgrid.mpc.shares import Shares
 from veilgrid.secret import Secret
@@ -125,9 +125,7 @@ class BulkMailbox(Mailbox):
         """Return whose inputs all parties have, shares of these and of pads; ``flags`` says why."""
         names = self.names
         chosen = yield from _agreed(mpc, self, names, flags)
-        mine = [names[row] for row in np.flatnonzero(chosen)]
-        mpc.source.learn_all(RowSeeds(self.received, mine))
-        return chosen, *_shares(mpc, self, names, chosen)
+        return chosen, *_shares(self.received, chosen)
 
     @property
     def box_octets(self) -> int:
@@ -391,29 +389,14 @@ def _agreed(
     return np.array([name in chosen for name in names], bool)
 
 
-def _shares(
-    mpc: Engine, mailbox: BulkMailbox, names: tuple[str, ...], chosen: Mask
-) -> tuple[Words, Words]:
+def _shares(rows: Rows, chosen: Mask) -> tuple[Words, Words]:
     """Return shares of all chosen inputs, valid or not: (client, element, 2), and of pads."""
-    rows = mailbox.received
-    if isinstance(mpc.source, Keyring):
-        stray = rows.is_present & ~chosen
-        if not stray.any():
-            return rows.shares, rows.pads
-        data, pads = rows.shares.copy(), rows.pads.copy()
-        data[stray] = pads[stray] = 0
-        return data, pads
-    # Computed again in a dispute: from the seeds that the source has.
-    count, size, _ = rows.corrections.shape
-    total = np.zeros((count, size + 1, 2), np.uint64)
-    for row in np.flatnonzero(chosen):
-        words = with_pad(rows.corrections[row])
-        total[row] = mpc.source.constant(PRIME_FIELD.from_words(words))
-        for members in mpc.source.sets:
-            drawn = mpc.source.client_words(names[row], members, 2 * size + 2)
-            part = mpc.source.known(PRIME_FIELD, members, PRIME_FIELD.from_words(drawn))
-            total[row] = PRIME_FIELD.add(total[row], part)
-    return np.ascontiguousarray(total[:, :-1]), np.ascontiguousarray(total[:, -1])
+    stray = rows.is_present & ~chosen
+    if not stray.any():
+        return rows.shares, rows.pads
+    data, pads = rows.shares.copy(), rows.pads.copy()
+    data[stray] = pads[stray] = 0
+    return data, pads
 
 
 def _valid_once(mpc: Engine, mailbox: BulkMailbox, data: Words, chosen: Mask) -> Steps[Mask]:

@@ -26,7 +26,7 @@ from veilgrid.mpc.field.fields import (
     octets_of,
     words_of,
 )
-from veilgrid.mpc.field.lagrange import constants, key_sets
+from veilgrid.mpc.field.lagrange import constants, key_sets, spike
 from veilgrid.mpc.messages import Submission
 from veilgrid.mpc.prss import Members, client_octets
 from veilgrid.secret import Randomness, Secret
@@ -67,6 +67,12 @@ def session_seed(session: bytes, members: Members, master: bytes) -> bytes:
     """Return the seed of a set in one session, from a seed that outlasts it."""
     head = b"veilgrid mpc session seed %d:" % len(session)
     return hmac.digest(master, head + session + bytes(members), "sha256")[:_SEED]
+
+
+def is_canonical(correction: bytes) -> bool:
+    """Return whether every element of a correction has its one valid encoding."""
+    words = words_of(correction)
+    return np.array_equal(PRIME_FIELD.flat(PRIME_FIELD.from_words(words)), words)
 
 
 def _payload(submission: Submission) -> bytes:
@@ -267,7 +273,12 @@ class Mailbox:
     clients
         Who may send, and what.
     box_key, lasting_key
-        The own decryption key, 32 octets, and another one that clients may have used.
+        The own decryption key, 32 bytes, and another one that clients may have used.
+
+    Attributes
+    ----------
+    computing
+        The numbers of the parties that compute on these inputs: all, or three of four [mpc 12].
     """
 
     def __init__(
@@ -285,6 +296,32 @@ class Mailbox:
         keys = [key for key in (box_key, lasting_key) if key is not None]
         self._boxes = [SealedBox(PrivateKey(key.reveal_to("decryption"))) for key in keys]
         self.received: dict[str, CheckedSubmission] = {}
+        self.computing: Members = tuple(range(1, n + 1))
+
+    def with_seeds(self, shares: Words, counts: Mapping[str, int], purpose: bytes = b"") -> Words:
+        """Add this party's shares of what clients' seeds expand to.
+
+        ``counts`` gives the number of elements of each client, in the order of ``shares``. Added
+        to the public corrections this yields shares of the inputs; with a ``purpose`` it adds
+        pads that only each client can remove [mpc 7.9]. The result is a sharing among
+        :attr:`computing`, to whom a seed that all of them hold is just a constant.
+        """
+        own_sets = [members for members in key_sets(self.n, self.degree) if self.party in members]
+        seeds = {name: self.received[name].seeds for name in counts}
+        expanded = b"".join(
+            client_octets(seeds[name][members], members, 2 * count, purpose)
+            for members in own_sets
+            for name, count in counts.items()
+        )
+        me, n = self.computing.index(self.party) + 1, len(self.computing)
+        factors = [spike(PRIME_FIELD, n, self.holders(members), me) for members in own_sets]
+        blocks = np.concatenate([shares.reshape(-1), words_of(expanded)])
+        weights = constants(PRIME_FIELD, (1, *factors))
+        return PRIME_FIELD.combine(weights, blocks.reshape(len(weights), -1, 2))
+
+    def holders(self, members: Members) -> Members:
+        """Return the computing parties that hold a set's seed, numbered as in the computation."""
+        return tuple(k for k, party in enumerate(self.computing, 1) if party in members)
 
     def accept(self, submission: Submission) -> str:
         """Take a submission; return why it was refused, or an empty text.
@@ -296,7 +333,7 @@ class Mailbox:
             return "unknown client"
         if submission.session != self.session:
             return "other session"
-        if not self._is_shaped(submission):
+        if not self._is_shaped(submission) or not is_canonical(submission.correction):
             return "wrong shape"
         digest = self.checked(submission, enrolled.verify_key)
         if digest is None:
@@ -395,6 +432,7 @@ class LaterMailbox(Mailbox):
     ) -> None:
         super().__init__(first.party, first.n, first.degree, session, clients, None)
         self._first, self._first_names = first, first_names
+        self.computing = first.computing
 
     def _box_lengths(self) -> list[int]:
         return []

@@ -133,13 +133,12 @@ class GatewayMailbox(Mailbox):
         chosen = np.zeros(len(self.names), bool)
         pads = np.zeros((len(self.names), 2), np.uint64)
         for gateway in said:
-            mpc.source.learn(gateway, self.received[gateway].seeds)
             chosen[self.rows[gateway]] = True
 
         def blocks() -> Iterator[tuple[Integers, Words]]:
             for gateway in said:
                 rows = self.rows[gateway]
-                shares = self._shares(mpc, gateway)
+                shares = self._shares(gateway)
                 pads[rows] = shares[-len(rows) :]
                 yield rows, shares[: -len(rows)].reshape(len(rows), -1, 2)
 
@@ -154,10 +153,9 @@ class GatewayMailbox(Mailbox):
             flags[self.names[row]] = reasons.get(int(row), "missing")
         return chosen, data, pads
 
-    def _shares(self, mpc: Engine, gateway: str) -> Words:
+    def _shares(self, gateway: str) -> Words:
         """Return own shares of a gateway's inputs and, last, of one pad a client [mpc 7.9]."""
         correction = words_of(self.received[gateway].submission.correction)
         padding = np.zeros(2 * len(self.rows[gateway]), np.uint64)
         words = np.concatenate([correction, padding])
-        drawn = [mpc.source.client_words(gateway, one, words.size) for one in mpc.source.sets]
-        return mpc.source.with_known(mpc.source.constant(words), drawn)
+        return self.with_seeds(words, {gateway: words.size // 2})

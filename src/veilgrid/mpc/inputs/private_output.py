@@ -3,10 +3,10 @@
 A client's seeds expand to more than its input needs: to uniform numbers, pads, which the client
 knows and the parties share. They open value plus pad to everybody; only the client can take the
 pad off. Any ``degree`` parties lack one of its seeds, so to them a pad is uniform. What opens is
-verified like any output, and who bends it is named.
+verified like any output.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 
@@ -58,7 +58,11 @@ def open_padded(
 
 
 def padded(
-    mpc: Engine, mailbox: Mailbox, clients: Sequence[str], own: Sequence[Words], purpose: bytes
+    mpc: Engine,  # noqa: ARG001
+    mailbox: Mailbox,
+    clients: Sequence[str],
+    own: Sequence[Words],
+    purpose: bytes,
 ) -> Words:
     """Return shares of all clients' numbers behind pads of their own, (number, word).
 
@@ -69,15 +73,8 @@ def padded(
     if not clients:
         return PRIME_FIELD.zeros(0)
     total = np.concatenate([np.ascontiguousarray(data) for data in own])
-    source = mpc.source
-    for client in clients:
-        source.learn(client, mailbox.received[client].seeds)
-    sizes = [(client, data.size) for client, data in zip(clients, own, strict=True)]
-    pads = [
-        np.concatenate([source.client_words(name, members, size, purpose) for name, size in sizes])
-        for members in source.sets
-    ]
-    return source.with_known(total, pads)
+    counts = {client: len(data) for client, data in zip(clients, own, strict=True)}
+    return mailbox.with_seeds(total, counts, purpose)
 
 
 def carried(mpc: Engine, data: Words, purpose: bytes) -> Words:
@@ -94,20 +91,6 @@ def taken_up(mpc: Engine, opened: bytes, purpose: bytes) -> Words:
     """Return shares of what opened as :func:`carried`; nothing is said."""
     public = mpc.source.constant(PRIME_FIELD.from_words(words_of(opened)))
     return PRIME_FIELD.subtract(public, carried(mpc, PRIME_FIELD.zeros(len(public)), purpose))
-
-
-def handed_over(
-    mpc: Engine, parts: Sequence[Shares], purpose: bytes
-) -> Steps[Callable[[Engine], list[Shares]]]:
-    """Open vectors as :func:`carried`; return how a later stage gets its shares of them."""
-    hidden = carried(mpc, np.concatenate([one.data for one in parts]), purpose)
-    opened = _octets((yield from mpc.open_words(hidden)))
-    ends, bounds = np.cumsum([len(one) for one in parts]), [one.bound for one in parts]
-
-    def taken(later: Engine) -> list[Shares]:
-        return list(map(later.wrap, np.split(taken_up(later, opened, purpose), ends[:-1]), bounds))
-
-    return taken
 
 
 def _octets(elements: Words) -> bytes:

@@ -26,6 +26,7 @@ from veilgrid.mpc.inputs.client import (
     Enrolled,
     commitment,
     digest_of,
+    is_canonical,
     session_seed,
 )
 from veilgrid.mpc.inputs.layout import Integers, Layout
@@ -279,6 +280,7 @@ class KeyedMailbox(BulkMailbox):
             and [len(one) for one in submission.commitments] == [32] * len(self._sets)
             and [len(one) for one in submission.boxes] == [_CODE] * self.n
             and not submission.signature
+            and is_canonical(submission.correction)
         )
         if not is_shaped:
             return "wrong shape"

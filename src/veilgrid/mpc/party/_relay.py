@@ -1,12 +1,10 @@
-"""Private words that did not arrive travel through others, sealed [mpc 7.2].
+"""Retransmission of missing messages through the other parties [mpc 7.2].
 
-What one party says to all can be told by anybody who heard it. Private words cannot: so who lacks
-some signs a fresh box key, everybody carries it to the one who owes them and brings the answer
-back. Who does not answer is silent to all who asked, and who seals something else is proved to
-have cheated when the asker shows the key of its box.
+Any party that received a broadcast can forward it. Private words cannot be forwarded, so the party
+that lacks them signs a fresh encryption key, and the others carry its request to the sender and
+the encrypted answer back. A sender that does not answer is then silent to all who asked.
 """
 
-import hashlib
 from collections.abc import Iterable, Mapping
 from typing import Final
 
@@ -20,10 +18,10 @@ from veilgrid.mpc.messages import (
     Relay,
     Said,
     Sealed,
-    SealingAccusation,
     private_statement,
 )
-from veilgrid.mpc.party.state import PartyState, PendingMessage, Side
+from veilgrid.mpc.party import _abort
+from veilgrid.mpc.party.state import ROUNDS_KEPT, PartyState, PendingMessage, Side
 from veilgrid.secret import Secret
 
 _SIGNATURE: Final = 64
@@ -35,9 +33,6 @@ others heard asks for them after one, and has them at once."""
 
 LATE_FIRST: Final = 4
 """The same in the first round: parties may begin at different times."""
-
-ROUNDS_LOOKED_AT: Final = 3
-"""Who gave up may be one round behind or ahead, and so may be whom it waited for."""
 
 
 def _text(kind: bytes, session: bytes, told: AskAgain | Sealed, octets: bytes) -> bytes:
@@ -73,13 +68,13 @@ def asks(party: Side, missing: tuple[int, ...]) -> list[Effect]:
 def on_ask(party: Side, messenger: NodeId, ask: AskAgain) -> list[Effect]:
     """Tell again what was said, by oneself or by another; carry on what is for another."""
     state, asker = party.state, ask.asker
-    if ask.session != party.session or not state.kept_from <= ask.round <= state.round:
+    if ask.session != party.session or ask.round not in state.rounds:
         return []
     if not (1 <= asker <= party.n and 1 <= ask.sender <= party.n) or asker == party.number:
         return []
     is_direct = party.parties[asker - 1] == messenger
     if ask.sender == party.number:
-        own = state.outbox.get(ask.round, {}).get(asker)
+        own = state.rounds[ask.round].sent.get(asker)
         if own is None or is_direct:
             return [Send(messenger, own)] if own is not None else []
         is_owed = bool(own.private) and _is_genuine(party, ask)
@@ -92,7 +87,7 @@ def on_ask(party: Side, messenger: NodeId, ask: AskAgain) -> list[Effect]:
         return []
     told: list[Effect] = [Send(messenger, relay(ask.sender, said))]
     is_late = ask.round < state.round - 1
-    if is_late or not state.spoken[ask.round].private_length or not _is_genuine(party, ask):
+    if is_late or not state.rounds[ask.round].is_private or not _is_genuine(party, ask):
         return told
     waiting = PendingMessage(ask.round, state.tick)
     known = state.pending.setdefault((asker, ask.sender), waiting)
@@ -115,7 +110,7 @@ def _sealed(party: Side, ask: AskAgain, own: Said) -> Sealed:
     try:
         inside = SealedBox(PublicKey(ask.box)).encrypt(own.private + own.private_signature)
     except CryptoError:
-        inside = b""  # No key belongs to such a box, so nobody can accuse it.
+        inside = b""  # The asker sent an invalid key.
     plain = Sealed(party.session, ask.round, party.number, ask.asker, ask.box, inside, b"")
     signature = party.sign(_text(b"sealed", party.session, plain, inside))
     return msgspec.structs.replace(plain, signature=signature)
@@ -133,7 +128,7 @@ def on_sealed(party: Side, messenger: int, sealed: Sealed) -> list[Effect]:
         waiting.is_done |= state.tick <= waiting.since + 1
         waiting.until = state.tick if waiting.until < 0 else waiting.until
         return [Send(party.parties[sealed.asker - 1], sealed)]
-    if state.box is None or state.is_disputing or not state.round == state.box[0] == sealed.round:
+    if state.box is None or state.is_over or not state.round == state.box[0] == sealed.round:
         return []
     key = state.box[1].reveal_to("own box")
     known = state.rounds[state.round].said.get(sealed.sender)
@@ -141,7 +136,8 @@ def on_sealed(party: Side, messenger: int, sealed: Sealed) -> list[Effect]:
         return []
     private = _opened(party, sealed, key)
     if private is None:
-        return party.accuse(SealingAccusation(sealed, bytes(key)))
+        # Nobody is named: others could verify this only with the key, which stays secret.
+        return _abort.fail(party, "a forwarded message could not be decrypted")
     whole = msgspec.structs.replace(known, private=private[0], private_signature=private[1])
     return party.on_said(sealed.sender, whole)
 
@@ -161,20 +157,9 @@ def _opened(party: Side, sealed: Sealed, key: PrivateKey) -> tuple[bytes, bytes]
     except (CryptoError, ValueError):
         return None
     private, signature = octets[:-_SIGNATURE], octets[-_SIGNATURE:]
-    text = private_statement(
-        party.session, sealed.round, sealed.sender, sealed.asker, hashlib.sha256(private).digest()
-    )
+    text = private_statement(party.session, sealed.round, sealed.sender, sealed.asker, private)
     is_signed = bool(private) and party.is_by(sealed.sender, text, signature)
     return (private, signature) if is_signed else None
-
-
-def proves(party: Side, accusation: SealingAccusation) -> bool:
-    """Return whether somebody sealed what it did not sign."""
-    if len(accusation.key) != _KEY or not _is_by_sender(party, accusation.sealed):
-        return False
-    key = PrivateKey(accusation.key)
-    is_for_it = bytes(key.public_key) == accusation.sealed.box
-    return is_for_it and _opened(party, accusation.sealed, key) is None
 
 
 def silent(
@@ -219,9 +204,9 @@ def at_fault(state: PartyState, accuser: int, accused: Iterable[int]) -> set[int
     Whom it accuses, if they kept this party waiting as well or did not answer what it carried to
     them; the accuser, if they did neither; nobody, if that cannot be told.
     """
-    rounds = range(max(0, state.round - ROUNDS_LOOKED_AT + 1), state.round + 1)
+    rounds = range(max(0, state.round - ROUNDS_KEPT + 1), state.round + 1)
     recent = {key: one for key, one in state.pending.items() if one.round in rounds}
-    guilty, is_unclear = set[int](), state.is_disputing
+    guilty, is_unclear = set[int](), bool(state.failure or state.alarms)
     for number in accused:
         debt = recent.get((accuser, number))
         is_owing = debt is not None and not debt.is_done and state.tick > debt.since + 1

@@ -55,17 +55,10 @@ def _vectors(
     """Return the same for several clients, with one pass over all their elements."""
     if not names:
         return []
-    source, end, parts = mpc.source, None if count is None else 2 * count, {}
-    for name in names:
-        source.learn(name, mailbox.received[name].seeds)
-        parts[name] = words_of(mailbox.received[name].submission.correction)[:end]
-    drawn = [
-        np.concatenate(
-            [source.client_words(name, members, one.size) for name, one in parts.items()]
-        )
-        for members in source.sets
-    ]
-    total = source.with_known(source.constant(np.concatenate(list(parts.values()))), drawn)
+    end = None if count is None else 2 * count
+    parts = {name: words_of(mailbox.received[name].submission.correction)[:end] for name in names}
+    counts = {name: words.size // 2 for name, words in parts.items()}
+    total = mailbox.with_seeds(np.concatenate(list(parts.values())), counts)
     ends = [0, *accumulate(one.size // 2 for one in parts.values())]
     return [mpc.wrap(total[first:last], bound) for first, last in pairwise(ends)]
 

@@ -266,9 +266,13 @@ class SealedParty:
     def _on_inner(self, event: Event, message: Inner) -> list[Effect]:
         session = session_of(message)
         if self._former is not None and session == self._former.session:
-            # Somebody still asks what was said, or who lied.
-            effects = self._former.handle(event)
-            return [effect for effect in effects if isinstance(effect, Send)]
+            # A party that is still in the last task asks for a message, or has aborted.
+            sends: list[Effect] = [
+                one for one in self._former.handle(event) if isinstance(one, Send)
+            ]
+            if self._former.state.is_aborted and self._inner is not None:
+                sends += self._passed(self._inner.abort_after(self._former))
+            return sends
         if self._inner is None or session != self._inner.session:
             return self._keep(event, session)
         return self._passed(self._inner.handle(event))
@@ -491,7 +495,7 @@ class SealedParty:
         if lost:
             return self._on_sites_lost(lost[0])
         inner = self._former if first.task < self.schedule.task.number else self._inner
-        if inner is not None and inner.state.is_disputing:
+        if inner is not None and inner.state.is_aborted:
             return []  # It goes on without.
         return self._stop_by(at_fault(author, first, inner), first.reason, (author, first))
 

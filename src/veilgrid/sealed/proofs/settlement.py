@@ -8,9 +8,8 @@ import numpy as np
 
 from veilgrid.coordination.public.public_parameters import POWER_MAX, Register
 from veilgrid.coordination.public.sparsity import PRICE_MAX, Shape
-from veilgrid.mpc import Engine, Mailbox, NextStage, Shares, Steps, concatenate
+from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate
 from veilgrid.mpc.field.fields import PRIME_FIELD, Words
-from veilgrid.mpc.inputs.private_output import handed_over
 from veilgrid.mpc.rounds import together
 from veilgrid.sealed.iteration.inputs import (
     AGENT,
@@ -70,7 +69,7 @@ def certificate_program(
     priced: Priced,
     said: LastReported,
     pads: Pads,
-) -> Steps[dict[str, Any] | NextStage]:
+) -> Steps[dict[str, Any]]:
     """Check the day against the bids; open each payment to its site and the settlement agent."""
     proved = yield from take_in(mpc, proofs, PRICE_MAX)
     answers, site_gaps = (
@@ -114,10 +113,9 @@ def certificate_program(
     if any(failed) or differ:
         return result | {"electrical": {}}
     amounts = found.payments, found.own_costs, found.costs_alone, found.exchanged
-    taken = yield from handed_over(mpc, [*plan, *amounts], b"proved " + pads.purpose)
-    return NextStage(
-        lambda later: _settle(later, register, taken(later), pads, result, said.may_narrow)
-    )
+    proved_values = [*plan, *amounts]
+    del stack, found  # They are the largest arrays of the day.
+    return (yield from _settle(mpc, register, proved_values, pads, result, said.may_narrow))
 
 
 def _settle(

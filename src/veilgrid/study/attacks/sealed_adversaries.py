@@ -9,7 +9,6 @@ deployment, and what it came to is read off the money, the status and who is nam
 * ``refusing-site``: a site stops answering.
 """
 
-import hashlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -24,7 +23,7 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.site import Site
 from veilgrid.machine import Effect, Event, NodeId, Send
-from veilgrid.mpc.messages import Said, private_statement, statement
+from veilgrid.mpc.messages import Said, sign_broadcast, sign_private
 from veilgrid.sealed.keys import SITES
 from veilgrid.sealed.party.party import SealedParty
 from veilgrid.sealed.scheme import cast_of, coordination_of, step_in_memory
@@ -88,20 +87,12 @@ class DeviantParty(SealedParty):
         said = effect.message
         if said.session != session or said.round != self.round_number:
             return effect
-        me = self._number
         if said.shared:
-            lie = _added(said.shared)
-            text = statement(session, said.round, me, hashlib.sha256(lie).digest())
-            signature = self._signer.sign("mpc/1/said", text)
-            return Send(effect.to, msgspec.structs.replace(said, shared=lie, signature=signature))
-        lie = _added(said.private)
+            lie = msgspec.structs.replace(said, shared=_added(said.shared))
+            return Send(effect.to, sign_broadcast(lie, self._number, self._signer))
+        lie = msgspec.structs.replace(said, private=_added(said.private))
         receiver = self.agreement.parties.index(effect.to) + 1
-        digest = hashlib.sha256(lie).digest()
-        text = private_statement(session, said.round, me, receiver, digest)
-        signature = self._signer.sign("mpc/1/said", text)
-        return Send(
-            effect.to, msgspec.structs.replace(said, private=lie, private_signature=signature)
-        )
+        return Send(effect.to, sign_private(lie, self._number, receiver, self._signer))
 
 
 def _added(octets: bytes) -> bytes:

@@ -67,8 +67,8 @@ class RecordingParty(SealedParty):
     def _leave_out_results(self) -> None:
         """Remember rounds in which results open: those are the policy's, and differ."""
         for party in (self._inner, self._former):
-            for place, spoken in enumerate(party.state.spoken if party is not None else []):
-                if any(one in spoken.label for one in OPEN):
+            for place, record in party.state.rounds.items() if party is not None else ():
+                if any(one in record.label for one in OPEN):
                     self._results.add((party.session, place))  # type: ignore[union-attr]
 
     def hidden(self) -> PartyView:

@@ -1,0 +1,88 @@
+"""A sealed day that aborts reveals nothing, and blames no honest participant [mpc 8]."""
+
+import random
+from typing import Any
+
+import msgspec
+import numpy as np
+import pytest
+
+from tests.support.sealed_days import Ended, cast_for, run_cast, small
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.machine import NodeId
+from veilgrid.mpc import Party
+from veilgrid.mpc.messages import Alarm, Receipt, Said
+from veilgrid.mpc.rounds import Round
+from veilgrid.sealed.keys import SITES
+from veilgrid.sealed.messages import Stopped
+
+LIAR = NodeId("party-1")
+HONEST = (NodeId("party-2"), NodeId("party-3"))
+DAY = small(1).day()
+LIMITS = Limits.of(DAY.network)
+
+AFTER_ABORT = (Alarm, Stopped)
+"""The only kinds of message that an honest party may send once it has aborted."""
+
+
+def run_with_fault(faulty_round: int | None, seed: int = 0) -> tuple[Ended, list[str]]:
+    """Run the day; the liar flips a bit in the given one of its rounds. Return their labels too."""
+    speak, labels = Party._speak, []
+
+    def tampering(party: Party, spoken: Round) -> Any:
+        if party.me == LIAR and spoken.shared.size:
+            if len(labels) == faulty_round:
+                words = spoken.shared.copy()
+                words[random.Random(seed).randrange(words.size)] ^= np.uint64(1)
+                spoken = msgspec.structs.replace(spoken, shared=words)
+            labels.append(spoken.label)
+        return speak(party, spoken)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Party, "_speak", tampering)
+        return run_cast(cast_for(DAY, LIMITS)), labels
+
+
+def check_abort(ended: Ended) -> None:
+    for name in HONEST:
+        sent = [message for sender, _, message in ended.sent if sender == name]
+        first = next(k for k, message in enumerate(sent) if isinstance(message, Alarm))
+        assert {type(message) for message in sent[first:]} <= set(AFTER_ABORT)
+    for name in (*HONEST, SITES):
+        stopped = ended.stopped[name]
+        assert stopped.culprits == [LIAR] or (not stopped.culprits and LIAR in stopped.reason)
+
+
+def test_after_a_fault_in_any_kind_of_round_honest_parties_send_only_alarms() -> None:
+    """The last round of every kind is tried. Those of products lie in the AC power flow, where
+    the summands of a product would reveal every net demand."""
+    honest, labels = run_with_fault(None)
+    last_of_kind = {kind: k for k, label in enumerate(labels) for kind in label.split("+")}
+    assert {"product", "masked", "masked bits", "output", "check prime"} <= set(last_of_kind)
+    aborted = 0
+    for faulty_round in sorted({*last_of_kind.values(), *range(3, len(labels), 71)}):
+        ended, _ = run_with_fault(faulty_round, faulty_round)
+        if ended.sites is None:
+            check_abort(ended)
+            aborted += 1
+        else:  # A false list of received inputs is outvoted.
+            assert "roster" in labels[faulty_round]
+            assert ended.sites == honest.sites
+    assert aborted >= len(last_of_kind) - 1
+
+
+def test_the_messages_after_an_abort_have_no_room_for_a_field_element() -> None:
+    """Their only byte strings are names, signatures, and hashes of what all have received."""
+
+    def byte_fields(kind: type) -> set[str]:
+        return {field.name for field in msgspec.structs.fields(kind) if field.type is bytes}
+
+    assert byte_fields(Alarm) == {"session"}
+    assert byte_fields(Receipt) == {"fingerprint", "signature"}
+    assert byte_fields(Stopped) == {"day", "cause", "signature"}
+    ended, _ = run_with_fault(30)
+    broadcast = {one.signature for _, _, one in ended.sent if isinstance(one, Said)}
+    receipts = [r for _, _, one in ended.sent if isinstance(one, Alarm) for r in one.receipts]
+    assert receipts
+    assert {receipt.signature for receipt in receipts} <= broadcast
+    assert not any(one.cause for one in ended.stopped.values())
