@@ -24,7 +24,7 @@ from veilgrid.analytics.market.auction import (
     shares_in_proportion,
 )
 from veilgrid.analytics.market.auction import best_welfare as optimum
-from veilgrid.analytics.market.workload import (
+from veilgrid.bench.market_workload import (
     MarketWorkload,
     answer,
     expected,

@@ -11,6 +11,8 @@ from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from veilgrid.analytics.inputs.orders import read_orders
+from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market.allocation import UNIT, award, steps_of
 from veilgrid.analytics.market.auction import (
     RADIX,
@@ -25,7 +27,6 @@ from veilgrid.analytics.market.auction import (
 )
 from veilgrid.analytics.market.orders import grid_of
 from veilgrid.analytics.market.run import clear_orders
-from veilgrid.cli.analytics._read_orders import read_orders
 from veilgrid.cli.analytics.market import market
 from veilgrid.errors import InputError
 from veilgrid.mpc.cleartext import Plain
@@ -170,7 +171,7 @@ def test_the_verb_gives_every_bidder_what_it_opened_itself(tmp_path: Any) -> Non
         )
     path = tmp_path / "bids.csv"
     path.write_text("\n".join(rows) + "\n")
-    orders, _, _ = read_orders(path)
+    orders, _, _ = read_orders(open_table(path))
     grid = grid_of(orders)
     done = clear_orders(grid, orders.book.is_buy, orders.weights, UNIFORM, 1)
     assert done.opened is not None

@@ -21,8 +21,8 @@ from veilgrid.analytics.capacity.program import (
     dispatchable,
     tally,
 )
+from veilgrid.analytics.capacity.run import public_bins
 from veilgrid.analytics.capacity.tail_bounds import normal_quantile
-from veilgrid.cli.analytics.capacity import public_bins
 from veilgrid.errors import InputError
 from veilgrid.mpc.cleartext import Plain
 from veilgrid.mpc.field.fields import decode

@@ -12,6 +12,8 @@ from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from veilgrid.analytics.inputs.orders import read_orders
+from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market.orders import grid_of
 from veilgrid.analytics.market.run import clear_orders, report_of
 from veilgrid.analytics.market.surveillance_cleartext import (
@@ -23,7 +25,6 @@ from veilgrid.analytics.market.surveillance_cleartext import (
 )
 from veilgrid.analytics.market.zones import zones_of
 from veilgrid.cli.analytics import market as _market
-from veilgrid.cli.analytics._read_orders import read_orders
 from veilgrid.cli.analytics.capacity import capacity
 from veilgrid.cli.analytics.market import market
 from veilgrid.scenario.folders import open_scenario, save_scenario
@@ -71,7 +72,7 @@ def plainly(
     folder: Path, lines: Sequence[Sequence[object]], header: str = HEADER
 ) -> dict[str, Any]:
     """Return the report of a round in the clear, under the rule for large markets."""
-    orders, _, _ = read_orders(written(folder, lines, header))
+    orders, _, _ = read_orders(open_table(written(folder, lines, header)))
     grid = grid_of(orders)
     rule = "uniform-price"
     done = clear_orders(grid, orders.book.is_buy, orders.weights, rule, None, plain=True)
@@ -434,4 +435,4 @@ def test_a_fleet_of_nothing_has_no_capacity(tmp_path: Path) -> None:
 
 
 def test_help_says_what_the_local_run_shows() -> None:
-    assert "without showing any bid" in (_market.market.help or "")
+    assert "on secret-shared bids" in (_market.market.help or "")

@@ -10,18 +10,16 @@ import pytest
 
 from veilgrid.analytics.aggregate.query import Question, Source
 from veilgrid.analytics.aggregate.readings import Readings
+from veilgrid.analytics.api.aggregate import aggregate
 from veilgrid.analytics.dp.accountant import Charge
 from veilgrid.analytics.dp.mechanisms import Budget, BudgetTerms
-from veilgrid.analytics.dp.run import Privacy, Where, private_aggregate
+from veilgrid.analytics.dp.run import PrivacySettings, private_aggregate
+from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.reputation.weights import TrustSettings
 from veilgrid.cli import main
-from veilgrid.cli.analytics._dp_options import privacy_of
 from veilgrid.errors import InputError
 
-HERE = Where(parties=3, degree=1)
-NOTHING = dict.fromkeys(
-    ("epsilon", "delta", "budget", "day", "daily_epsilon", "noise", "releases", "history")
-)
+HERE = CommitteeConfig(parties=3, degree=1)
 
 
 def readings(count: int, bad: bool = True) -> Readings:
@@ -35,7 +33,7 @@ def readings(count: int, bad: bool = True) -> Readings:
 
 
 def released(
-    function: str, privacy: Privacy, count: int = 30, **changed: Any
+    function: str, privacy: PrivacySettings, count: int = 30, **changed: Any
 ) -> tuple[dict[str, Any], list[str]]:
     told: list[str] = []
     question = Question(function=function, **changed)
@@ -46,7 +44,7 @@ def released(
 
 @pytest.mark.parametrize("function", ["sum", "mean", "weighted-mean"])
 def test_a_noisy_figure_says_what_it_promises(function: str) -> None:
-    report, told = released(function, Privacy(epsilon=1.0, delta=1e-6))
+    report, told = released(function, PrivacySettings(epsilon=1.0, delta=1e-6))
     privacy = report["privacy"]
     assert (privacy["epsilon"], privacy["delta"]) == (1.0, 1e-6)
     assert privacy["noise_sd"] > 0
@@ -67,20 +65,20 @@ def test_a_noisy_figure_says_what_it_promises(function: str) -> None:
 
 @pytest.mark.parametrize("function", ["median", "trimmed-mean", "cvar"])
 def test_figures_from_a_noisy_histogram_lie_within_the_bounds(function: str) -> None:
-    report, _ = released(function, Privacy(epsilon=8.0, delta=1e-3), 60)
+    report, _ = released(function, PrivacySettings(epsilon=8.0, delta=1e-3), 60)
     assert 0 <= report["value"] <= 10
     assert report["privacy"]["noise_unit"] == "devices a bin"
     assert report["method"] == "noisy histogram"
 
 
 def test_the_delta_of_many_devices_is_small() -> None:
-    report, _ = released("mean", Privacy(epsilon=1.0), 12)
+    report, _ = released("mean", PrivacySettings(epsilon=1.0), 12)
     assert report["privacy"]["delta"] == 1e-6
 
 
 def test_a_budget_gives_the_same_value_again_and_then_refuses(tmp_path: Path) -> None:
     path = tmp_path / "budget"
-    privacy = Privacy(epsilon=1.0, delta=1e-6, budget=path, day="2026-06-15")
+    privacy = PrivacySettings(epsilon=1.0, delta=1e-6, budget=path, day="2026-06-15")
     first, _ = released("mean", privacy)
     again, _ = released("mean", privacy)
     assert again["value"] == first["value"]
@@ -89,14 +87,14 @@ def test_a_budget_gives_the_same_value_again_and_then_refuses(tmp_path: Path) ->
     assert again["privacy"]["budget"]["spent_epsilon"] == pytest.approx(1.0, abs=1e-3)
     with pytest.raises(InputError, match="does not allow this release"):
         released("sum", privacy)
-    other = Privacy(epsilon=1.0, delta=1e-6, budget=path, day="2026-06-16")
+    other = PrivacySettings(epsilon=1.0, delta=1e-6, budget=path, day="2026-06-16")
     assert released("sum", other)[0]["privacy"]["budget"]["releases"] == 1
     assert b"s17" not in path.read_bytes()
 
 
 def test_releases_share_a_promise(tmp_path: Path) -> None:
     """Three of three fit the day, a fourth does not."""
-    privacy = Privacy(epsilon=1.0, delta=1e-6, releases=3, budget=tmp_path / "b", day="d")
+    privacy = PrivacySettings(epsilon=1.0, delta=1e-6, releases=3, budget=tmp_path / "b", day="d")
     for function in ("sum", "mean", "weighted-mean"):
         report, _ = released(function, privacy, 12)
     assert report["privacy"]["budget"]["spent_epsilon"] <= 1.0
@@ -105,15 +103,11 @@ def test_releases_share_a_promise(tmp_path: Path) -> None:
 
 
 def test_options_that_make_no_sense_are_named_together() -> None:
-    assert privacy_of(NOTHING) is None
     with pytest.raises(InputError) as found:
-        privacy_of(NOTHING | {"delta": 1e-6, "budget": Path("b"), "noise": "local"})
+        aggregate("unread.csv", "sum", delta=1e-6, budget="b", noise="local")
     assert {one.where for one in found.value.findings} == {"--delta", "--budget", "--noise"}
     with pytest.raises(InputError) as found:
-        privacy_of(
-            NOTHING
-            | {"epsilon": -1.0, "delta": 0.9, "noise": "loud", "day": "d", "history": Path("h")}
-        )
+        aggregate("unread.csv", "sum", epsilon=-1.0, delta=0.9, noise="loud", day="d", history="h")
     assert {one.where for one in found.value.findings} == {
         "--epsilon",
         "--delta",
@@ -125,11 +119,11 @@ def test_options_that_make_no_sense_are_named_together() -> None:
 
 def test_the_variance_is_refused() -> None:
     with pytest.raises(InputError, match="ask for quantile"):
-        released("variance", Privacy(epsilon=1.0))
+        released("variance", PrivacySettings(epsilon=1.0))
 
 
 def test_a_report_is_plain_json() -> None:
-    report, _ = released("mean", Privacy(epsilon=1.0, mode="parties"), 12)
+    report, _ = released("mean", PrivacySettings(epsilon=1.0, mode="parties"), 12)
     assert json.loads(json.dumps(report)) == report
     assert report["privacy"]["mechanism"] == "skellam"
 

@@ -14,7 +14,8 @@ from veilgrid.analytics.aggregate import hierarchy
 from veilgrid.analytics.aggregate.program import AggregateRound
 from veilgrid.analytics.aggregate.query import Question, Source, answer_of, answer_steps
 from veilgrid.analytics.aggregate.readings import Readings
-from veilgrid.analytics.aggregate.run import RoundSetting, aggregate_by_region, aggregate_readings
+from veilgrid.analytics.aggregate.run import aggregate_by_region, aggregate_readings
+from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.cli import main
 from veilgrid.errors import InputError
 from veilgrid.mpc import Plain
@@ -24,7 +25,7 @@ COUNT = 24
 VALUES = np.random.default_rng(2).uniform(-3, 9, COUNT).round(4)
 REGIONS = tuple(f"feeder {row % 4}" for row in range(COUNT))
 KEPT = [row for row in range(COUNT) if row not in (3, 8)]
-SETTING = RoundSetting(seed=3)
+SETTING = CommitteeConfig(seed=3)
 FUNCTIONS = ("sum", "mean", "weighted-mean", "variance", "trimmed-mean", "median", "cvar")
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.command import call
-from veilgrid.cli.analytics import aggregate, capacity, market
+from veilgrid.analytics.api import aggregate, capacity, market
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ def _fleet(path: Path, count: int) -> Path:
     ("count", "key", "why"),
     [
         (10, "capacity_kw", "computed exactly"),
-        (80, "certified_kw", "proved to be there"),
+        (80, "certified_kw", "certified to be available"),
         (150, "capacity_kw", "closely approximated"),
     ],
 )
@@ -40,7 +40,7 @@ def test_a_fleet_is_told_what_to_promise(
     found = parsed(call(capsys, "capacity", fleet, "--seed", 1, "--json")[1])
     _, out, _ = call(capsys, "capacity", fleet, "--seed", 1)
     first = out.splitlines()[0]
-    assert first.startswith(f"promise      {found[key]:,.2f} kW: ")
+    assert first.startswith(f"firm         {found[key]:,.2f} kW: ")
     assert why in first
     assert found["certified_kw"] < found["capacity_kw"], "there are two figures to choose from"
 
@@ -80,7 +80,7 @@ def test_units_are_those_in_which_numbers_are_told(
     bids.write_text(BIDS.format(price=price, quantity=quantity))
     found = parsed(call(capsys, "market", bids, "--json")[1])
     assert tuple(found["units"].values()) == units
-    said = "units stand here, too" in call(capsys, "market", bids)[1]
+    said = "to show units" in call(capsys, "market", bids)[1]
     assert said == ("" in units)
 
 

@@ -10,7 +10,7 @@ import pytest
 from tests.committee.test_standing_committee import run
 from tests.support.standing_committee import Played, agreed_on
 from veilgrid.analytics.capacity.program import History
-from veilgrid.cli.analytics.capacity import FleetTable, measure
+from veilgrid.analytics.capacity.run import FleetTable, compute_capacity
 from veilgrid.committee.capacity_query import CROWD, in_crowds
 from veilgrid.committee.config import Agreed
 from veilgrid.errors import InputError
@@ -86,7 +86,7 @@ def test_a_large_fleet_has_the_figures_of_the_verb() -> None:
     said = {f"meter-{k}": float(value) for k, value in enumerate(uppers)}
     (figure,) = run(Played(fleet_of(uppers, failure), [said]))
     history = History(np.array(CHANCES), failure.T)
-    verb, _ = measure(
+    verb = compute_capacity(
         FleetTable(list(said), uppers, ["usual", "storm"], history), CONFIDENCE, seed=1
     )
     assert set(verb) - set(figure) == {"seconds", "intake_seconds", "bytes"}

@@ -10,8 +10,9 @@ import pytest
 
 from tests.committee.test_standing_committee import run
 from tests.support.standing_committee import Played, Source, agreed_on, parties_of
+from veilgrid.analytics.inputs.orders import read_orders
+from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market.run import play
-from veilgrid.cli.analytics._read_orders import read_orders
 from veilgrid.committee.config import Agreed
 from veilgrid.errors import InputError
 from veilgrid.machine import Effect, Event, Machine
@@ -80,7 +81,7 @@ def by_the_verb(said: dict[str, tuple[float, float]], tmp_path: Any, rule: str) 
     ]
     path = tmp_path / "bids.csv"
     path.write_text("\n".join(["participant,side,price,quantity", *rows]))
-    return play(read_orders(path, with_bus=False, skips_bad_rows=False)[0], rule, 1)
+    return play(read_orders(open_table(path), with_bus=False, skips_bad_rows=False)[0], rule, 1)
 
 
 @pytest.mark.parametrize("rule", ["uniform-price", "trade-reduction"])

@@ -24,8 +24,9 @@ from paho.mqtt import client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
 from tests.support.free_ports import free_ports
+from veilgrid.analytics.inputs.orders import read_orders
+from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market.run import play
-from veilgrid.cli.analytics._read_orders import read_orders
 from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
 from veilgrid.committee.multiplexer import QuestionRecord
 from veilgrid.deploy.node.health import ask_health
@@ -276,7 +277,11 @@ def check_trades(told: dict[tuple[str, int], dict[str, Any]], tmp_path: Path) ->
         rows = [",".join(map(str, (name, *ORDERS[name]))) for name in results]
         path = tmp_path / "bids.csv"
         path.write_text("\n".join(["participant,side,quantity,price", *rows]))
-        verb = play(read_orders(path, with_bus=False, skips_bad_rows=False)[0], "uniform-price", 1)
+        verb = play(
+            read_orders(open_table(path), with_bus=False, skips_bad_rows=False)[0],
+            "uniform-price",
+            1,
+        )
         trades = {one["participant"]: one for one in verb["trades"]}
         for name, one in results.items():
             assert one["figure"]["volume"] == pytest.approx(verb["volume"])

@@ -85,7 +85,7 @@ def test_people_get_a_short_table(readings: Path) -> None:
     done = invoke(readings, "--function", "mean", "--parties", "5")
     assert done.exit_code == 0
     assert "rejected     c" in done.output
-    assert "any 2 of them together" in done.output
+    assert "collusion threshold 2" in done.output
 
 
 @pytest.mark.parametrize(

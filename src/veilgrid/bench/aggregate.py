@@ -105,16 +105,16 @@ def _hierarchy(count: int, regions: int) -> list[dict[str, Any]]:
     from veilgrid.analytics.aggregate.query import Question
     from veilgrid.analytics.aggregate.readings import Readings
     from veilgrid.analytics.aggregate.run import (
-        RoundSetting,
         aggregate_by_region,
         aggregate_readings,
     )
+    from veilgrid.analytics.local_committee import CommitteeConfig
 
     sources = round_of(AggregateWorkload("sum", count, DEGREE)).sources
     values = tuple(1.0 + 0.01 * (row % 700) for row in range(count))
     named = tuple(f"region {row % regions}" for row in range(count))
     readings = Readings(sources, values, regions=named)
-    setting = RoundSetting(parties=PARTIES, degree=DEGREE)
+    setting = CommitteeConfig(parties=PARTIES, degree=DEGREE)
     rows = []
     for function, ways in REGIONAL:
         flat = aggregate_readings(readings, Question(function=function), setting).report

@@ -2,8 +2,8 @@
 
 from typing import Any, Final
 
-from veilgrid.analytics.market.workload import MarketWorkload, expected
 from veilgrid.bench._cleartext import beside_plain
+from veilgrid.bench.market_workload import MarketWorkload, expected
 
 MARKET_SIZES: Final = (5_000, 100_000)
 FLEET_SIZE: Final = 10_000
@@ -33,5 +33,5 @@ def bench_capacity(size: int = FLEET_SIZE) -> list[dict[str, Any]]:
 def timed(what: str, work: MarketWorkload, parties: int = PARTIES) -> dict[str, Any]:
     """Run a workload with processes over TLS, and in the clear, and compare what they open."""
     expected(MarketWorkload(work.kind, 200, work.degree))  # Compiled parts are warm from here on.
-    factory = "veilgrid.analytics.market.workload:build_party"
+    factory = "veilgrid.bench.market_workload:build_party"
     return beside_plain(what, factory, work, parties, lambda: expected(work))

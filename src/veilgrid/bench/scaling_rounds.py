@@ -4,8 +4,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.analytics.market import workload
-from veilgrid.bench import aggregate_workload
+from veilgrid.bench import aggregate_workload, market_workload
 from veilgrid.bench.aggregate import round_row
 from veilgrid.bench.rounds import timed
 from veilgrid.bench.scaling import drawing, put, table
@@ -52,7 +51,7 @@ def _measured(kind: str, n: int, count: int) -> dict[str, Any]:
     if kind == TRIMMED:
         row = round_row(aggregate_workload.AggregateWorkload("trimmed-mean", count, degree), n)
     else:
-        row = timed(f"{kind}, {count}", workload.MarketWorkload(kind, count, degree), n)
+        row = timed(f"{kind}, {count}", market_workload.MarketWorkload(kind, count, degree), n)
     return {
         "what": kind,
         "parties": n,

@@ -4,14 +4,12 @@ A device says how much power it could give now, in the form of any reading: a nu
 and its place there. What may be there, and how likely each device fails, everybody knows.
 """
 
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import pairwise
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 
-from veilgrid.analytics.aggregate.query import AggregateAnswer
 from veilgrid.analytics.aggregate.robust import histogram_layout
 from veilgrid.analytics.capacity.program import (
     BIN_COUNT,
@@ -19,24 +17,16 @@ from veilgrid.analytics.capacity.program import (
     FILL_STEPS,
     Bins,
     History,
-    counted,
-    dispatchable,
-    tally,
 )
-from veilgrid.analytics.capacity.result import LEVELS, figures_of, method_for
-from veilgrid.committee.reputation import Standings
+from veilgrid.analytics.capacity.query import CapacityQuery, method_for
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
-from veilgrid.mpc import Engine, Mailbox, Program, Steps
-from veilgrid.mpc.inputs.batch import bulk_intake
 from veilgrid.mpc.inputs.layout import Integers
 
 CROWD: Final = 5
 """Devices of a small fleet that have the same failure probabilities, at least."""
 _WIDTH: Final = 2**14
 """Steps of a bin where all have one width."""
-_DIGITS: Final = 9
-"""Libraries agree on so many of a figure; parties sign the same."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -67,70 +57,44 @@ class Fleet:
             raise InputError([Finding("capacity, lower and upper bounds", problem)])
 
 
-class FleetCapacity:
-    """The computation for one fleet.
+class FleetCapacity(CapacityQuery):
+    """The capacity query of a standing committee, whose bins follow from the public bounds.
 
     Parameters
     ----------
     confidence
-        With which the power is there.
+        Probability with which the firm capacity is available.
     count_min
-        Devices needed before anything opens.
+        Number of valid inputs without which nothing is revealed.
     """
 
     def __init__(self, fleet: Fleet, confidence: float, count_min: int) -> None:
-        self._method = method_for(len(fleet.names))
-        self.remarks: list[str] = []
-        if self._method == "counts":
-            given, fleet = fleet.history, replace(fleet, history=in_crowds(fleet.history))
-            told = f"the capacity of at most {EXACT_MAX} devices tells how many have which size"
-            self.remarks = [f"{told}; who knows the devices can guess whose it is"]
-            if (fleet.history.failure != given.failure).any():
-                rule = f"devices that share their failure probabilities with fewer than {CROWD - 1}"
-                self.remarks.append(f"{rule} others count as failing as often as their neighbours")
-        self._fleet, self._confidence, self._count_min = fleet, confidence, count_min
-        self.scale, edges = _edges_of(fleet, is_exact=self._method == "counts")
-        steps = [np.rint(one * self.scale) for one in (fleet.lower_kw, fleet.upper_kw)]
-        low, high = (one.astype(np.int64) for one in steps)
-        self.layout = histogram_layout(low, high, edges)
-        self.edges: tuple[int, ...] = tuple(edges.tolist())
-        self._bins = Bins((edges[:-1] / self.scale).astype(np.float64), fleet.step_kw)
-
-    def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all
-        """Return what a source divides its reading by."""
-        return 1.0
-
-    def program(self, mailbox: Mailbox, standings: Standings) -> Program:  # noqa: ARG002
-        """Return the computation of one party."""
-        fleet, count = self._fleet, len(self._fleet.names)
-        classes = fleet.history.classes()
-        method = counted if self._method == "counts" else dispatchable
-
-        def steps(mpc: Engine) -> Steps[dict[str, Any]]:
-            batch = yield from bulk_intake(mpc, mailbox, self._count_min)  # type: ignore[arg-type]
-            inside = "part", FILL_STEPS // _WIDTH
-            sums = tally(batch, classes, np.arange(count), count, inside)
-            answer = yield from method(
-                mpc, sums, self._bins, fleet.history, classes, self._confidence, LEVELS
+        is_exact = method_for(len(fleet.names)) == "counts"
+        history = in_crowds(fleet.history) if is_exact else fleet.history
+        scale, edges = _edges_of(fleet, is_exact=is_exact)
+        lower, upper = (
+            np.rint(bound * scale).astype(np.int64) for bound in (fleet.lower_kw, fleet.upper_kw)
+        )
+        super().__init__(
+            history,
+            fleet.scenarios,
+            confidence,
+            Bins((edges[:-1] / scale).astype(np.float64), fleet.step_kw),
+            histogram_layout(lower, upper, edges),
+            fill=("part", FILL_STEPS // _WIDTH),
+            count_min=count_min,
+        )
+        self.scale, self.edges = scale, tuple(edges.tolist())
+        if is_exact:
+            self.remarks.append(
+                f"with at most {EXACT_MAX} devices, the result reveals how many have which size; "
+                "somebody who knows the devices may be able to guess their owners"
             )
-            found = figures_of(answer, fleet.history, fleet.scenarios, self._confidence)
-            return {
-                "flags": batch.flags,
-                "figures": _rounded(found),
-                "devices": int(batch.is_counted.sum()),
-            }
-
-        return steps
-
-    def answer(
-        self,
-        result: Mapping[str, Any],
-        standings: Standings,  # noqa: ARG002 - devices weigh what they can give
-    ) -> tuple[AggregateAnswer | None, dict[str, Any]]:
-        """Return the figures of ``veilgrid capacity``; ``value`` is that with the confidence."""
-        figures, count = result["figures"], result["devices"]
-        told = {"value": figures["capacity_kw"], "accepted": count, "devices": count}
-        return None, {**told, **figures, "method": self._method}
+        if (history.failure != fleet.history.failure).any():
+            self.remarks.append(
+                f"failure probabilities shared by fewer than {CROWD} devices are raised to those "
+                "of similar devices, so that no device can be identified by them"
+            )
 
 
 def in_crowds(history: History) -> History:
@@ -176,12 +140,3 @@ def _edges_of(fleet: Fleet, *, is_exact: bool) -> tuple[float, Integers]:
     sizes = np.rint(np.concatenate([fleet.lower_kw, fleet.upper_kw]) * scale).astype(np.int64)
     inner = np.unique(np.concatenate([sizes, even[even <= sizes.max()]]))
     return scale, np.append(inner, inner[-1] + 1)
-
-
-def _rounded(found: Any) -> Any:
-    """Return figures with as many digits as are the same on every processor."""
-    if isinstance(found, float):
-        return float(f"{found:.{_DIGITS}g}")
-    if isinstance(found, dict):
-        return {name: _rounded(value) for name, value in found.items()}
-    return [_rounded(one) for one in found] if isinstance(found, list) else found

@@ -15,7 +15,7 @@ from veilgrid.analytics.aggregate.query import AggregateAnswer
 from veilgrid.analytics.market.allocation import awarding
 from veilgrid.analytics.market.auction import PLACE, RADIX, Price, digit_count, layout_of, rule_for
 from veilgrid.analytics.market.orders import ORDERS_USUAL, STEP_DECIMALS, STEPS_MAX
-from veilgrid.committee.reputation import Standings
+from veilgrid.analytics.query import Reputations
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
 from veilgrid.mpc import Engine, Mailbox, Program, Steps
@@ -113,7 +113,7 @@ class Market:
         lower, step = float(self._prices.lower), float(self._prices.step)
         return OrderForm(self.scale, buy, sell, lower, step, price, self._digits)
 
-    def program(self, mailbox: Mailbox, standings: Standings) -> Program:  # noqa: ARG002
+    def program(self, mailbox: Mailbox, reputations: Reputations) -> Program:  # noqa: ARG002
         """Return the computation of one party."""
 
         def steps(mpc: Engine) -> Steps[dict[str, Any]]:
@@ -156,7 +156,7 @@ class Market:
     def answer(
         self,
         result: Mapping[str, Any],
-        standings: Standings,  # noqa: ARG002 - orders weigh what they are
+        reputations: Reputations,  # noqa: ARG002 - orders weigh what they are
     ) -> tuple[AggregateAnswer | None, dict[str, Any]]:
         """Return price and volume, and what each source alone can read of its award."""
         volume, padded, (first, last) = result["volume"], result["padded"], result["ticks"]

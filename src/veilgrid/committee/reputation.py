@@ -10,21 +10,20 @@ from typing import Any
 
 import msgspec
 
+from veilgrid.analytics.query import Reputations
+from veilgrid.analytics.reputation.update import encode_reputations
 from veilgrid.analytics.reputation.weights import Standing
 from veilgrid.source.messages import SignedFigure
 
-Standings = Mapping[str, Standing]
+# Former names, which committee/party.py imports.
+Standings = Reputations
+written = encode_reputations
 
 
 class Learnt(msgspec.Struct, frozen=True, tag=True):
     """Journal: the committee has signed the figure of this round."""
 
     number: int
-
-
-def written(standings: Standings) -> dict[str, list[float]]:
-    """Return standings as a figure has them."""
-    return {name: [one.good, one.bad, one.variance, one.rounds] for name, one in standings.items()}
 
 
 def read(figure: Mapping[str, Any]) -> dict[str, Standing]:
@@ -50,7 +49,7 @@ class Memory:
         self._is_signed = is_signed
         learnt = [one.number for one in records if isinstance(one, Learnt)]
         self.number = max(learnt, default=0)
-        self.standings: Standings = {}
+        self.standings: Reputations = {}
 
     def take(self, line: bytes) -> str:
         """Go by a signed figure; return why not, or an empty text."""

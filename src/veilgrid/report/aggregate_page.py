@@ -44,7 +44,7 @@ def write_page(
         title=f"{report['function']} of {len(values)} sources",
         report=report,
         facts=_facts(report),
-        told=lambda value: figure_words(report, value),
+        formatted=lambda value: figure_words(report, value),
     )
     folder.mkdir(parents=True, exist_ok=True)
     path = folder / "report.html"

@@ -13,11 +13,11 @@ from veilgrid.grid.network import Floats
 from veilgrid.report.page import _page
 from veilgrid.report.plots.style import Picture, axis, layout, plain
 from veilgrid.report.round_text import (
+    describe_network,
+    describe_trade,
+    describe_welfare,
     market_title,
-    network_words,
     promise,
-    trade_words,
-    welfare_words,
     with_unit,
 )
 
@@ -135,7 +135,7 @@ def render_market(
         ("price", "none" if price is None else with_unit(f"{price:,.6g}", units.get("price", ""))),
         ("rule", report["rule"]),
         ("volume", with_unit(f"{report['volume']:,.6g}", units.get("quantity", ""))),
-        ("gained by trading", welfare_words(report, units)),
+        ("gained by trading", describe_welfare(report, units)),
         ("participants that trade", f"{len(report['trades'])} of {report['bidders']}"),
         (
             "shown here",
@@ -144,7 +144,7 @@ def render_market(
         ),
     ]
     if "network" in last:
-        facts.insert(-1, ("network", network_words(last["network"])))
+        facts.insert(-1, ("network", describe_network(last["network"])))
     if rounds:
         facts.insert(0, ("rounds", f"{rounds[0]['number']} to {rounds[-1]['number']}"))
     flags = [
@@ -153,7 +153,7 @@ def render_market(
     ]
     rejected = [(one["participant"], one["reason"]) for one in report["rejected"]]
     awards = [
-        (one["participant"], trade_words(one, units))
+        (one["participant"], describe_trade(one, units))
         for one in sorted(report["trades"], key=lambda one: -one["quantity"])[:AWARDS_SHOWN]
     ]
     pictures = [_curves(last, is_buy, prices, quantities)]

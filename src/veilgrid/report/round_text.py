@@ -1,41 +1,51 @@
-"""What a round of secure computation found, in plain words."""
+"""Descriptions of aggregate, capacity and market results, for the terminal and the HTML report."""
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
-APPROXIMATED_MIN: Final = 100
-"""From so many devices on what a fleet has with a confidence is approximated closely."""
+from veilgrid.analytics.capacity.query import APPROXIMATED_MIN
 
 
 def promise(report: Mapping[str, Any]) -> tuple[float, str]:
-    """Return the power to promise of a fleet in kW, and why that of the two figures.
+    """Return the power in kW that a fleet should commit to, and the basis of that value.
 
-    The figure with the confidence is exact for few devices and close for many; between them it is
-    rough, and the proved bound, which never is too high, takes its place.
+    ``capacity_kw`` is exact for small fleets and accurate for large ones. In between it is only a
+    rough estimate, so the certified lower bound is recommended instead.
     """
-    percent = f"{100 * report['confidence']:g} %"
+    confidence = f"{100 * report['confidence']:g} % confidence"
+    estimate, bound = report["capacity_kw"], report["certified_kw"]
     if report.get("method", "counts") == "counts":
-        return report["capacity_kw"], f"there with {percent}, computed exactly"
+        return estimate, f"available with {confidence}, computed exactly"
     if report["devices"] >= APPROXIMATED_MIN:
-        told = f"there with {percent}, closely approximated; where a shortfall is dear, promise "
-        return report["capacity_kw"], f"{told}{report['certified_kw']:,.2f} kW, which is proved"
-    rough = f"{report['capacity_kw']:,.2f} kW are likely, but that is rough for so few devices"
-    return report["certified_kw"], f"proved to be there with {percent}; {rough}"
+        advice = f"if a shortfall is costly, commit to the certified {bound:,.2f} kW"
+        return estimate, f"available with {confidence}, closely approximated; {advice}"
+    caveat = f"the estimate of {estimate:,.2f} kW is rough for so few devices"
+    return bound, f"certified to be available with {confidence}; {caveat}"
+
+
+def format_value(value: float, function: str, unit: str) -> str:
+    """Format an aggregate in the unit of its readings, which is squared for a variance."""
+    return with_unit(f"{value:,.6g}", f"{unit}²" if unit and function == "variance" else unit)
 
 
 def figure_words(report: Mapping[str, Any], value: float) -> str:
-    """Write a figure of ``veilgrid aggregate`` in the unit of its readings."""
-    unit = report.get("unit", "")
-    return with_unit(f"{value:,.6g}", f"{unit}²" if report["function"] == "variance" else unit)
+    """Format a value with the function and unit of a ``veilgrid aggregate`` JSON object."""
+    return format_value(value, report["function"], report.get("unit", ""))
 
 
 def with_unit(text: str, unit: str) -> str:
-    """Put a unit behind a number; none where the file did not say any."""
+    """Append a unit to a number, unless the input stated none."""
     return f"{text} {unit}" if unit else text
 
 
+def describe_noise(deviation: float, noise_unit: str) -> str:
+    """Describe the size of the noise from the JSON fields ``noise_sd`` and ``noise_unit``."""
+    unit = "" if noise_unit == "as the value" else "devices per bin"
+    return with_unit(f"noise standard deviation {deviation:,.4g}", unit)
+
+
 def market_title(report: Mapping[str, Any], units: Mapping[str, str]) -> str:
-    """Say how much is traded at which price."""
+    """State the traded volume and the clearing price."""
     if report["price"] is None:
         is_possible = (report.get("welfare_optimum") or 0.0) > 0.0
         return "Nobody trades" if is_possible else "Nobody trades: no buyer pays what sellers ask"
@@ -44,34 +54,34 @@ def market_title(report: Mapping[str, Any], units: Mapping[str, str]) -> str:
     return f"{volume} traded at {price}"
 
 
-def welfare_words(report: Mapping[str, Any], units: Mapping[str, str]) -> str:
-    """Say what trading is worth to all, and why that is not the most possible."""
-    worth, most = (
+def describe_welfare(report: Mapping[str, Any], units: Mapping[str, str]) -> str:
+    """State the gains from trade, and why they fall short of the optimum if they do."""
+    welfare, optimum = (
         with_unit(f"{report[key]:,.2f}", units.get("money", ""))
         for key in ("welfare", "welfare_optimum")
     )
-    told = f"{worth} in all, measured by their own limits of price"
+    text = f"{welfare} in total, relative to the participants' limit prices"
     if report["rule"] == "trade-reduction" and report["welfare"] < report["welfare_optimum"]:
-        told += f"; {most} were possible, the rest keeps false prices from paying"
-    return told
+        text += f"; the optimum is {optimum}, and the difference is the cost of a truthful auction"
+    return text
 
 
-def trade_words(trade: Mapping[str, Any], units: Mapping[str, str]) -> str:
-    """Say what somebody trades and pays or gets for it."""
+def describe_trade(trade: Mapping[str, Any], units: Mapping[str, str]) -> str:
+    """State the quantity that a participant trades and the payment for it."""
     amount = with_unit(f"{trade['quantity']:,.6g}", units.get("quantity", ""))
     money = with_unit(f"{abs(trade['payment']):,.2f}", units.get("money", ""))
     is_buyer = trade["side"] == "buy"
-    pays = trade["payment"] > 0 if trade["payment"] else is_buyer  # Prices may be below zero.
-    return f"{'buys' if is_buyer else 'sells'} {amount}, {'pays' if pays else 'gets'} {money}"
+    pays = trade["payment"] > 0 if trade["payment"] else is_buyer  # Prices may be negative.
+    return f"{'buys' if is_buyer else 'sells'} {amount}, {'pays' if pays else 'receives'} {money}"
 
 
-def network_words(found: Mapping[str, Any]) -> str:
-    """Say whether the network carries the trades, and at which time of its own clocks."""
-    if found["passed"]:
-        low, high = found["vm_min_pu"], found["vm_max_pu"]
-        says = f"carries the trades, voltages {low:.4f} to {high:.4f} pu"
-    elif found["withheld"]:
-        says = f"cannot carry the trades, so nobody trades: {found['findings'][0]}"
+def describe_network(check: Mapping[str, Any]) -> str:
+    """State whether the network can carry the trades, with the local time of the interval."""
+    if check["passed"]:
+        low, high = check["vm_min_pu"], check["vm_max_pu"]
+        verdict = f"carries the trades, voltages {low:.4f} to {high:.4f} pu"
+    elif check["withheld"]:
+        verdict = f"cannot carry the trades, so nobody trades: {check['findings'][0]}"
     else:
-        says = f"exceeds its limits without any trade: {found['findings'][0]}"
-    return f"{found['start'].replace('T', ' ')}: {says}"
+        verdict = f"exceeds its limits without any trade: {check['findings'][0]}"
+    return f"{check['start'].replace('T', ' ')}: {verdict}"

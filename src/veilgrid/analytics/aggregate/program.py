@@ -1,16 +1,32 @@
 """A round of aggregation as a committee runs it: told, computed, read [figures 3]."""
 
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
-from veilgrid.analytics.aggregate.query import Question, RoundPlan, Source, answer_steps, plan_of
+from veilgrid.analytics.aggregate.query import (
+    AggregateAnswer,
+    Question,
+    RoundPlan,
+    Source,
+    answer_of,
+    answer_steps,
+    plan_of,
+)
+from veilgrid.analytics.query import Reputations
+from veilgrid.analytics.reputation.update import (
+    conduct_of,
+    encode_reputations,
+    reliabilities_of,
+    standings_after,
+)
 from veilgrid.analytics.reputation.weights import TrustSettings
 from veilgrid.errors import invariant
 from veilgrid.mpc import Engine, Mailbox, Program, Steps
 from veilgrid.mpc.inputs.batch import BulkMailbox, bulk_intake
 from veilgrid.mpc.inputs.gateways import GatewayMailbox, gateways_of
+from veilgrid.mpc.inputs.layout import Layout
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,3 +74,60 @@ def planned_program(plan: RoundPlan, mailbox: Mailbox) -> Program:
         return (yield from answer_steps(mpc, batch, plan))
 
     return program
+
+
+class AggregateQuery:
+    """The :class:`~veilgrid.analytics.query.Query` for a statistic without noise.
+
+    If the question has ``is_watched`` set, sources are weighted by their reputation.
+    """
+
+    def __init__(
+        self, question: Question, sources: Sequence[Source], trust: TrustSettings | None = None
+    ) -> None:
+        self._round = AggregateRound(
+            question=question, sources=tuple(sources), settings=trust or TrustSettings()
+        )
+        self._plan = self._round.plan()
+        self.scale = self._plan.scale
+        self.remarks: list[str] = []
+        edges = self._plan.edges
+        self.edges: tuple[int, ...] = () if edges is None else tuple(edges.tolist())
+
+    @property
+    def layout(self) -> Layout:
+        """Return the layout of the vector that every source sends."""
+        return self._plan.layout
+
+    def usual(self, row: int) -> float:
+        """Return the typical value by which a source divides its reading; 1 without baselines."""
+        return 1.0 if self._plan.usual is None else float(self._plan.usual[row])
+
+    def parameters(self, reputations: Reputations) -> AggregateRound:
+        """Return the public parameters of a round, with reliabilities from the reputations."""
+        if not self._round.question.is_watched:
+            return self._round
+        given = [source.reliability for source in self._round.sources]
+        known = reliabilities_of(self._plan.names, reputations, self._round.settings, given)
+        return replace(self._round, reliabilities=tuple(known))
+
+    def plan(self, reputations: Reputations) -> RoundPlan:
+        """Return the encoding and the weights of a round."""
+        is_watched = self._round.question.is_watched
+        return self.parameters(reputations).plan() if is_watched else self._plan
+
+    def program(self, mailbox: Mailbox, reputations: Reputations) -> Program:
+        """Return the MPC program of one party."""
+        return planned_program(self.plan(reputations), mailbox)
+
+    def answer(
+        self, result: Mapping[str, Any], reputations: Reputations
+    ) -> tuple[AggregateAnswer, dict[str, Any]]:
+        """Return the estimate and its JSON fields, with updated reputations if they are tracked."""
+        estimate = answer_of(self.plan(reputations), result)
+        fields = estimate.to_fields(len(result["counted"]))
+        if not self._round.question.is_watched:
+            return estimate, fields
+        conducts = conduct_of(self._plan.names, result)
+        updated = standings_after(reputations, conducts, self._round.settings)
+        return estimate, {"standings": encode_reputations(updated), **fields}

@@ -452,6 +452,15 @@ class AggregateAnswer:
     reach: tuple[float, float]
     influence: float
 
+    def to_fields(self, accepted: int) -> dict[str, Any]:
+        """Return the JSON fields that every form of aggregate has."""
+        return {
+            "value": self.value,
+            "risk_adjusted": self.risk_adjusted,
+            "confidence_interval": list(self.interval) if self.interval else None,
+            "accepted": accepted,
+        }
+
 
 def answer_of(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateAnswer:
     """Return the answer from what the committee opened."""

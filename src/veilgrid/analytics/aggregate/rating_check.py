@@ -1,30 +1,50 @@
-"""Whether a figure can be true of a rated element [figures 3.7]."""
+"""Plausibility and overload check of an aggregate against a rated element [figures 3.7]."""
 
-from typing import Final
+from typing import Any, Final
 
 from veilgrid.analytics.aggregate.query import AggregateAnswer
 
 SHORT_CIRCUIT: Final = 25.0
-"""Times its rating that a transformer of 4 % impedance carries into a short circuit."""
+"""Short-circuit current of a transformer with 4 % impedance, as a multiple of its rating."""
+
+METER_TOLERANCE: Final = 0.1
+"""Fraction of the measured value that losses and metering errors may account for."""
 
 _SLACK: Final = 1e-9
+
+
+def check_rating(
+    answer: AggregateAnswer, rating: float, measured: float | None = None
+) -> dict[str, Any]:
+    """Return the JSON fields of the overload check; they blank out an implausible aggregate."""
+    faults = electrical_faults(answer, rating, measured, METER_TOLERANCE)
+    fields = {"rating": rating, "electrical_check": {"passed": not faults, "faults": faults}}
+    if faults:
+        withheld = ("value", "risk_adjusted", "confidence_interval", "overloaded", "loading")
+        return fields | dict.fromkeys(withheld)
+    return fields | {
+        "overloaded": answer.risk_adjusted > rating,
+        "loading": answer.risk_adjusted / rating,
+    }
 
 
 def electrical_faults(
     answer: AggregateAnswer, rating: float, measured: float | None, tolerance: float
 ) -> list[str]:
-    """Return why a figure cannot be true of an element; empty if it can.
+    """Return the reasons why an aggregate is physically implausible, if there are any.
+
+    The texts are part of signed results, so all parties must use the same spelling.
 
     Parameters
     ----------
     answer
-        The figure, in the unit of the rating.
+        The aggregate, in the unit of the rating.
     rating : > 0
-        Of the element.
+        Rating of the transformer or line.
     measured
-        What its own meter says; None if it has none.
+        Reading of the element's own meter; None if it has none.
     tolerance : 0..1
-        Part of the measured figure that losses and meters may account for.
+        Fraction of the measured value that losses and metering errors may account for.
     """
     faults = []
     low, high = answer.reach

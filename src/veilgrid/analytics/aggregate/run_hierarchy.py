@@ -25,6 +25,7 @@ from veilgrid.analytics.aggregate.hierarchy import (
 from veilgrid.analytics.aggregate.program import AggregateRound
 from veilgrid.analytics.aggregate.query import Question, RoundPlan
 from veilgrid.analytics.aggregate.readings import Readings
+from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.reputation.weights import TrustSettings
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.inputs.layout import Integers
@@ -95,7 +96,7 @@ class Regional:
         """What all machines sent together."""
         return sum(one.octets for one in self.parts) + self.top.octets
 
-    def told(self) -> dict[str, Any]:
+    def to_fields(self) -> dict[str, Any]:
         """Return the entry ``regions`` of the JSON object: no region's sum is in it."""
         return {
             "way": self.way,
@@ -116,23 +117,8 @@ class Regional:
         }
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Machines:
-    """Who computes: the size of all committees."""
-
-    parties: int = 3
-    degree: int = 1
-    seed: int | None = None
-    processes: bool = False
-
-    def committee(self, purpose: bytes, place: int) -> Committee:
-        """Return a fresh committee; a seed gives each its own."""
-        seed = None if self.seed is None else self.seed + place
-        return Committee.fresh(self.parties, self.degree, purpose, seed)
-
-
 def by_region(
-    readings: Readings, question: Question, way: Way, machines: Machines, trust: TrustSettings
+    readings: Readings, question: Question, way: Way, config: CommitteeConfig, trust: TrustSettings
 ) -> Regional:
     """Compute one figure, region by region first.
 
@@ -162,15 +148,15 @@ def by_region(
         if way == "clear":
             parts.append(_by_gateway(name, rows, plan, readings, steps))
         else:
-            committee = machines.committee(b"region", place + 1)
-            parts.append(_by_committee(name, rows, round_, readings, committee, machines))
+            committee = config.create(b"region", place + 1)
+            parts.append(_by_committee(name, rows, round_, readings, committee, config))
     kept = [one for one in parts if one.rows]
     told = RegionalRound(
         round_=round_,
         regions=tuple(one.region for one in kept),
         members=tuple(one.rows for one in kept),
     )
-    top = _across(told, kept, steps, machines)
+    top = _across(told, kept, steps, config)
     result = dict(top.result)
     lost = {
         plan.names[row]: "region"
@@ -247,7 +233,7 @@ def _by_committee(
     round_: AggregateRound,
     readings: Readings,
     committee: Committee,
-    machines: Machines,
+    config: CommitteeConfig,
 ) -> RegionSums:
     asked = RegionRound(round_=round_, rows=tuple(rows))
     plan, layout = round_.plan(), asked.layout()
@@ -261,7 +247,7 @@ def _by_committee(
         list(inputs),
         inputs,
         NamedProgram(region_program_of, asked, region_mailbox_of),
-        processes=machines.processes,
+        processes=config.processes,
     )
     numbers = [int(text) for text in done.result["numbers"]]
     kept = tuple(rows[place] for place in done.result["counted"])
@@ -270,7 +256,7 @@ def _by_committee(
 
 
 def _across(
-    told: RegionalRound, parts: Sequence[RegionSums], steps: Integers, machines: Machines
+    told: RegionalRound, parts: Sequence[RegionSums], steps: Integers, config: CommitteeConfig
 ) -> SecureResult:
     """Run the big committee, whose clients are the regions."""
     if len(parts) < 2:
@@ -283,9 +269,9 @@ def _across(
     encoded = inputs_of(told, handed)
     inputs = {name: row.tolist() for name, row in zip(told.regions, encoded, strict=True)}
     return secure_round(
-        machines.committee(b"regions", 0),
+        config.create(b"regions", 0),
         list(inputs),
         inputs,
         NamedProgram(program_of, told, mailbox_of),
-        processes=machines.processes,
+        processes=config.processes,
     )

@@ -5,6 +5,7 @@ each number before it is told, and who asks again gets the same numbers.
 """
 
 import json
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
@@ -14,8 +15,9 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.analytics.aggregate.query import Question
+from veilgrid.analytics.aggregate.query import AggregateAnswer, Question
 from veilgrid.analytics.aggregate.readings import Readings
+from veilgrid.analytics.aggregate.report import build_report, describe_cost
 from veilgrid.analytics.dp.budget import BudgetFile, open_budget
 from veilgrid.analytics.dp.continual import plan_feed, running_totals
 from veilgrid.analytics.dp.continual_program import (
@@ -34,9 +36,11 @@ from veilgrid.analytics.dp.mechanisms import (
     delta_default,
     predicted_error,
 )
-from veilgrid.analytics.dp.run import REASONS, Privacy, Where
+from veilgrid.analytics.dp.run import PrivacySettings, describe_budget
+from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.query import REJECTION_REASONS
 from veilgrid.errors import Finding, InputError
-from veilgrid.mpc.session.run_local import Committee, NamedProgram, secure_round
+from veilgrid.mpc.session.run_local import NamedProgram, secure_round
 
 _STEPS_BITS: Final = 24
 _STEPS_MAX: Final = 1_000_000
@@ -56,7 +60,7 @@ class FeedRequest:
         Intervals that a day has.
     """
 
-    privacy: Privacy
+    privacy: PrivacySettings
     intervals: int
     per_day: int = PER_DAY
 
@@ -82,7 +86,7 @@ def publish_feed(
     readings: Readings,
     question: Question,
     asked: FeedRequest,
-    where: Where,
+    where: CommitteeConfig,
     tell: Callable[[str], None],
 ) -> dict[str, Any]:
     """Publish every interval of the readings that was not published yet; return all so far.
@@ -123,7 +127,7 @@ def publish_feed(
             if log.known(interval) is None:
                 log.publish(interval, series, where, question.count_min)
         numbers = [log.known(interval) or {} for interval in range(series.last + 1)]
-        budget = _budget(ledger, asked, series.last)
+        budget = describe_budget(ledger, privacy, asked.day_of(series.last))
     error = _relative(feed, series, series.last) / (series.last + 1)
     return _report(feed, asked, question, where, numbers, budget, (error, told[1:]))
 
@@ -188,7 +192,9 @@ class _Log:
         answer = self._ledger.budget.answer(self._ledger.keyed(self._question(interval)))
         return None if answer is None else json.loads(answer)
 
-    def publish(self, interval: int, series: _Series, where: Where, count_min: int) -> None:
+    def publish(
+        self, interval: int, series: _Series, where: CommitteeConfig, count_min: int
+    ) -> None:
         """Pay, compute and remember; what was begun before costs once more."""
         ledger, asked, feed = self._ledger, self._asked, self.feed
         for day in range(interval // asked.per_day + 1):
@@ -235,7 +241,7 @@ def _planned(series: _Series, asked: FeedRequest) -> Feed:
     )
 
 
-def _before(feed: Feed, series: _Series, where: Where) -> list[str]:
+def _before(feed: Feed, series: _Series, where: CommitteeConfig) -> list[str]:
     """Return what a person must know before the next number is released."""
     last = feed.plan.intervals - 1
     scale = feed.scale
@@ -267,7 +273,7 @@ def _relative(feed: Feed, series: _Series, interval: int) -> float:
 
 
 def _round(
-    feed: Feed, interval: int, series: _Series, where: Where, count_min: int
+    feed: Feed, interval: int, series: _Series, where: CommitteeConfig, count_min: int
 ) -> dict[str, Any]:
     """Let the committee publish one interval; each source sends one message an interval."""
     listed, values = series.readings.sources, series.readings.values
@@ -290,7 +296,7 @@ def _round(
         name: None if values[row] is None else line.tolist()
         for name, (_, row), line in zip(names, rows, asked.encode(steps), strict=True)
     }
-    committee = Committee.fresh(where.parties, where.degree, b"feed", where.seed)
+    committee = where.create(b"feed")
     done = secure_round(
         committee,
         list(names),
@@ -303,28 +309,11 @@ def _round(
         "opened": int(done.result["numbers"][0]),
         "accepted": sum(rows[place][0] == interval for place in done.result["counted"]),
         "rejected": [
-            {"source": name.removeprefix(own), "reason": REASONS[flags[name]]}
+            {"source": name.removeprefix(own), "reason": REJECTION_REASONS[flags[name]]}
             for name in names
             if name in flags and name.startswith(own)
         ],
-        "seconds": done.seconds,
-        "bytes": done.octets,
-        "mode": done.mode,
-        "excluded": done.excluded,
-    }
-
-
-def _budget(ledger: BudgetFile, asked: FeedRequest, last: int) -> dict[str, Any]:
-    day, terms = asked.day_of(last), ledger.budget.terms
-    return {
-        "file": str(asked.privacy.budget),
-        "day": day,
-        "allowed_epsilon": terms.epsilon,
-        "allowed_delta": terms.delta,
-        "spent_epsilon": ledger.budget.loss(day).epsilon(terms.delta),
-        "course": ledger.budget.course(day),
-        "releases": ledger.budget.count(day),
-        "repeated": False,
+        **describe_cost(done),
     }
 
 
@@ -332,7 +321,7 @@ def _report(
     feed: Feed,
     asked: FeedRequest,
     question: Question,
-    where: Where,
+    where: CommitteeConfig,
     numbers: Sequence[Mapping[str, Any]],
     budget: Mapping[str, Any],
     said: tuple[float, Sequence[str]],
@@ -344,7 +333,7 @@ def _report(
     totals = (running_totals(feed.plan, opened) / feed.scale).tolist()
     errors = [feed.deviation(interval) for interval in range(len(numbers))]
     half = float(special.ndtri((1 + question.confidence) / 2)) * errors[-1]
-    interval = [totals[-1] - half, totals[-1] + half]
+    interval = (totals[-1] - half, totals[-1] + half)
     newest = numbers[-1]
     each = [
         {
@@ -358,18 +347,22 @@ def _report(
             zip(totals, errors, interval_values(totals), numbers, strict=True)
         )
     ]
-    return {
-        "function": "sum",
-        "value": totals[-1],
-        "risk_adjusted": interval[1 if question.side == "upper" else 0],
-        "confidence": question.confidence,
-        "side": question.side,
-        "confidence_interval": interval,
-        "accepted": newest["accepted"],
-        "rejected": newest["rejected"],
-        "method": f"running total, noise by {feed.plan.way}",
-        "influence": 1 / max(newest["accepted"], 1),
-        "privacy": {
+    estimate = AggregateAnswer(
+        totals[-1],
+        interval,
+        interval[1 if question.side == "upper" else 0],
+        (-math.inf, math.inf),
+        1 / max(newest["accepted"], 1),
+    )
+    report = build_report(
+        question,
+        estimate,
+        where,
+        method=f"running total, noise by {feed.plan.way}",
+        accepted=newest["accepted"],
+        rejected=newest["rejected"],
+        cost=newest,
+        privacy={
             "epsilon": feed.guarantee.epsilon,
             "delta": feed.guarantee.delta,
             "noise_sd": errors[-1],
@@ -383,6 +376,8 @@ def _report(
             "silent_parties": [],
             "budget": dict(budget),
         },
+    )
+    return report | {
         "feed": {
             "intervals": asked.intervals,
             "per_day": asked.per_day,
@@ -391,10 +386,4 @@ def _report(
             "errors": {way: error / feed.scale for way, error in feed.plan.errors.items()},
             "each": each,
         },
-        "parties": where.parties,
-        "degree": where.degree,
-        "seconds": newest["seconds"],
-        "bytes": newest["bytes"],
-        "mode": newest["mode"],
-        "excluded": newest["excluded"],
     }

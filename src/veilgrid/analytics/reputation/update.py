@@ -51,3 +51,11 @@ def reliabilities_of(
         standings.get(name, Standing()).reliability(settings.floor) * (1.0 if at is None else at)
         for name, at in zip(names, given, strict=True)
     ]
+
+
+def encode_reputations(standings: Mapping[str, Standing]) -> dict[str, list[float]]:
+    """Return reputations in the form of the ``standings`` field of a signed result."""
+    return {
+        name: [standing.good, standing.bad, standing.variance, standing.rounds]
+        for name, standing in standings.items()
+    }

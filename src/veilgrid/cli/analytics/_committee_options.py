@@ -1,4 +1,4 @@
-"""What ``veilgrid committee init`` is asked for, as ``committee.toml`` has it."""
+"""Translate the options of ``veilgrid committee init`` into the contents of ``committee.toml``."""
 
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
@@ -9,8 +9,9 @@ import msgspec
 
 from veilgrid.analytics.aggregate.confidence import FLEET_LEVEL
 from veilgrid.analytics.aggregate.query import Source
-from veilgrid.cli.analytics._read_readings import read_readings
-from veilgrid.cli.analytics._read_table import read
+from veilgrid.analytics.inputs.fleet import read_fleet
+from veilgrid.analytics.inputs.readings import read_readings
+from veilgrid.analytics.inputs.table import INPUTS_MAX, open_table, read
 from veilgrid.committee.config import (
     CAPACITY,
     FORMAT,
@@ -34,7 +35,7 @@ _KEYS: Final = {
     "price-upper": "price_upper",
     "price-step": "price_step",
 }
-"""Keys whose option has another name."""
+"""The keys of ``committee.toml`` that are spelled differently from their option."""
 FAILURE: Final = "failure_probability"
 _WINDOW_S: Final = 30.0
 
@@ -42,25 +43,27 @@ _WINDOW_S: Final = 30.0
 def read_sources(
     path: Path, shocks: Path | None
 ) -> tuple[tuple[SourceEntry, ...], dict[str, Any], list[Finding]]:
-    """Read the table of sources, and what may happen to devices among them.
+    """Read the table of sources and, for a capacity query, their failure scenarios.
 
     Returns
     -------
-    entries, scenarios, remarks
-        Without a column ``failure_probability`` there are no scenarios.
+    entries, scenarios, warnings
+        ``scenarios`` is empty if the table has no column ``failure_probability``.
     """
-    header = read(path, Wanted(required=("source",)), Notes()).header
+    table = open_table(path)
+    table.check_size(INPUTS_MAX, "sources")
+    header = read(table, Wanted(required=("source",)), Notes()).header
     if FAILURE not in header and shocks is None:
-        found, _, remarks = read_readings(path, has_values=False)
-        return _entries(found.sources, [()] * len(found.sources)), {}, remarks
-    from veilgrid.cli.analytics.capacity import read_fleet
-
-    fleet, further = read_fleet(path, shocks, ("source", "upper", FAILURE))
+        readings, _, remarks = read_readings(table, has_values=False)
+        return _entries(readings.sources, [()] * len(readings.sources)), {}, remarks
+    fleet, fleet_remarks = read_fleet(
+        table, open_table(shocks) if shocks else None, ("source", "upper", FAILURE)
+    )
     known = (FAILURE, *fleet.scenarios)
-    found, _, remarks = read_readings(path, has_values=False, others=known)
+    readings, _, remarks = read_readings(table, has_values=False, others=known)
     failures = [tuple(row) for row in fleet.history.failure.T.tolist()]
     scenarios = {"scenarios": fleet.scenarios, "chances": fleet.history.weights.tolist()}
-    return _entries(found.sources, failures), scenarios, [*remarks, *further]
+    return _entries(readings.sources, failures), scenarios, [*remarks, *fleet_remarks]
 
 
 def _entries(
@@ -68,53 +71,53 @@ def _entries(
 ) -> tuple[SourceEntry, ...]:
     return tuple(
         SourceEntry(
-            name=one.name,
-            tier=one.tier,
-            lower=one.lower,
-            upper=one.upper,
-            baseline=one.baseline,
-            reliability=one.reliability,
+            name=source.name,
+            tier=source.tier,
+            lower=source.lower,
+            upper=source.upper,
+            baseline=source.baseline,
+            reliability=source.reliability,
             failure=failure,
             invitation="",
         )
-        for one, failure in zip(sources, failures, strict=True)
+        for source, failure in zip(sources, failures, strict=True)
     )
 
 
 def committee_file(
     given: Mapping[str, Any], questions: Sequence[str], source: tuple[SourceEntry, ...]
 ) -> CommitteeFile | QuestionsFile:
-    """Return the file for one question, or for several that share what the options say.
+    """Return the configuration for one query, or for several that use the options as defaults.
 
     Parameters
     ----------
     given
-        By option without dashes.
+        Option values by name, without the leading dashes.
     questions
-        As typed: ``NAME: option=value ...``.
+        The values of ``--question``, each of the form ``NAME: option=value ...``.
     source
         All sources.
 
     Raises
     ------
     InputError
-        Every word that means nothing.
+        An option is unknown or has an invalid value; all such options are listed.
     """
     if not questions:
         if given["function"] is None:
-            advice = "or --question for several"
+            advice = "give it, or use --question to define several queries"
             raise InputError([Finding("--function", "is missing", advice)])
-        if given["function"] != CAPACITY:  # They are the table's, for whoever asks for them.
+        if given["function"] != CAPACITY:  # Only a capacity query uses the scenarios.
             given = {name: given[name] for name in given if name not in ("scenarios", "chances")}
         return CommitteeFile(format=FORMAT, source=source, **_fields(given, QuestionTable, "--"))
     findings: list[Finding] = []
-    found = []
+    queries = []
     for text in questions:
         name, _, rest = text.partition(":")
         where = f"--question {name.strip()[:40]}"
         try:
-            words = dict(_words(rest, where))
-            function = words.get("function", given["function"])
+            pairs = dict(_parse_pairs(rest, where))
+            function = pairs.get("function", given["function"])
             if function is None:
                 raise InputError([Finding(f"{where}: function", "is missing")])
             shared = {
@@ -122,17 +125,17 @@ def committee_file(
                 for option, value in given.items()
                 if is_for(_KEYS.get(option, option), function)
             }
-            told = shared | words | {"name": name.strip()}
-            found.append(NamedQuestion(**_fields(told, NamedQuestion, f"{where}: ")))
+            values = shared | pairs | {"name": name.strip()}
+            queries.append(NamedQuestion(**_fields(values, NamedQuestion, f"{where}: ")))
         except InputError as error:
             findings += error.findings
     if findings:
         raise InputError(findings)
-    return QuestionsFile(format=FORMAT, question=tuple(found), source=source)
+    return QuestionsFile(format=FORMAT, question=tuple(queries), source=source)
 
 
-def _words(text: str, where: str) -> Iterator[tuple[str, Any]]:
-    """Yield option and value of each word."""
+def _parse_pairs(text: str, where: str) -> Iterator[tuple[str, Any]]:
+    """Yield the ``option=value`` pairs in the text of a ``--question``."""
     try:
         words = shlex.split(text)
     except ValueError as error:
@@ -141,18 +144,20 @@ def _words(text: str, where: str) -> Iterator[tuple[str, Any]]:
         option, sign, value = word.partition("=")
         if not sign:
             advice = "for example 'load: function=sum every=60'"
-            raise InputError([Finding(where, f"{word[:80]!r} is no option=value", advice)])
+            raise InputError(
+                [Finding(where, f"{word[:80]!r} is not of the form option=value", advice)]
+            )
         yield option, value.split(",") if option in ("tiers", "sources") else value
 
 
 def _fields(given: Mapping[str, Any], kind: type[QuestionTable], where: str) -> dict[str, Any]:
-    """Return the values of a question's keys, converted from text where they were typed so."""
+    """Return a query's configuration values, converted from text where necessary."""
     types = {field.name: field.type for field in msgspec.structs.fields(kind)}
     fields, findings = {}, []
     for option, value in given.items():
         key = _KEYS.get(option, option)
         if key not in types or option in _KEYS.values():
-            findings.append(Finding(f"{where}{option[:40]}", "is no option of a question"))
+            findings.append(Finding(f"{where}{option[:40]}", "is not an option of a query"))
         elif value is not None:
             try:
                 fields[key] = msgspec.convert(value, types[key], strict=False)

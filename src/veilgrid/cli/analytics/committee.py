@@ -1,4 +1,4 @@
-"""``veilgrid committee``: organisations that compute a figure in each interval."""
+"""``veilgrid committee``: set up a standing MPC committee, query it and verify its results."""
 
 import json
 import shlex
@@ -9,7 +9,6 @@ import click
 from veilgrid.analytics.aggregate.query import FUNCTIONS
 from veilgrid.analytics.market.auction import REDUCTION, UNIFORM
 from veilgrid.cli.analytics._committee_options import committee_file, read_sources
-from veilgrid.cli.analytics._row_limits import INPUTS_MAX, check_rows
 from veilgrid.cli.warnings import tell
 from veilgrid.committee.config import CAPACITY, MARKET, questions_of
 from veilgrid.committee.server.scaffold import (
@@ -27,9 +26,11 @@ from veilgrid.report.file_names import file_names
 
 @click.group()
 def committee() -> None:
-    """Set up a committee, and check what it has signed.
+    """Set up a standing MPC committee, query it and verify its signed results.
 
-    Its processes run with `veilgrid up` or `veilgrid node`, its sources with `veilgrid send`.
+    A committee is a group of three to seven organisations that computes private statistics in every
+    interval. Start its processes with `veilgrid up` or `veilgrid node`; data sources submit their
+    readings with `veilgrid send`.
     """
 
 
@@ -39,56 +40,142 @@ def committee() -> None:
     "--sources",
     required=True,
     type=click.Path(path_type=Path),
-    help="Table with the columns source, tier, lower, upper.",
+    help="Table of sources, with the columns source, tier, lower and upper.",
 )
-@click.option("--function", help=f"One of {', '.join((*FUNCTIONS, CAPACITY, MARKET))}.")
+@click.option("--function", help=f"Query to compute: {', '.join((*FUNCTIONS, CAPACITY, MARKET))}.")
 @click.option(
     "--question",
     "questions",
     multiple=True,
-    help="One of several: 'NAME: function=mean every=60 tiers=household'; the rest as options say.",
+    help="Define one of several queries, e.g. 'NAME: function=mean every=60 tiers=household'. "
+    "The other options provide its defaults. May be repeated.",
 )
-@click.option("--level", type=float, help="Of quantile (default 0.5) and cvar (default 0.95).")
-@click.option("--trim", type=float, help="Weight cut off at each end. Default 0.3; 0.4 of ratios.")
-@click.option("--side", type=click.Choice(["upper", "lower"]), default="upper", help="That hurts.")
-@click.option("--confidence", type=float, help="Default: 0.95; of a capacity 0.99.")
-@click.option("--minimum", type=int, default=2, help="Valid readings needed. Default: 2.")
-@click.option("--rating", type=float, help="Of the element that carries it all.")
-@click.option("--epsilon", type=float, help="Add noise: what a day's figures tell of one source.")
-@click.option("--delta", type=float, help="Default: 1e-6, less for more than 100,000 sources.")
-@click.option("--learn", "learns", is_flag=True, help="Weigh sources by what they did before.")
+@click.option(
+    "--level", type=float, help="Level of the quantile (default 0.5) or of the CVaR (default 0.95)."
+)
+@click.option(
+    "--trim",
+    type=float,
+    help="Fraction of the weight trimmed at each end. Default: 0.3; 0.4 for ratios to baselines.",
+)
+@click.option(
+    "--side",
+    type=click.Choice(["upper", "lower"]),
+    default="upper",
+    help="Adverse side for the confidence bound and the CVaR. Default: upper.",
+)
+@click.option(
+    "--confidence",
+    type=float,
+    help="Confidence level of the result. Default: 0.95; 0.99 for a capacity query.",
+)
+@click.option(
+    "--minimum",
+    type=int,
+    default=2,
+    help="Number of valid readings without which no result is revealed. Default: 2.",
+)
+@click.option(
+    "--rating", type=float, help="Rating of the transformer or line; enables the overload check."
+)
+@click.option(
+    "--epsilon",
+    type=float,
+    help="Add noise, so that all results of a day together give each source differential privacy"
+    " with this epsilon.",
+)
+@click.option(
+    "--delta",
+    type=float,
+    help="Delta of the privacy guarantee. Default: 1e-6; less for over 100,000 sources.",
+)
+@click.option(
+    "--learn",
+    "learns",
+    is_flag=True,
+    help="Weight sources by their reputation from earlier rounds.",
+)
 @click.option(
     "--scenarios",
     type=click.Path(path_type=Path),
-    help="Of a capacity: table of common shocks, as of `veilgrid capacity`.",
+    help="Table of common shocks for a capacity query, as for `veilgrid capacity`.",
 )
-@click.option("--step", type=float, help="Of a capacity: all are multiples of it, kW.")
-@click.option("--price-lower", type=float, help="Of a market: the lowest price. Default: 0.")
-@click.option("--price-upper", type=float, help="Of a market: the highest price.")
-@click.option("--price-step", type=float, help="Of a market: from one price to the next.")
 @click.option(
-    "--rule", type=click.Choice((UNIFORM, REDUCTION)), help="Of a market; default by its size."
+    "--step",
+    type=float,
+    help="Value in kW of which all capacities in a capacity query are multiples.",
 )
-@click.option("--every", default=900, help="Seconds from figure to figure. Default: 900.")
-@click.option("--window", type=float, help="Seconds for readings. Default: 30, or half of that.")
-@click.option("--hold", type=int, help="Seconds a reading counts on; only changes are sent.")
-@click.option("--on-request", is_flag=True, help="Also whenever an organisation asks for it.")
-@click.option("--parties", type=int, help="Made here. Default: 3 with those of requests.")
+@click.option(
+    "--price-lower", type=float, help="Lowest price that a market order may have. Default: 0."
+)
+@click.option("--price-upper", type=float, help="Highest price that a market order may have.")
+@click.option("--price-step", type=float, help="Tick size of the market's prices.")
+@click.option(
+    "--rule",
+    type=click.Choice((UNIFORM, REDUCTION)),
+    help="Pricing rule of a market. Default: trade-reduction for fewer than 60 sources.",
+)
+@click.option(
+    "--every",
+    default=900,
+    help="Length of an interval in seconds; each interval has one result. Default: 900.",
+)
+@click.option(
+    "--window",
+    type=float,
+    help="Seconds after the end of an interval during which readings are accepted. Default: 30, "
+    "or half of --every if that is less.",
+)
+@click.option(
+    "--hold",
+    type=int,
+    help="Seconds for which a reading stays valid, so that sources only send changes.",
+)
+@click.option(
+    "--on-request",
+    is_flag=True,
+    help="Also compute a result whenever a member runs `veilgrid committee ask`.",
+)
+@click.option(
+    "--parties",
+    type=int,
+    help="Number of parties whose keys are generated here. Default: 3 minus the number of "
+    "requests.",
+)
 @click.option(
     "--request",
     "requests",
     multiple=True,
     type=click.Path(path_type=Path),
-    help="File of an organisation that joins with its own keys; may be repeated.",
+    help="Request file from `veilgrid join`, for an organisation with its own keys. May be "
+    "repeated.",
 )
-@click.option("--degree", type=int, help="Parties that may collude. Default: the most possible.")
-@click.option("--patience", default=10.0, help="Seconds until a silent party is left out.")
-@click.option("--name", help="Of the committee. Default: the folder's name.")
-@click.option("--host", default="127.0.0.1", help="Where processes listen. Default: 127.0.0.1.")
-@click.option("--base-port", default=47_000, help="First port; others follow. Default: 47000.")
-@click.option("--valid-days", default=float(VALID_DAYS), help="Of certificates. Default: 30.")
-@click.option("--seed", type=int, help="Accepted by every verb; keys are never repeatable.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@click.option(
+    "--degree",
+    type=int,
+    help="Number of parties that may collude without learning a reading. Default: the maximum.",
+)
+@click.option(
+    "--patience",
+    default=10.0,
+    help="Timeout in seconds for a party that does not respond. Default: 10.",
+)
+@click.option("--name", help="Name of the committee. Default: the name of the folder.")
+@click.option(
+    "--host", default="127.0.0.1", help="Address on which the processes listen. Default: 127.0.0.1."
+)
+@click.option(
+    "--base-port",
+    default=47_000,
+    help="First of the consecutive ports that the processes use. Default: 47000.",
+)
+@click.option(
+    "--valid-days",
+    default=float(VALID_DAYS),
+    help="Validity of the TLS certificates in days. Default: 30.",
+)
+@click.option("--seed", type=int, help="Ignored: keys always come from system randomness.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
 def init(
     folder: Path,
     sources: Path,
@@ -121,10 +208,10 @@ def init(
     host: str,
     base_port: int,
     valid_days: float,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
-    """Make the folder DIR of a new committee: who computes what, keys, an invitation a source.
+    """Create the folder DIR with a new committee's configuration, keys and source invitations.
 
     Examples:
       veilgrid committee init street --sources meters.csv --function mean --every 60
@@ -134,7 +221,6 @@ def init(
       veilgrid committee init street --sources meters.csv --question "load: function=sum every=60"
       --question "usual: function=median tiers=household"
     """
-    check_rows(sources, INPUTS_MAX, "sources")
     given = {
         "function": function,
         "every": every,
@@ -156,12 +242,12 @@ def init(
         "price-step": price_step,
         "rule": rule,
     }
-    entries, own, remarks = read_sources(sources, scenarios)
-    told = tell(remarks)
-    names = [one.name for one in entries]
+    entries, scenario_fields, remarks = read_sources(sources, scenarios)
+    warnings = tell(remarks)
+    names = [entry.name for entry in entries]
     plan = CommitteePlan(
         name=name or folder.absolute().name,
-        file=committee_file(given | own, questions, entries),
+        file=committee_file(given | scenario_fields, questions, entries),
         file_names=dict(zip(names, file_names(names, "source"), strict=True)),
         parties=max(3 - len(requests), 0) if parties is None else parties,
         requests=requests,
@@ -171,29 +257,31 @@ def init(
         base_port=base_port,
         valid_days=valid_days,
     )
-    processes, more = create_committee(folder, plan)
-    for text in more:
+    processes, notices = create_committee(folder, plan)
+    for text in notices:
         click.echo(text, err=True)
     if as_json:
-        listed = [{"node": one.node, "role": one.role, "port": one.port} for one in processes]
-        found = {"path": str(folder), "processes": listed, "sources": len(names)}
-        found["remarks"] = [*told, *more]
-        click.echo(json.dumps(found))
+        listed = [
+            {"node": entry.node, "role": entry.role, "port": entry.port} for entry in processes
+        ]
+        summary = {"path": str(folder), "processes": listed, "sources": len(names)}
+        summary["remarks"] = [*warnings, *notices]
+        click.echo(json.dumps(summary))
     else:
         _show(folder, plan, processes)
     return 0
 
 
 def _show(folder: Path, plan: CommitteePlan, processes: list[ProcessEntry]) -> None:
-    for one in processes:
-        click.echo(f"{one.node:<16}{one.role:<13}{one.host}:{one.port}")
+    for process in processes:
+        click.echo(f"{process.node:<16}{process.role:<13}{process.host}:{process.port}")
     for name, file in questions_of(plan.file).items():
         head = f"{name}: " if name else ""
-        what = f"{head}{file.function} of {len(file.source)} sources every {file.every_s} s"
-        click.echo(f"{what}; readings are taken for {file.window_s:g} s")
-    click.echo(f"each source gets its own file of {folder / INVITATIONS}, and nobody else does")
+        schedule = f"{head}{file.function} of {len(file.source)} sources every {file.every_s} s"
+        click.echo(f"{schedule}; readings are accepted for {file.window_s:g} s")
+    click.echo(f"give each source its own file from {folder / INVITATIONS}; keep them secret")
     if plan.requests:
-        click.echo(f"each organisation gets its own file of {folder / BUNDLES}")
+        click.echo(f"give each organisation its own file from {folder / BUNDLES}")
     click.echo(f"`veilgrid up {folder}` starts the processes of this host")
     source = plan.file_names[plan.file.source[0].name]
     invitation = folder / INVITATIONS / f"{source}{INVITATION}"
@@ -206,20 +294,20 @@ def _show(folder: Path, plan: CommitteePlan, processes: list[ProcessEntry]) -> N
     "--deployment",
     required=True,
     type=click.Path(path_type=Path),
-    help="The committee's deployment.toml, which names the parties' keys.",
+    help="The committee's deployment.toml, which lists the parties' public keys.",
 )
-@click.option("--seed", type=int, help="Accepted by every verb; nothing here is random.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@click.option("--seed", type=int, help="Ignored: this command uses no randomness.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
 def check(
     figures: Path,
     deployment: Path,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
-    """Check the signatures in FIGURES, a file of a committee's figures, offline.
+    """Verify offline the signatures in FIGURES, a committee's JSON Lines file of results.
 
-    Each line counts if more parties have signed it than may be corrupt. The exit code is 1 if a
-    line does not.
+    A line is valid if more parties have signed it than may be corrupt. The exit code is 1 if any
+    line is invalid.
 
     Example:
       veilgrid committee check street/figures/party-1.jsonl --deployment street/deployment.toml
@@ -229,50 +317,56 @@ def check(
     directory = read_deployment(deployment)
     lines = figures.read_bytes().splitlines()
     if not lines:
-        raise InputError([Finding(str(figures), "holds no figures")])
-    found = check_lines(lines, directory)
-    bad = [one for one in found if one.problem]
+        raise InputError([Finding(str(figures), "contains no results")])
+    checked = check_lines(lines, directory)
+    bad = [entry for entry in checked if entry.problem]
     if as_json:
-        listed = [{"line": one.line, "problem": one.problem} for one in bad]
+        listed = [{"line": entry.line, "problem": entry.problem} for entry in bad]
         click.echo(
-            json.dumps({"figures": len(found), "valid": len(found) - len(bad), "bad": listed})
+            json.dumps({"figures": len(checked), "valid": len(checked) - len(bad), "bad": listed})
         )
     else:
-        click.echo(f"{len(found) - len(bad)} of {len(found)} figures are signed by enough parties")
-        for one in bad:
-            click.echo(f"  - line {one.line}: {one.problem}")
+        click.echo(
+            f"{len(checked) - len(bad)} of {len(checked)} results are signed by enough parties"
+        )
+        for entry in bad:
+            click.echo(f"  - line {entry.line}: {entry.problem}")
     return 1 if bad else 0
 
 
 @committee.command()
 @click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
-@click.option("--question", default="", help="Which one, where the committee has several.")
-@click.option("--wait", "wait_s", default=300.0, help="Seconds to wait. Default: 300.")
-@click.option("--seed", type=int, help="Accepted by every verb; nothing here is random.")
-@click.option("--json", "as_json", is_flag=True, help="Print the signed figure.")
+@click.option("--question", default="", help="Name of the query, if the committee has several.")
+@click.option(
+    "--wait", "wait_s", default=300.0, help="Seconds to wait for the result. Default: 300."
+)
+@click.option("--seed", type=int, help="Ignored: this command uses no randomness.")
+@click.option(
+    "--json", "as_json", is_flag=True, help="Print the signed result as one line of JSON."
+)
 def ask(
     folder: Path,
     question: str,
     wait_s: float,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
-    """Ask the committee of DIR for a figure now, as one of its organisations.
+    """Request an immediate result from the committee in DIR, as one of its members.
 
-    Sources that follow a meter send at once. If a round runs or is due soon, its figure is the
-    answer. The exit code is 1 if it is withheld.
+    Sources that follow a meter send their readings immediately. If a round is running or is due
+    soon, its result is returned. The exit code is 1 if the result is withheld.
 
     Example:
       veilgrid committee ask street
     """
-    from veilgrid.committee.server.on_demand import ask as asked
+    from veilgrid.committee.server.on_demand import request_result
     from veilgrid.committee.server.results_log import figure_in, figure_words, why_withheld
     from veilgrid.deploy.node.supervise import nodes_here
     from veilgrid.deploy.settings import read_settings
 
     if not 0 < wait_s <= 86_400:
-        raise InputError([Finding("--wait", f"is {wait_s:g}", "above 0, at most 86400")])
-    line = asked(read_settings(nodes_here(folder)[0]), question, wait_s)
+        raise InputError([Finding("--wait", f"found {wait_s:g}, expected above 0 and up to 86400")])
+    line = request_result(read_settings(nodes_here(folder)[0]), question, wait_s)
     figure = figure_in(line)
     click.echo(line.decode() if as_json else figure_words(figure))
     return 1 if why_withheld(figure) else 0

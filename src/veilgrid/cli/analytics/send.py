@@ -1,4 +1,4 @@
-"""``veilgrid send``: one source's readings, handed in to a committee."""
+"""``veilgrid send``: submit one source's readings or orders to a standing committee."""
 
 import contextlib
 import json
@@ -35,37 +35,61 @@ _WEB: Final = ("http://", "https://")
 
 @click.command()
 @click.argument("invitation", type=click.Path(path_type=Path))
-@click.option("--value", type=float, help="The reading, in the unit of its bounds.")
+@click.option(
+    "--value", type=float, help="Reading to send once, in the unit of the source's bounds."
+)
 @click.option(
     "--follow",
     multiple=True,
-    help="Send in every interval: what this file or http(s) address says; of several the sum.",
+    help="File or HTTP(S) URL from which to take the reading in every interval. If repeated, the"
+    " readings are summed.",
 )
-@click.option("--mqtt", metavar="HOST[:PORT]", help="Broker of --topic. Port 1883, TLS 8883.")
+@click.option(
+    "--mqtt",
+    metavar="HOST[:PORT]",
+    help="MQTT broker for --topic. The default port is 1883, or 8883 with TLS.",
+)
 @click.option(
     "--topic",
     multiple=True,
-    help="Send in every interval: the last message of this MQTT topic; of several the sum.",
+    help="MQTT topic whose latest message is sent in every interval. If repeated, the readings "
+    "are summed.",
 )
-@click.option("--pick", help="Where the number is in JSON, e.g. power.value.")
-@click.option("--user", help="Of the address or the broker.")
+@click.option("--pick", help="Path to the reading within a JSON document, e.g. power.value.")
+@click.option("--user", help="User name for the URL or the MQTT broker.")
 @click.option(
-    "--password-file", type=click.Path(path_type=Path), help="Its first line is the password."
-)
-@click.option("--token-file", type=click.Path(path_type=Path), help="The same with a token.")
-@click.option("--authority", type=click.Path(path_type=Path), help="Who signs its certificate.")
-@click.option("--buy", type=float, help="In a market: so much, at --price or less.")
-@click.option("--sell", type=float, help="In a market: so much, at --price or more.")
-@click.option("--price", type=float, help="Of an order, a unit.")
-@click.option(
-    "--rounds", type=click.IntRange(min=1), help="End after so many; an order is sent once."
+    "--password-file",
+    type=click.Path(path_type=Path),
+    help="File whose first line is the password for --user.",
 )
 @click.option(
-    "--keys", type=click.Path(path_type=Path), help="The source's own keys. Default: beside it."
+    "--token-file",
+    type=click.Path(path_type=Path),
+    help="File whose first line is a bearer token for the URL.",
 )
-@click.option("--wait", "wait_s", type=float, help="Seconds to wait for a round. Default: a day.")
-@click.option("--seed", type=int, help="Accepted by every verb; keys are never repeatable.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object a reading.")
+@click.option(
+    "--authority",
+    type=click.Path(path_type=Path),
+    help="CA certificate that verifies the URL or the broker; enables TLS for MQTT.",
+)
+@click.option("--buy", type=float, help="Quantity to buy in a market, at --price or less.")
+@click.option("--sell", type=float, help="Quantity to sell in a market, at --price or more.")
+@click.option("--price", type=float, help="Limit price of the order, per unit of quantity.")
+@click.option(
+    "--rounds",
+    type=click.IntRange(min=1),
+    help="Stop after this many rounds. Default: one for an order, unlimited when following a "
+    "meter.",
+)
+@click.option(
+    "--keys",
+    type=click.Path(path_type=Path),
+    help="File for the source's private keys. Default: the invitation's path with the suffix "
+    ".source.",
+)
+@click.option("--wait", "wait_s", type=float, help="Seconds to wait for a round. Default: 86400.")
+@click.option("--seed", type=int, help="Ignored: keys always come from system randomness.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per reading.")
 def send(
     invitation: Path,
     value: float | None,
@@ -75,14 +99,15 @@ def send(
     rounds: int | None,
     keys: Path | None,
     wait_s: float | None,
-    seed: int | None,  # noqa: ARG001 - part of the contract
+    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
-    **where: Any,
+    **meter_options: Any,
 ) -> int:
-    """Send a reading to the committee that INVITATION names, and say whether it counted.
+    """Send a reading or a market order to the committee named in the INVITATION file.
 
-    The reading leaves this process in shares; no party and no coordinator can read it. The first
-    time the source makes keys of its own, which stay here.
+    The value is secret-shared before it leaves this process, so neither a single party nor the
+    coordinator can read it. On first use the source generates its own keys, which stay on this
+    machine. The command waits for the round's signed result and reports whether the value counted.
 
     Examples:
       veilgrid send meter-17.invitation --value 3.2
@@ -95,73 +120,77 @@ def send(
 
       veilgrid send meter-17.invitation --buy 5 --price 120
     """
-    order = _order(buy, sell, price)
-    _check(value, rounds, wait_s, where, has_order=order is not None)
-    found = read_invitation(invitation)
-    kept = keys or invitation.with_suffix(_KEYS)
-    most_s = 86_400.0 if wait_s is None else wait_s
+    order = _parse_order(buy, sell, price)
+    _check_options(value, rounds, wait_s, meter_options, has_order=order is not None)
+    credentials = read_invitation(invitation)
+    key_file = keys or invitation.with_suffix(_KEYS)
+    timeout_s = 86_400.0 if wait_s is None else wait_s
     with (
-        contextlib.ExitStack() as held,
-        Sender(found, kept, lambda text: click.echo(text, err=True)) as sender,
+        contextlib.ExitStack() as stack,
+        Sender(credentials, key_file, lambda text: click.echo(text, err=True)) as sender,
     ):
-        read = _place_of(where, held)
+        read = _open_meters(meter_options, stack)
         reading = (lambda _: value) if read is None else Followed(read)
         began = time.monotonic()
-        listed = sender.questions(most_s)
+        listed = sender.questions(timeout_s)
         has_reading = value is not None or read is not None
-        questions = _asked_of(listed, has_order=order is not None, has_reading=has_reading)
-        most_s -= time.monotonic() - began
+        questions = _select_queries(listed, has_order=order is not None, has_reading=has_reading)
+        timeout_s -= time.monotonic() - began
 
-        def work(one: Sender) -> bool:
-            if listed[one.question] == _MARKET:
-                return _sent_in_rounds(one, lambda _: order, rounds or 1, most_s, as_json=as_json)
+        def work(query_sender: Sender) -> bool:
+            if listed[query_sender.question] == _MARKET:
+                return _send_rounds(
+                    query_sender, lambda _: order, rounds or 1, timeout_s, as_json=as_json
+                )
             count = 1 if read is None else rounds
-            return _sent_in_rounds(one, reading, count, most_s, as_json=as_json)
+            return _send_rounds(query_sender, reading, count, timeout_s, as_json=as_json)
 
         return 0 if all(for_each(sender, questions, work)) else 1
 
 
-def _place_of(
-    where: Mapping[str, Any], held: contextlib.ExitStack
+def _open_meters(
+    options: Mapping[str, Any], stack: contextlib.ExitStack
 ) -> Callable[[], MeterValue] | None:
-    """Return what reads where the readings are; None if none are followed."""
+    """Return a function that reads the followed meters, or None if there are none."""
     follow, pick, user, authority = (
-        where[name] for name in ("follow", "pick", "user", "authority")
+        options[name] for name in ("follow", "pick", "user", "authority")
     )
-    if where["mqtt"] is not None:
-        broker = broker_at(where["mqtt"], user, where["password_file"], authority)
-        topics = [OnTopic(broker, name, pick) for name in where["topic"]]
+    if options["mqtt"] is not None:
+        broker = broker_at(options["mqtt"], user, options["password_file"], authority)
+        topics = [OnTopic(broker, name, pick) for name in options["topic"]]
         for topic in topics:
-            held.callback(topic.close)
+            stack.callback(topic.close)
         return added(topics)
     if not follow:
         return None
     access = Access(
-        **{name: where[name] for name in ("user", "password_file", "token_file", "authority")}
+        **{name: options[name] for name in ("user", "password_file", "token_file", "authority")}
     )
     return added(
         [
-            on_web(one, pick, access) if one.startswith(_WEB) else in_file(Path(one), pick)
-            for one in follow
+            on_web(location, pick, access)
+            if location.startswith(_WEB)
+            else in_file(Path(location), pick)
+            for location in follow
         ]
     )
 
 
-def _order(buy: float | None, sell: float | None, price: float | None) -> Order | None:
-    """Return the order that was typed, if any."""
+def _parse_order(buy: float | None, sell: float | None, price: float | None) -> Order | None:
+    """Return the order given on the command line, if any."""
     if buy is None and sell is None and price is None:
         return None
     quantity = buy if sell is None else sell
     if (buy is None) == (sell is None) or quantity is None or price is None:
-        raise InputError([Finding("--buy, --sell", "one of the two is needed, and --price")])
+        raise InputError([Finding("--buy, --sell", "give exactly one of them, and --price")])
     if not (math.isfinite(quantity) and quantity > 0 and math.isfinite(price)):
-        problem = f"{quantity:g} at {price:g}"
-        raise InputError([Finding("--buy, --sell, --price", problem, "a quantity above 0")])
+        problem = f"found {quantity:g} at {price:g}, expected a quantity above 0 and a finite price"
+        raise InputError([Finding("--buy, --sell, --price", problem)])
     return Order(quantity if sell is None else -quantity, price)
 
 
-def _asked_of(listed: Mapping[str, str], *, has_order: bool, has_reading: bool) -> list[str]:
-    """Return the questions for which there is something to send."""
+def _select_queries(listed: Mapping[str, str], *, has_order: bool, has_reading: bool) -> list[str]:
+    """Return the queries for which there is a reading or an order to send."""
     chosen = [
         name
         for name, function in listed.items()
@@ -170,42 +199,46 @@ def _asked_of(listed: Mapping[str, str], *, has_order: bool, has_reading: bool) 
     if chosen:
         return chosen
     if has_order:
-        raise InputError([Finding("--buy, --sell", "it takes part in no market", "send --value")])
+        raise InputError(
+            [Finding("--buy, --sell", "this source takes part in no market", "send --value")]
+        )
     advice = "send --buy or --sell with --price"
-    raise InputError([Finding("--value, --follow", "it takes part in a market alone", advice)])
+    raise InputError(
+        [Finding("--value, --follow", "this source only takes part in a market", advice)]
+    )
 
 
-def _check(
+def _check_options(
     value: float | None,
     rounds: int | None,
     wait_s: float | None,
-    where: Mapping[str, Any],
+    options: Mapping[str, Any],
     *,
     has_order: bool,
 ) -> None:
-    follow, mqtt = where["follow"] or None, where["mqtt"]
+    follow, mqtt = options["follow"] or None, options["mqtt"]
     findings = []
-    count = sum(one is not None for one in (value, follow, mqtt))
+    count = sum(entry is not None for entry in (value, follow, mqtt))
     if count > 1 or not (count or has_order):
         problem = "one of them is needed, or an order" if not count else "only one can be sent"
         findings.append(Finding("--value, --follow, --mqtt", problem))
     if value is not None and not math.isfinite(value):
-        findings.append(Finding("--value", f"is {value}", "a number"))
-    if (mqtt is None) != (not where["topic"]):
-        findings.append(Finding("--mqtt, --topic", "one is nothing without the other"))
-    is_remote = mqtt is not None or any(one.startswith(_WEB) for one in where["follow"])
+        findings.append(Finding("--value", f"found {value}, expected a finite number"))
+    if (mqtt is None) != (not options["topic"]):
+        findings.append(Finding("--mqtt, --topic", "must be given together"))
+    is_remote = mqtt is not None or any(entry.startswith(_WEB) for entry in options["follow"])
     for option, is_used in (
         ("rounds", follow or mqtt or has_order),
         ("pick", follow or mqtt),
         *((name, is_remote) for name in ("user", "password_file", "authority")),
         ("token_file", is_remote and mqtt is None),
     ):
-        given = rounds if option == "rounds" else where[option]
+        given = rounds if option == "rounds" else options[option]
         if given is not None and not is_used:
             name = f"--{option.replace('_', '-')}"
-            findings.append(Finding(name, "has no meaning here", "leave it out"))
+            findings.append(Finding(name, "has no effect with the other options", "omit it"))
     if wait_s is not None and not wait_s > 0:
-        findings.append(Finding("--wait", f"is {wait_s:g}", "above 0"))
+        findings.append(Finding("--wait", f"found {wait_s:g}, expected more than 0"))
     if findings:
         raise InputError(findings)
 
@@ -213,31 +246,31 @@ def _check(
 def for_each(
     sender: Sender, questions: Sequence[str], work: Callable[[Sender], bool]
 ) -> list[bool]:
-    """Do the same for all questions at a time, and return what came of it."""
+    """Run ``work`` for all queries concurrently and return the outcomes."""
     if len(questions) == 1:
-        with sender.about(questions[0]) as one:
-            return [work(one)]
+        with sender.about(questions[0]) as query_sender:
+            return [work(query_sender)]
     ended: queue.SimpleQueue[bool | BaseException] = queue.SimpleQueue()
 
     def run(question: str) -> None:
         try:
-            with sender.about(question) as one:
-                ended.put(work(one))
-        except BaseException as error:  # noqa: BLE001 - raised where the command waits
+            with sender.about(question) as query_sender:
+                ended.put(work(query_sender))
+        except BaseException as error:  # noqa: BLE001 - re-raised in the main thread
             ended.put(error)
 
     for question in questions:
         threading.Thread(target=run, args=(question,), daemon=True).start()
-    found = []
+    outcomes = []
     for _ in questions:
         result = ended.get()
         if isinstance(result, BaseException):
             raise result
-        found.append(result)
-    return found
+        outcomes.append(result)
+    return outcomes
 
 
-def _sent_in_rounds(
+def _send_rounds(
     sender: Sender,
     reading: Callable[[RoundOffer], float | Order | None],
     rounds: int | None,
@@ -245,11 +278,11 @@ def _sent_in_rounds(
     *,
     as_json: bool,
 ) -> bool:
-    """Send in every round of a question; return whether all readings counted."""
+    """Send in each round of a query and return whether every reading was counted."""
     counted = done = 0
     while rounds is None or done < rounds:
-        offer, value, result = _sent(sender, reading, wait_s)
-        _tell(replace(result, question=sender.question), as_json=as_json)
+        offer, value, result = _send_once(sender, reading, wait_s)
+        _print_result(replace(result, question=sender.question), as_json=as_json)
         done, counted = done + 1, counted + result.is_counted
         if (
             value is not None
@@ -261,10 +294,10 @@ def _sent_in_rounds(
     return counted == done
 
 
-def _sent(
+def _send_once(
     sender: Sender, reading: Callable[[RoundOffer], float | Order | None], wait_s: float
 ) -> tuple[RoundOffer, float | Order | None, Result]:
-    """Send in the next round, and again if it is repeated; return in which, what, and the end."""
+    """Send in the next round, again if it is repeated, and return the offer, value and result."""
     while True:
         offer = sender.offer(wait_s)
         value = reading(offer)
@@ -276,7 +309,7 @@ def _sent(
             return offer, value, result
 
 
-def _tell(result: Result, *, as_json: bool) -> None:
+def _print_result(result: Result, *, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(asdict(result)))
         return
@@ -287,16 +320,16 @@ def _tell(result: Result, *, as_json: bool) -> None:
         return
     figure = result.figure
     if result.award is not None:
-        click.echo(f"{head}: counted; {_trade_words(result.award, figure)}")
+        click.echo(f"{head}: counted; {_describe_award(result.award, figure)}")
         return
-    told = "withheld" if figure["value"] is None else f"{figure['value']:.6g}"
+    value = "withheld" if figure["value"] is None else f"{figure['value']:.6g}"
     count = f"{figure['accepted']} sources"
-    click.echo(f"{head}: counted; {figure['function']} {told} from {count}")
+    click.echo(f"{head}: counted; {figure['function']} {value} from {count}")
 
 
-def _trade_words(award: float, figure: Mapping[str, Any]) -> str:
+def _describe_award(award: float, figure: Mapping[str, Any]) -> str:
     if figure["price"] is None:
         return "nobody trades"
     traded = "bought" if award > 0 else "sold"
-    own = f"{traded} {abs(award):.6g}" if award else "nothing traded"
-    return f"{own} at {figure['price']:.6g}"
+    summary = f"{traded} {abs(award):.6g}" if award else "nothing traded"
+    return f"{summary} at {figure['price']:.6g}"

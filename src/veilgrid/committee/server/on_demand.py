@@ -1,4 +1,4 @@
-"""Ask a committee for a figure between two intervals, as one of its organisations."""
+"""Request a result from a standing committee between two intervals, as one of its members."""
 
 import time
 from urllib.parse import urlencode
@@ -10,27 +10,27 @@ from veilgrid.source import messages as wire
 from veilgrid.source.https import Line
 
 
-def ask(settings: Settings, question: str, wait_s: float) -> bytes:
-    """Return the next signed figure, as a line of a file of figures.
+def request_result(settings: Settings, question: str, wait_s: float) -> bytes:
+    """Return the next signed result, as a line of the results log.
 
     Parameters
     ----------
     settings
-        Of a process whose keys are here.
+        The settings of a committee process whose keys are on this host.
     question
-        Empty where the committee has only one.
+        The name of the query; empty if the committee has only one.
     wait_s
-        So long the answer may take.
+        Timeout for the response.
 
     Raises
     ------
     InputError
-        There is no such question, or it is not answered between intervals.
+        The query does not exist or does not allow requests between intervals.
     TransportError
-        The coordinator does not answer, or has no figure.
+        The coordinator does not respond or has no valid result.
     """
     deployment = settings.deployment
-    coordinator = next(one for one in deployment.process if one.role == "coordinator")
+    coordinator = next(process for process in deployment.process if process.role == "coordinator")
     authority = (settings.keys_folder / f"{settings.node}.ca.pem").read_text(encoding="ascii")
     time_s, scope = int(time.time()), wire.scoped(deployment.name, question)
     about = str(settings.node), time_s

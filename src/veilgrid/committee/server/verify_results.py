@@ -1,4 +1,4 @@
-"""Whether the lines of a file of figures are what a committee has signed."""
+"""Verify the signatures in a committee's results log."""
 
 import json
 from collections.abc import Iterable
@@ -12,37 +12,46 @@ from veilgrid.source.messages import SignedFigure, signers_of
 
 @dataclass(frozen=True, slots=True)
 class CheckedFigure:
-    """A line, from 1; ``problem`` is empty if it counts."""
+    """The verdict on one line, numbered from 1; ``problem`` is empty if the line is valid."""
 
     line: int
     problem: str
 
 
 def check_lines(lines: Iterable[bytes], deployment: DeploymentFile) -> list[CheckedFigure]:
-    """Look at each line: enough signatures, of this committee, rounds rising."""
+    """Check that each line has enough signatures, names this committee and has a higher round."""
     keys = {
-        one.node: bytes.fromhex(one.verify_key) for one in deployment.process if one.role == "party"
+        process.node: bytes.fromhex(process.verify_key)
+        for process in deployment.process
+        if process.role == "party"
     }
     degree = deployment.degree or (len(keys) - 1) // 2
-    found, lasts = [], dict[str, int]()
+    verdicts, last_rounds = [], dict[str, int]()
     for number, line in enumerate(lines, 1):
         problem = ""
         try:
             signed = msgspec.json.decode(line, type=SignedFigure)
             figure = json.loads(bytes(signed.figure))
             committee, round_ = figure["committee"], int(figure["round"])
-            question = figure.get("question", "")
-        except (ValueError, KeyError, TypeError, msgspec.DecodeError):
-            found.append(CheckedFigure(number, "is no signed figure"))
+            question = msgspec.convert(figure.get("question", ""), str)
+        except (
+            ValueError,
+            KeyError,
+            TypeError,
+            OverflowError,
+            RecursionError,
+            msgspec.DecodeError,
+        ):
+            verdicts.append(CheckedFigure(number, "is no signed figure"))
             continue
         signers = signers_of(signed, keys)
         if len(signers) <= degree:
-            who = ", ".join(signers) or "nobody"
-            problem = f"is signed by {who}; more than {degree} parties are needed"
+            names = ", ".join(signers) or "nobody"
+            problem = f"is signed by {names}; more than {degree} parties are needed"
         elif committee != deployment.name:
-            problem = f"is of committee {committee!r}, not {deployment.name!r}"
-        elif round_ <= lasts.get(question, 0):
-            problem = f"has round {round_} after round {lasts[question]}"
-        lasts[question] = max(lasts.get(question, 0), round_)
-        found.append(CheckedFigure(number, problem))
-    return found
+            problem = f"belongs to committee {committee!r}, not {deployment.name!r}"
+        elif round_ <= last_rounds.get(question, 0):
+            problem = f"has round {round_} after round {last_rounds.get(question, 0)}"
+        last_rounds[question] = max(last_rounds.get(question, 0), round_)
+        verdicts.append(CheckedFigure(number, problem))
+    return verdicts

@@ -2,15 +2,14 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
 import numpy as np
 
 from veilgrid.analytics.aggregate.query import Source
 from veilgrid.analytics.aggregate.readings import Readings
+from veilgrid.analytics.inputs.table import TableInput, cell, is_missing, probability, read, refuse
 from veilgrid.analytics.reputation.weights import TIERS
-from veilgrid.cli.analytics._read_table import cell, is_missing, probability, read, refuse, rows_of
 from veilgrid.errors import Finding, InputError
 from veilgrid.tables.reader import Notes, Row, Table, Wanted, check_strangers, meant, shown
 from veilgrid.tables.units import written
@@ -31,7 +30,7 @@ class _Reading:
 
 
 def read_readings(
-    path: Path,
+    source: TableInput,
     *,
     skips_bad_rows: bool = False,
     is_series: bool = False,
@@ -42,8 +41,8 @@ def read_readings(
 
     Parameters
     ----------
-    path
-        The file.
+    source
+        The table.
     skips_bad_rows
         Leave out rows that break a rule, and say so, in place of refusing the file.
     is_series
@@ -61,12 +60,12 @@ def read_readings(
     notes = Notes()
     required = COLUMNS if has_values else tuple(name for name in COLUMNS if name != "value")
     optional = OPTIONAL if has_values else ("value", *OPTIONAL)
-    table = read(path, Wanted(required=required, optional=optional, alike=READINGS), notes)
+    table = read(source, Wanted(required=required, optional=optional, alike=READINGS), notes)
     check_strangers(table, (*COLUMNS, *OPTIONAL, *others), notes)
     skipped = [(f"row {one.where.rpartition(' ')[2]}", str(one)) for one in notes.findings]
     kept: dict[tuple[int, str], _Reading] = {}
     ordinary = [None] * len(table.rows) if is_series else _ordinary(table)
-    for row, found in zip(rows_of(table), ordinary, strict=True):
+    for row, found in zip(source.track(table.rows, "checked"), ordinary, strict=True):
         own = Notes()
         reading = found or _reading(table, row, own, is_series=is_series)
         before = kept.get((reading.interval, reading.source.name)) if reading else None
@@ -84,7 +83,7 @@ def read_readings(
     if not skips_bad_rows:
         refuse(notes)
     if not kept and not skipped:
-        raise InputError([Finding(path.name, "holds no rows")])
+        raise InputError([Finding(source.name, "holds no rows")])
     readings = Readings(
         sources=tuple(one.source for one in kept.values()),
         values=tuple(one.value for one in kept.values()),

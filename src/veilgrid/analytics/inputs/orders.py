@@ -3,14 +3,13 @@
 from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
 from fractions import Fraction
-from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
 
+from veilgrid.analytics.inputs.table import TableInput, at_least_zero, cell, read, refuse
 from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders
 from veilgrid.analytics.market.surveillance_cleartext import OrderBook
-from veilgrid.cli.analytics._read_table import at_least_zero, cell, read, refuse, rows_of
 from veilgrid.errors import Finding
 from veilgrid.tables.reader import Notes, Row, Table, Wanted, check_strangers, shown
 from veilgrid.tables.units import written
@@ -21,7 +20,7 @@ QUANTITIES: Final = ("quantity", "capability")
 
 
 def read_orders(
-    path: Path, *, with_bus: bool = False, skips_bad_rows: bool = False
+    source: TableInput, *, with_bus: bool = False, skips_bad_rows: bool = False
 ) -> tuple[Orders, dict[str, str], list[Finding]]:
     """Read BIDS.csv; return orders, the units of price, quantity and money, and remarks.
 
@@ -39,12 +38,12 @@ def read_orders(
         units=dict.fromkeys(QUANTITIES, "MW") if with_bus else {},
         alike=QUANTITIES,
     )
-    table = read(path, wanted, notes)
+    table = read(source, wanted, notes)
     check_strangers(table, (*COLUMNS, *OPTIONAL), notes)
     times = _per_quantity(table, notes)
     skipped = [(one.where.rpartition(" row ")[2], str(one)) for one in notes.findings]
     rows = []
-    for row in rows_of(table):
+    for row in source.track(table.rows, "checked"):
         own = Notes()
         order = _order(table, row, times, own)
         if own.findings:
@@ -148,4 +147,24 @@ def _weight(value: float) -> str:
     return "" if 0 <= value <= 1 else f"is {value:g}, must lie in 0..1"
 
 
-# -- ticks and steps -------------------------------------------------------------------------------
+def read_transfers(source: TableInput) -> tuple[list[tuple[str, str, float]], list[Finding]]:
+    """Read who paid whom how much beside the pool; the second result are remarks.
+
+    Raises
+    ------
+    InputError
+        Every broken rule, with row and column.
+    """
+    notes = Notes()
+    columns = ("payer", "payee", "amount")
+    table = read(source, columns, notes)
+    check_strangers(table, columns, notes)
+    found = []
+    for row in table.rows:
+        amount = cell(table, row, "amount", at_least_zero, notes)
+        for column in columns[:2]:
+            if not row.cells[column]:
+                notes.fault(table.at(row.line, column), "is empty", "name who paid and who got it")
+        found.append((row.cells["payer"], row.cells["payee"], amount or 0.0))
+    refuse(notes)
+    return found, notes.remarks

@@ -1,0 +1,52 @@
+"""The JSON object of ``veilgrid aggregate``, built in one place for all its variants."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from veilgrid.analytics.aggregate.query import AggregateAnswer, Question
+from veilgrid.analytics.aggregate.readings import Readings
+from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.query import REJECTION_REASONS
+from veilgrid.mpc.session.run_local import SecureResult
+
+
+def build_report(
+    question: Question,
+    estimate: AggregateAnswer,
+    config: CommitteeConfig,
+    *,
+    method: str,
+    accepted: int,
+    rejected: Iterable[Mapping[str, str]],
+    cost: Mapping[str, Any],
+    privacy: Mapping[str, Any] | None = None,
+) -> dict[str, Any]:
+    """Return the keys that exact, regional, noisy and continual aggregates have in common."""
+    return {
+        "function": question.function,
+        **estimate.to_fields(accepted),
+        "confidence": question.confidence,
+        "side": question.side,
+        "rejected": list(rejected),
+        "method": method,
+        "influence": estimate.influence,
+        "privacy": privacy,
+        "parties": config.parties,
+        "degree": config.degree,
+        **{key: cost[key] for key in ("seconds", "bytes", "mode", "excluded")},
+    }
+
+
+def describe_cost(run: SecureResult) -> dict[str, Any]:
+    """Return the JSON fields for the time, traffic and execution mode of a round."""
+    return {"seconds": run.seconds, "bytes": run.octets, "mode": run.mode, "excluded": run.excluded}
+
+
+def list_rejected(readings: Readings, flags: Mapping[str, str]) -> list[dict[str, str]]:
+    """List the rows that were skipped while reading, then the inputs that the parties rejected."""
+    flagged = [
+        (source.name, REJECTION_REASONS[flags[source.name]])
+        for source in readings.sources
+        if source.name in flags
+    ]
+    return [{"source": name, "reason": reason} for name, reason in (*readings.skipped, *flagged)]

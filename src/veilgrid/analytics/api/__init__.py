@@ -1,0 +1,1 @@
+"""The public Python functions for private analytics and their typed results."""

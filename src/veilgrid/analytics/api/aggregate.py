@@ -1,0 +1,164 @@
+"""``veilgrid.aggregate``: a private statistic of a table of readings [figures 3]."""
+
+from collections.abc import Mapping
+from contextlib import nullcontext
+from datetime import date
+from os import PathLike
+from pathlib import Path
+from typing import Literal
+
+from veilgrid.analytics.aggregate.rating_check import check_rating
+from veilgrid.analytics.aggregate.run import aggregate_by_region, aggregate_readings
+from veilgrid.analytics.api._options import AggregateOptions
+from veilgrid.analytics.api.observer import Observer
+from veilgrid.analytics.api.results import AggregatePlotData, AggregateResult
+from veilgrid.analytics.dp.run import private_aggregate
+from veilgrid.analytics.dp.run_continual import publish_feed
+from veilgrid.analytics.inputs.readings import read_readings
+from veilgrid.analytics.inputs.table import INPUTS_MAX, TableLike, open_table
+from veilgrid.analytics.reputation.store import RoundHistory
+
+
+def aggregate(
+    readings: TableLike,
+    function: str,
+    *,
+    level: float | None = None,
+    trim: float | None = None,
+    side: Literal["upper", "lower"] = "upper",
+    confidence: float = 0.95,
+    tolerance: float = 0.0,
+    method: Literal["exact", "histogram"] | None = None,
+    parties: int = 3,
+    degree: int | None = None,
+    minimum: int = 2,
+    rating: float | None = None,
+    measured: float | None = None,
+    tiers: Mapping[str, float] | str | None = None,
+    skip_bad_rows: bool = False,
+    history: str | PathLike[str] | None = None,
+    regions: Literal["clear", "committee"] | None = None,
+    processes: bool = False,
+    epsilon: float | None = None,
+    delta: float | None = None,
+    noise: str | None = None,
+    releases: int | None = None,
+    budget: str | PathLike[str] | None = None,
+    day: date | str | None = None,
+    daily_epsilon: float | None = None,
+    feed: int | None = None,
+    per_day: int | None = None,
+    seed: int | None = None,
+    observer: Observer | None = None,
+) -> AggregateResult:
+    """Compute a statistic of many sources' readings with secure multi-party computation.
+
+    All parties run on this machine, so the caller, who holds the table, sees every reading. Each
+    keyword has the meaning of the option of ``veilgrid aggregate`` with the same name.
+
+    Parameters
+    ----------
+    readings
+        A DataFrame, or the path of a CSV file or workbook, with the columns ``source``, ``value``,
+        ``tier``, ``lower`` and ``upper``. Optional columns are ``baseline``, ``usual``,
+        ``reliability``, ``region`` and ``interval``.
+    function
+        ``sum``, ``mean``, ``weighted-mean``, ``trimmed-mean``, ``median``, ``quantile``, ``cvar``
+        or ``variance``.
+    level, trim
+        Level of the quantile or CVaR, and the fraction of the weight trimmed at each end.
+    side, confidence
+        The adverse side and the confidence level of the interval and of ``risk_adjusted``.
+    method
+        How order statistics are computed; by default exactly for up to 256 sources.
+    parties, degree, processes
+        Size of the committee, number of parties that may collude, and whether each is a process.
+    minimum
+        Number of valid readings without which nothing is revealed.
+    rating, measured
+        Rating and own meter reading of the transformer or line; enables the overload check.
+    tiers, history, tolerance
+        Weights by tier, the SQLite file of reputations, and the deviation that is never penalised.
+    skip_bad_rows
+        Whether invalid rows are skipped and listed in ``rejected`` instead of raising an error.
+    regions
+        Aggregate each region first, by a gateway (``clear``) or by its own ``committee``.
+    epsilon, delta, noise, releases
+        The differential privacy guarantee, who adds the noise, and how many results share it.
+    budget, day, daily_epsilon
+        The privacy budget file, the date that is charged, and the daily allowance of a new file.
+    feed, per_day
+        Publish a running sum planned for ``feed`` intervals, with ``per_day`` of them in a day.
+    seed
+        Makes the run reproducible, including its noise. A seeded run is not private.
+    observer
+        Receives progress messages and warnings while the query runs.
+
+    Raises
+    ------
+    InputError
+        The arguments or the table are invalid, or the privacy budget is exhausted.
+    RunAborted
+        The parties ended without a result, for example because too few readings were valid.
+    """
+    observer = observer or Observer()
+    options = AggregateOptions(
+        function=function,
+        level=level,
+        trim=trim,
+        side=side,
+        confidence=confidence,
+        tolerance=tolerance,
+        method=method,
+        parties=parties,
+        degree=degree,
+        minimum=minimum,
+        rating=rating,
+        measured=measured,
+        tiers=tiers,
+        history=None if history is None else Path(history),
+        regions=regions,
+        processes=processes,
+        epsilon=epsilon,
+        delta=delta,
+        noise=noise,
+        releases=releases,
+        budget=None if budget is None else Path(budget),
+        day=day.strftime("%Y-%m-%d") if isinstance(day, date) else day,
+        daily_epsilon=daily_epsilon,
+        feed=feed,
+        per_day=per_day,
+        seed=seed,
+    )
+    request = options.validate()
+    question, config, trust = request.question, request.config, request.trust
+    source = open_table(readings, "readings", observer.progress)
+    source.check_size(INPUTS_MAX, "sources")
+    table, unit, warnings = read_readings(
+        source, skips_bad_rows=skip_bad_rows, is_series=feed is not None
+    )
+    notes = {"unit": unit, "remarks": observer.report_warnings(warnings)}
+    if request.feed is not None:
+        report = publish_feed(table, question, request.feed, config, observer.privacy_notice)
+        return AggregateResult.from_report(report | notes)
+    plot_data = None  # The page of a noisy result must not show the readings.
+    if request.privacy is not None:
+        report, estimate = private_aggregate(
+            table, question, request.privacy, config, trust, observer.privacy_notice
+        )
+    else:
+        with RoundHistory(options.history) if options.history else nullcontext() as store:
+            if regions is None:
+                run = aggregate_readings(table, question, config, trust, store, observer.progress)
+            else:
+                run, _ = aggregate_by_region(table, question, config, regions, trust)
+            shares = (
+                [(past.number, past.shares) for past in store.rounds() if past.shares]
+                if store
+                else []
+            )
+        report, estimate = run.report, run.estimate
+        plot_data = AggregatePlotData(run.plan, table.values, shares)
+    if rating is not None:
+        report |= check_rating(estimate, rating, measured)
+    return AggregateResult.from_report(report | notes, plot_data=plot_data)

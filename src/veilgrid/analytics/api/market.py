@@ -1,0 +1,142 @@
+"""``veilgrid.clear_market``: a double auction on secret-shared orders [figures 6]."""
+
+from collections.abc import Sequence
+from os import PathLike
+from pathlib import Path
+from typing import Any, Final
+
+from veilgrid.analytics.api._options import check_choice, check_seed, collect
+from veilgrid.analytics.api.observer import Observer
+from veilgrid.analytics.api.results import MarketResult, MarketUnits
+from veilgrid.analytics.inputs.orders import read_orders, read_transfers
+from veilgrid.analytics.inputs.table import ORDERS_MAX, TableInput, TableLike, open_table
+from veilgrid.analytics.market.orders import Orders
+from veilgrid.analytics.market.run import play, told_flags
+from veilgrid.analytics.market.run_series import play_rounds
+from veilgrid.analytics.market.store import MarketHistory
+from veilgrid.analytics.market.surveillance_cleartext import payment_cycles
+from veilgrid.errors import Finding, InputError
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
+
+RULES: Final = ("auto", "uniform-price", "trade-reduction")
+
+
+def clear_market(
+    bids: "TableLike | Sequence[TableLike]",
+    *,
+    rule: str = "auto",
+    history: str | PathLike[str] | None = None,
+    skip_bad_rows: bool = False,
+    scenario: Scenario | str | PathLike[str] | None = None,
+    interval: int = 0,
+    transfers: "TableLike | None" = None,
+    seed: int | None = None,
+    observer: Observer | None = None,
+) -> MarketResult:
+    """Clear one or more rounds of a peer-to-peer market with secure multi-party computation.
+
+    Three parties run in this process, so the caller, who holds the tables, sees every order.
+
+    Parameters
+    ----------
+    bids
+        A DataFrame, or the path of a CSV file or workbook, with the columns ``participant``,
+        ``side``, ``price`` and ``quantity``, and optionally ``weight``, ``capability`` and ``bus``.
+        A list of tables is cleared as consecutive rounds.
+    rule
+        ``uniform-price``, ``trade-reduction``, or ``auto``, which selects trade reduction if either
+        side has fewer than 30 bidders.
+    history
+        An SQLite file that carries the participants' weights from one call to the next.
+    skip_bad_rows
+        Whether invalid rows are skipped and listed in ``rejected`` instead of raising an error.
+    scenario, interval
+        A network on which the trades are checked by AC power flow, and the interval of the first
+        round. Orders then need a ``bus``, and quantities are in MW.
+    transfers
+        A table of side payments (``payer``, ``payee``, ``amount``) to screen for payment cycles.
+    seed
+        Makes the run reproducible. A seeded run is not private.
+    observer
+        Receives progress messages and warnings while the query runs.
+
+    Raises
+    ------
+    InputError
+        The arguments or the tables are invalid. No round is cleared in that case.
+    RunAborted
+        The parties ended without a result.
+    """
+    observer = observer or Observer()
+    if errors := check_choice("--rule", rule, RULES) + check_seed(seed):
+        raise InputError(errors)
+    if isinstance(bids, Sequence) and not isinstance(bids, str):
+        sources = [
+            open_table(table, f"bids[{index}]", observer.progress)
+            for index, table in enumerate(bids)
+        ]
+    else:
+        sources = [open_table(bids, "bids", observer.progress)]
+    books, units, warnings = _read_rounds(
+        sources, with_bus=scenario is not None, skip_bad_rows=skip_bad_rows
+    )
+    payments, more = (
+        ([], []) if transfers is None else read_transfers(open_table(transfers, "transfers"))
+    )
+    network = scenario if isinstance(scenario, Scenario | None) else open_scenario(str(scenario))
+    remarks = observer.report_warnings([*warnings, *more, *(network.remarks if network else ())])
+
+    def clear_round(orders: Orders, index: int) -> dict[str, Any]:
+        round_seed = None if seed is None else seed + index
+        if network is None:
+            report = play(orders, rule, round_seed, observer.progress)
+        else:
+            from veilgrid.analytics.market.network_check import play_on_network
+
+            report = play_on_network(orders, network, interval + index, rule, round_seed)
+        if index == len(books) - 1:
+            report["flags"] += told_flags(payment_cycles(payments))
+        return report
+
+    if len(books) == 1 and history is None:
+        report = clear_round(books[0][1], 0)
+    else:
+        with MarketHistory(":memory:" if history is None else Path(history)) as store:
+            report = play_rounds(books, store, clear_round)
+    rounds = tuple(
+        MarketResult.from_report(entry, units=MarketUnits(**units))
+        for entry in report.get("rounds", ())
+    )
+    return MarketResult.from_report(
+        report | {"remarks": remarks, "units": units}, rounds=rounds, plot_data=books[-1][1]
+    )
+
+
+def _read_rounds(
+    sources: Sequence[TableInput], *, with_bus: bool, skip_bad_rows: bool
+) -> tuple[list[tuple[str, Orders]], dict[str, str], list[Finding]]:
+    """Read all tables and report all their errors at once.
+
+    Returns
+    -------
+    The name and orders of each round, the units that all tables share, and warnings.
+    """
+    units: dict[str, str] = {}
+    books: list[tuple[str, Orders]] = []
+    errors = [] if sources else [Finding("bids", "is empty", "give at least one table")]
+    warnings: list[Finding] = []
+    for source in sources:
+        with collect(errors):
+            source.check_size(ORDERS_MAX, "orders")
+            orders, stated, more = read_orders(
+                source, with_bus=with_bus, skips_bad_rows=skip_bad_rows
+            )
+            books.append((source.name, orders))
+            warnings += more
+            units = {
+                key: unit if units.get(key, unit) == unit else "" for key, unit in stated.items()
+            }
+    if errors:
+        raise InputError(errors)
+    return books, units, warnings

@@ -1,0 +1,35 @@
+"""Callbacks through which a caller follows a running query."""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from veilgrid.errors import Finding
+
+
+def _ignore(_: object) -> None:
+    """Discard a message."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Observer:
+    """Receives messages while a query runs; by default they are discarded.
+
+    Attributes
+    ----------
+    progress
+        Receives a short description of the current stage.
+    input_warnings
+        Receives the warnings about the input once it has been read, before the computation starts.
+    privacy_notice
+        Receives the predicted error and each privacy warning before any budget is spent.
+    """
+
+    progress: Callable[[str], None] = _ignore
+    input_warnings: Callable[[list[Finding]], object] = _ignore
+    privacy_notice: Callable[[str], None] = _ignore
+
+    def report_warnings(self, warnings: Iterable[Finding]) -> list[str]:
+        """Pass on the distinct warnings and return them as the ``remarks`` of a JSON object."""
+        distinct = list(dict.fromkeys(warnings))
+        self.input_warnings(distinct)
+        return [str(warning) for warning in distinct]

@@ -1,0 +1,83 @@
+"""Compute the firm capacity of a fleet once, on a local committee [figures 5]."""
+
+import math
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.analytics.capacity.program import EXACT_MAX, Bins, History, bins_of
+from veilgrid.analytics.capacity.query import CapacityQuery
+from veilgrid.analytics.query import REJECTION_REASONS
+from veilgrid.grid.network import Floats
+from veilgrid.mpc.inputs.batch import Told, untold
+from veilgrid.mpc.session.run_local_batch import DEGREE, PARTY_COUNT, bulk_round
+
+_REASONS: Final = REJECTION_REASONS | {
+    "invalid": "the input is not valid (found by the check on shares)",
+    "missing": "no input",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class FleetTable:
+    """Devices in the order of the file, and the scenarios they may meet."""
+
+    devices: list[str]
+    capacities_kw: Floats
+    scenarios: list[str]
+    history: History
+
+
+def public_bins(capacities_kw: Floats, step_kw: float | None) -> Bins:
+    """Return the bins that go with a fleet's register: its bounds and its step.
+
+    The step is the greatest one that all capacities are multiples of, unless given.
+    """
+    positive = capacities_kw[capacities_kw > 0]
+    if not positive.size:
+        return bins_of(1.0, 1.0, 1.0)
+    if len(capacities_kw) <= EXACT_MAX:
+        return Bins(np.unique(np.concatenate([[0.0], positive])))
+    low, top = float(positive.min()), float(positive.max())
+    if step_kw is None:
+        units = np.rint(positive * 1e6)
+        whole = bool((np.abs(units - positive * 1e6) < 1e-6 * np.maximum(units, 1.0)).all())
+        fits = whole and float(units.max()) < 2**53
+        step_kw = math.gcd(*(int(unit) for unit in units)) / 1e6 if fits else 0.0
+    return bins_of(low, top, step_kw or 0.0)
+
+
+def compute_capacity(
+    fleet: FleetTable,
+    confidence: float,
+    *,
+    step_kw: float | None = None,
+    seed: int | None = None,
+    progress: Told = untold,
+) -> dict[str, Any]:
+    """Run the capacity query and return the JSON object of ``veilgrid capacity``."""
+    bins = public_bins(fleet.capacities_kw, step_kw)
+    query = CapacityQuery(fleet.history, fleet.scenarios, confidence, bins, bins.layout())
+    run = bulk_round(
+        b"capacity",
+        query.layout,
+        fleet.devices,
+        lambda rows: bins.encode(fleet.capacities_kw[rows]),
+        query.evaluate,
+        seed=seed,
+        told=progress,
+    )
+    return {
+        **run.result,
+        "devices": len(fleet.devices) - len(run.flags),
+        "rejected": [
+            {"device": name, "reason": _REASONS.get(flag, flag)} for name, flag in run.flags.items()
+        ],
+        "method": query.method,
+        "parties": PARTY_COUNT,
+        "degree": DEGREE,
+        "seconds": run.seconds,
+        "intake_seconds": run.intake_seconds,
+        "bytes": run.octets,
+    }

@@ -1,0 +1,235 @@
+"""The query for a differentially private aggregate: calibration and decoding [figures 7.1]."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property
+from typing import Any, Final
+
+from veilgrid.analytics.aggregate.query import TRIM, AggregateAnswer, Question, Source
+from veilgrid.analytics.dp.mechanisms import Guarantee, Who, delta_default, warnings_of
+from veilgrid.analytics.dp.program import layout_of, program_of
+from veilgrid.analytics.dp.query import (
+    PrivateQuestion,
+    PrivateRound,
+    PrivateSource,
+    answer_of,
+    ask,
+    error_of,
+)
+from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.query import Reputations
+from veilgrid.analytics.reputation.weights import TrustSettings, weights_for
+from veilgrid.mpc import Mailbox, Program
+from veilgrid.mpc.inputs.layout import Layout
+
+_STEPS_BITS: Final = 39
+_STEPS_MAX: Final = 1_000_000
+
+
+class NoisyAggregateQuery:
+    """The :class:`~veilgrid.analytics.query.Query` for a statistic with differential privacy.
+
+    Parameters
+    ----------
+    question, sources, trust
+        As for a query without noise, except that ratios to baselines are not used.
+    config
+        The committee, whose size determines how much noise each party adds.
+    epsilon, delta
+        The guarantee for all releases together. None selects delta from the number of sources.
+    releases
+        Number of results that share the guarantee.
+    mode
+        Who adds the noise; one of :data:`~veilgrid.analytics.dp.mechanisms.MODES`.
+
+    Raises
+    ------
+    InputError
+        The function has no useful noisy form, or the guarantee cannot be met.
+    """
+
+    def __init__(
+        self,
+        question: Question,
+        sources: Sequence[Source],
+        config: CommitteeConfig,
+        epsilon: float,
+        delta: float | None,
+        releases: int,
+        mode: str = "committee",
+        trust: TrustSettings | None = None,
+    ) -> None:
+        self._question, self.releases = question, releases
+        self.scale = _choose_scale(sources)
+        weights = _weigh_sources(sources, question.function, trust or TrustSettings())
+        scaled = [
+            PrivateSource(
+                source.name,
+                round(source.lower * self.scale),
+                round(source.upper * self.scale),
+                weight,
+            )
+            for source, weight in zip(sources, weights, strict=True)
+        ]
+        level = {
+            "trimmed-mean": TRIM if question.trim is None else question.trim,
+            "cvar": question.cvar_level,
+        }.get(question.function, 0.5 if question.level is None else question.level)
+        calibrated = ask(
+            question.function,
+            scaled,
+            Guarantee(epsilon, delta_default(len(sources)) if delta is None else delta, releases),
+            Who(len(sources), config.parties, config.degree),
+            mode=mode,
+            level=level,
+            side=question.side,
+        )
+        self.parameters = PrivateRound(calibrated, question.count_min)
+        self.edges = calibrated.edges
+        self.remarks = _describe_noise(calibrated, self.scale, is_seeded=config.seed is not None)
+
+    @cached_property
+    def layout(self) -> Layout:
+        """Return the layout of the vector that every source sends."""
+        return layout_of(self.parameters.question)
+
+    def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all sources
+        """Return 1: readings are not divided by a typical value."""
+        return 1.0
+
+    def program(self, mailbox: Mailbox, reputations: Reputations) -> Program:  # noqa: ARG002
+        """Return the MPC program of one party."""
+        return program_of(self.parameters, mailbox)
+
+    def answer(
+        self,
+        result: Mapping[str, Any],
+        reputations: Reputations,  # noqa: ARG002 - the noise is calibrated for fixed weights
+    ) -> tuple[AggregateAnswer, dict[str, Any]]:
+        """Return the noisy estimate and its JSON fields, including the privacy parameters."""
+        from scipy import special
+
+        asked, scale, weights = (
+            self.parameters.question,
+            self.scale,
+            self.parameters.question.weights,
+        )
+        numbers, clients = [int(text) for text in result["numbers"]], result["clients"]
+        value = answer_of(asked, numbers, clients) / scale
+        z_score = float(special.ndtri((1 + self._question.confidence) / 2))
+        interval = _interval(asked, numbers, clients, value, scale, z_score)
+        estimate = AggregateAnswer(
+            value,
+            interval,
+            value if interval is None else interval[1 if self._question.side == "upper" else 0],
+            _feasible_range(asked, clients, scale),
+            max(weights[name] for name in clients) / sum(weights[name] for name in clients),
+        )
+        privacy = _privacy_fields(asked, scale, clients) | {"silent_parties": result["silent"]}
+        return estimate, estimate.to_fields(len(clients)) | {"privacy": privacy}
+
+
+def _choose_scale(sources: Sequence[Source]) -> float:
+    """Return the largest power of ten, up to a million, at which the bounds fit in fixed point."""
+    largest = max(max(abs(source.lower), abs(source.upper)) for source in sources)
+    scale = float(_STEPS_MAX)
+    while largest * scale >= 2**_STEPS_BITS:
+        scale /= 10
+    return scale
+
+
+def _weigh_sources(sources: Sequence[Source], function: str, trust: TrustSettings) -> list[int]:
+    """Return the integer weight of each source; all ones if the weights would be equal."""
+    has_record = any(source.reliability is not None for source in sources)
+    is_weighted = function in ("weighted-mean", "trimmed-mean")
+    is_weighted |= has_record and function not in ("sum", "mean", "variance")
+    if is_weighted:
+        known = [1.0 if source.reliability is None else source.reliability for source in sources]
+        weights = weights_for([source.tier for source in sources], known, trust)
+        if (weights != weights[0]).any():
+            return [int(weight) for weight in weights]
+    return [1] * len(sources)
+
+
+def _divisor(asked: PrivateQuestion, clients: list[str]) -> float:
+    if asked.edges or asked.function == "sum":
+        return 1.0
+    weights = asked.weights
+    return float(sum(weights[name] for name in clients))
+
+
+def _noise_sd(asked: PrivateQuestion, scale: float, clients: list[str]) -> float:
+    """Return the noise's standard deviation in the result's unit, or in devices per bin."""
+    if asked.edges:
+        return asked.plan.noise_sd / max(source.weight for source in asked.sources)
+    return asked.plan.noise_sd / scale / _divisor(asked, clients)
+
+
+def _describe_noise(asked: PrivateQuestion, scale: float, *, is_seeded: bool) -> list[str]:
+    """Return the predicted error and the warnings to show before the result is released."""
+    names = [source.name for source in asked.sources]
+    unit = " devices per bin" if asked.edges else ""
+    error = error_of(asked)
+    reference = "in rank" if asked.edges else "for readings in the middle of their bounds"
+    lines = [
+        f"noise: standard deviation {_noise_sd(asked, scale, names):.4g}{unit}, "
+        f"predicted error {error:.2%} {reference}"
+    ]
+    lines += [f"warning: {text}" for text in warnings_of(asked.plan, asked.who, error)]
+    if is_seeded:
+        lines.append("warning: a seed makes the noise reproducible, so this result is not private")
+    return lines
+
+
+def _feasible_range(
+    asked: PrivateQuestion, clients: list[str], scale: float
+) -> tuple[float, float]:
+    """Return the range of results that the bounds of the accepted sources allow."""
+    names = set(clients)
+    accepted = [source for source in asked.sources if source.name in names]
+    lower = [source.lower / scale for source in accepted]
+    upper = [source.upper / scale for source in accepted]
+    return (sum(lower), sum(upper)) if asked.function == "sum" else (min(lower), max(upper))
+
+
+def _interval(
+    asked: PrivateQuestion,
+    numbers: list[int],
+    clients: list[str],
+    value: float,
+    scale: float,
+    z_score: float,
+) -> tuple[float, float] | None:
+    """Return a confidence interval for the noise-free value; None for trimmed mean and CVaR."""
+    if not asked.edges:
+        half = z_score * _noise_sd(asked, scale, clients)
+        return value - half, value + half
+    if asked.function not in ("median", "quantile"):
+        return None
+    level = 0.5 if asked.function == "median" else asked.level
+    half = z_score * error_of(asked)
+    low, high = (
+        answer_of(
+            replace(asked, function="quantile", level=min(max(end, 0.0), 1.0)), numbers, clients
+        )
+        / scale
+        for end in (level - half, level + half)
+    )
+    return low, high
+
+
+def _privacy_fields(asked: PrivateQuestion, scale: float, clients: list[str]) -> dict[str, Any]:
+    plan, error = asked.plan, error_of(asked)
+    unit = plan.quantum if asked.edges else plan.quantum / scale / _divisor(asked, clients)
+    return {
+        "epsilon": plan.guarantee.epsilon,
+        "delta": plan.guarantee.delta,
+        "noise_sd": _noise_sd(asked, scale, clients),
+        "noise_unit": "devices a bin" if asked.edges else "as the value",
+        "predicted_error": error,
+        "noise": plan.mode,
+        "releases": plan.guarantee.releases,
+        "mechanism": "skellam" if plan.charge.kind == "skellam" else "discrete gaussian",
+        "sensitivity": plan.charge.sensitivity * unit,
+        "warnings": warnings_of(plan, asked.who, error),
+    }

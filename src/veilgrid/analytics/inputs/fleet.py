@@ -1,0 +1,108 @@
+"""Read a table of devices and an optional table of common-shock scenarios."""
+
+from typing import Final
+
+import numpy as np
+
+from veilgrid.analytics.capacity.program import SCENARIO_COUNT_MAX, History
+from veilgrid.analytics.capacity.query import BASE_SCENARIO
+from veilgrid.analytics.capacity.run import FleetTable
+from veilgrid.analytics.inputs.table import (
+    TableInput,
+    at_least_zero,
+    cell,
+    name_of,
+    probability,
+    read,
+    refuse,
+)
+from veilgrid.errors import Finding
+from veilgrid.tables.reader import Notes, Table, Wanted
+
+FLEET: Final = ("device", "capacity_kw", "failure_probability")
+SHOCKS: Final = ("scenario", "probability")
+
+
+def read_fleet(
+    source: TableInput, shocks: TableInput | None, columns: tuple[str, str, str] = FLEET
+) -> tuple[FleetTable, list[Finding]]:
+    """Read FLEET.csv and SHOCKS.csv; the second result are remarks.
+
+    ``columns`` are those of names, capacities and failure probabilities; where they are others than
+    in a table of devices, further columns are somebody else's.
+
+    Raises
+    ------
+    InputError
+        Every broken rule, with row and column.
+    """
+    notes = Notes()
+    shock_table = (
+        read(shocks, Wanted(required=SHOCKS, optional=FLEET[2:]), notes) if shocks else None
+    )
+    names = [row.cells["scenario"] for row in shock_table.rows] if shock_table else []
+    own_names = [name for name in dict.fromkeys(names) if name and name not in FLEET]
+    wanted = Wanted(required=columns, names=own_names, unit="share")
+    table = read(source, wanted, notes)
+    scenarios = _read_shocks(shock_table, table, notes) if shock_table else {}
+    if not table.rows and not notes.findings:
+        notes.fault(table.file, "holds no devices", "give at least one row below the header")
+    devices: list[str] = []
+    seen: dict[str, int] = {}
+    sizes: list[float | None] = []
+    usual: list[float | None] = []
+    own = [name for name in scenarios if name in table.header]
+    shock_rows: dict[str, list[float | None]] = {name: [] for name in own}
+    for row in source.track(table.rows, "checked"):
+        devices.append(name_of(table, row, columns[0], notes, seen))
+        sizes.append(cell(table, row, columns[1], at_least_zero, notes))
+        usual.append(cell(table, row, "failure_probability", probability, notes))
+        for name in own:
+            shock_rows[name].append(cell(table, row, name, probability, notes))
+    refuse(notes)
+    for column in table.header:
+        if columns == FLEET and column not in (*FLEET, *own):
+            advice = "" if shocks else "give --scenarios with the probability of each"
+            notes.remark(f"{table.file} row {table.head}, column {column}", "is not used", advice)
+    rest = 1.0 - sum(weight for weight, _ in scenarios.values())
+    weights, rows, names = [rest], [usual], [BASE_SCENARIO]
+    for name, (weight, everywhere) in scenarios.items():
+        weights.append(weight)
+        rows.append(shock_rows.get(name) or [everywhere] * len(devices))
+        names.append(name)
+    kept = [index for index, weight in enumerate(weights) if weight > 0]
+    share = np.array([weights[index] for index in kept])
+    history = History(share / share.sum(), np.array([rows[index] for index in kept], np.float64))
+    fleet = FleetTable(
+        devices, np.array(sizes, np.float64), [names[index] for index in kept], history
+    )
+    return fleet, notes.remarks
+
+
+def _read_shocks(table: Table, fleet: Table, notes: Notes) -> dict[str, tuple[float, float | None]]:
+    """Return by scenario its probability and, if it is the same for all, that of failure."""
+    found: dict[str, tuple[float, float | None]] = {}
+    seen: dict[str, int] = {}
+    has_own = "failure_probability" in table.header
+    for row in table.rows:
+        name = name_of(table, row, "scenario", notes, seen)
+        weight = cell(table, row, "probability", probability, notes)
+        everywhere = None
+        here = table.at(row.line, "scenario")
+        if name in (*FLEET, BASE_SCENARIO):
+            notes.fault(here, f"{name} is not a name for a scenario", "choose another one")
+        elif name not in fleet.header:
+            if not has_own:
+                advice = "add that column, or a column failure_probability to this file"
+                notes.fault(here, f"{fleet.file} has no column {name}", advice)
+            else:
+                everywhere = cell(table, row, "failure_probability", probability, notes)
+        found[name] = (weight or 0.0, everywhere)
+    total = sum(weight for weight, _ in found.values())
+    if total > 1.0 + 1e-9:
+        problem = f"probabilities add up to {total:g}, at most 1"
+        notes.fault(f"{table.file} column probability", problem, "the rest is the usual course")
+    if len(found) >= SCENARIO_COUNT_MAX:
+        most = SCENARIO_COUNT_MAX - 1
+        notes.fault(table.file, f"has {len(found)} scenarios, at most {most}")
+    return found

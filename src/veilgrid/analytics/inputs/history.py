@@ -1,0 +1,174 @@
+"""Read a history of readings and its labelled events, for the sensitivity analysis."""
+
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.analytics.aggregate.sensitivity import Rounds
+from veilgrid.analytics.aggregate.tuning import PastRounds
+from veilgrid.analytics.inputs.readings import READINGS
+from veilgrid.analytics.inputs.table import TableInput, is_missing, read, refuse
+from veilgrid.analytics.reputation.weights import TIERS
+from veilgrid.errors import Finding, InputError
+from veilgrid.tables.reader import Notes, Row, Table, Wanted, check_strangers, number
+
+_COLUMNS: Final = ("round", "source", "value", "tier", "lower", "upper")
+_EVENT_COLUMNS: Final = ("round", "source", "truth")
+_ROUND_MAX: Final = 2**53
+
+
+def read_rounds(source: TableInput) -> tuple[Rounds, list[Finding]]:
+    """Read a history of readings; the second result are remarks.
+
+    Raises
+    ------
+    InputError
+        Every broken rule, with row and column.
+    """
+    notes = Notes()
+    wanted = Wanted(required=_COLUMNS, optional=("baseline",), alike=READINGS)
+    table = read(source, wanted, notes)
+    check_strangers(table, (*_COLUMNS, "baseline"), notes)
+    refuse(notes)
+    if not table.rows:
+        raise InputError([Finding(source.name, "holds no readings", "one row a round and source")])
+    has_baseline = "baseline" in table.header
+    about: dict[str, tuple[Any, ...]] = {}
+    readings: dict[tuple[int, str], float | None] = {}
+    for row in table.rows:
+        _take(table, row, has_baseline, about, readings, notes)
+    refuse(notes)
+    names = tuple(about)
+    labels = tuple(sorted({label for label, _ in readings}))
+    values = np.zeros((len(labels), len(names)))
+    is_present = np.zeros(values.shape, np.bool_)
+    at = {name: k for k, name in enumerate(names)}
+    when = {label: k for k, label in enumerate(labels)}
+    for (label, name), value in readings.items():
+        if value is not None:
+            values[when[label], at[name]] = value
+            is_present[when[label], at[name]] = True
+    if len(names) < 3:
+        problem = f"{len(names)} sources, at least 3 are needed to compare them"
+        raise InputError([Finding(f"{source.name}, column source", problem)])
+    tiers, lower, upper, baselines = zip(*about.values(), strict=True)
+    baseline = np.array(baselines, np.float64) if has_baseline else None
+    found = Rounds(
+        names=names,
+        tiers=tiers,
+        lower=np.array(lower, np.float64),
+        upper=np.array(upper, np.float64),
+        baseline=baseline,
+        values=values,
+        is_present=is_present,
+        labels=labels,
+    )
+    return found, notes.remarks
+
+
+def _take(
+    table: Table,
+    row: Row,
+    has_baseline: bool,
+    about: dict[str, tuple[Any, ...]],
+    readings: dict[tuple[int, str], float | None],
+    notes: Notes,
+) -> None:
+    """Take in one row; faults are noted."""
+    before = len(notes.findings)
+    label = _round(table, row, notes)
+    name = row.cells["source"]
+    if not name:
+        notes.fault(table.at(row.line, "source"), "is empty", "every row needs a name")
+    tier = row.cells["tier"]
+    if tier not in TIERS:
+        here = table.at(row.line, "tier")
+        notes.fault(here, f"found {row.cells['tier']!r}", f"expected {', '.join(TIERS)}")
+    columns = ["lower", "upper", *(["baseline"] if has_baseline else [])]
+    found = {column: _number(table, row, column, notes) for column in columns}
+    text = row.cells["value"]
+    # A reading that is no finite number is a fault of the sensor and counts as missing.
+    is_empty = is_missing(text) or text.lower() in ("inf", "-inf")
+    value = None if is_empty else _number(table, row, "value", notes)
+    if len(notes.findings) > before or label is None:
+        return
+    lower, upper, baseline = found["lower"], found["upper"], found.get("baseline")
+    if lower is not None and upper is not None and not lower < upper:
+        problem = f"{lower:g} is not below the upper bound {upper:g}"
+        notes.fault(table.at(row.line, "lower"), problem)
+    if baseline is not None and not baseline > 0:
+        notes.fault(table.at(row.line, "baseline"), f"found {baseline:g}, must be above 0")
+    known = (tier, lower, upper, baseline)
+    if about.setdefault(name, known) != known:
+        advice = "tier, bounds and baseline of a source stay the same in all rounds"
+        notes.fault(table.at(row.line, "source"), f"{name} differs from an earlier row", advice)
+    if (label, name) in readings:
+        is_same = readings[label, name] == value
+        note = notes.remark if is_same else notes.fault
+        problem = f"{name} already has {'this' if is_same else 'another'} reading in round {label}"
+        note(table.at(row.line, "source"), problem)
+    readings[label, name] = value
+
+
+def _round(table: Table, row: Row, notes: Notes) -> int | None:
+    value, problem = number(row.cells["round"])
+    if not problem and (value != int(value) or not 0 <= value < _ROUND_MAX):
+        problem = f"is {value:g}, must be 0, 1, 2 ..."
+    if problem:
+        notes.fault(table.at(row.line, "round"), problem)
+        return None
+    return int(value)
+
+
+def _number(table: Table, row: Row, column: str, notes: Notes) -> float | None:
+    value, problem = number(row.cells[column])
+    if problem:
+        notes.fault(table.at(row.line, column), problem)
+        return None
+    return value
+
+
+def read_events(source: TableInput, rounds: Rounds) -> tuple[PastRounds, list[Finding]]:
+    """Read labels of past rounds; the second result are remarks.
+
+    Raises
+    ------
+    InputError
+        Every broken rule, with row and column.
+    """
+    notes = Notes()
+    table = read(source, _EVENT_COLUMNS, notes)
+    check_strangers(table, _EVENT_COLUMNS, notes)
+    truths: dict[int, float] = {}
+    bad: dict[int, set[str]] = {}
+    for row in table.rows:
+        _label(table, row, _round(table, row, notes), rounds, truths, bad, notes)
+    refuse(notes)
+    found = PastRounds(truths, {label: frozenset(names) for label, names in bad.items()})
+    return found, notes.remarks
+
+
+def _label(
+    table: Table,
+    row: Row,
+    label: int | None,
+    rounds: Rounds,
+    truths: dict[int, float],
+    bad: dict[int, set[str]],
+    notes: Notes,
+) -> None:
+    source, truth = row.cells["source"], row.cells["truth"]
+    if label is not None and label not in rounds.labels:
+        notes.fault(table.at(row.line, "round"), f"{label} is no round of the history")
+    if not source and not truth:
+        advice = "name a source that was bad, or give the true figure of the round"
+        notes.fault(table.at(row.line, "source"), "is empty, and so is truth", advice)
+    if source and source not in rounds.names:
+        notes.fault(table.at(row.line, "source"), f"{source} is no source of the history")
+    value = _number(table, row, "truth", notes) if truth else None
+    if label is None:
+        return
+    if source:
+        bad.setdefault(label, set()).add(source)
+    if value is not None and truths.setdefault(label, value) != value:
+        notes.fault(table.at(row.line, "truth"), f"round {label} already has another one")

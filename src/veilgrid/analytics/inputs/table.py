@@ -1,0 +1,163 @@
+"""Tabular input from a file or a DataFrame, validated with the common table reader."""
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.mpc.inputs.batch import Told, untold
+from veilgrid.tables.reader import Notes, Row, Table, Wanted, number, read_table, told_once
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+TableLike: TypeAlias = "pd.DataFrame | str | os.PathLike[str]"
+"""A DataFrame, or the path of a CSV file or workbook."""
+
+INPUTS_MAX: Final = 1_000_000
+"""Largest number of sources or devices in a round whose parties run in this process."""
+
+_BYTES_PER_ORDER: Final = 16_000
+"""Memory per market order; the auction reads each order repeatedly, so all shares are retained."""
+
+_MEMORY: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+ORDERS_MAX: Final = min(INPUTS_MAX, max(_MEMORY // _BYTES_PER_ORDER, INPUTS_MAX // 2))
+"""Largest number of orders in a round: half a million, or up to a million with enough memory."""
+
+_CHUNK: Final = 1 << 22
+_PROGRESS_ROWS: Final = 20_000
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class TableInput:
+    """A table that has not been parsed yet.
+
+    Attributes
+    ----------
+    name
+        Names the table in error messages: the file name, or the argument that held the DataFrame.
+    content
+        The path of the file, or the DataFrame as CSV.
+    progress
+        Receives a message for every 20,000 rows.
+    """
+
+    name: str
+    content: Path | bytes
+    progress: Told = untold
+
+    def read_bytes(self) -> bytes:
+        """Return the content, or raise :class:`InputError` if the file cannot be read."""
+        if isinstance(self.content, bytes):
+            return self.content
+        try:
+            return self.content.read_bytes()
+        except OSError as error:
+            problem = f"cannot be read ({error.strerror or error})"
+            finding = Finding(str(self.content), problem, "give the path of a table")
+            raise InputError([finding]) from None
+
+    def check_size(self, limit: int, noun: str) -> None:
+        """Raise :class:`InputError` if there are more than ``limit`` rows, without parsing them."""
+        if isinstance(self.content, bytes):
+            lines = self.content.count(b"\n")
+        else:
+            try:
+                with self.content.open("rb") as file:
+                    lines = sum(
+                        chunk.count(b"\n") for chunk in iter(lambda: file.read(_CHUNK), b"")
+                    )
+            except OSError:
+                return  # read_bytes() reports it.
+        if lines > limit + 1:
+            problem = f"has {lines:,} lines, but a round takes at most {limit:,} {noun}"
+            raise InputError([Finding(self.name, problem, "split the file")])
+
+    def track(self, rows: Sequence[T], verb: str = "read") -> Iterator[T]:
+        """Yield the rows and report progress through a long table."""
+        for start in range(0, len(rows), _PROGRESS_ROWS):
+            if start:
+                self.progress(f"{start:,} of {len(rows):,} rows {verb}")
+            yield from rows[start : start + _PROGRESS_ROWS]
+
+
+def open_table(table: TableLike, name: str = "table", progress: Told = untold) -> TableInput:
+    """Wrap a path or a DataFrame; ``name`` stands for a DataFrame in error messages.
+
+    A DataFrame is validated like a file: its header is row 1, and a named index counts as a column.
+    """
+    if isinstance(table, str | os.PathLike):
+        return TableInput(Path(table).name, Path(table), progress)
+    import pandas as pd
+
+    if not isinstance(table, pd.DataFrame):
+        problem = f"is a {type(table).__name__}, expected a DataFrame or a path"
+        raise InputError([Finding(name, problem)])
+    levels = [level for level in table.index.names if level is not None and level not in table]
+    frame = table.reset_index(levels) if levels else table
+    return TableInput(name, frame.to_csv(index=False, lineterminator="\n").encode(), progress)
+
+
+def read(source: TableInput, wanted: Sequence[str] | Wanted, notes: Notes) -> Table:
+    """Parse a table and record errors in its rows in ``notes``.
+
+    Raises
+    ------
+    InputError
+        The file cannot be read or does not have the required columns.
+    """
+    table = read_table(source.name, source.read_bytes(), wanted, notes, track=source.track)
+    if table is None:
+        refuse(notes)
+        raise InputError([Finding(source.name, "contains no table")])
+    return table
+
+
+def cell(
+    table: Table, row: Row, column: str, rule: Callable[[float], str], notes: Notes
+) -> float | None:
+    """Return the number in a cell; ``None`` if anything is wrong with it, which is noted."""
+    value, problem = number(row.cells[column])
+    problem = problem or rule(value)
+    if problem:
+        notes.fault(table.at(row.line, column), problem)
+        return None
+    return value
+
+
+def is_missing(text: str) -> bool:
+    """Whether a cell says that there is no value."""
+    return text.lower() in ("", "nan", "na", "n/a", "#n/a", "null", "none")
+
+
+def at_least_zero(value: float) -> str:
+    """Say what is wrong with a number that must not be negative."""
+    return "" if value >= 0 else f"is {value:g}, must be 0 or more"
+
+
+def probability(value: float) -> str:
+    """Say what is wrong with a probability."""
+    return "" if 0 <= value <= 1 else f"is {value:g}, must lie in 0..1"
+
+
+def name_of(table: Table, row: Row, column: str, notes: Notes, seen: dict[str, int]) -> str:
+    """Return the unique name in a cell; faults are noted."""
+    found = row.cells[column]
+    here = table.at(row.line, column)
+    if not found:
+        notes.fault(here, "is empty", "every row needs a name")
+    elif found in seen:
+        notes.fault(here, f"{found} is already in row {seen[found]}", "names are unique")
+    seen.setdefault(found, row.line)
+    return found
+
+
+def refuse(notes: Notes) -> None:
+    """Raise all faults at once, if there are any; one that repeats is told once."""
+    if notes.findings:
+        raise InputError(told_once(notes.findings))

@@ -1,0 +1,46 @@
+"""Terminal output that the analytics commands share."""
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Final
+
+import click
+
+from veilgrid.analytics.api.observer import Observer
+from veilgrid.cli.warnings import tell
+from veilgrid.cli.workers import stages
+
+SEED_HELP: Final = (
+    "Make the run reproducible, and therefore not private. Default: system randomness."
+)
+
+_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+
+
+def escape_controls(text: str) -> str:
+    """Spell out control characters, so that a name from a table cannot send terminal commands."""
+    return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", text)
+
+
+def print_rows(rows: Sequence[tuple[str, str]]) -> None:
+    """Print labels and texts in two aligned columns."""
+    escaped = [(escape_controls(label), escape_controls(text)) for label, text in rows]
+    width = max(12, *(len(label) for label, _ in escaped))
+    for label, text in escaped:
+        click.echo(f"{label:{width}} {text}")
+
+
+def describe_committee(parties: int, degree: int, seconds: float, traffic: int) -> str:
+    """Describe the size, collusion threshold and cost of a committee in one line."""
+    return f"{parties}, collusion threshold {degree}; {seconds:.2f} s, {traffic / 1e6:.2f} MB"
+
+
+@contextmanager
+def terminal_observer(title: str) -> Iterator[Observer]:
+    """Show a query's progress and warnings on standard error."""
+    with stages(title) as progress:
+        yield Observer(
+            progress=progress, input_warnings=tell, privacy_notice=partial(click.echo, err=True)
+        )
