@@ -6,6 +6,7 @@ import re
 import shutil
 import time
 import zipfile
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from veilgrid.deploy.node.sealed_inputs import known_of
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError
+from veilgrid.scenario.folders import open_scenario, save_scenario
 
 
 def told(*arguments: object) -> str:
@@ -148,3 +150,23 @@ def test_a_damaged_bundle_is_said_to_be_none(hosts: dict[str, Path], tmp_path: P
         except SetupError:
             refused += 1
     assert refused > 200
+
+
+def test_no_bundle_changes_a_members_data(hosts: dict[str, Path], tmp_path: Path) -> None:
+    """The new tariff still applies, because it is read from the operator's template."""
+    dso, coop = (shutil.copytree(hosts[name], tmp_path / name) for name in ("dso", "coop"))
+    own, config = coop / "sites" / "coop-site", coop / "nodes" / "coop-site.toml"
+    (own / "2026-06-01").mkdir()
+    (own / "2026-06-01" / "readings.csv").write_text("unsettled")
+    for path in (own / "devices.csv", config):
+        path.write_text(path.read_text() + "# mine\n")
+    before = {path: path.read_bytes() for path in (*own.rglob("*.*"), config)}
+    typical = open_scenario("six-bus")
+    dearer = save_scenario(replace(typical, buy=typical.buy + 7.0), tmp_path / "dearer")
+    for command in (("key", "rotate", dso), ("init", dso, "--next-day", "--scenario", dearer)):
+        told(*command)
+        output = told("join", coop, dso / "bundles" / "coop.bundle")
+        assert {path: path.read_bytes() for path in (*own.rglob("*.*"), config)} == before
+    assert "was not changed" in output
+    register = known_of(read_settings(config)).public.register
+    assert register.buy == pytest.approx(open_scenario(dearer).day().buy)

@@ -65,9 +65,10 @@ def test_a_sealed_day_follows_another_with_the_same_keys(tmp_path: Path, tomorro
         known = known_of(settings)
         assert day_of(settings, known.day) == "tomorrow run 2"
         assert known.public.register.buy == pytest.approx(whole.buy)
+        expected = veilgrid.open_scenario("six-bus").day() if node == "site-2" else whole
         for bus, site in known.sites.items():
-            assert site.upper == pytest.approx(whole.sites[bus].upper)
-    assert ",0,9," in (folder / "sites" / "site-2.before" / "devices.csv").read_text()
+            assert site.upper == pytest.approx(expected.sites[bus].upper)
+    assert ",0,9," in mine.read_text()
     assert (folder / "sites" / "site-2").stat().st_mode & 0o077 == 0
     done = invoke("init", str(folder), "--next-day", "--scenario", "six-bus")
     assert "six-bus run 3" in done.output  # Not the journals of its first run.
@@ -109,7 +110,7 @@ def test_a_crash_on_the_way_leaves_a_deployment_that_says_what_is_wrong(
     def fail(*_: object) -> str:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(next_day, "_with_keys", fail)
+    monkeypatch.setattr(next_day, "with_keys", fail)
     done = invoke("init", str(folder), "--next-day", "--scenario", str(tomorrow))
     assert "No space left" in str(done.exception)
     with pytest.raises(SetupError, match="is not the register"):
@@ -129,4 +130,4 @@ def test_a_crash_on_the_way_leaves_a_deployment_that_says_what_is_wrong(
     ],
 )
 def test_keys_are_set_where_they_stand(text: str, expected: str) -> None:
-    assert next_day._with_keys(text, {"run": "5"}) == expected
+    assert next_day.with_keys(text, {"run": "5"}) == expected

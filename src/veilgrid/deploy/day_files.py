@@ -15,7 +15,9 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
+from veilgrid.deploy.daily.calendar import horizon_on, scenario_on, source_intervals
 from veilgrid.deploy.gate_closure import Turn, day_before
+from veilgrid.deploy.member_data import open_member_data
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.telemetry import (
     DeviceState,
@@ -25,14 +27,15 @@ from veilgrid.deploy.telemetry import (
     table_in,
 )
 from veilgrid.errors import InputError, SetupError
+from veilgrid.grid.horizon import Horizon
 from veilgrid.plan.carry_over import begun_with
-from veilgrid.scenario.folders import open_scenario
-from veilgrid.scenario.for_date import on_date, tables_among
+from veilgrid.scenario.for_date import tables_among
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import Notes
 
 ENERGY: Final = "energy.csv"
 _PLANS, _DATA, _MEASURED = "plans", "data", "measured.json"
+_DAY_MINUTES: Final = 1440
 _RECENT_S: Final = 3600.0
 """What a device reported longer before a gate closes is not what it holds then."""
 _log = logging.getLogger("veilgrid.node")
@@ -122,7 +125,14 @@ def _bid(settings: Settings, base: Path, turn: Turn) -> tuple[Scenario, dict[str
     """Return the day as its owner's files and devices have it, and what was measured, MWh."""
     own, zone = base / turn.day, settings.deployment.zone
     files = {path.name: path.read_bytes() for path in own.glob("[!.~]*") if path.is_file()}
-    scenario = on_date(open_scenario(base), turn.day, "" if zone == "UTC" else zone, files)
+    typical = open_member_data(base)
+    has_register = bool(settings.deployment.register)
+    horizon = horizon_on(typical.horizon, turn.day, zone, keep_length=has_register)
+    scenario = scenario_on(typical, horizon, files)
+    if has_register and "tariff.csv" not in tables_among(files):
+        horizons = register_horizons(settings, turn, horizon.interval_count)
+        index = source_intervals(*horizons) if horizons else slice(None)
+        scenario = replace(scenario, buy=typical.buy[index], sell=typical.sell[index])
     reports, notes = read_reports(reports_folder(settings)), Notes()
     written = read_states(table_in(own, ENERGY, notes), notes)
     if notes.findings:
@@ -135,6 +145,28 @@ def _bid(settings: Settings, base: Path, turn: Turn) -> tuple[Scenario, dict[str
     scenario = begun_with(scenario, held, "the last plan leaves")
     scenario = laid_over(scenario, replace(reports, states={} if turn.since else ahead))
     return scenario, {name: one.energy_mwh for name, one in (written | recent).items()}
+
+
+def register_horizons(settings: Settings, turn: Turn, count: int) -> tuple[Horizon, Horizon] | None:
+    """Return the horizon of a fixed register on an ordinary day and on the day of a turn.
+
+    Parties know only the number of intervals, so everybody takes them for one day from midnight.
+    """
+    if _DAY_MINUTES % count:
+        return None
+    minutes = _DAY_MINUTES // count
+    typical = Horizon(start="2000-01-01T00:00Z", interval_minutes=minutes, interval_count=count)
+    return typical, horizon_on(typical, turn.day, settings.deployment.zone, keep_length=True)
+
+
+def tariff_warnings(settings: Settings, turn: Turn) -> list[str]:
+    """Return a warning if a day is planned with a tariff that was not given for its date."""
+    if not settings.deployment.register:
+        own = Path(settings.scenario) / turn.day
+        files = {path.name: path.read_bytes() for path in own.glob("[!.~]*") if path.is_file()}
+        if "tariff.csv" in tables_among(files):
+            return []
+    return [f"no prices were given for {turn.day}; the typical day's tariff is used instead"]
 
 
 def _is_recent(state: DeviceState, turn: Turn) -> bool:

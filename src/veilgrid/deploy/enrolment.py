@@ -18,7 +18,8 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.deploy.next_day import DATA, QUESTION, REGISTER, write_data
+from veilgrid.deploy.member_data import DATA, offered_folder, write_template
+from veilgrid.deploy.next_day import QUESTION, REGISTER
 from veilgrid.deploy.settings import DEPLOYMENT, POLICY, ProcessEntry, Role, read_deployment
 from veilgrid.errors import ConfigError, Finding, InputError, SetupError
 from veilgrid.pki import (
@@ -184,15 +185,18 @@ def pack(folder: Path) -> list[Path]:
     for request in requests_in(folder):
         nodes = [one.entry.node for one in request.processes]
         names = [DEPLOYMENT, POLICY, REGISTER, QUESTION]
+        sources: dict[str, Path] = {}
         for node in nodes:
             names += [f"nodes/{node}.toml", f"keys/{node}.pem", f"keys/{node}.ca.pem"]
-            own = sorted((folder / DATA / node).glob("*"))
-            names += [str(path.relative_to(folder)) for path in own if path.is_file()]
+            own = folder / DATA / node
+            template = offered_folder(own) if offered_folder(own).is_dir() else own
+            sources |= {f"{DATA}/{node}/{path.name}": path for path in template.glob("[!.]*")}
+        sources |= {name: folder / name for name in names}
         file = io.BytesIO()
         with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as archive:
-            for name in names:
-                if (folder / name).is_file():
-                    archive.writestr(name, (folder / name).read_bytes())
+            for name, source in sorted(sources.items()):
+                if source.is_file():
+                    archive.writestr(name, source.read_bytes())
         path = folder / BUNDLES / f"{request.organisation}{BUNDLE}"
         write_private(path, file.getvalue())
         written.append(path)
@@ -202,7 +206,7 @@ def pack(folder: Path) -> list[Path]:
 def take_in(folder: Path, bundle: Path) -> list[ProcessEntry]:
     """Put a bundle's files beside the keys that were made here; return this host's processes.
 
-    The directory is written last. Own data that are here already stay beside the new ones.
+    The membership file is written last. The member's own data and process files are never replaced.
 
     Raises
     ------
@@ -222,9 +226,11 @@ def take_in(folder: Path, bundle: Path) -> list[ProcessEntry]:
             if name.startswith(f"{DATA}/{node}/")
         }
         if data:
-            write_data(folder, node, data)
+            write_template(folder, node, data)
     rest = [name for name in files if not name.startswith(f"{DATA}/") and name != DEPLOYMENT]
     for name in (*rest, DEPLOYMENT):
+        if name.startswith("nodes/") and (folder / name).exists():
+            continue
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         write_public(folder / name, files[name])
     return [one for one in read_deployment(folder / DEPLOYMENT).process if one.node in own]

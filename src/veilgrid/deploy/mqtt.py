@@ -1,10 +1,12 @@
-"""An MQTT broker: where it is, as whom to talk to it, and the client that does."""
+"""The address and credentials of an MQTT broker, and a client for it."""
 
 import ssl
+import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from veilgrid.deploy.http_client import connection_problem
 from veilgrid.errors import Finding, InputError, SetupError
 
 PREFIX: Final = "veilgrid"
@@ -80,7 +82,17 @@ def broker_at(
     )
 
 
-def client_of(broker: Broker) -> Any:
+def connect_failure() -> str:
+    """Describe why a connection failed; call it from paho's ``on_connect_fail`` callback.
+
+    The callback gets no reason, but it runs while the exception is being handled.
+    """
+    error = sys.exception()
+    is_untrusted = isinstance(error, ssl.SSLCertVerificationError)
+    return connection_problem(error) if is_untrusted else "does not answer"
+
+
+def client_of(broker: Broker, *, is_v5: bool = False, reconnects: bool = True) -> Any:
     """Return a client of the library paho-mqtt that is not connected yet.
 
     Raises
@@ -93,12 +105,17 @@ def client_of(broker: Broker) -> Any:
         from paho.mqtt.enums import CallbackAPIVersion
     except ImportError as error:
         raise SetupError("MQTT needs the extra veilgrid[mqtt]") from error
-    client = mqtt.Client(CallbackAPIVersion.VERSION2, clean_session=True)
+    protocol = mqtt.MQTTv5 if is_v5 else mqtt.MQTTv311
+    client = mqtt.Client(
+        CallbackAPIVersion.VERSION2, protocol=protocol, reconnect_on_failure=reconnects
+    )
     if broker.user is not None:
         client.username_pw_set(broker.user, broker.password)
     if broker.authority is not None:
         try:
             client.tls_set(str(broker.authority), tls_version=ssl.PROTOCOL_TLS_CLIENT)
         except OSError as error:
-            raise SetupError(f"{broker.authority} is no authority ({error})") from None
+            raise SetupError(
+                f"{broker.authority} is not a valid CA certificate ({error})"
+            ) from None
     return client

@@ -3,21 +3,19 @@
 import hashlib
 import json
 import re
-import shutil
-import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from veilgrid.deploy.member_data import write_template
 from veilgrid.deploy.settings import DEPLOYMENT, DeploymentFile, read_deployment
 from veilgrid.errors import Finding, InputError, SetupError
-from veilgrid.pki import write_private, write_public
+from veilgrid.pki import write_public
 
 REGISTER: Final = "register.day"
 QUESTION: Final = "committee.toml"
 """The register of a committee: what it computes, of which sources."""
-DATA: Final = "sites"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,32 +67,13 @@ def take_up(folder: Path, day: NextDay) -> DeploymentFile:
         if day.register and day.data_of is not None:
             for one in before.process:
                 if one.buses:
-                    write_data(folder, one.node, day.data_of(one.buses))
+                    write_template(folder, one.node, day.data_of(one.buses))
             write_public(folder / REGISTER, day.register)
-        text = _with_keys(path.read_text(encoding="utf-8"), keys)
+        text = with_keys(path.read_text(encoding="utf-8"), keys)
         write_public(path, text.encode())
     except OSError as error:
         raise SetupError(f"{folder} cannot be written: {error.strerror or error}") from error
     return read_deployment(path)
-
-
-def write_data(folder: Path, node: str, files: Mapping[str, bytes]) -> None:
-    """Write the folder of a process's own sites, which only its owner can read.
-
-    One that is there stays beside it as ``NODE.before``: it may hold what its owner alone knows.
-    """
-    home = folder / DATA
-    home.mkdir(mode=0o700, exist_ok=True)
-    fresh = Path(tempfile.mkdtemp(prefix=f".{node}.", dir=home))
-    try:
-        for name, octets in files.items():
-            write_private(fresh / name, octets)
-        if (home / node).exists():
-            shutil.rmtree(home / f"{node}.before", ignore_errors=True)
-            (home / node).replace(home / f"{node}.before")
-        fresh.replace(home / node)
-    finally:
-        shutil.rmtree(fresh, ignore_errors=True)
 
 
 def _strangers(before: DeploymentFile, day: NextDay, where: str) -> Iterator[Finding]:
@@ -107,7 +86,7 @@ def _strangers(before: DeploymentFile, day: NextDay, where: str) -> Iterator[Fin
         yield Finding(f"{where}, key buses", problem, "take it out of the process's list")
 
 
-def _with_keys(text: str, keys: Mapping[str, str]) -> str:
+def with_keys(text: str, keys: Mapping[str, str]) -> str:
     """Set keys of the first table; everything else, comments too, stays as it is."""
     head, mark, rest = text.partition("[[process]]")
     for key, value in keys.items():

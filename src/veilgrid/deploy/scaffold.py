@@ -20,7 +20,8 @@ from veilgrid.attest.software import SoftwareProvider
 from veilgrid.deploy.attestation import HERE
 from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, pack, read_request
 from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.next_day import DATA, REGISTER, write_data
+from veilgrid.deploy.member_data import DATA, write_template
+from veilgrid.deploy.next_day import REGISTER
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
     DEPLOYMENT,
@@ -283,7 +284,7 @@ def _fill(
         status = f"127.0.0.1:{port + STATUS_PORT if port + STATUS_PORT <= PORT_MAX else 0}"
         write_new(folder / "nodes" / f"{one.node}.toml", node_text(_node_file(one, plan, status)))
         if one.buses and plan.register and plan.data_of is not None:
-            write_data(folder, one.node, plan.data_of(one.buses))
+            write_template(folder, one.node, plan.data_of(one.buses))
     if plan.register:
         write_public(folder / REGISTER, plan.register)
     write_private(folder / ".gitignore", b"keys/\nauthority*/\nsites/\nstate/\nbundles/\nplans/\n")

@@ -3,10 +3,11 @@
 import json
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 
@@ -16,7 +17,8 @@ from veilgrid.deploy.devices.agent import AgreedPlans, DeviceAgent, Plans
 from veilgrid.deploy.devices.http import device_handler
 from veilgrid.deploy.devices.meter_inputs import first_line
 from veilgrid.deploy.devices.mqtt_link import DeviceLink
-from veilgrid.deploy.devices.mqtt_topics import Schedule, schedules
+from veilgrid.deploy.devices.mqtt_topics import Schedule, label_of, schedules
+from veilgrid.deploy.devices.site_signals import SiteSignals, site_signals
 from veilgrid.deploy.mqtt import DISCOVERY, PREFIX, broker_at
 from veilgrid.deploy.node.health import ThreadServer
 from veilgrid.deploy.settings import read_settings
@@ -35,18 +37,28 @@ Examples:
 """
 
 
+class _Source(NamedTuple):
+    """The plans to serve, the default folder for reports, the end and the agent's name."""
+
+    plans: Plans
+    signals: Callable[[], Sequence[SiteSignals]]
+    reports: Path
+    end: datetime
+    name: str = ""
+
+
 @click.command(epilog=_EXAMPLES)
 @click.argument("run", metavar="RUN", type=click.Path(path_type=Path))
 @click.option("--mqtt", metavar="HOST[:PORT]", help="Broker. Port 1883, TLS 8883.")
 @click.option("--http", metavar="HOST:PORT", help="Answer devices there; needs --token-file.")
 @click.option("--token-file", type=click.Path(path_type=Path), help="Its first line is the token.")
-@click.option("--site", "sites", multiple=True, help="Its devices only; may be repeated.")
+@click.option("--site", "sites", multiple=True, help="Serve only this site; may be repeated.")
 @click.option(
     "--reports",
     type=click.Path(file_okay=False, path_type=Path),
     help="Folder for what devices report. Default: reports, or where the process reads them.",
 )
-@click.option("--user", help="Of the broker.")
+@click.option("--user", help="User name at the broker.")
 @click.option(
     "--password-file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -57,7 +69,7 @@ Examples:
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Certificate authority of the broker; turns TLS on.",
 )
-@click.option("--prefix", default=PREFIX, show_default=True, help="With which topics begin.")
+@click.option("--prefix", default=PREFIX, show_default=True, help="Prefix of all topics.")
 @click.option("--discovery", default=DISCOVERY, show_default=True, help="Home Assistant's prefix.")
 @click.option("--once", is_flag=True, help="Publish, wait two seconds for reports, and end.")
 @click.option("--seed", type=int, help="Accepted by every verb; nothing here is random.")
@@ -78,7 +90,7 @@ def devices(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> None:
-    """Tell each device what it does in the plan of RUN, by MQTT or HTTP, and take reports in.
+    """Serve the set-points, prices and limits of RUN by MQTT or HTTP, and receive device reports.
 
     RUN is a folder that `veilgrid run --out` wrote: then it ends with the planned day. Or it is
     the file of a process of sites that plans every day, whose plans it follows until Ctrl-C. Home
@@ -88,14 +100,16 @@ def devices(
         raise InputError([Finding("--mqtt, --http", "one of them is needed")])
     if (http is None) != (token_file is None):
         raise InputError([Finding("--http, --token-file", "one is nothing without the other")])
-    plans, usual, end = _of_process(run, sites) if run.is_file() else _of_run(run, sites, once)
+    plans, signals, usual, end, name = (
+        _of_process(run, sites) if run.is_file() else _of_run(run, sites, once)
+    )
     told: deque[str] = deque(maxlen=_LOG_MAX)
 
     def tell(line: str) -> None:
         told.append(line)
         click.echo(line, err=True)
 
-    agent = DeviceAgent(plans, reports or usual, tell)
+    agent = DeviceAgent(plans, reports or usual, tell, signals)
     if not agent.schedules():
         tell("no plan is agreed on yet; devices hear of the first as soon as it is")
     with asked_to_end() as is_asked, ExitStack() as held:
@@ -110,11 +124,12 @@ def devices(
 
         if mqtt is not None:
             names = {"prefix": prefix, "discovery": discovery}
-            DeviceLink(broker_at(mqtt, user, password_file, authority, **names), agent).run(is_over)
+            link = DeviceLink(broker_at(mqtt, user, password_file, authority, **names), agent, name)
+            link.run(is_over, withdraws=not once)
         while not is_over():
             time.sleep(0.2)
         if is_asked():
-            tell("stopped; devices keep their last set-point")
+            tell("stopped; devices return to their own control")
     if as_json:
         listed = [one.device for one in agent.schedules()]
         click.echo(
@@ -122,15 +137,20 @@ def devices(
         )
 
 
-def _of_run(folder: Path, sites: Sequence[str], is_once: bool) -> tuple[Plans, Path, datetime]:
+def _of_run(folder: Path, sites: Sequence[str], is_once: bool) -> _Source:
     """Return what is handed on, where reports usually go, and until when."""
     record = read_run(folder)
     found = schedules(record.scenario, record.tables.devices, sites)
     _check(found, record.scenario.name, sites, is_once=is_once)
-    return lambda _: found, Path(REPORTS), _end(found)
+    signals = [
+        site_signals(record.scenario, str(bus), *rows[["net_demand_mw", "price"]].to_numpy(float).T)
+        for bus, rows in record.tables.buses.groupby("bus", sort=False)
+        if not sites or str(bus) in sites
+    ]
+    return _Source(lambda _: found, lambda: signals, Path(REPORTS), _end(found))
 
 
-def _of_process(path: Path, sites: Sequence[str]) -> tuple[Plans, Path, datetime]:
+def _of_process(path: Path, sites: Sequence[str]) -> _Source:
     """Return the same of a process of sites; it reads reports at each gate closure."""
     settings = read_settings(path)
     if settings.me.role != "site" or not settings.deployment.closes:
@@ -140,7 +160,9 @@ def _of_process(path: Path, sites: Sequence[str]) -> tuple[Plans, Path, datetime
     if strangers := [site for site in sites if site not in own]:
         problem = f"{', '.join(strangers)}: not of this process"
         raise InputError([Finding("--site", problem, f"its sites: {', '.join(own)}")])
-    return AgreedPlans(settings, sites), reports_folder(settings), datetime.max.replace(tzinfo=UTC)
+    plans, never = AgreedPlans(settings, sites), datetime.max.replace(tzinfo=UTC)
+    name = "-".join([settings.me.node, *map(label_of, sites)])
+    return _Source(plans, plans.signals, reports_folder(settings), never, name)
 
 
 def _end(found: Sequence[Schedule]) -> datetime:

@@ -12,7 +12,8 @@ from veilgrid.cli.warnings import tell
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.enrolment import BUNDLE, BUNDLES, pack, read_request, requests_in
 from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.next_day import DATA, REGISTER, NextDay, take_up
+from veilgrid.deploy.member_data import DATA, kept_notices
+from veilgrid.deploy.next_day import REGISTER, NextDay, take_up
 from veilgrid.deploy.settings import (
     DEPLOYMENT,
     ENGINE_PORT,
@@ -175,6 +176,8 @@ def _next_day(context: click.Context, folder: Path, scenario: str, as_json: bool
     )
     after = take_up(folder, day)
     bundles = pack(folder) if requests_in(folder) else []
+    for notice in kept_notices(folder):
+        click.echo(notice, err=True)
     name = f"{found.name} run {after.run}"
     if as_json:
         told = {"path": str(folder), "name": after.name, "scenario": after.scenario, "day": name}

@@ -6,6 +6,7 @@ from pathlib import Path
 import click
 
 from veilgrid.deploy.enrolment import make_request, take_in, told
+from veilgrid.deploy.member_data import kept_notices
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import ROLES, Role
 from veilgrid.errors import Finding, InputError
@@ -59,6 +60,8 @@ def join(
     if roles or buses:
         raise InputError([Finding("--role, --bus", "are for the request", "leave them out")])
     entries = take_in(folder, bundle)
+    for notice in kept_notices(folder):
+        click.echo(notice, err=True)
     write_services(folder, [one.node for one in entries], folder.absolute())
     if as_json:
         click.echo(told(entries, folder))

@@ -6,10 +6,12 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
+import numpy as np
 import pandas as pd
 
 from veilgrid.deploy.day_files import plan_files
 from veilgrid.deploy.devices.mqtt_topics import Schedule, schedules, taken
+from veilgrid.deploy.devices.site_signals import SiteSignals, Slot, site_signals
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.telemetry import read_reports, write_reports
 from veilgrid.scenario.folders import open_scenario
@@ -27,9 +29,18 @@ class DeviceAgent:
         Folder in which reports are kept.
     tell
         Gets a line for people about each report.
+    signals
+        Returns the prices and envelope of each site.
     """
 
-    def __init__(self, plans: Plans, reports: Path, tell: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        plans: Plans,
+        reports: Path,
+        tell: Callable[[str], None],
+        signals: Callable[[], Sequence[SiteSignals]] = tuple,
+    ) -> None:
+        self._signals = signals
         self._plans, self._folder, self.tell = plans, reports, tell
         self._reports, self._lock = read_reports(reports), threading.RLock()
 
@@ -37,6 +48,11 @@ class DeviceAgent:
         """Return what devices do at present."""
         with self._lock:
             return self._plans(datetime.now(UTC))
+
+    def signals(self) -> Sequence[SiteSignals]:
+        """Return the prices and envelope of each site."""
+        with self._lock:
+            return self._signals()
 
     def take(self, path: str, payload: bytes) -> tuple[str, str]:
         """Keep a report to ``/DEVICE/…/set``; return the device, and why it does not count."""
@@ -54,22 +70,46 @@ class AgreedPlans:
 
     def __init__(self, settings: Settings, sites: Sequence[str]) -> None:
         self._settings, self._sites = settings, sites
-        self._read: dict[tuple[Path, int], list[Schedule]] = {}
+        self._cache: dict[tuple[Path, int], tuple[list[Schedule], list[SiteSignals]]] = {}
 
     def __call__(self, now: datetime) -> Sequence[Schedule]:
         """Return the newest plan that has begun, or else the first that will."""
-        read = {}
-        for plan, data in list(plan_files(self._settings).values())[-3:]:
-            key = plan, plan.stat().st_mtime_ns
-            read[key] = self._read[key] if key in self._read else self._schedules(plan, data)
-        self._read, days = read, [day for day in read.values() if day]
+        days = [devices for devices, _ in self._recent() if devices]
         begun = [day for day in days if day[0].starts[0] <= now]
         return begun[-1] if begun else next(iter(days), [])
 
-    def _schedules(self, plan: Path, data: Path) -> list[Schedule]:
+    def signals(self) -> list[SiteSignals]:
+        """Return the signals of each site over the recent plans, so that they include tomorrow."""
+        slots: dict[str, list[Slot]] = {}
+        for _, sites in self._recent():
+            for site in sites:
+                earlier = slots.get(site.label, [])
+                is_joined = bool(earlier) and earlier[-1].end == site.slots[0].start
+                is_current = bool(earlier) and earlier[-1].end > datetime.now(UTC)
+                if is_joined or not is_current:
+                    slots[site.label] = [*(earlier if is_joined else ()), *site.slots]
+        return [SiteSignals(label, joined) for label, joined in slots.items()]
+
+    def _recent(self) -> list[tuple[list[Schedule], list[SiteSignals]]]:
+        cache = {}
+        for plan, data in list(plan_files(self._settings).values())[-3:]:
+            key = plan, plan.stat().st_mtime_ns
+            cache[key] = self._cache.get(key) or self._read(plan, data)
+        self._cache = cache
+        return list(cache.values())
+
+    def _read(self, plan: Path, data: Path) -> tuple[list[Schedule], list[SiteSignals]]:
+        scenario, sites = open_scenario(data), json.loads(plan.read_bytes())
         tables = [
             pd.DataFrame({"energy_mwh": float("nan"), **device})
-            for site in json.loads(plan.read_bytes())
+            for site in sites
             for device in site["devices"]
         ]
-        return schedules(open_scenario(data), pd.concat(tables), self._sites) if tables else []
+        signals = []
+        for site in sites:
+            if not self._sites or site["site"] in self._sites:
+                load_mw = np.asarray(site["kept"]["load_p"]) * scenario.network.base_mva
+                demand_mw = load_mw - sum(np.asarray(device["p_mw"]) for device in site["devices"])
+                price = np.asarray(site["price"]) if "price" in site else None
+                signals.append(site_signals(scenario, site["site"], demand_mw, price))
+        return schedules(scenario, pd.concat(tables), self._sites) if tables else [], signals

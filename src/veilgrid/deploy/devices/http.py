@@ -5,7 +5,8 @@ from datetime import UTC, datetime
 from typing import Final
 
 from veilgrid.deploy.devices.agent import DeviceAgent
-from veilgrid.deploy.devices.mqtt_topics import planned_day, setpoints
+from veilgrid.deploy.devices.mqtt_topics import instruction, planned_day, setpoints, with_aliases
+from veilgrid.deploy.devices.site_signals import SIGNALS, signal_payloads
 from veilgrid.deploy.node.health import PlainHandler
 from veilgrid.errors import SetupError
 
@@ -23,9 +24,12 @@ def device_handler(agent: DeviceAgent, token: str) -> type[PlainHandler]:
         def do_POST(self) -> None:  # noqa: N802 - as http.server calls it
             length = self.headers.get("Content-Length", "")
             if not length.isdecimal() or len(length) > 9 or int(length) > _BODY_MAX:
-                self._say(413, f"a report says its length, at most {_BODY_MAX} octets")
+                self._say(413, f"a report says its length, at most {_BODY_MAX} bytes")
                 return
             body = self.rfile.read(int(length))
+            if len(body) < int(length):
+                self._say(400, "the report is shorter than its Content-Length")
+                return
             self._say(*(self._refusal() or _reported(agent, self.path, body)))
 
         def _refusal(self) -> tuple[int, str] | None:
@@ -35,7 +39,7 @@ def device_handler(agent: DeviceAgent, token: str) -> type[PlainHandler]:
             return 401, "the token is wrong" if shown else "send Authorization: Bearer TOKEN"
 
         def _say(self, code: int, text: str) -> None:
-            kind = "application/json" if text.startswith("{") else "text/plain; charset=utf-8"
+            kind = "application/json" if text[:1] in "{[" else "text/plain; charset=utf-8"
             self.answer(code, kind, f"{text}\n".encode())
 
     return Handler
@@ -43,14 +47,23 @@ def device_handler(agent: DeviceAgent, token: str) -> type[PlainHandler]:
 
 def _published(agent: DeviceAgent, path: str) -> tuple[int, str]:
     devices, now = agent.schedules(), datetime.now(UTC)
-    for one in [one for one in devices if path.startswith(f"/{one.label}/")]:
-        found = dict([planned_day(one, ""), *setpoints(one, now, "")])
+    for site in agent.signals():
+        name = path.removeprefix(f"/sites/{site.label}/")
+        if name in SIGNALS:
+            payload = signal_payloads(site, now).get(name)
+            return (503, "no plan holds at present") if payload is None else (200, payload)
+    for one in [one for one in with_aliases(devices) if path.startswith(f"/{one.label}/")]:
+        found = dict([planned_day(one, ""), instruction(one, now, ""), *setpoints(one, now, "")])
         if path in found:
             return 200, found[path]
         if one.interval(now) is None:
             return 503, "no plan holds at present"
     labels = ", ".join(one.label for one in devices) or "none is planned yet"
-    return 404, f"/DEVICE/power, /DEVICE/energy or /DEVICE/schedule; devices: {labels}"
+    sites = ", ".join(site.label for site in agent.signals())
+    return 404, (
+        f"/DEVICE/power, /DEVICE/setpoint, /DEVICE/energy or /DEVICE/schedule; devices: {labels}. "
+        f"/sites/SITE/ with {', '.join(SIGNALS)}; sites: {sites}"
+    )
 
 
 def _reported(agent: DeviceAgent, path: str, body: bytes) -> tuple[int, str]:

@@ -1,24 +1,23 @@
-"""Where a source's readings are: the end of a file, an address on the web, an MQTT topic."""
+"""Meter readings from the end of a file, a URL or an MQTT topic."""
 
 import csv
 import json
 import math
 import re
-import ssl
 import threading
 import time
-import urllib.error
-import urllib.request
 from base64 import b64encode
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from veilgrid.deploy.mqtt import Broker, client_of
-from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.deploy.http_client import fetch, tls_context
+from veilgrid.deploy.mqtt import Broker, client_of, connect_failure
+from veilgrid.errors import Finding, InputError, SetupError, TransportError
 from veilgrid.source.messages import RoundOffer
 
 _STALE: Final = 2
@@ -26,6 +25,8 @@ _STALE: Final = 2
 _TIMEOUT_S: Final = 5.0
 _FIRST_S: Final = 2.0
 _LENGTH_MAX: Final = 1 << 20
+_UNIT: Final = re.compile(r"([mkMG]?)(W|Wh|VA|var|A|V)")
+_PREFIXES: Final = {"m": 1e-3, "": 1.0, "k": 1e3, "M": 1e6, "G": 1e9}
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,13 +40,16 @@ class MeterValue:
     problem
         Why there is no value, or empty.
     age_s
-        So long ago it changed.
+        Seconds since the value was measured.
+    unit
+        The unit that the meter declares, or empty.
     """
 
     where: str
     value: float = math.nan
     problem: str = ""
     age_s: float = 0.0
+    unit: str = ""
 
 
 class Followed:
@@ -138,15 +142,36 @@ def _last_cell(row: str) -> tuple[str, str]:
     return cell.replace(",", ""), ""
 
 
-def added(reads: Sequence[Callable[[], MeterValue]]) -> Callable[[], MeterValue]:
-    """Follow the sum of a gateway's devices; there is none while one of them has no reading."""
+def added(
+    reads: Sequence[Callable[[], MeterValue]], unit: str | None = None
+) -> Callable[[], MeterValue]:
+    """Follow the sum of several meters; there is none while one of them has no reading.
+
+    Readings that declare a unit are converted to ``unit``. Without it, they must all declare the
+    same one.
+    """
 
     def read() -> MeterValue:
-        found = [one() for one in reads]
-        worst = max(found, key=lambda one: (bool(one.problem), one.age_s))
-        return replace(worst, value=math.fsum(one.value for one in found))
+        readings = [_converted(meter(), unit) for meter in reads]
+        worst = max(readings, key=lambda reading: (bool(reading.problem), reading.age_s))
+        units = sorted({reading.unit for reading in readings} - {""})
+        if len(units) > 1 and not worst.problem:
+            problem = f"is part of a sum of {' and '.join(units)}; name the result's with --unit"
+            return MeterValue(worst.where, problem=problem)
+        return replace(worst, value=math.fsum(reading.value for reading in readings))
 
     return read
+
+
+def _converted(reading: MeterValue, unit: str | None) -> MeterValue:
+    if reading.problem or not unit or reading.unit in ("", unit):
+        return reading
+    source, target = _UNIT.fullmatch(reading.unit), _UNIT.fullmatch(unit)
+    if source is None or target is None or source[2] != target[2]:
+        problem = f"is in {reading.unit}, which cannot be converted to {unit}"
+        return MeterValue(reading.where, problem=problem)
+    value = reading.value * _PREFIXES[source[1]] / _PREFIXES[target[1]]
+    return replace(reading, value=value, unit=unit)
 
 
 def _step(found: Any, path: str) -> tuple[Any, str]:
@@ -163,7 +188,28 @@ def _step(found: Any, path: str) -> tuple[Any, str]:
 
 def _read(where: str, text: str, pick: str | None, age_s: float = 0.0) -> MeterValue:
     value, problem = number_in(text, pick)
-    return MeterValue(where, value, problem, age_s)
+    measured_s, unit = _state_metadata(text, pick)
+    if measured_s is not None:
+        age_s = max(age_s, time.time() - measured_s)
+    return MeterValue(where, value, problem, age_s, unit)
+
+
+def _state_metadata(text: str, pick: str | None) -> tuple[float | None, str]:
+    """Return the time and the unit of a Home Assistant state, as far as the text has them."""
+    try:
+        state = json.loads(text)
+    except (ValueError, RecursionError):
+        return None, ""
+    if not isinstance(state, dict):
+        return None, ""
+    attributes = state.get("attributes")
+    has_unit = pick == "state" and isinstance(attributes, dict)
+    unit = (attributes if has_unit else state).get("unit_of_measurement") or ""  # type: ignore[union-attr]
+    stamp = state.get("last_reported") or state.get("last_updated") or state.get("last_changed")
+    try:
+        return datetime.fromisoformat(str(stamp)).timestamp(), str(unit)
+    except (ValueError, OverflowError):
+        return None, str(unit)
 
 
 def in_file(path: Path, pick: str | None) -> Callable[[], MeterValue]:
@@ -212,41 +258,36 @@ class Access:
 
 def on_web(address: str, pick: str | None, access: Access) -> Callable[[], MeterValue]:
     """Ask an address for the reading whenever one is sent."""
-    kinds = {"Accept": "application/json, text/plain"}
-    request = urllib.request.Request(address, headers=kinds)  # noqa: S310 - HTTP, as was typed
+    headers = {"Accept": "application/json, text/plain"}
     if header := access.header():
-        # Another host to which the answer leads does not get it.
-        request.add_unredirected_header("Authorization", header)
-    try:
-        context = ssl.create_default_context(cafile=access.authority)
-    except OSError as error:
-        raise SetupError(f"{access.authority} is no authority ({error})") from None
+        headers["Authorization"] = header
+    context = tls_context(access.authority)
 
     def read() -> MeterValue:
         try:
-            with urllib.request.urlopen(request, timeout=_TIMEOUT_S, context=context) as answer:  # noqa: S310
-                text = answer.read(_LENGTH_MAX).decode("utf-8", "replace").strip()
-        except urllib.error.HTTPError as error:
-            return MeterValue(address, problem=f"answers {error.code} {error.reason}")
-        except (OSError, ValueError) as error:
-            return MeterValue(
-                address, problem=f"gives no answer ({getattr(error, 'reason', error)})"
-            )
-        return _read(address, text, pick)
+            body = fetch(address, context, headers=headers, timeout_s=_TIMEOUT_S)
+        except TransportError as error:
+            return MeterValue(address, problem=str(error))
+        return _read(address, body.decode("utf-8", "replace").strip(), pick)
 
     return read
 
 
 class OnTopic:
-    """Follow an MQTT topic: its last message counts. The broker is dialled until it answers."""
+    """Follow an MQTT topic: its last message counts. The broker is dialled until it answers.
+
+    A retained message may be of any age, so it counts only if it carries its own time.
+    """
 
     def __init__(self, broker: Broker, topic: str, pick: str | None) -> None:
         self._topic, self._pick, self._where = topic, pick, f"{topic} at {broker.address}"
         self._last: tuple[float, str] | None = None
         self._heard = threading.Event()
+        self._silence, self._failure = "is silent", "cannot be reached"
         self._client = client_of(broker)
         self._client.on_connect = self._on_connect
         self._client.on_message = self._on_message
+        self._client.on_connect_fail = self._on_connect_fail
         self._client.connect_async(broker.host, broker.port, keepalive=30)
         self._client.loop_start()
 
@@ -256,17 +297,23 @@ class OnTopic:
         else:
             client.subscribe(self._topic, 1)
 
+    def _on_connect_fail(self, _client: Any, _data: Any) -> None:
+        self._failure = f"cannot be reached: the broker {connect_failure()}"
+
     def _on_message(self, _client: Any, _data: Any, message: Any) -> None:
         text = bytes(message.payload)[:_LENGTH_MAX].decode("utf-8", "replace").strip()
+        if message.retain and _state_metadata(text, self._pick)[0] is None:
+            self._silence = "has only a retained message of unknown age"
+            return
         self._last = time.monotonic(), text
         self._heard.set()
 
     def __call__(self) -> MeterValue:
         """Return the number in the last message."""
-        self._heard.wait(_FIRST_S)  # What is retained comes at once.
+        self._heard.wait(_FIRST_S)
         if self._last is None:
             is_there = self._client.is_connected()
-            return MeterValue(self._where, problem="is silent" if is_there else "cannot be reached")
+            return MeterValue(self._where, problem=self._silence if is_there else self._failure)
         heard_s, text = self._last
         return _read(self._where, text, self._pick, time.monotonic() - heard_s)
 

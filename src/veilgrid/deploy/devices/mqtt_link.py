@@ -1,8 +1,15 @@
-"""The link between a plan and devices: set-points go out by MQTT, reports come in."""
+"""The MQTT link between a plan and devices: set-points go out, reports come in.
 
-import contextlib
-import queue
-from collections.abc import Callable, Sequence
+Every connection uses a new client, so nothing that was queued before an outage is sent after it.
+With MQTT 5 the broker drops a retained set-point at the end of its interval, even if the agent has
+been killed, and reports a denied publish.
+"""
+
+import hashlib
+import math
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -11,100 +18,255 @@ from veilgrid.deploy.devices.mqtt_topics import (
     Message,
     Schedule,
     announced,
+    instruction,
     planned_day,
     setpoints,
+    with_aliases,
     withdrawn,
 )
+from veilgrid.deploy.devices.site_signals import SIGNALS, signal_payloads
+from veilgrid.deploy.http_client import connection_problem
 from veilgrid.deploy.mqtt import Broker, client_of
 from veilgrid.errors import TransportError
 
 WAIT_S: Final = 15.0
-"""So long is a broker waited for before it is said to be missing."""
+"""Timeout for the broker's answers."""
+_POLL_S: Final = 0.1
+_RETRY_S: Final = 1.0
+_UNSUPPORTED_VERSION: Final = 132
+
+
+class _Connection:
+    """One connection to a broker, driven by the calling thread.
+
+    Attributes
+    ----------
+    received
+        Messages that have not been handled yet.
+    denied
+        The broker's reason for each topic on which it rejected a publish or a subscription.
+    """
+
+    def __init__(self, broker: Broker, status_topic: str, *, is_v5: bool = True) -> None:
+        self.received: list[Any] = []
+        self.denied: dict[str, str] = {}
+        self._broker, self._status_topic = broker, status_topic
+        self._pending: dict[int, str] = {}
+        self.is_v5 = is_v5
+        reason = self._connect()
+        if reason.value == _UNSUPPORTED_VERSION and is_v5:
+            self.is_v5 = False
+            reason = self._connect()
+        if reason.is_failure:
+            raise TransportError(f"the broker at {broker.address} refuses: {reason}")
+
+    def _connect(self) -> Any:
+        where, reasons = self._broker.address, list[Any]()
+        client = self._client = client_of(self._broker, is_v5=self.is_v5, reconnects=False)
+        client.max_inflight_messages_set(0)
+        client.will_set(self._status_topic, "offline", qos=1, retain=True)
+        client.on_connect = lambda _client, _data, _flags, reason, _more: reasons.append(reason)
+        client.on_message = lambda _client, _data, message: self.received.append(message)
+        client.on_publish = lambda _client, _data, mid, reason, _more: self._on_ack(mid, reason)
+        client.on_subscribe = lambda _client, _data, mid, codes, _more: self._on_ack(mid, codes[0])
+        try:
+            client.connect(self._broker.host, self._broker.port, keepalive=30)
+        except OSError as error:
+            if hasattr(error, "verify_message"):
+                raise TransportError(f"the broker at {where} {connection_problem(error)}") from None
+            raise TransportError(f"no broker answers at {where}: {error}") from None
+        self._wait(lambda: bool(reasons))
+        if not reasons or reasons[0].is_failure:
+            client.disconnect()
+        if not reasons:
+            raise TransportError(f"{where} answers, but not as an MQTT broker")
+        return reasons[0]
+
+    def _on_ack(self, mid: int, reason: Any) -> None:
+        topic = self._pending.pop(mid, "")
+        if reason.is_failure:
+            self.denied[topic] = str(reason)
+
+    def _wait(self, is_done: Callable[[], bool]) -> bool:
+        deadline = time.monotonic() + WAIT_S
+        while not is_done() and time.monotonic() < deadline and self.poll(_POLL_S):
+            pass
+        return is_done()
+
+    def poll(self, timeout_s: float) -> bool:
+        """Exchange packets; return whether the connection is still open."""
+        return not self._client.loop(timeout_s)
+
+    def flush(self) -> bool:
+        """Wait until the broker has acknowledged everything; return whether it has."""
+        return self._wait(lambda: not self._pending)
+
+    def subscribe(self, topic: str) -> None:
+        """Subscribe to a topic."""
+        self._pending[self._client.subscribe(topic, 1)[1]] = topic
+
+    def publish(self, messages: Iterable[Message], expiry_s: float | None = None) -> None:
+        """Publish retained messages, which an MQTT 5 broker drops after ``expiry_s``."""
+        from paho.mqtt.packettypes import PacketTypes
+        from paho.mqtt.properties import Properties
+
+        properties = None
+        if self.is_v5 and expiry_s is not None:
+            properties = Properties(PacketTypes.PUBLISH)  # type: ignore[no-untyped-call]
+            properties.MessageExpiryInterval = max(math.ceil(expiry_s), 1)
+        for topic, payload in messages:
+            sent = self._client.publish(topic, payload, qos=1, retain=True, properties=properties)
+            self._pending[sent.mid] = topic
+
+    def close(self) -> None:
+        """Mark the status topic as offline and disconnect."""
+        self.publish([Message(self._status_topic, "offline")])
+        self.flush()
+        self._client.disconnect()
 
 
 class DeviceLink:
-    """Publishes schedules, keeps set-points up to date and takes reports in."""
+    """Publishes schedules, keeps set-points up to date and receives reports.
 
-    def __init__(self, broker: Broker, agent: DeviceAgent) -> None:
+    Parameters
+    ----------
+    name
+        Identifies this agent among others on the same broker.
+    """
+
+    def __init__(self, broker: Broker, agent: DeviceAgent, name: str = "") -> None:
         self._broker, self._agent = broker, agent
-        self._heard: queue.SimpleQueue[tuple[str, bytes]] = queue.SimpleQueue()
-        self._joined: queue.SimpleQueue[str] = queue.SimpleQueue()
-        self._client = self._made()
+        devices = ",".join(sorted(schedule.device for schedule in agent.schedules()))
+        name = name or hashlib.sha256(devices.encode()).hexdigest()[:8]
+        self._status = f"{broker.prefix}/agents/{name}/status"
+        self._shared_status = f"{broker.prefix}/status"
+        self._known: dict[str, Schedule] = {}
+        self._foreign: deque[str] = deque(maxlen=1000)
+        self._has_served = False
 
-    def _made(self) -> Any:
-        broker = self._broker
-        client = client_of(broker)
-        client.will_set(f"{broker.prefix}/status", "offline", qos=1, retain=True)
-        client.on_connect = self._on_connect
-        client.on_message = lambda _client, _data, one: self._heard.put(
-            (one.topic, bytes(one.payload))
-        )
-        return client
+    def run(self, until: Callable[[], bool], *, withdraws: bool = True) -> None:
+        """Serve until ``until`` returns true, and reconnect whenever the broker goes away.
 
-    def _on_connect(self, client: Any, _data: Any, _flags: Any, reason: Any, _more: Any) -> None:
-        if reason.is_failure:
-            self._joined.put(str(reason))
-            return
-        prefix = self._broker.prefix
-        client.subscribe([(f"{prefix}/+/energy/set", 1), (f"{prefix}/+/forecast/set", 1)])
-        self._joined.put("")
-
-    def _publish(self, *messages: Message) -> None:
-        for topic, payload in messages:
-            self._client.publish(topic, payload, qos=1, retain=True)
-
-    def _publish_all(self, devices: Sequence[Schedule], now: datetime) -> None:
-        prefix, discovery = self._broker.prefix, self._broker.discovery
-        for one in devices:
-            self._publish(*announced(one, prefix, discovery), planned_day(one, prefix))
-            self._publish(*(list(setpoints(one, now, prefix)) or withdrawn(one, prefix)))
-        self._publish(Message(f"{prefix}/status", "online"))
-
-    def run(self, until: Callable[[], bool]) -> None:
-        """Serve until ``until`` says so; a broker that goes away is connected to again.
+        At the end the set-points are withdrawn; without ``withdraws`` they stay until they expire.
 
         Raises
         ------
         TransportError
-            The broker cannot be reached, or refuses.
+            At the start, the broker cannot be reached or denies a connection or a topic.
         """
-        where = self._broker.address
+        last_problem = ""
+        while True:
+            try:
+                self._run_connected(until, withdraws=withdraws)
+            except TransportError as error:
+                if not self._has_served:
+                    raise
+                if str(error) != last_problem:
+                    last_problem = str(error)
+                    self._agent.tell(f"{error}; trying again")
+                time.sleep(_RETRY_S)
+            if until():
+                return
+
+    def _run_connected(self, until: Callable[[], bool], *, withdraws: bool) -> None:
+        link = _Connection(self._broker, self._status)
         try:
-            self._client.connect(self._broker.host, self._broker.port, keepalive=30)
-        except OSError as error:
-            raise TransportError(f"no broker answers at {where}: {error}") from error
-        self._client.loop_start()
-        try:
-            refused = self._joined.get(timeout=WAIT_S)
-            if refused:
-                raise TransportError(f"the broker at {where} refuses: {refused}")
-            count = len(self._agent.schedules())
-            self._agent.tell(f"{count} devices have their schedule at {where}")
-            self._serve(until)
-        except queue.Empty:
-            raise TransportError(f"{where} answers, but not as an MQTT broker") from None
+            # A connection has one last will, so the status that all agents share needs its own.
+            shared = _Connection(self._broker, self._shared_status, is_v5=link.is_v5)
+            try:
+                self._serve(link, shared, until)
+            finally:
+                shared.close()
         finally:
-            offline = f"{self._broker.prefix}/status"
-            self._client.publish(offline, "offline", qos=1, retain=True)
-            self._client.disconnect()
-            self._client.loop_stop()
+            now = datetime.now(UTC)
+            for schedule in self._known.values():
+                if withdraws or schedule.interval(now) is None:
+                    link.publish(withdrawn(schedule, self._broker.prefix))
+            link.close()
 
-    def _serve(self, until: Callable[[], bool]) -> None:
+    def _serve(self, link: _Connection, shared: _Connection, until: Callable[[], bool]) -> None:
+        prefix, where = self._broker.prefix, self._broker.address
+        for topic in (f"{prefix}/+/energy/set", f"{prefix}/+/forecast/set", self._shared_status):
+            link.subscribe(topic)
         published = None
-        while not until():
-            while not self._joined.empty():
-                if refused := self._joined.get():
-                    self._agent.tell(f"the broker at {self._broker.address} refuses: {refused}")
-                published = None  # The broker may have been started anew.
+        while published is None or not until():
             now, devices = datetime.now(UTC), self._agent.schedules()
-            present = devices, [schedule.interval(now) for schedule in devices]
+            sites = {site.label: signal_payloads(site, now) for site in self._agent.signals()}
+            present = devices, [schedule.interval(now) for schedule in devices], sites
             if present != published:
-                self._publish_all(devices, now)
+                self._publish_devices(link, devices, now)
+                self._publish_sites(link, now)
+                link.publish(
+                    Message(name, "online") for name in (self._status, self._shared_status)
+                )
+                self._confirm(link, len(devices), is_first=published is None)
                 published = present
-            with contextlib.suppress(queue.Empty):
-                self._take(*self._heard.get(timeout=0.2))
+            if not (link.poll(_POLL_S) and shared.poll(0.0)):
+                raise TransportError(f"the connection to the broker at {where} was lost")
+            while link.received:
+                self._on_message(link, link.received.pop(0))
 
-    def _take(self, topic: str, payload: bytes) -> None:
+    def _confirm(self, link: _Connection, count: int, *, is_first: bool) -> None:
+        where = self._broker.address
+        if not link.flush():
+            raise TransportError(f"the broker at {where} does not acknowledge messages")
+        denied, link.denied = link.denied, {}
+        for topic, reason in list(denied.items())[:1]:
+            problem = f"the broker at {where} denies {len(denied)} topics, e.g. {topic}: {reason}"
+            is_fatal = any(name.endswith("/power") for name in denied)
+            if is_fatal and not self._has_served:
+                raise TransportError(problem)
+            self._agent.tell(problem)
+        if is_first and not denied:
+            self._agent.tell(f"{count} devices have their schedule at {where}")
+        if is_first and not link.is_v5:
+            self._agent.tell(
+                f"the broker at {where} lacks MQTT 5: it neither expires set-points nor reports "
+                "denied messages, so devices must check valid_until in DEVICE/setpoint"
+            )
+        self._has_served = True
+
+    def _publish_devices(
+        self, link: _Connection, devices: Sequence[Schedule], now: datetime
+    ) -> None:
+        prefix, discovery = self._broker.prefix, self._broker.discovery
+        current = {schedule.label: schedule for schedule in with_aliases(devices)}
+        for label in self._known.keys() - current.keys():
+            link.publish(withdrawn(self._known[label], prefix))
+        self._known = current
+        for schedule in devices:
+            link.publish(announced(schedule, prefix, discovery, self._status))
+        for schedule in current.values():
+            link.publish([planned_day(schedule, prefix)])
+            if (end := schedule.valid_until(now)) is None:
+                link.publish(withdrawn(schedule, prefix))
+            else:
+                messages = [*setpoints(schedule, now, prefix), instruction(schedule, now, prefix)]
+                link.publish(messages, (end - now).total_seconds())
+
+    def _publish_sites(self, link: _Connection, now: datetime) -> None:
+        for site in self._agent.signals():
+            payloads, home = signal_payloads(site, now), f"{self._broker.prefix}/sites/{site.label}"
+            end = next((slot.end for slot in site.slots if slot.end > now), now)
+            messages = [Message(f"{home}/{name}", payloads.get(name, "")) for name in SIGNALS]
+            link.publish(messages, (end - now).total_seconds())
+
+    def _on_message(self, link: _Connection, message: Any) -> None:
         prefix = self._broker.prefix
-        label, problem = self._agent.take(topic.removeprefix(prefix), payload)
-        self._publish(Message(f"{prefix}/{label}/taken", problem or "yes"))
+        if message.topic == self._shared_status:
+            if message.payload == b"offline" and not message.retain:  # Another agent has left.
+                link.publish([Message(self._shared_status, "online")])
+            return
+        path = message.topic.removeprefix(prefix)
+        label = path.split("/")[1]
+        if label not in self._known and label not in self._foreign:
+            self._foreign.append(label)
+            self._agent.tell(f"{label}: not a device of this agent, so its reports are ignored")
+        if label not in self._known or not message.payload:  # An empty one clears the topic.
+            return
+        if message.retain:
+            problem = "a retained report is ignored because its age is unknown"
+            self._agent.tell(f"{label}: {problem}")
+        else:
+            problem = self._agent.take(path, bytes(message.payload))[1]
+        link.publish([Message(f"{prefix}/{label}/taken", problem or "yes")])

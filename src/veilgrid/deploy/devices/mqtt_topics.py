@@ -1,6 +1,7 @@
 """Set-points and reports of devices as MQTT messages, with Home Assistant's discovery.
 
     PREFIX/DEVICE/power            what to do at present, kW; feeding in is positive
+    PREFIX/DEVICE/setpoint         {"mode": "plan", "kw": …, "valid_until": …} or {"mode": "local"}
     PREFIX/DEVICE/energy           what will be stored at the end of the interval, kWh
     PREFIX/DEVICE/schedule         all of it: [{"start": ISO 8601, "kw": …, "kwh": …}, …]
     PREFIX/DEVICE/energy/set       a report: what is stored, kWh
@@ -10,9 +11,11 @@
 Everything but reports is retained, so that whoever connects later knows it at once.
 """
 
+import hashlib
 import json
 import math
 import re
+import unicodedata
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
@@ -24,6 +27,7 @@ from veilgrid.deploy.telemetry import DeviceState, Reports, Step
 from veilgrid.scenario.scenario import Scenario
 
 STEP_COUNT_MAX: Final = 10_000
+_LOCAL: Final = '{"mode": "local"}'
 
 
 class Message(NamedTuple):
@@ -41,6 +45,8 @@ class Schedule:
     ----------
     label
         Stands for the device in topics.
+    alias
+        The label of earlier releases, if it differs and is unambiguous; it is served too.
     power_kw, stored_kwh : (interval,)
         Feeding in is positive; ``stored_kwh`` is empty where nothing is stored.
     capacity_kwh
@@ -57,11 +63,22 @@ class Schedule:
     stored_kwh: Sequence[float] = field(repr=False)
     capacity_kwh: float
     has_forecast: bool
+    alias: str = ""
 
     def interval(self, now: datetime) -> int | None:
         """Return the interval at a moment; ``None`` before the first and after the last."""
         passed = (now - self.starts[0]) // timedelta(minutes=self.minutes)
         return passed if 0 <= passed < len(self.starts) else None
+
+    def valid_until(self, now: datetime) -> datetime | None:
+        """Return the end of the interval at a moment; ``None`` if no plan holds."""
+        index = self.interval(now)
+        return None if index is None else self.starts[index] + timedelta(minutes=self.minutes)
+
+
+def with_aliases(devices: Sequence[Schedule]) -> list[Schedule]:
+    """Return the schedules, and a copy of each under its alias."""
+    return [*devices, *(replace(one, label=one.alias, alias="") for one in devices if one.alias)]
 
 
 def schedules(scenario: Scenario, planned: pd.DataFrame, sites: Sequence[str]) -> list[Schedule]:
@@ -72,13 +89,15 @@ def schedules(scenario: Scenario, planned: pd.DataFrame, sites: Sequence[str]) -
     horizon, found = scenario.horizon, []
     starts = [start.astimezone(UTC) for start in horizon.local_times()]
     rows_of = {str(name): rows for name, rows in planned.groupby("device", sort=False)}
-    labels = _labels([device.name for device in scenario.devices])
+    names = [device.name for device in scenario.devices]
+    labels, plain = unique_labels(names), [label_of(name) for name in names]
     for device, label in zip(scenario.devices, labels, strict=True):
         rows = rows_of.get(device.name)
         if rows is None or (sites and str(device.bus) not in sites):
             continue
         stored = rows["energy_mwh"]
         has_store = bool(stored.notna().all())
+        former = label_of(device.name)
         most = getattr(device, "energy_max_mwh", 0.0)
         found.append(
             Schedule(
@@ -92,6 +111,7 @@ def schedules(scenario: Scenario, planned: pd.DataFrame, sites: Sequence[str]) -
                 stored_kwh=[1000.0 * float(energy) for energy in stored] if has_store else [],
                 capacity_kwh=1000.0 * most if has_store and math.isfinite(most) else 0.0,
                 has_forecast=hasattr(device, "available_mw"),
+                alias=former if former != label and plain.count(former) == 1 else "",
             )
         )
     return found
@@ -102,23 +122,31 @@ def label_of(name: str) -> str:
     return re.sub(r"[^A-Za-z0-9_-]+", "_", name) or "device"
 
 
-def _labels(names: Sequence[str]) -> list[str]:
-    """Return names that a topic can hold, each once."""
-    labels: list[str] = []
-    for name in names:
-        plain = label_of(name)
-        label, number = plain, 2
-        while label in labels:
-            label, number = f"{plain}_{number}", number + 1
-        labels.append(label)
+def unique_labels(names: Sequence[str]) -> list[str]:
+    """Return a topic label for each name that does not depend on the order of the names.
+
+    A name in a non-Latin script, or one whose label would collide, gets a digest as a suffix.
+    """
+    plain = [label_of(name) for name in names]
+    labels = []
+    for name, label in zip(names, plain, strict=True):
+        letters = (unicodedata.name(letter, "") for letter in name if letter.isalpha())
+        is_latin = all(letter.startswith("LATIN") for letter in letters)
+        if name == label or (is_latin and label.strip("_-") and plain.count(label) == 1):
+            labels.append(label)
+        else:
+            digest = hashlib.sha256(unicodedata.normalize("NFC", name).encode()).hexdigest()
+            labels.append(f"{label.strip('_-') or 'device'}-{digest[:8]}")
     return labels
 
 
-def announced(schedule: Schedule, prefix: str, discovery: str) -> Iterator[Message]:
-    """Yield what Home Assistant needs to know a device by itself."""
+def announced(
+    schedule: Schedule, prefix: str, discovery: str, status_topic: str = ""
+) -> Iterator[Message]:
+    """Yield the discovery messages of a device; it is available while ``status_topic`` is."""
     own = f"{prefix}/{schedule.label}"
     common: dict[str, object] = {
-        "availability_topic": f"{prefix}/status",
+        "availability_topic": status_topic or f"{prefix}/status",
         "device": {
             "identifiers": [f"{prefix}_{schedule.label}"],
             "name": schedule.device,
@@ -184,10 +212,21 @@ def setpoints(schedule: Schedule, now: datetime, prefix: str) -> Iterator[Messag
         yield Message(f"{own}/energy", f"{schedule.stored_kwh[interval]:.4f}")
 
 
+def instruction(schedule: Schedule, now: datetime, prefix: str) -> Message:
+    """Return the present set-point with its expiry, or the instruction to use local control."""
+    index, end = schedule.interval(now), schedule.valid_until(now)
+    payload = _LOCAL
+    if index is not None and end is not None:
+        power = round(schedule.power_kw[index], 4)
+        payload = json.dumps({"mode": "plan", "kw": power, "valid_until": end.isoformat()})
+    return Message(f"{prefix}/{schedule.label}/setpoint", payload)
+
+
 def withdrawn(schedule: Schedule, prefix: str) -> list[Message]:
-    """Return what says that no plan holds: a broker would hand out the last set-point for ever."""
-    kinds = ("power", "energy") if schedule.stored_kwh else ("power",)
-    return [Message(f"{prefix}/{schedule.label}/{kind}", "None") for kind in kinds]
+    """Return the messages that replace retained set-points while no plan holds."""
+    payloads = {"power": "None", "setpoint": _LOCAL}
+    payloads |= {"energy": "None"} if schedule.stored_kwh else {}
+    return [Message(f"{prefix}/{schedule.label}/{kind}", text) for kind, text in payloads.items()]
 
 
 def taken(
@@ -205,7 +244,7 @@ def taken(
     The reports with it; the label of the device; what is wrong with it, empty if it counts.
     """
     label, _, what = topic.removeprefix(f"{prefix}/").partition("/")
-    schedule = next((one for one in devices if one.label == label), None)
+    schedule = next((one for one in with_aliases(devices) if one.label == label), None)
     if schedule is None:
         return reports, label, "no such device is planned"
     text = payload[:1_000_000].decode("utf-8", "replace").strip()

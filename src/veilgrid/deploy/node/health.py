@@ -60,6 +60,7 @@ class ProcessStatus:
     intervals_failed: int = 0
     figure_s: float = 0.0
     round_s: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
+    warnings: tuple[str, ...] = ()
 
     @property
     def is_healthy(self) -> bool:

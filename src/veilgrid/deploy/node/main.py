@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.deploy.day_files import at_gate_closure, keep_plan
+from veilgrid.deploy.day_files import at_gate_closure, keep_plan, tariff_warnings
 from veilgrid.deploy.gate_closure import Turn, following, present
 from veilgrid.deploy.local.masked import result_told
 from veilgrid.deploy.node.health import Board
@@ -127,6 +127,7 @@ class OneDay:
         sites = work.plan() if is_ended else []
         told = [{key: value for key, value in one.items() if key != "kept"} for one in sites]
         self.found = _found(self.settings, work.part.day, self._last, told)
+        self.found["warnings"] = list(self.board.status.warnings)
         octets = json.dumps(self.found, indent=1).encode() + b"\n"
         if not is_ended or octets == self._written:
             return
@@ -243,6 +244,10 @@ class EveryDay:
     def _tried(self, turn: Turn, end_s: float) -> tuple[int, bool]:
         """Plan a turn once; return the exit code, and whether trying again is of no use."""
         settings = at_gate_closure(self._read(), turn)
+        warnings = tuple(tariff_warnings(self._read(), turn))
+        for warning in warnings:
+            _log.warning("%s", warning)
+        self._board.update(warnings=warnings)
         options = Options(
             wait_s=self._options.wait_s if self._rehearsals else max(end_s - time.time(), 1.0),
             linger_s=self._options.linger_s,

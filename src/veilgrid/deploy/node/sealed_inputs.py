@@ -9,6 +9,9 @@ from dataclasses import dataclass, replace
 
 from veilgrid.coordination.baselines import with_own_choices
 from veilgrid.coordination.public.public_day import PublicDay, cost_alone, plans_alone
+from veilgrid.deploy.daily.calendar import source_intervals
+from veilgrid.deploy.day_files import register_horizons
+from veilgrid.deploy.member_data import open_member_data
 from veilgrid.deploy.node.intraday_replan import with_past
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import ConfigError, Finding, InputError
@@ -27,12 +30,15 @@ class Known:
     ----------
     sites, alone, costs_alone
         Its own, by bus, what they would do alone and pay then; empty but for a process of sites.
+    hours
+        Length of an interval; only a process of sites knows it.
     """
 
     registered: Registered
     sites: Mapping[int, Site]
     alone: Mapping[int, Floats]
     costs_alone: Mapping[int, float]
+    hours: float = 0.0
 
     @property
     def day(self) -> str:
@@ -65,14 +71,14 @@ def known_of(settings: Settings) -> Known:
         day = with_past(settings, scenario.day(), scenario.network.base_mva)
         return _known(settings, Registered.of(scenario), day)
     path = str(settings.register_path)
-    registered = Registered.read(settings.register_octets(), path)
+    registered = _at_clock_times(settings, Registered.read(settings.register_octets(), path))
     if settings.me.role != "site":
         return Known(registered, {}, {}, {})
     if not settings.file.data:
         problem = "is not there: the folder with the devices and loads of its own sites"
         raise ConfigError([Finding(f"{settings.path}, key data", problem, "see docs/deploy.md 4")])
     folder = settings.data_folder
-    scenario = open_scenario(folder)
+    scenario = open_member_data(folder)
     day = scenario.day()
     findings = [
         Finding(str(folder), problem, "the register is everybody's: only own numbers may differ")
@@ -81,6 +87,19 @@ def known_of(settings: Settings) -> Known:
     if findings:
         raise InputError(findings)
     return _known(settings, registered, with_past(settings, day, registered.base_mva))
+
+
+def _at_clock_times(settings: Settings, registered: Registered) -> Registered:
+    """Keep the tariff of a fixed register at its wall-clock times on the day of a clock change.
+
+    The register holds no start time, so it is taken for one day from midnight.
+    """
+    register, turn = registered.public.register, settings.turn
+    if turn is None or not (horizons := register_horizons(settings, turn, register.interval_count)):
+        return registered
+    index = source_intervals(*horizons)
+    register = replace(register, buy=register.buy[index], sell=register.sell[index])
+    return replace(registered, public=replace(registered.public, register=register))
 
 
 def _known(settings: Settings, registered: Registered, day: Day) -> Known:
@@ -97,4 +116,5 @@ def _known(settings: Settings, registered: Registered, day: Day) -> Known:
         {bus: sites[bus] for bus in own},
         {bus: plans[bus] for bus in own},
         {bus: cost_alone(chosen, bus, plans[bus]) for bus in own},
+        day.horizon.hours,
     )

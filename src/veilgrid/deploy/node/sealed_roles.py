@@ -139,20 +139,21 @@ def sealed(settings: Settings) -> Work:
         is_over=lambda records: ledger is None and any(is_end(record) for record in records),
     )
 
-    def plan() -> list[dict[str, Any]]:
-        found = ended[-1]
-        return [
-            planned(
-                site,
-                doubles_in(found.setpoints[bus]) if bus in found.setpoints else site.uncontrolled,
-                known.registered.base_mva,
-                payment=found.payments.get(bus),
-                cost_alone=known.costs_alone[bus],
-            )
-            for bus, site in known.sites.items()
-        ]
+    return Work(part, plan=(lambda: _site_plans(known, ended[-1])) if is_site else list)
 
-    return Work(part, plan=plan if is_site else list)
+
+def _site_plans(known: Known, outcome: SiteOutcome) -> list[dict[str, Any]]:
+    """Return each own site's plan, with its price in currency/MWh if it took part."""
+    base_mva, plans = known.registered.base_mva, []
+    for bus, site in known.sites.items():
+        is_planned = bus in outcome.setpoints
+        x = doubles_in(outcome.setpoints[bus]) if is_planned else site.uncontrolled
+        payment, alone = outcome.payments.get(bus), known.costs_alone[bus]
+        plans.append(planned(site, x, base_mva, payment=payment, cost_alone=alone))
+        if is_planned:
+            price = doubles_in(outcome.price_p[bus]) / (known.hours * base_mva)
+            plans[-1]["price"] = [round(float(value), 6) for value in price]
+    return plans
 
 
 def _is_stop(outcome: Any) -> bool:

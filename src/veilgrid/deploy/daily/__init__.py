@@ -1,0 +1,1 @@
+"""Daily inputs: prices, limits and day lengths, and their distribution to all processes."""

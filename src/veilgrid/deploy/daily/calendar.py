@@ -1,0 +1,102 @@
+"""Move a typical day to a date: true day length, and every value at its wall-clock time."""
+
+from collections.abc import Mapping
+from dataclasses import fields, is_dataclass, replace
+from datetime import UTC, date, datetime, timedelta
+from typing import Any
+
+import numpy as np
+
+from veilgrid.errors import InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Integers
+from veilgrid.scenario.for_date import on_date, tables_among
+from veilgrid.scenario.scenario import Scenario
+
+
+def horizon_on(typical: Horizon, day: str, zone: str, *, keep_length: bool = False) -> Horizon:
+    """Return the horizon on another date; it starts and ends at the same wall-clock times.
+
+    ``zone`` applies if ``typical`` names none; with ``UTC`` the offset of its start is kept. With
+    ``keep_length``, or if the intervals do not divide the day, their number does not change.
+    """
+    zoned = replace(typical, time_zone=typical.time_zone or ("" if zone == "UTC" else zone))
+    first, last = (
+        typical.local_time(index).replace(tzinfo=None) for index in (0, typical.interval_count)
+    )
+    start = datetime.combine(date.fromisoformat(day), first.time(), zoned.zone)
+    length = (start + (last - first)).astimezone(UTC) - start.astimezone(UTC)
+    count, rest = divmod(length, timedelta(minutes=typical.interval_minutes))
+    if keep_length or rest or count < 1:
+        count = typical.interval_count
+    return replace(zoned, start=start.isoformat(), interval_count=count)
+
+
+def source_intervals(source: Horizon, target: Horizon) -> Integers:
+    """Return for each interval of ``target`` that of ``source`` with the same wall-clock time."""
+    known, wanted = _wall_minutes(source), _wall_minutes(target)
+    if np.array_equal(known, wanted):
+        return np.arange(target.interval_count)
+    span = known[-1] + source.interval_minutes
+    distance = np.abs((wanted % span)[:, np.newaxis] - known)
+    return np.asarray(distance.argmin(axis=1), dtype=np.int64)
+
+
+def moved(scenario: Scenario, horizon: Horizon) -> Scenario:
+    """Return the scenario on another horizon, its series and windows at the same clock times."""
+    source = scenario.horizon
+    index = source_intervals(source, horizon)
+    wall, target_wall = _wall_minutes(source), np.maximum.accumulate(_wall_minutes(horizon))
+
+    def boundary(interval: int) -> int:
+        if interval >= source.interval_count:
+            return horizon.interval_count
+        return int(np.searchsorted(target_wall, wall[interval]))
+
+    def convert(name: str, value: Any) -> Any:
+        if isinstance(value, np.ndarray) and value.shape[-1:] == (source.interval_count,):
+            return value[..., index]
+        if name in ("window_start", "window_end") and isinstance(value, int):
+            return boundary(value)
+        if isinstance(value, tuple) and name != "remarks":
+            return tuple(convert(name, item) for item in value)
+        if is_dataclass(value) and not isinstance(value, type) and name != "network":
+            names = [field.name for field in fields(value) if field.init]
+            return replace(value, **{key: convert(key, getattr(value, key)) for key in names})
+        return value
+
+    result: Scenario = convert("scenario", scenario)
+    return replace(result, horizon=horizon)
+
+
+def scenario_on(typical: Scenario, horizon: Horizon, files: Mapping[str, bytes]) -> Scenario:
+    """Return a typical day on ``horizon``; the tables among ``files`` replace its own.
+
+    On the day of a clock change, a table may have the rows of that day or those of an ordinary one.
+
+    Raises
+    ------
+    InputError
+        A table is invalid.
+    """
+    day, scenario = horizon.start[:10], moved(typical, horizon)
+    if not tables_among(files):
+        return scenario
+    try:
+        dated = on_date(scenario, day, "", files)
+    except InputError as error:
+        if horizon.interval_count == typical.horizon.interval_count:
+            raise
+        ordinary = replace(horizon, interval_count=typical.horizon.interval_count, time_zone="")
+        try:
+            return moved(on_date(moved(typical, ordinary), day, "", files), horizon)
+        except InputError:
+            raise error from None
+    remarks = tuple(remark for remark in dated.remarks if "clocks change, and" not in str(remark))
+    return replace(dated, remarks=remarks)
+
+
+def _wall_minutes(horizon: Horizon) -> Integers:
+    """Return the wall-clock minutes from the start of the horizon to that of each interval."""
+    times = [time.replace(tzinfo=None) for time in horizon.local_times()]
+    return np.array([(time - times[0]) // timedelta(minutes=1) for time in times], dtype=np.int64)

@@ -1,0 +1,110 @@
+"""A member's data folder, which only the member may change [deploy 4].
+
+``sites/NODE/`` starts as a template from the operator. As soon as the member has changed or added
+anything in it, no command writes there again: newer templates go to ``sites/NODE.offered/``, and
+only their public part (name, horizon and tariff) is applied when the member's data are read.
+"""
+
+import hashlib
+import shutil
+import tempfile
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.pki import write_private
+
+if TYPE_CHECKING:
+    from veilgrid.scenario.scenario import Scenario
+
+DATA: Final = "sites"
+_OFFERED: Final = ".offered"
+
+
+def write_template(folder: Path, node: str, files: Mapping[str, bytes]) -> None:
+    """Install the operator's template for a site process without touching the member's data."""
+    home = folder / DATA
+    home.mkdir(mode=0o700, exist_ok=True)
+    own, record = home / node, folder / "nodes" / f".{node}.template"
+    digest = _digest(files)
+    issued = record.read_text(encoding="ascii") if record.is_file() else ""
+    present = _digest(_read_tree(own)) if own.exists() else None
+    if present in (None, issued, digest):
+        if present != digest:
+            _replace_folder(own, files)
+        shutil.rmtree(offered_folder(own), ignore_errors=True)
+        record.parent.mkdir(exist_ok=True)
+        write_private(record, digest.encode())
+    elif digest != issued or offered_folder(own).exists():
+        _replace_folder(offered_folder(own), files)
+
+
+def kept_notices(folder: Path) -> list[str]:
+    """Return a line for each member's folder that was kept although a newer template exists."""
+    return [
+        f"{path.with_suffix('')} holds your own data and was not changed. The operator's template "
+        f"is in {path}; only its name, start and tariff are used."
+        for path in sorted((folder / DATA).glob(f"*{_OFFERED}"))
+    ]
+
+
+def offered_folder(own: Path) -> Path:
+    """Return the folder that holds the operator's newest template beside a member's own."""
+    return own.with_name(own.name + _OFFERED)
+
+
+def open_member_data(own: Path) -> "Scenario":
+    """Read a member's folder, with the name, horizon and tariff of the newest template.
+
+    Raises
+    ------
+    InputError
+        The folder is invalid, or its tables do not fit the horizon of the template.
+    """
+    from veilgrid.scenario.folders import open_scenario
+
+    scenario, offered = open_scenario(own), offered_folder(own)
+    if not offered.is_dir():
+        return scenario
+    public = open_scenario(offered)
+    here, there = (
+        f"{horizon.interval_count} intervals of {horizon.interval_minutes} minutes"
+        for horizon in (scenario.horizon, public.horizon)
+    )
+    if here != there:
+        problem = f"has {here}, but the operator now plans {there}"
+        raise InputError([Finding(str(own), problem, f"adapt your files; {offered} is an example")])
+    remark = Finding(str(offered), "provides the name, start and tariff; the rest is your own")
+    return replace(
+        scenario,
+        name=public.name,
+        horizon=public.horizon,
+        buy=public.buy,
+        sell=public.sell,
+        remarks=(*scenario.remarks, remark),
+    )
+
+
+def _read_tree(folder: Path) -> dict[str, bytes]:
+    return {
+        path.relative_to(folder).as_posix(): path.read_bytes() if path.is_file() else b""
+        for path in folder.rglob("*")
+    }
+
+
+def _digest(files: Mapping[str, bytes]) -> str:
+    lines = [f"{hashlib.sha256(files[name]).hexdigest()} {name!r}" for name in sorted(files)]
+    return hashlib.sha256("\n".join(lines).encode()).hexdigest()
+
+
+def _replace_folder(target: Path, files: Mapping[str, bytes]) -> None:
+    fresh = Path(tempfile.mkdtemp(prefix=f".{target.name}.", dir=target.parent))
+    try:
+        for name, content in files.items():
+            write_private(fresh / name, content)
+        shutil.rmtree(target, ignore_errors=True)
+        fresh.replace(target)
+    finally:
+        shutil.rmtree(fresh, ignore_errors=True)

@@ -1,0 +1,191 @@
+"""The device agent against a real mosquitto: expiry, outages, several agents and denials."""
+
+import contextlib
+import gc
+import json
+import os
+import shutil
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from paho.mqtt import client as mqtt
+from paho.mqtt.enums import CallbackAPIVersion
+
+from tests.deploy.test_device_reports import BATTERY
+from veilgrid.deploy.devices.agent import DeviceAgent
+from veilgrid.deploy.devices.meter_inputs import OnTopic
+from veilgrid.deploy.devices.mqtt_link import DeviceLink
+from veilgrid.deploy.devices.mqtt_topics import Schedule
+from veilgrid.deploy.mqtt import Broker
+from veilgrid.errors import TransportError
+from veilgrid.pki import Authority
+
+PROGRAM = shutil.which("mosquitto", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
+pytestmark = pytest.mark.skipif(PROGRAM is None, reason="needs mosquitto (apt install mosquitto)")
+
+
+def eventually(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+@pytest.fixture
+def broker() -> Broker:
+    with socket.socket() as free:
+        free.bind(("127.0.0.1", 0))
+        return Broker(host="127.0.0.1", port=free.getsockname()[1])
+
+
+@contextlib.contextmanager
+def mosquitto(broker: Broker, folder: Path, more: str = "") -> Iterator[None]:
+    def is_listening() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex((broker.host, broker.port)) == 0
+
+    settings = folder / "mosquitto.conf"
+    settings.write_text(
+        f"user root\nlistener {broker.port} 127.0.0.1\nallow_anonymous true\n{more}"
+    )
+    process = subprocess.Popen([str(PROGRAM), "-c", settings], stderr=subprocess.DEVNULL)
+    try:
+        eventually(is_listening)
+        yield
+    finally:
+        process.terminate()
+        process.wait(10)
+
+
+@contextlib.contextmanager
+def observer(broker: Broker) -> Iterator[tuple[mqtt.Client, list[tuple[str, str]]]]:
+    """Yield a client and all messages that it receives, once the retained ones have arrived."""
+    seen: list[tuple[str, str]] = []
+    client = mqtt.Client(CallbackAPIVersion.VERSION2)
+    client.on_message = lambda _c, _d, message: seen.append(
+        (message.topic, message.payload.decode())
+    )
+    client.connect(broker.host, broker.port)
+    client.subscribe("veilgrid/#")
+    client.publish("veilgrid/marker", "end")
+    client.loop_start()
+    try:
+        eventually(lambda: ("veilgrid/marker", "end") in seen)
+        yield client, seen
+    finally:
+        client.disconnect()
+        client.loop_stop()
+
+
+def retained(broker: Broker) -> dict[str, str]:
+    with observer(broker) as (_, seen):
+        return dict(seen)
+
+
+def battery(name: str, seconds_left: float = 3000, kw: float = 1.5) -> Schedule:
+    start = datetime.now(UTC) + timedelta(seconds=seconds_left - 3600)
+    return replace(BATTERY, device=name, label=name, starts=[start], power_kw=[kw], stored_kwh=[2])
+
+
+@contextlib.contextmanager
+def running(broker: Broker, folder: Path, plan: list[Schedule]) -> Iterator[list[str]]:
+    log: list[str] = []
+    stop = threading.Event()
+    link = DeviceLink(broker, DeviceAgent(lambda _: list(plan), folder, log.append))
+    thread = threading.Thread(target=link.run, args=(stop.is_set,))
+    thread.start()
+    try:
+        eventually(lambda: log)
+        yield log
+    finally:
+        stop.set()
+        thread.join()
+
+
+def publish_once(broker: Broker, folder: Path, schedule: Schedule) -> None:
+    agent = DeviceAgent(lambda _: [schedule], folder, lambda _: None)
+    DeviceLink(broker, agent).run(lambda: True, withdraws=False)
+
+
+def test_a_setpoint_is_withdrawn_at_the_end_or_expires(broker: Broker, tmp_path: Path) -> None:
+    with mosquitto(broker, tmp_path):
+        with running(broker, tmp_path, [battery("a")]):
+            topics = retained(broker)
+            assert topics["veilgrid/a/power"] == "1.5000"
+            assert "valid_until" in json.loads(topics["veilgrid/a/setpoint"])
+        topics = retained(broker)
+        assert topics["veilgrid/a/power"] == "None"
+        assert json.loads(topics["veilgrid/a/setpoint"]) == {"mode": "local"}
+        assert topics["veilgrid/status"] == "offline"
+        publish_once(broker, tmp_path, battery("b", seconds_left=3))
+        assert retained(broker)["veilgrid/b/power"] == "1.5000"
+        eventually(lambda: "veilgrid/b/power" not in retained(broker))
+
+
+def test_setpoints_of_an_outage_are_not_replayed(broker: Broker, tmp_path: Path) -> None:
+    plan = [battery("a")]
+    with contextlib.ExitStack() as first:
+        first.enter_context(mosquitto(broker, tmp_path))
+        with running(broker, tmp_path, plan) as log:
+            first.close()
+            plan[0] = battery("a", kw=2.5)
+            eventually(lambda: any("no broker answers" in line for line in log))
+            plan[0] = battery("a", kw=3.5)
+            with mosquitto(broker, tmp_path), observer(broker) as (_, seen):
+                eventually(lambda: ("veilgrid/a/power", "3.5000") in seen)
+    assert {text for topic, text in seen if topic == "veilgrid/a/power"} == {"3.5000"}
+
+
+def test_two_agents_share_a_broker(broker: Broker, tmp_path: Path) -> None:
+    with mosquitto(broker, tmp_path), observer(broker) as (client, seen):
+        client.publish("veilgrid/a/energy/set", "7", qos=1, retain=True).wait_for_publish()
+        with running(broker, tmp_path / "a", [battery("a")]):
+            eventually(lambda: "retained" in dict(seen).get("veilgrid/a/taken", ""))
+            assert not (tmp_path / "a").exists()
+            with running(broker, tmp_path / "b", [battery("b")]):
+                client.publish("veilgrid/b/energy/set", "3")
+                eventually(lambda: ("veilgrid/b/taken", "yes") in seen)
+            eventually(lambda: ("veilgrid/status", "offline") in seen)
+            eventually(lambda: dict(seen)["veilgrid/status"] == "online")
+            states = [text for topic, text in retained(broker).items() if "/agents/" in topic]
+            assert sorted(states) == ["offline", "online"]
+    assert [text for topic, text in seen if topic == "veilgrid/b/taken"] == ["yes"]
+
+
+def test_a_denied_publish_is_an_error(broker: Broker, tmp_path: Path) -> None:
+    (tmp_path / "acl").write_text("topic read #\n")
+    with (
+        mosquitto(broker, tmp_path, f"acl_file {tmp_path / 'acl'}\n"),
+        pytest.raises(TransportError, match=r"denies .*Not authorized"),
+    ):
+        publish_once(broker, tmp_path, battery("a"))
+
+
+# paho leaves the socket of a failed TLS handshake to the garbage collector.
+@pytest.mark.filterwarnings("ignore:unclosed <ssl.SSLSocket:ResourceWarning")
+def test_a_wrong_authority_is_named(broker: Broker, tmp_path: Path) -> None:
+    keys = Authority.create().issue(tmp_path, "broker", "party")
+    Authority.create("another").save(tmp_path / "other")
+    broker = replace(broker, authority=tmp_path / "other" / "ca.pem")
+    with mosquitto(broker, tmp_path, f"certfile {keys.certificate}\nkeyfile {keys.key}\n"):
+        with pytest.raises(TransportError, match="certificate that is not trusted"):
+            publish_once(broker, tmp_path, battery("a"))
+        with contextlib.closing(OnTopic(broker, "meter", None)) as meter:
+            eventually(lambda: "not trusted" in meter().problem)
+    gc.collect()
+
+
+def test_a_retained_reading_is_not_fresh(broker: Broker, tmp_path: Path) -> None:
+    with mosquitto(broker, tmp_path), observer(broker) as (client, _):
+        client.publish("meter", "7", qos=1, retain=True).wait_for_publish()
+        with contextlib.closing(OnTopic(broker, "meter", None)) as meter:
+            eventually(lambda: "retained" in meter().problem)
+            client.publish("meter", "8", retain=True)
+            eventually(lambda: meter().value == 8)
