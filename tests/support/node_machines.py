@@ -1,6 +1,6 @@
 """Small but real machines that the tests of both drivers run."""
 
-import time
+import threading
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -345,17 +345,16 @@ def clumsy(arguments: Reading) -> Clumsy:
     return Clumsy(arguments.reading)
 
 
-def nap(seconds: float) -> float:
-    time.sleep(seconds)
-    return seconds
+def wait_forever() -> None:
+    threading.Event().wait()
 
 
 class Stubborn:
-    """Compute for a minute, decide at once."""
+    """Start a computation that never ends, and decide at once."""
 
     def handle(self, event: Event) -> list[Effect]:
         if event == TimerFired("start"):
-            return [Compute("nap", nap, (60.0,)), Decide(0)]
+            return [Compute("forever", wait_forever), Decide(0)]
         return []
 
 
