@@ -1,7 +1,8 @@
-"""Where compiled kernels are kept between runs, also where nothing can be written beside the code.
+"""Choose a cache folder for compiled kernels if numba's default folders are read-only.
 
-Numba keeps them in the package's folder or in the user's cache, and refuses to import where it can
-write to neither: in a container with a read-only image, or under an account without a home.
+Numba caches kernels in the package folder or in the user's cache, and fails on import if it can
+write to neither. This happens in a container with a read-only image, or under an account without a
+home folder.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Settings files: frozen structures from TOML, every unknown or wrong key a finding."""
+"""Load TOML configuration files into frozen structures, reporting every invalid key."""
 
 import tomllib
 from collections.abc import Iterator
@@ -32,8 +32,8 @@ def load(text: str, kind: type[T], name: str = "settings") -> T:
     try:
         found: dict[str, Any] = tomllib.loads(text)
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        problem = f"is no TOML: {error}"
-        raise ConfigError([Finding(name, problem, "texts stand in double quotes")]) from None
+        problem = f"is not valid TOML: {error}"
+        raise ConfigError([Finding(name, problem, "strings need double quotes")]) from None
     findings = list(_findings(found, kind, name))
     if findings:
         raise ConfigError(findings)
@@ -63,7 +63,7 @@ def _findings(table: dict[str, Any], kind: type[msgspec.Struct], where: str) -> 
                 if isinstance(one, dict):
                     yield from _findings(one, many, f"{here}, entry {number}")
                 else:
-                    yield Finding(f"{here}, entry {number}", "is no table")
+                    yield Finding(f"{here}, entry {number}", "is not a table")
         else:
             try:
                 msgspec.convert(value, field.type)

@@ -26,7 +26,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One broken rule: where it stands, what was found, what to do about it.
+    """A validation error or warning, with its location, its cause and a remedy.
 
     Attributes
     ----------
@@ -35,7 +35,7 @@ class Finding:
     problem
         What was found and what was expected.
     advice
-        What to do next; empty if the problem says it.
+        The remedy, or empty if it is obvious from the problem.
     """
 
     where: str
@@ -47,13 +47,13 @@ class Finding:
 
 
 class VeilgridError(Exception):
-    """Anything a caller of veilgrid may want to catch."""
+    """The base class of all errors that a caller of veilgrid may want to catch."""
 
     exit_code = 1
 
 
 class InputError(VeilgridError):
-    """Input breaks rules; all of them are listed, not only the first."""
+    """The input is invalid. All validation errors are listed, not only the first."""
 
     exit_code = 2
 
@@ -66,15 +66,15 @@ class InputError(VeilgridError):
 
 
 class ConfigError(InputError):
-    """A settings file breaks rules."""
+    """A configuration file is invalid."""
 
 
 class ScenarioError(InputError):
-    """A scenario folder breaks rules."""
+    """A scenario folder is invalid."""
 
 
 class SetupError(VeilgridError):
-    """The machine lacks something: a solver, a port, a readable key."""
+    """The host lacks something that is needed, such as a solver, a port or a readable key."""
 
     exit_code = 3
 
@@ -90,11 +90,11 @@ class Unreachable(TransportError):
 
 
 class HandshakeFailed(TransportError):
-    """A peer could not prove who it is."""
+    """A peer could not be authenticated."""
 
 
 class OtherRun(HandshakeFailed):
-    """A peer is who it says, but takes part in another day or run, or has other files of it."""
+    """An authenticated peer takes part in another day or run, or has different files for it."""
 
 
 class FrameTooLarge(TransportError):
@@ -109,8 +109,9 @@ class JournalCorrupt(VeilgridError):
     def __init__(self, path: str, offset: int, expected: str, found: str) -> None:
         self.path, self.offset = path, offset
         super().__init__(
-            f"{path}: record at byte {offset} has checksum {found}, expected {expected}; "
-            "restore the file from a copy or let the process fetch its state from its peers"
+            f"{path}: record at byte {offset} has checksum {found}, expected "
+            f"{expected}; restore the file from a backup or let the process fetch its "
+            "state from its peers"
         )
 
 
@@ -133,7 +134,7 @@ class RunAborted(VeilgridError):
 
 
 class InvariantError(AssertionError):
-    """A bug in veilgrid: something that must hold does not."""
+    """A bug in veilgrid: an internal invariant was violated."""
 
 
 def invariant(condition: bool, claim: str) -> None:

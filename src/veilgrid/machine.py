@@ -1,9 +1,9 @@
-"""The one interface of every protocol: ``Machine.handle(event) -> effects``.
+"""The interface of every protocol participant: ``Machine.handle(event) -> effects``.
 
-A machine has no I/O, no clock and no randomness of its own and is not async. Two drivers run it:
-``node`` (sockets, disk, real time) and ``sim`` (one queue, one seed). Effects are carried out in
-order, and a :class:`Persist` is durable before any later effect of the same step. Broadcast is a
-list of :class:`Send`.
+A machine is a deterministic, synchronous state machine without I/O, clock or randomness of its own.
+``veilgrid.runtime`` runs it as a process (sockets, disk, real time), in memory, or in the seeded
+simulator. Effects are executed in order, and a :class:`Persist` is durable before any later effect
+of the same step. A broadcast is a list of :class:`Send` effects.
 """
 
 from collections.abc import Callable, Hashable
@@ -28,14 +28,14 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class TimerFired:
-    """A timer set earlier ran out."""
+    """A timer has expired."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class Computed:
-    """A job asked for with :class:`Compute` is done."""
+    """A job that was started with :class:`Compute` has finished."""
 
     job: Hashable
     value: Any
@@ -46,7 +46,7 @@ Event = Received | TimerFired | Computed
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Hand one message to one peer; it may be lost, late, repeated or out of order."""
+    """Send a message to one peer. It may be lost, delayed, duplicated or reordered."""
 
     to: NodeId
     message: Any
@@ -59,7 +59,8 @@ class Persist:
     Attributes
     ----------
     instead_of
-        Kinds of earlier records that are erased with it: secrets that nobody needs any more.
+        Types of earlier records to erase at the same time, such as secrets that are no longer
+        needed.
     """
 
     record: Any
@@ -68,7 +69,7 @@ class Persist:
 
 @dataclass(frozen=True, slots=True)
 class SetTimer:
-    """Ask for :class:`TimerFired`; the same name replaces an earlier timer."""
+    """Schedule a :class:`TimerFired` event, replacing any earlier timer of the same name."""
 
     name: str
     delay_ns: int
@@ -76,7 +77,7 @@ class SetTimer:
 
 @dataclass(frozen=True, slots=True)
 class Compute:
-    """Run a pure top-level function elsewhere; its value comes back as :class:`Computed`."""
+    """Run a pure top-level function in the background; :class:`Computed` delivers its result."""
 
     job: Hashable
     kernel: Callable[..., Any]
@@ -85,7 +86,7 @@ class Compute:
 
 @dataclass(frozen=True, slots=True)
 class Decide:
-    """Tell the world outside the protocol what was decided."""
+    """Report an outcome of the protocol to the caller."""
 
     outcome: Any
 

@@ -1,4 +1,4 @@
-"""Values that must not be shown, stored or sent by accident, and where randomness comes from."""
+"""A wrapper that keeps secrets from leaking by accident, and the sources of randomness."""
 
 import hmac
 import secrets
@@ -53,7 +53,7 @@ def _octets(value: Any) -> bytes:
 
 
 class Randomness(Protocol):
-    """Where a machine may draw from; passed in, never global."""
+    """A source of random bytes. It is passed to each machine and is never global."""
 
     is_deterministic: bool
 
@@ -63,7 +63,7 @@ class Randomness(Protocol):
 
 
 class SystemRandomness:
-    """The operating system's generator; for anything real."""
+    """The operating system's secure generator, for production."""
 
     is_deterministic = False
 
@@ -73,7 +73,7 @@ class SystemRandomness:
 
 
 class SeededRandomness:
-    """Reproducible octets for simulations and tests; the node driver refuses it."""
+    """Reproducible bytes for simulations and tests. The process driver rejects it."""
 
     is_deterministic = True
 

@@ -1,6 +1,6 @@
-"""Signatures over canonical, domain-separated octets [runtime 6].
+"""Ed25519 signatures over a canonical, domain-separated encoding [runtime 6].
 
-What is signed is never a bare message. It is
+A message is never signed directly. The signed bytes are
 
     "veilgrid signature 1" 0x00 | length of domain u16 | domain | SHA-256 of the payload
 
@@ -47,12 +47,12 @@ def _head(domain: str) -> bytes:
 
 
 class Signer:
-    """An ed25519 key that signs.
+    """An ed25519 signing key.
 
     Parameters
     ----------
     seed : 32 octets
-        The secret half.
+        The private key.
     """
 
     __slots__ = ("_key", "verify_key")
@@ -62,7 +62,9 @@ class Signer:
 
         octets = seed.reveal_to("signature key")
         if len(octets) != KEY_LENGTH:
-            raise SetupError(f"a signature key has {KEY_LENGTH} octets, found {len(octets)}")
+            raise SetupError(
+                f"a signature key must be {KEY_LENGTH} bytes long, found {len(octets)}"
+            )
         key = SigningKey(octets)
         self._key = Secret(key)
         self.verify_key: bytes = bytes(key.verify_key)

@@ -72,7 +72,7 @@ def test_who_answers_what_was_asked_is_admitted_for_a_while(
 def test_an_answer_counts_once(gate: Gate, provider: SoftwareProvider) -> None:
     evidence = answer(gate, provider)
     gate.admit(ONE, evidence, NOW_S)
-    assert "answered already" in refused(gate, ONE, evidence)
+    assert "already answered" in refused(gate, ONE, evidence)
 
 
 def test_an_answer_of_yesterday_does_not_fit_todays_question(
@@ -87,7 +87,7 @@ def test_nobody_passes_with_the_answer_of_another(gate: Gate, provider: Software
     mine = answer(gate, provider)
     answer(gate, provider, OTHER)
     assert "another key" in refused(gate, OTHER, mine)
-    assert "was not asked" in refused(gate, NodeId("worker-3"), mine)
+    assert "was not challenged" in refused(gate, NodeId("worker-3"), mine)
 
 
 @pytest.mark.parametrize("waited_s", [ANSWER_MAX_S + 1, -1.0])
@@ -96,7 +96,7 @@ def test_a_late_answer_is_refused_and_its_nonce_used_up(
 ) -> None:
     evidence = answer(gate, provider)
     assert "answered after" in refused(gate, ONE, evidence, NOW_S + waited_s)
-    assert "was not asked" in refused(gate, ONE, evidence)
+    assert "was not challenged" in refused(gate, ONE, evidence)
 
 
 def test_a_wrong_answer_ends_an_earlier_admission(gate: Gate, provider: SoftwareProvider) -> None:
@@ -114,7 +114,7 @@ def test_a_new_policy_counts_at_once(
     revoked = Revoked(measurements=(provider.measurement.hex(),))
     gate.replace_policy(msgspec.structs.replace(policy, revoked=revoked))
     assert gate.admission(ONE, NOW_S) is None
-    assert "was not asked" in refused(gate, OTHER, waiting)
+    assert "was not challenged" in refused(gate, OTHER, waiting)
     assert "is revoked" in refused(gate, ONE, answer(gate, provider))
 
 

@@ -91,7 +91,11 @@ def test_values_that_cannot_be_are_found_all_at_once() -> None:
 def test_a_file_that_is_none_is_refused(tmp_path: Path) -> None:
     with pytest.raises(SetupError, match="cannot be read"):
         read_policy(tmp_path / "none.toml")
-    for octets, reason in ((b"\xff\xfe", "no UTF-8"), (b"format = ", "no TOML"), (b"", "missing")):
+    for octets, reason in (
+        (b"\xff\xfe", "not UTF-8"),
+        (b"format = ", "not valid TOML"),
+        (b"", "missing"),
+    ):
         (tmp_path / "p.toml").write_bytes(octets)
         with pytest.raises(ConfigError, match=reason):
             read_policy(tmp_path / "p.toml")

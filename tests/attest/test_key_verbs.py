@@ -223,7 +223,7 @@ def test_evidence_for_another_process_or_nonce_does_not_pass(folder: Path) -> No
         assert done.return_value == 1
         (found,) = json.loads(done.stdout)["attestations"]
         assert found["problems"] == [
-            "the evidence is bound to another key or another nonce than was asked"
+            "the evidence is bound to another key or another nonce than that of the challenge"
         ]
 
 
@@ -257,7 +257,7 @@ def test_published_evidence_passes_through_the_verb(tmp_path: Path) -> None:
     assert found["attestations"][0]["hardware"] is True
     late = called(*verify, "--now", "2025-08-01", "--json")
     assert late.return_value == 1
-    assert "ended at" in json.loads(late.stdout)["attestations"][0]["problems"][0]
+    assert "expired at" in json.loads(late.stdout)["attestations"][0]["problems"][0]
 
 
 @pytest.mark.parametrize(

@@ -49,9 +49,9 @@ def test_a_sound_platform_passes_under_its_own_root_only() -> None:
 
 
 WRONG_REPORTS = {
-    "is of version 1": {"version": (0x00, struct.pack("<I", 1))},
-    "is of version 6": {"version": (0x00, struct.pack("<I", 6))},
-    "of kind 2": {"algorithm": (0x34, struct.pack("<I", 2))},
+    "has version 1": {"version": (0x00, struct.pack("<I", 1))},
+    "has version 6": {"version": (0x00, struct.pack("<I", 6))},
+    "algorithm 2": {"algorithm": (0x34, struct.pack("<I", 2))},
     "not signed by a chip's own key": {"flags": (0x48, struct.pack("<I", 1 << 2))},
     "privilege level 2": {"level": (0x30, struct.pack("<I", 2))},
     "migration agent": {"policy": (0x08, struct.pack("<Q", 0x70000))},
@@ -122,20 +122,23 @@ WRONG_CHAINS = [
     (Platform(chip=chip(x2=b"\x16\x08Rome-B00")), "none of the generations Milan, Genoa, Turin"),
     (Platform(chip=chip(x3_8=b"")), "other firmware"),
     (Platform(chip=chip(x3_3=number(7))), "other firmware"),
-    (Platform(ask=certificate("ask", "ark", is_authority=False)), "not one of an authority"),
-    (Platform(ask=certificate("ask", "ark", signs=False)), "not one of an authority"),
-    (Platform(ask=certificate("ask", "ark", plain=True)), "does not say that it is an authority"),
+    (Platform(ask=certificate("ask", "ark", is_authority=False)), "not a CA certificate"),
+    (Platform(ask=certificate("ask", "ark", signs=False)), "not a CA certificate"),
+    (
+        Platform(ask=certificate("ask", "ark", plain=True)),
+        "lacks the extensions of a certificate authority",
+    ),
     (Platform(ask=certificate("ask", "ark", signer="other")), "AMD's intermediate was not signed"),
     (Platform(ask=certificate("ask", "other")), "AMD's intermediate was not signed"),
     (Platform(ark=certificate("ark", "ark", path_length=0)), "path of 0 authorities"),
-    (Enclave(host=certificate("host", "aws", signs=False)), "not one of an authority"),
+    (Enclave(host=certificate("host", "aws", signs=False)), "not a CA certificate"),
     (Enclave(host=certificate("host", "aws", signer="other")), "authority 1 was not signed"),
     (Enclave(aws=certificate("aws", "aws", path_length=0)), "path of 0 authorities"),
-    (Enclave(signer="other"), "signature does not hold under the enclave's key"),
+    (Enclave(signer="other"), "signature is not valid under the enclave's key"),
     (Enclave(header={1: -7}), "is not ES384"),
     (Enclave(header={}), "is not ES384"),
-    (Enclave(unsigned={4: b"key"}), "that nobody signed"),
-    (Enclave(unsigned=None), "that nobody signed"),
+    (Enclave(unsigned={4: b"key"}), "an unsigned header"),
+    (Enclave(unsigned=None), "an unsigned header"),
 ]
 
 
@@ -148,7 +151,7 @@ def test_a_chain_that_breaks_a_rule_is_refused_for_it(
 
 
 @pytest.mark.parametrize("platform", [Platform(), Enclave()])
-@pytest.mark.parametrize(("days", "word"), [(-2, "is not valid before"), (2, "ended at")])
+@pytest.mark.parametrize(("days", "word"), [(-2, "is not valid before"), (2, "expired at")])
 def test_every_certificate_of_a_chain_has_to_be_valid(
     platform: Platform | Enclave, days: int, word: str
 ) -> None:
@@ -161,20 +164,20 @@ WRONG_DOCUMENTS: list[tuple[str, dict[str, Any]]] = [
     ("names no module", {"module_id": ""}),
     ("names no module", {"module_id": 3}),
     ("digest is not SHA384", {"digest": "SHA256"}),
-    ("no sound time", {"timestamp": 0}),
-    ("no sound time", {"timestamp": True}),
-    ("no sound time", {"timestamp": 1 << 60}),
-    ("no sound time", {"timestamp": 1.5}),
-    ("no sound registers", {"pcrs": {}}),
-    ("no sound registers", {"pcrs": ...}),
-    ("no sound registers", {"pcrs": {1: bytes(48)}}),
-    ("no sound registers", {"pcrs": {0: bytes(47)}}),
-    ("no sound registers", {"pcrs": {0: bytes(48), 32: bytes(48)}}),
-    ("no sound registers", {"pcrs": {0: bytes(48), "1": bytes(48)}}),
-    ("no sound chain", {"cabundle": []}),
-    ("no sound chain", {"cabundle": [b""] * 9}),
-    ("no sound chain", {"cabundle": ["x"]}),
-    ("no sound chain", {"certificate": None}),
+    ("no valid timestamp", {"timestamp": 0}),
+    ("no valid timestamp", {"timestamp": True}),
+    ("no valid timestamp", {"timestamp": 1 << 60}),
+    ("no valid timestamp", {"timestamp": 1.5}),
+    ("no valid registers", {"pcrs": {}}),
+    ("no valid registers", {"pcrs": ...}),
+    ("no valid registers", {"pcrs": {1: bytes(48)}}),
+    ("no valid registers", {"pcrs": {0: bytes(47)}}),
+    ("no valid registers", {"pcrs": {0: bytes(48), 32: bytes(48)}}),
+    ("no valid registers", {"pcrs": {0: bytes(48), "1": bytes(48)}}),
+    ("no valid certificate chain", {"cabundle": []}),
+    ("no valid certificate chain", {"cabundle": [b""] * 9}),
+    ("no valid certificate chain", {"cabundle": ["x"]}),
+    ("no valid certificate chain", {"certificate": None}),
     ("user_data is malformed", {"user_data": bytes(513)}),
     ("user_data is malformed", {"user_data": "text"}),
     ("nonce is malformed", {"nonce": bytes(513)}),
@@ -208,7 +211,7 @@ def test_a_tagged_document_is_the_same() -> None:
     for tag in (17, 98):
         wrong = cbor2.dumps(cbor2.CBORTag(tag, message))
         found = reasons(enclave, msgspec.structs.replace(evidence, statement=wrong))
-        assert found == ["the document is no COSE_Sign1"], tag
+        assert found == ["the document is not a COSE_Sign1 message"], tag
 
 
 @given(octets=st.binary(max_size=400), kind=st.sampled_from(["nitro", "sev-snp", "sgx", "tdx"]))

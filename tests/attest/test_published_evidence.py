@@ -57,14 +57,14 @@ def test_evidence_is_refused_long_before_and_after_its_time(sample: Sample, days
         assert verdict.is_accepted == (days > 0), "the chip's certificate holds for seven years"
         return
     assert verdict.claims is None
-    words = ("is dated", "is not valid before") if days < 0 else ("ended at",)
+    words = ("is dated", "is not valid before") if days < 0 else ("expired at",)
     assert all(any(word in one for word in words) for one in verdict.problems)
 
 
 def test_evidence_for_another_nonce_is_refused(sample: Sample) -> None:
     wrong = bytes([sample.bound[0] ^ 1]) + sample.bound[1:]
     assert "another nonce" in only(judged(sample, bound=wrong))
-    assert "nothing was asked" in only(judged(sample, bound=b""))
+    assert "no challenge was given" in only(judged(sample, bound=b""))
 
 
 def test_a_program_that_is_not_listed_is_refused(sample: Sample) -> None:
@@ -119,7 +119,7 @@ def test_a_status_is_returned_and_the_policy_decides() -> None:
     strict = policy("sgx", sample.policy.program[0].measurement)
     verdict = judged(sample, policy=strict)
     assert only(verdict) == (
-        "the platform's status is ConfigurationAndSWHardeningNeeded; accepted is ok"
+        "the platform's status is ConfigurationAndSWHardeningNeeded; the policy accepts ok"
     )
     assert verdict.claims is not None
     advisory = replaced(sample.policy, revoked=Revoked(advisories=("INTEL-SA-00615",)))
@@ -227,20 +227,20 @@ def test_a_quote_without_collateral_is_refused() -> None:
 # -- AMD ------------------------------------------------------------------------------------------
 
 REPORT = {
-    "version": (0x00, "of version"),
-    "guest version": (0x04, "signature does not hold"),
-    "policy": (0x0A, "signature does not hold"),
-    "family": (0x10, "signature does not hold"),
-    "level": (0x30, "signature does not hold"),
+    "version": (0x00, "has version"),
+    "guest version": (0x04, "signature is not valid"),
+    "policy": (0x0A, "signature is not valid"),
+    "family": (0x10, "signature is not valid"),
+    "level": (0x30, "signature is not valid"),
     "algorithm": (0x34, "not ECDSA P-384"),
-    "report data": (0x50, "signature does not hold"),
-    "measurement": (0x90, "signature does not hold"),
-    "host data": (0xC0, "signature does not hold"),
+    "report data": (0x50, "signature is not valid"),
+    "measurement": (0x90, "signature is not valid"),
+    "host data": (0xC0, "signature is not valid"),
     "firmware": (0x180, "other firmware"),
     "chip": (0x1A0, "another chip"),
-    "r": (0x2A0, "signature does not hold"),
-    "s": (0x2A0 + 72, "signature does not hold"),
-    "behind the signature": (0x2A0 + 144, "signature does not hold"),
+    "r": (0x2A0, "signature is not valid"),
+    "s": (0x2A0 + 72, "signature is not valid"),
+    "behind the signature": (0x2A0 + 144, "signature is not valid"),
 }
 
 
@@ -321,7 +321,7 @@ def test_a_document_is_fresh_for_a_while_only() -> None:
     """Its certificates hold for hours; the policy asks for minutes."""
     sample = SAMPLES["nitro"]()
     late = judged(sample, now_s=sample.now_s + 400)
-    assert "s old; accepted is 300 s" in only(late)
+    assert "s old; the policy accepts 300 s" in only(late)
     early = judged(sample, now_s=sample.now_s - 120)
     assert "after the given time" in only(early)
 

@@ -192,10 +192,10 @@ def test_a_root_is_made_once_and_read_again(tmp_path: Path) -> None:
     made = SoftwareProvider.create(path)
     assert path.stat().st_mode & 0o777 == 0o600
     assert SoftwareProvider.load(path).root_key == made.root_key
-    with pytest.raises(SetupError, match="exists already"):
+    with pytest.raises(SetupError, match="already exists"):
         SoftwareProvider.create(path)
     path.write_bytes(b"short")
-    with pytest.raises(SetupError, match="5 octets"):
+    with pytest.raises(SetupError, match="5 bytes"):
         SoftwareProvider.load(path)
 
 

@@ -141,19 +141,19 @@ def test_from_tables_to_the_schedule_of_a_site(
     reader.field("files").send_keys("\n".join(str(file) for file in tables.iterdir()))
     reader.field("folder").send_keys(name)
     reader.field("upload-token").send_keys(dashboard.token)
-    reader.follow("Check and keep it")
+    reader.follow("Validate and save")
     reader.look()
     assert reader.field("scenario").get_attribute("value") == name
     reader.browser.find_element(By.CSS_SELECTOR, "[value=central]").click()
     reader.field("name").send_keys(name)
-    reader.follow("Plan it")
-    assert "exists already" in reader.browser.page_source
+    reader.follow("Start planning")
+    assert "already exists" in reader.browser.page_source
     assert ["status of 422" in one["message"] for one in reader.browser.get_log("browser")] == [
         True
     ]
     reader.look()
     reader.field("name").send_keys("-today")
-    reader.follow("Plan it")
+    reader.follow("Start planning")
     reader.look()
     reader.browser.back()
     assert reader.field("name").get_attribute("value") == f"{name}-today"

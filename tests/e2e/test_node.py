@@ -81,15 +81,11 @@ def test_machines_decide_the_same_in_processes_and_in_one_process() -> None:
     assert 0 <= sent - received < 1000, "all but the last goodbyes"
 
 
-def test_three_processes_start_and_end_well_within_three_seconds() -> None:
-    """One of three tries: other work on the machine is not ours to time."""
-
-    def seconds() -> float:
-        began = time.monotonic()
-        run_processes(agreeing(3, 1), import_paths=[MACHINES])
-        return time.monotonic() - began
-
-    assert any(seconds() < 3.0 for _ in range(3))
+def test_three_processes_start_and_end_cheaply_and_without_being_killed() -> None:
+    """A process that ran into the shutdown timeout would be killed and show another exit code."""
+    results = run_processes(agreeing(3, 1), import_paths=[MACHINES])
+    assert [result.exit_code for result in results] == [0, 0, 0]
+    assert max(result.processor_seconds for result in results) < 3.0
 
 
 def test_a_killed_process_goes_on_from_its_journal_and_nothing_is_counted_twice() -> None:
@@ -261,10 +257,9 @@ def test_a_process_that_is_asked_to_terminate_ends_in_good_order(tmp_path: Path)
 
 
 def test_a_kernel_that_runs_on_does_not_keep_its_process_alive() -> None:
-    began = time.monotonic()
+    """The kernel never returns, so the run ends only if the process does not wait for it."""
     [result] = run_processes([spec("p0", "stubborn")], import_paths=[MACHINES])
     assert result.outcomes == [0]
-    assert time.monotonic() - began < 50
     assert result.peak_memory_octets > 10 << 20
 
 
@@ -275,7 +270,7 @@ def test_what_the_supervisor_says_is_checked_like_any_message() -> None:
         deployment.wait_until(lambda: not deployment.is_alive(NodeId("p0")), 10)
         [result] = deployment.stop()
     assert result.exit_code == 4
-    assert "no known message" in result.stderr
+    assert "not a known message" in result.stderr
 
 
 def test_certificates_are_replaced_while_the_processes_work() -> None:

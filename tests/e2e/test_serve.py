@@ -136,7 +136,7 @@ def test_a_token_file_is_made_for_its_owner_only(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("folder", "code", "words"), [(".", 3, "--port"), ("missing", 2, "is no folder")]
+    ("folder", "code", "words"), [(".", 3, "--port"), ("missing", 2, "is not a folder")]
 )
 def test_what_stands_in_the_way_is_said(tmp_path: Path, folder: str, code: int, words: str) -> None:
     """The commonest mistake: another one is running already."""

@@ -75,7 +75,7 @@ def test_up_writes_plain_json_and_its_dashboard_shows_its_day(scheme: str, tmp_p
     cost = json.loads((out / "result.json").read_text(), parse_constant=pytest.fail)["cost"]
     with dashboard(out) as url:
         page = httpx.get(url, trust_env=False).text
-    assert "A day by processes" in page
+    assert "A day planned by separate processes" in page
     assert f"{abs(cost):.2f} and passes" in page
 
 

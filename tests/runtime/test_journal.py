@@ -149,9 +149,9 @@ def test_an_encrypted_journal_shows_nothing_and_opens_with_its_key_only(tmp_path
         journal.close()
         assert (secret.to_bytes(8, "big") in path.read_bytes()) == (key is None)
         for wrong in (Secret(bytes(32)), None if key else KEY):
-            with pytest.raises(SetupError, match="not the one it was made with"):
+            with pytest.raises(SetupError, match="not the one it was created with"):
                 Journal.open(path, CODEC, wrong)
-    with pytest.raises(SetupError, match="32 octets"):
+    with pytest.raises(SetupError, match="32 bytes"):
         Journal.open(tmp_path / "short", CODEC, Secret(b"short"))
 
 

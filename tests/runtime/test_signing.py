@@ -64,7 +64,7 @@ def test_a_signature_key_is_kept_private_and_shown_nowhere(tmp_path: Path) -> No
     with pytest.raises(SetupError, match="cannot be read"):
         load_signer(tmp_path / "absent")
     (tmp_path / "seed").write_bytes(b"short")
-    with pytest.raises(SetupError, match="32 octets"):
+    with pytest.raises(SetupError, match="32 bytes"):
         load_signer(tmp_path / "seed")
 
 

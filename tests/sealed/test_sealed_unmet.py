@@ -55,7 +55,7 @@ def test_a_day_that_no_plan_can_keep_is_audited_by_the_command(
     found = json.loads(capsys.readouterr().out)
     assert ended.value.code == 0
     assert found["scheme"] == "sealed"
-    assert found["verdict"].startswith("Nobody got a number")
+    assert found["verdict"].startswith("No private value of the site")
     rows = {(row["role"], row["quantity"]): row for row in found["recovered"]}
     assert {role for role, _ in rows} >= {
         *("party 1", "party 2", "party 3", "any one other site", "ledger and public", "operator")

@@ -56,7 +56,7 @@ LIES = {
     "replayed": "another nonce",
     "another-program": "is not in the policy",
     "foreign": "another key",
-    "none": "is no evidence",
+    "none": "is not attestation evidence",
 }
 
 

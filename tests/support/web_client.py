@@ -4,6 +4,7 @@ import asyncio
 import json
 import sys
 from collections.abc import Callable, Coroutine, MutableMapping
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -91,6 +92,13 @@ def get(app: Starlette, *paths: str, **more: Any) -> list[httpx.Response]:
 
     found: list[httpx.Response] = talk(app, story)
     return found
+
+
+async def until(feed: EventFeed, condition: Callable[[], object]) -> None:
+    """Wait until ``condition`` holds, checking it again after each event of the feed."""
+    async with asyncio.timeout(600), aclosing(feed.stream(0)) as stream:
+        while not condition():
+            await anext(stream)
 
 
 def findings(answer: httpx.Response) -> list[dict[str, str]]:

@@ -9,9 +9,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.support.web_client import application, get, talk
+from tests.support.web_client import application, get, talk, until
 from veilgrid.errors import InputError
 from veilgrid.secret import Secret
+from veilgrid.web import events
 from veilgrid.web.events import SOURCES_MAX, Event, EventFeed, follow
 from veilgrid.web.middleware import Bounds
 
@@ -138,29 +139,35 @@ def test_streams_are_counted_and_bounded(folder: Path) -> None:
     assert get(app, "/api/health")[0].json()["streams"] == 0
 
 
-def test_a_file_of_events_is_followed(tmp_path: Path) -> None:
+def test_a_file_of_events_is_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """`veilgrid up` may write from another process; its file may be broken or begin anew."""
     path, feed = tmp_path / "events.jsonl", EventFeed()
 
-    async def until(count: int) -> None:
-        for _ in range(500):
-            if len(feed.since(0)) >= count:
-                return
-            await asyncio.sleep(0.01)
-        raise AssertionError(f"{len(feed.since(0))} events, expected {count}")
+    async def until_count(count: int) -> None:
+        await until(feed, lambda: len(feed.since(0)) >= count)
+
+    looked = threading.Event()
+    read_on = events._read_on
+
+    def read_and_report(*arguments):
+        result = read_on(*arguments)
+        looked.set()
+        return result
+
+    monkeypatch.setattr(events, "_read_on", read_and_report)
 
     async def story() -> None:
         task = asyncio.create_task(follow(path, feed, interval_s=0.01))
-        await asyncio.sleep(0.03)
+        await asyncio.to_thread(looked.wait)  # The file does not exist at first.
         path.write_bytes(b'{"kind":"note","text":"one"}\n{"kind":"no')
-        await until(1)
+        await until_count(1)
         with path.open("ab") as file:
             file.write(b'te","text":"two"}\n\n{"kind":"note","share":"canary"}\nnot json\xff\n')
             file.write(b'{"kind":"note","text":"' + b"x" * 100_000 + b'"}\n[1]\n')
             file.write(b'{"kind":"note","text":"three"}\n')
-        await until(7)
+        await until_count(7)
         path.write_bytes(b'{"kind":"note","text":"anew"}\n')
-        await until(8)
+        await until_count(8)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
@@ -168,7 +175,7 @@ def test_a_file_of_events_is_followed(tmp_path: Path) -> None:
     asyncio.run(story())
     texts = [one.event.text for one in feed.since(0)]
     assert texts[:2] == ["one", "two"]
-    assert texts[2:6] == [f"line {number} is no event" for number in (4, 5, 6, 7)]
+    assert texts[2:6] == [f"line {number} is not a valid event" for number in (4, 5, 6, 7)]
     assert texts[6:] == ["three", "anew"]
 
 

@@ -5,13 +5,21 @@ import gc
 import json
 import os
 import sys
-import time
 from pathlib import Path
 
 import httpx
 import pytest
 
-from tests.support.web_client import TOKEN, WAITS, application, findings, get, job_command, talk
+from tests.support.web_client import (
+    TOKEN,
+    WAITS,
+    application,
+    findings,
+    get,
+    job_command,
+    talk,
+    until,
+)
 from veilgrid.web.app import create_app
 from veilgrid.web.events import EventFeed
 from veilgrid.web.jobs import JobOrder, Jobs
@@ -21,22 +29,19 @@ KEY = {"authorization": f"Bearer {TOKEN}"}
 ORDER = {"scenario": "six-bus", "scheme": "central"}
 
 
+async def _wait_for(client: httpx.AsyncClient, number: int, condition) -> dict[str, object]:
+    """Wait for the event after which a job meets ``condition``; return the job as the API does."""
+    state = client._transport.app.state.web
+    await until(state.feed, lambda: condition(state.jobs.get(number)))
+    return (await client.get(f"/api/jobs/{number}")).json()
+
+
 async def _over(client: httpx.AsyncClient, number: int) -> dict[str, object]:
-    """Wait until a job is over."""
-    for _ in range(1000):
-        job: dict[str, object] = (await client.get(f"/api/jobs/{number}")).json()
-        if job["status"] not in ("queued", "running"):
-            return job
-        await asyncio.sleep(0.02)
-    raise AssertionError("the job never ended")
+    return await _wait_for(client, number, lambda job: job.is_over)
 
 
 async def _running(client: httpx.AsyncClient, number: int) -> None:
-    for _ in range(1000):
-        if (await client.get(f"/api/jobs/{number}")).json()["status"] == "running":
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError("the job never started")
+    await _wait_for(client, number, lambda job: job.status == "running")
 
 
 BOUNDS = Bounds(requests_per_s=1e6, burst_count=1_000_000)
@@ -141,7 +146,7 @@ def test_bodies_that_are_no_json_are_refused(
 
 
 def test_a_job_is_told_while_it_runs_and_shows_its_run(folder: Path) -> None:
-    """Progress comes from the process; what it says that is no event is left out."""
+    """Progress comes from the process; what it says that is not a valid event is left out."""
 
     async def story(client: httpx.AsyncClient) -> tuple[dict[str, object], str, str]:
         started = await client.post("/api/runs", json={**ORDER, "name": "mine"}, headers=KEY)
@@ -186,15 +191,15 @@ def test_a_job_is_cancelled_wherever_it_stands(folder: Path, tmp_path: Path) -> 
     """A plan started by mistake must not hold the queue for an hour, nor leave its process."""
     note = tmp_path / "pid"
     stubborn = (
-        "import os,pathlib,signal,time; signal.signal(signal.SIGTERM, signal.SIG_IGN);"
-        f"pathlib.Path({str(note)!r}).write_text(str(os.getpid())); time.sleep(600)"
+        "import os,pathlib,signal; signal.signal(signal.SIGTERM, signal.SIG_IGN);"
+        f"pathlib.Path({str(note)!r}).write_text(str(os.getpid()));"
+        """print('{"kind": "iteration", "iteration": 1}', flush=True); signal.pause()"""
     )
 
     async def story(client: httpx.AsyncClient) -> list[str]:
         for _ in range(2):
             await client.post("/api/runs", json=ORDER, headers=KEY)
-        while not (note.exists() and note.read_text()):
-            await asyncio.sleep(0.02)
+        await _wait_for(client, 1, lambda job: job.iteration == 1)
         refused = await client.delete("/api/jobs/1")
         assert refused.status_code == 401
         assert (await client.delete("/api/jobs/9", headers=KEY)).status_code == 404
@@ -205,10 +210,8 @@ def test_a_job_is_cancelled_wherever_it_stands(folder: Path, tmp_path: Path) -> 
         assert again.json()["status"] == "cancelled"
         return [(await _over(client, number))["status"] for number in (1, 2)]  # type: ignore[misc]
 
-    begin = time.monotonic()
     states = talk(application(folder, command=stubborn, bounds=BOUNDS), story)
     assert states == ["cancelled", "cancelled"]
-    assert time.monotonic() - begin < 60
     with pytest.raises(ProcessLookupError):
         os.kill(int(note.read_text()), 0)
 
@@ -237,7 +240,7 @@ def test_a_server_that_ends_waits_for_processes_that_are_being_ended(tmp_path: P
     [
         ("import sys; sys.exit(70)", "failed", ""),
         ("import sys,pathlib; pathlib.Path(sys.argv[3]).mkdir(); sys.exit(1)", "unwanted", ""),
-        ("import time; time.sleep(600)", "failed", "took longer than 0.5 s"),
+        ("import signal; signal.pause()", "failed", "took longer than 0.5 s"),
         ("print('x' * 100_000)", "failed", ""),
     ],
 )
@@ -283,7 +286,7 @@ def test_the_form_works_without_scripts(folder: Path) -> None:
     answers = talk(application(folder, command=WAITS, bounds=BOUNDS), story)
     assert [one.status_code for one in answers] == [303, 200, 401, 422, 401, 303]
     assert 'http-equiv="refresh"' in answers[1].text
-    assert "is no scheme" in answers[3].text
+    assert "is not a known scheme" in answers[3].text
 
 
 def test_a_server_that_only_shows_starts_nothing(folder: Path) -> None:
@@ -318,11 +321,7 @@ def test_the_planning_process_writes_a_run_and_ends_with_its_server(folder: Path
     async def story(client: httpx.AsyncClient) -> tuple[dict[str, object], httpx.Response]:
         order = {"scenario": "june/central/scenario", "scheme": "exchange", "name": "again"}
         await client.post("/api/runs", json=order, headers=KEY)
-        for _ in range(3000):
-            job = (await client.get("/api/jobs/1")).json()
-            if job["status"] not in ("queued", "running"):
-                break
-            await asyncio.sleep(0.02)
+        job = await _over(client, 1)
         return job, await client.get("/api/runs/again")
 
     job, run = talk(app, story)

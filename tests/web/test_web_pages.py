@@ -134,7 +134,7 @@ def test_pages_render_what_their_json_says(folder: Path) -> None:
     assert f"{rows['june/alone']['gap']:,.2f} %" in page.text
     fleet, page = get(app, "/api/rounds/fleet", "/rounds/fleet")
     assert fleet.json()["result"]["certified_kw"] == 24.0
-    assert "25.0 kW can be relied on with 99 %" in page.text
+    assert "25.0 kW of firm capacity at 99 %" in page.text
     assert "&lt;b&gt;usual&lt;/b&gt;" in page.text
     assert "<b>usual</b>" not in page.text
 

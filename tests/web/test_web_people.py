@@ -59,8 +59,8 @@ def test_a_wrong_token_is_told_and_what_was_typed_stays(folder: Path) -> None:
         wrong = await client.post("/plan", data={**FORM, "token": "mistyped"})
         none = await client.post("/plan", data={**FORM, "token": ""})
         assert (wrong.status_code, none.status_code) == (401, 401)
-        assert "this is not the token" in wrong.text
-        assert "this is not the token" not in none.text
+        assert "the token is wrong" in wrong.text
+        assert "the token is wrong" not in none.text
         assert 'value="mine"' in wrong.text
         assert 'value="central" checked' in wrong.text
         assert "mistyped" not in wrong.text
@@ -172,7 +172,7 @@ def test_a_folder_of_tables_becomes_a_day_that_can_be_planned(tmp_path: Path) ->
         assert '<option value="mine" selected>' in kept.text
         assert 'type="password"' not in kept.text, "the token was typed a moment ago"
         again = await client.post("/scenarios", data=given, files=_tables())
-        assert (again.status_code, "mine exists already" in again.text) == (422, True)
+        assert (again.status_code, "mine already exists" in again.text) == (422, True)
         assert 'type="password"' not in again.text
 
     talk(application(tmp_path), story)

@@ -109,7 +109,7 @@ def test_another_program_on_the_address_is_not_taken_for_the_process(
 
 
 def test_a_folder_without_a_deployment_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(InputError, match="no folder of a deployment"):
+    with pytest.raises(InputError, match="not a deployment folder"):
         ProcessWatch(tmp_path)
     (answer,) = get(application(tmp_path), "/api/processes")
     assert answer.status_code == 404
@@ -121,7 +121,7 @@ def test_every_state_of_a_process_has_its_words(deployment: Path, running: Runni
         running["site-1"][0].update(state=state)
         watch.look()
         pages.append(_told(watch, deployment)[1])
-    assert "computes figures" in pages[STATES.index("computing")]
+    assert "computing aggregates" in pages[STATES.index("computing")]
 
 
 def test_a_committee_shows_what_it_has_signed_and_nothing_else(tmp_path: Path) -> None:
@@ -141,7 +141,7 @@ def test_a_committee_shows_what_it_has_signed_and_nothing_else(tmp_path: Path) -
     def shown() -> list[Any]:
         return get(application(folder, watch=ProcessWatch(folder)), "/api/figures", "/figures")
 
-    assert "No figure yet" in shown()[1].text
+    assert "No result yet" in shown()[1].text
     lines = [line(1, value=None, withheld="too few"), line(2, value=7.25)]
     forged, unfinished = line(3, value=7.5).replace("7.5", "9.5"), line(4, value=8)[:40]
     (folder / "figures").mkdir()

@@ -1,1 +1,1 @@
-"""Attestation: what vouches for a process, how it is judged, and secrets sealed to a program."""
+"""Remote attestation: obtaining evidence, verifying it against a policy, and sealing keys."""

@@ -43,7 +43,7 @@ _SUFFIXES: Final = {"bootloader": "1", "tee": "2", "snp": "3", "microcode": "8",
 
 
 class Firmware(NamedTuple):
-    """Versions of the platform's firmware, each 0 … 255; ``fmc`` there is since Turin."""
+    """The platform's firmware versions, each from 0 to 255. ``fmc`` exists since Turin."""
 
     bootloader: int
     tee: int
@@ -76,18 +76,18 @@ def inspect(
     report = evidence.statement
     _check_form(report)
     if len(evidence.certificates) != len(_NAMES):
-        raise Forged("three certificates are needed: the chip's, AMD's intermediate and root")
+        raise Forged("three certificates are needed: VCEK, ASK and ARK")
     chain = [
         parse_der(octets, name) for octets, name in zip(evidence.certificates, _NAMES, strict=True)
     ]
     problems = list(check_chain(chain, _NAMES, roots, now_s))
     if not _is_signed(report, chain[0]):
-        problems.append("the report's signature does not hold under the chip's key")
+        problems.append("the report's signature is not valid under the chip's key")
     named = _extensions(chain[0])
     generation = named.get("2", b"")[2:].partition(b"-")[0].decode("ascii", "replace")
     places = _PLACES.get(generation)
     if places is None:
-        problems.append(f"the chip is of none of the generations {', '.join(_PLACES)}")
+        problems.append(f"the chip belongs to none of the generations {', '.join(_PLACES)}")
         raise Forged(*problems)
     firmware = Firmware(**{part: report[0x180 + at] for part, at in places.items()})
     problems += _chip_problems(named, firmware, places, report[0x1A0:0x1E0])
@@ -97,7 +97,7 @@ def inspect(
     (level,) = struct.unpack_from("<I", report, 0x30)
     never = []
     if level != 0:
-        never.append(f"the report was asked for at privilege level {level}, not 0")
+        never.append(f"the report was requested at privilege level {level}, not 0")
     if policy & _MIGRATION:
         never.append("a migration agent is allowed, which is not supported")
     is_old = any(have < need for have, need in zip(firmware, minimum, strict=True))
@@ -120,16 +120,16 @@ def inspect(
 
 def _check_form(report: bytes) -> None:
     if len(report) != _LENGTH:
-        raise Forged(f"the report has {len(report)} octets, not {_LENGTH}")
+        raise Forged(f"the report has {len(report)} bytes, not {_LENGTH}")
     version, algorithm = (struct.unpack_from("<I", report, at)[0] for at in (0x00, 0x34))
     (flags,) = struct.unpack_from("<I", report, 0x48)
     problems = []
     if version not in _VERSIONS:
-        problems.append(f"the report is of version {version}, not 2 to 5")
+        problems.append(f"the report has version {version}; versions 2 to 5 are supported")
     if algorithm != _ECDSA_P384_SHA384:
-        problems.append(f"the report's signature is of kind {algorithm}, not ECDSA P-384")
+        problems.append(f"the report uses signature algorithm {algorithm}, not ECDSA P-384")
     if flags >> 2 & 0x7 != _SIGNED_BY_VCEK:
-        problems.append("the report was not signed by a chip's own key")
+        problems.append("the report was not signed by a chip's own key (VCEK)")
     if problems:
         raise Forged(*problems)
 
@@ -176,7 +176,7 @@ def _chip_problems(
         value = named.get(f"3.{_SUFFIXES[part]}", b"")
         number = getattr(firmware, part)
         if len(value) < 3 or value[0] != 0x02 or int.from_bytes(value[2:], "big") != number:
-            yield "the chip's certificate was made for other firmware than the report names"
+            yield "the chip's certificate was issued for other firmware than the report names"
             return
 
 

@@ -1,9 +1,7 @@
-"""Ask processes for evidence, each time with a nonce of its own that counts once [attestation 8].
+"""Challenge processes for evidence with single-use nonces [attestation 8].
 
-What evidence stands against, and what not, is in [attestation 7].
-
-A gate belongs to one verifier and holds no sockets: who runs it sends the challenge and hands back
-what comes.
+A gate belongs to one verifier and does no I/O: its caller sends the challenges and passes in the
+answers. The threat model is in [attestation 7].
 """
 
 from dataclasses import dataclass
@@ -24,7 +22,7 @@ _WAITING_MAX: Final = 4096
 
 @dataclass(frozen=True, slots=True)
 class Admittance:
-    """What is believed of a process, and until when it need not be asked again."""
+    """The verified claims of a process, and the time until which they are valid."""
 
     claims: Claims
     until_s: float
@@ -38,14 +36,14 @@ class _Asked:
 
 
 class Gate:
-    """Remember who was asked what, and who has shown it.
+    """Track outstanding challenges and admitted processes.
 
     Parameters
     ----------
     policy
-        What evidence has to show; :meth:`replace_policy` changes it.
+        The requirements on evidence; :meth:`replace_policy` changes them.
     randomness
-        Draws the nonces.
+        The source of nonces.
     answer_max_s
         How long an answer may take.
     valid_s
@@ -108,10 +106,12 @@ class Gate:
         asked = self._asked.pop(node, None)
         self._admitted.pop(node, None)
         if asked is None:
-            raise EvidenceRefused((f"{node} was not asked, or has answered already",))
+            raise EvidenceRefused((f"{node} was not challenged, or has already answered",))
         waited_s = now_s - asked.at_s
         if not 0 <= waited_s <= self._answer_max_s:
-            problem = f"{node} answered after {waited_s:.0f} s; {self._answer_max_s:g} s are given"
+            problem = (
+                f"{node} answered after {waited_s:.0f} s; the timeout is {self._answer_max_s:g} s"
+            )
             raise EvidenceRefused((problem,))
         bound = binding(asked.public_key, asked.nonce)
         claims = verify(

@@ -1,4 +1,4 @@
-"""Evidence as it travels, what it is bound to, and what is believed of it [attestation 1]."""
+"""The format of attestation evidence, its binding to a challenge, and claims [attestation 1]."""
 
 import hashlib
 from dataclasses import dataclass, field
@@ -21,16 +21,16 @@ OK: Final = "ok"
 
 
 class Evidence(msgspec.Struct, frozen=True, tag=True, kw_only=True):
-    """What a process shows, and what is needed to check it offline.
+    """Attestation evidence, with everything that is needed to verify it offline.
 
     Attributes
     ----------
     statement
         The quote, report, document or software statement itself.
     certificates : DER
-        Of SEV-SNP: the chip's, then AMD's intermediate and root. Others carry theirs inside.
+        For SEV-SNP: the VCEK, ASK and ARK certificates. Other kinds embed theirs in the statement.
     collateral : JSON
-        Of SGX and TDX: revocation lists, platform and quoting-enclave states of Intel's service.
+        For SGX and TDX: Intel's revocation lists, TCB info and quoting enclave identity.
     """
 
     kind: Kind
@@ -51,7 +51,7 @@ class Provider(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Claims:
-    """What is believed of a process.
+    """The verified properties of a process.
 
     Attributes
     ----------
@@ -60,7 +60,7 @@ class Claims:
     measurement
         Digest of the program that runs [attestation 3].
     status
-        ``ok``, or what its maker says of the platform.
+        ``ok``, or the vendor's TCB status of the platform.
     advisories
         Security advisories that apply to the platform.
     """
@@ -79,20 +79,20 @@ class Claims:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuoteContents:
-    """What genuine evidence says, before any policy looks at it.
+    """The content of authentic evidence, before any policy is applied.
 
     Attributes
     ----------
     bound
-        The octets that the process chose: its binding, padded by its maker's format.
+        The report data that the process chose: its binding, padded to the vendor's format.
     certificates, chips, roots
-        What may be revoked, hexadecimal: fingerprints, chips, development roots.
+        Identifiers that a policy can revoke, in hex: fingerprints, chip ids and development roots.
     issued_s : seconds since 1970
-        When it was made, if it says so.
+        The creation time, if the evidence states one.
     registers
-        What people may want to see of it.
+        Measurement registers and other details for display.
     problems
-        Why no policy accepts it though it is genuine.
+        Reasons for which every policy rejects the evidence although it is authentic.
     """
 
     kind: Kind
@@ -110,7 +110,7 @@ class QuoteContents:
 
 
 class Forged(Exception):
-    """Evidence is not genuine, or not at this time; each argument is a reason."""
+    """The evidence is not authentic, or not valid at this time. Each argument is a reason."""
 
     @property
     def problems(self) -> tuple[str, ...]:
@@ -119,7 +119,7 @@ class Forged(Exception):
 
 
 class EvidenceRefused(HandshakeFailed):
-    """A process could not show by attestation what it is."""
+    """A process's attestation evidence was rejected."""
 
     def __init__(self, problems: tuple[str, ...]) -> None:
         self.problems = problems
@@ -155,9 +155,13 @@ def decode(octets: bytes, name: str) -> Evidence:
         It is no evidence.
     """
     if len(octets) > EVIDENCE_LENGTH_MAX:
-        raise ConfigError([Finding(name, f"has {len(octets)} octets, too many for evidence")])
+        raise ConfigError(
+            [Finding(name, f"has {len(octets)} bytes, which is too many for attestation evidence")]
+        )
     try:
         return msgspec.json.decode(octets, type=Evidence)
     except (msgspec.DecodeError, RecursionError) as error:
         advice = "`veilgrid key attest` writes such a file"
-        raise ConfigError([Finding(name, f"is no evidence: {error}", advice)]) from None
+        raise ConfigError(
+            [Finding(name, f"is not attestation evidence: {error}", advice)]
+        ) from None

@@ -77,7 +77,7 @@ def inspect(evidence: Evidence, now_s: float) -> QuoteContents:
     ):
         raise Forged("the quote is malformed")
     if not evidence.collateral:
-        raise Forged("the collateral is missing: without it nobody can tell revoked platforms")
+        raise Forged("the collateral is missing, so revoked platforms cannot be detected")
     try:
         quote = dcap_qvl.parse_quote(evidence.statement)
         kind = _TEE[quote.header.tee_type]
@@ -122,7 +122,7 @@ def _found(
             name: part.hex() for name, part in zip(_TDX_MEASURED, parts, strict=True) if any(part)
         }
         if any(getattr(body, "mr_service_td", b"")):
-            problems.append("a service domain is bound to the domain, which is not supported")
+            problems.append("a service domain is bound to the trust domain, which is not supported")
     return QuoteContents(
         kind=kind,
         measurement=measurement,

@@ -48,7 +48,7 @@ def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> 
     chain = [parse_der(octets, name) for octets, name in zip(ders, names, strict=True)]
     problems = list(check_chain(chain, names, roots, now_s))
     if not _is_signed(protected, payload, signature, chain[0]):
-        problems.append("the document's signature does not hold under the enclave's key")
+        problems.append("the document's signature is not valid under the enclave's key")
     if problems:
         raise Forged(*problems)
     registers = document["pcrs"]
@@ -70,16 +70,16 @@ def _sign1(octets: bytes) -> tuple[bytes, bytes, bytes]:
     if getattr(message, "tag", _SIGN1) == _SIGN1:
         message = getattr(message, "value", message)
     if not isinstance(message, list | tuple) or len(message) != 4:
-        raise Forged("the document is no COSE_Sign1")
+        raise Forged("the document is not a COSE_Sign1 message")
     protected, unprotected, payload, signature = message
     if unprotected != {}:
-        raise Forged("the document has a header that nobody signed")
+        raise Forged("the document has an unsigned header")
     if not all(isinstance(part, bytes) for part in (protected, payload, signature)):
-        raise Forged("the document is no COSE_Sign1")
+        raise Forged("the document is not a COSE_Sign1 message")
     if _loaded(protected, "document's header") != _ES384:
         raise Forged("the document's signature is not ES384")
     if len(signature) != _SIGNATURE_LENGTH:
-        raise Forged(f"the document's signature has {len(signature)} octets")
+        raise Forged(f"the document's signature has {len(signature)} bytes")
     return protected, payload, signature
 
 
@@ -94,14 +94,14 @@ def _loaded(octets: bytes, what: str) -> Any:
     except (cbor2.CBORError, ValueError, TypeError, OverflowError, RecursionError):
         raise Forged(f"the {what} is malformed") from None
     if stream.read(1):
-        raise Forged(f"the {what} has octets behind its end")
+        raise Forged(f"the {what} has trailing bytes")
     return found
 
 
 def _document(payload: bytes) -> dict[str, Any]:
     document = _loaded(payload, "document's payload")
     if not isinstance(document, dict):
-        raise Forged("the document's payload is no map")
+        raise Forged("the document's payload is not a map")
     for field in _FIELD_MAX:
         document.setdefault(field, None)
     problems = list(_broken(document))
@@ -118,7 +118,7 @@ def _broken(document: dict[str, Any]) -> Iterator[str]:
     if document.get("digest") != "SHA384":
         yield "the document's digest is not SHA384"
     if isinstance(moment, bool) or not isinstance(moment, int) or not 0 < moment < 1 << 50:
-        yield "the document has no sound time"
+        yield "the document has no valid timestamp"
     registers = document.get("pcrs")
     if (
         not isinstance(registers, dict)
@@ -132,14 +132,14 @@ def _broken(document: dict[str, Any]) -> Iterator[str]:
             for number, value in registers.items()
         )
     ):
-        yield "the document has no sound registers"
+        yield "the document has no valid registers (PCRs)"
     bundle = document.get("cabundle")
     if (
         not isinstance(bundle, list | tuple)
         or not 0 < len(bundle) < _CHAIN_MAX
         or not all(isinstance(one, bytes) for one in (document.get("certificate"), *bundle))
     ):
-        yield "the document has no sound chain of certificates"
+        yield "the document has no valid certificate chain"
     for field, length in _FIELD_MAX.items():
         value = document[field]
         if value is not None and not (isinstance(value, bytes) and len(value) <= length):

@@ -1,4 +1,4 @@
-"""By what evidence is judged: a TOML file, strict where it says nothing [attestation 4]."""
+"""The attestation policy: a TOML file whose defaults are strict [attestation 4]."""
 
 import re
 from collections.abc import Iterator
@@ -16,9 +16,9 @@ FORMAT: Final = 1
 AGE_MAX_S: Final = 300.0
 CLOCK_ERROR_S: Final = 60.0
 POLICY_HEAD: Final = (
-    "# By what the evidence of other processes is judged. docs/protocols/attestation.md 4\n"
-    "format = 1\n\n"
-    "# Software evidence is no hardware and proves nothing about a machine.\n"
+    "# Policy for the attestation evidence of other nodes: "
+    "docs/protocols/attestation.md 4\nformat = 1\n\n# Software evidence is not "
+    "hardware and proves nothing about a machine.\n"
 )
 _MEASUREMENT_LENGTH: Final = {"sgx": 32, "tdx": 48, "sev-snp": 48, "nitro": 48, "software": 48}
 _STATUSES: Final = {
@@ -34,14 +34,14 @@ _HEX: Final = re.compile(r"(?:[0-9a-f]{2})+")
 
 
 class Program(msgspec.Struct, frozen=True, kw_only=True):
-    """One program that may run.
+    """A program that the policy accepts.
 
     Attributes
     ----------
     measurement
-        Hexadecimal; which register it is of each kind is in [attestation 3].
+        The measurement in hex. [attestation 3] defines it for each kind.
     statuses
-        What the maker may say of the platform.
+        The accepted TCB statuses of the platform.
     """
 
     kind: Kind
@@ -51,7 +51,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Revoked(msgspec.Struct, frozen=True, kw_only=True):
-    """What is accepted no more, whatever else the policy says; hexadecimal."""
+    """Identifiers, in hex, that are rejected regardless of the rest of the policy."""
 
     measurements: tuple[str, ...] = ()
     certificates: tuple[str, ...] = ()
@@ -61,7 +61,7 @@ class Revoked(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Minimum(msgspec.Struct, frozen=True, kw_only=True):
-    """Oldest firmware of SEV-SNP that is not out of date, each 0 … 255; see ``amd.Firmware``."""
+    """The minimum SEV-SNP firmware versions, each from 0 to 255; see ``amd.Firmware``."""
 
     bootloader: int = 0
     tee: int = 0
@@ -76,7 +76,7 @@ class Minimum(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
-    """What evidence has to show. The defaults are for production and accept nobody."""
+    """The requirements on evidence. The defaults suit production and accept no program."""
 
     format: int = FORMAT
     accept_software: bool = False
@@ -109,7 +109,7 @@ def read_policy(path: Path) -> Policy:
     except OSError as error:
         raise SetupError(f"policy {path} cannot be read ({error.strerror})") from None
     except UnicodeDecodeError:
-        raise ConfigError([Finding(str(path), "is no UTF-8 text")]) from None
+        raise ConfigError([Finding(str(path), "is not UTF-8 text")]) from None
     return parse_policy(text, str(path))
 
 
@@ -118,7 +118,7 @@ def parse_policy(text: str, name: str) -> Policy:
     policy = load(text, Policy, name)
     findings = list(_broken(policy, name))
     if "format" not in text:
-        findings.append(Finding(f"{name}, key format", "is missing", f"this is {FORMAT}"))
+        findings.append(Finding(f"{name}, key format", "is missing", f"add format = {FORMAT}"))
     if findings:
         raise ConfigError(findings)
     return policy
@@ -144,7 +144,7 @@ def _broken(policy: Policy, name: str) -> Iterator[Finding]:
     for key in ("age_max_s", "clock_error_s"):
         value = getattr(policy, key)
         if not 0 <= value < float("inf"):
-            yield Finding(f"{name}, key {key}", f"is {value}, must be seconds, 0 or more")
+            yield Finding(f"{name}, key {key}", f"is {value}, but must be 0 or more seconds")
     if policy.software_roots and not policy.accept_software:
         problem = "lists roots, but accept_software is false"
         yield Finding(f"{name}, key software_roots", problem, "remove them")

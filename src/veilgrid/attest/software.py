@@ -1,8 +1,7 @@
-"""Attestation by software: for development. It is **not hardware** [attestation 5].
+"""Software attestation for development. It is **not hardware** [attestation 5].
 
-A development root signs what a process says of itself. Whoever holds the root can say anything, so
-such evidence shows how a protocol with attested processes works and proves nothing about a machine
-[privacy 4].
+A development root signs whatever a process states about itself, so anybody who holds the root can
+claim anything. Such evidence exercises the protocol but proves nothing about a machine [privacy 4].
 """
 
 import hashlib
@@ -30,7 +29,7 @@ _log = logging.getLogger("veilgrid.attest")
 
 
 class SoftwareStatement(msgspec.Struct, frozen=True, kw_only=True):
-    """What a process says of itself; nobody vouches for it but a file on a disk."""
+    """A process's statement about itself, backed only by a key file on disk."""
 
     measurement: bytes
     report_data: bytes
@@ -52,7 +51,7 @@ class SoftwareProvider:
     root : 32 octets
         The development root.
     measurement
-        What the program is said to be; None measures the installed package.
+        The measurement to claim. None measures the installed package.
     """
 
     hardware: bool = False
@@ -70,7 +69,7 @@ class SoftwareProvider:
     def create(cls, path: Path) -> "SoftwareProvider":
         """Make a new root in the file ``path``, readable by its owner only."""
         if path.exists():
-            raise SetupError(f"{path} exists already; remove it or name another file")
+            raise SetupError(f"{path} already exists; remove it or choose another file")
         root = Secret(os.urandom(KEY_LENGTH))
         try:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -87,7 +86,7 @@ class SoftwareProvider:
         except OSError as error:
             raise SetupError(f"root {path} cannot be read ({error.strerror})") from None
         if len(octets) != KEY_LENGTH:
-            raise SetupError(f"root {path} has {len(octets)} octets, {KEY_LENGTH} are needed")
+            raise SetupError(f"root {path} has {len(octets)} bytes, but {KEY_LENGTH} are needed")
         return cls(Secret(octets), measurement)
 
     def __repr__(self) -> str:
@@ -150,8 +149,8 @@ class SoftwareProvider:
             return Secret(decrypt(box, head + label.encode(), nonce, self._sealing_key(to)))
         except CryptoError:
             raise SetupError(
-                f"{label} cannot be unsealed: sealed under another root, by another version of "
-                "the program, for another place, or damaged"
+                f"{label} cannot be unsealed: it was sealed under another root, by another "
+                "version of the program or under another name, or it is damaged"
             ) from None
 
     def seal_file(self, path: Path, secret: Secret[bytes]) -> None:
@@ -197,7 +196,7 @@ def inspect(evidence: Evidence, roots: frozenset[bytes]) -> QuoteContents:
     if said.root not in roots:
         raise Forged(f"development root {said.root.hex()[:16]}... is not in the policy")
     if not verify(said.root, DOMAIN, said.signed, said.signature):
-        raise Forged("the signature of the development root does not hold")
+        raise Forged("the signature of the development root is not valid")
     return QuoteContents(
         kind="software",
         measurement=said.measurement,

@@ -1,4 +1,4 @@
-"""Judge evidence: is it genuine, is it ours, may what it shows take part [attestation 2]."""
+"""Verify the authenticity, binding and policy compliance of evidence [attestation 2]."""
 
 import hmac
 import logging
@@ -26,16 +26,16 @@ _log = logging.getLogger("veilgrid.attest")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Appraisal:
-    """What became of evidence.
+    """The result of verifying evidence.
 
     Attributes
     ----------
     claims
-        What genuine evidence says, accepted or not; None if it is not genuine.
+        The claims of authentic evidence, whether accepted or not. None if it is not authentic.
     problems
-        Every reason to refuse it; none means accepted.
+        All reasons for rejection. The evidence is accepted if there are none.
     registers
-        What people may want to see of it.
+        Measurement registers and other details for display.
     """
 
     claims: Claims | None
@@ -79,7 +79,7 @@ def examine(
     invariant(math.isfinite(now_s), "the verifier's clock shows a time")
     if len(bound) < _BOUND_MIN:
         return Appraisal(
-            claims=None, problems=("nothing was asked that evidence could be bound to",)
+            claims=None, problems=("no challenge was given that the evidence could be bound to",)
         )
     if _length(evidence) > EVIDENCE_LENGTH_MAX:
         return Appraisal(claims=None, problems=("the evidence is too long",))
@@ -143,9 +143,9 @@ def _inspect(evidence: Evidence, policy: Policy, now_s: float) -> QuoteContents:
 
 def _problems(found: QuoteContents, policy: Policy, now_s: float, bound: bytes) -> Iterator[str]:
     if not hmac.compare_digest(found.bound, bound):
-        yield "the evidence is bound to another key or another nonce than was asked"
+        yield "the evidence is bound to another key or another nonce than that of the challenge"
     if found.is_debug and not policy.accept_debug:
-        yield "the program runs in debug mode: its host can look into it"
+        yield "the program runs in debug mode, so its host can read its memory"
     yield from _program_problems(found, policy)
     yield from _age_problems(found, policy, now_s)
     yield from _revocations(found, policy)
@@ -161,7 +161,7 @@ def _program_problems(found: QuoteContents, policy: Policy) -> Iterator[str]:
     statuses = {status for one in matching for status in one.statuses} or {"ok"}
     if found.status not in statuses:
         accepted = ", ".join(sorted(statuses))
-        yield f"the platform's status is {found.status}; accepted is {accepted}"
+        yield f"the platform's status is {found.status}; the policy accepts {accepted}"
 
 
 def _age_problems(found: QuoteContents, policy: Policy, now_s: float) -> Iterator[str]:
@@ -169,7 +169,7 @@ def _age_problems(found: QuoteContents, policy: Policy, now_s: float) -> Iterato
         return
     age_s = now_s - found.issued_s
     if not age_s <= policy.age_max_s:
-        yield f"the evidence is {age_s:.0f} s old; accepted is {policy.age_max_s:g} s"
+        yield f"the evidence is {age_s:.0f} s old; the policy accepts {policy.age_max_s:g} s"
     if not age_s >= -policy.clock_error_s:
         yield f"the evidence is dated {-age_s:.0f} s after the given time"
 

@@ -1,4 +1,4 @@
-"""Chains of certificates up to a pinned root, at a given time [attestation 2]."""
+"""Verify X.509 certificate chains up to a pinned root at a given time [attestation 2]."""
 
 import warnings
 from collections.abc import Iterator, Sequence
@@ -133,7 +133,7 @@ def _dates(one: "x509.Certificate", name: str, now_s: float) -> Iterator[str]:
     if now_s < one.not_valid_before_utc.timestamp():
         yield f"the certificate of {name} is not valid before {one.not_valid_before_utc:%F %T} UTC"
     if now_s > one.not_valid_after_utc.timestamp():
-        yield f"the certificate of {name} ended at {one.not_valid_after_utc:%F %T} UTC"
+        yield f"the certificate of {name} expired at {one.not_valid_after_utc:%F %T} UTC"
 
 
 def _authority(one: "x509.Certificate", name: str, depth: int) -> Iterator[str]:
@@ -144,10 +144,10 @@ def _authority(one: "x509.Certificate", name: str, depth: int) -> Iterator[str]:
         basic = one.extensions.get_extension_for_class(x509.BasicConstraints).value
         usage = one.extensions.get_extension_for_class(x509.KeyUsage).value
     except x509.ExtensionNotFound:
-        yield f"the certificate of {name} does not say that it is an authority"
+        yield f"the certificate of {name} lacks the extensions of a certificate authority"
         return
     if not basic.ca or not usage.key_cert_sign:
-        yield f"the certificate of {name} is not one of an authority"
+        yield f"the certificate of {name} is not a CA certificate"
     if basic.path_length is not None and basic.path_length < depth - 1:
         yield f"the certificate of {name} allows a path of {basic.path_length} authorities only"
 
@@ -163,7 +163,7 @@ def check_validity(what: str, start_s: float, end_s: float, now_s: float) -> Ite
     if now_s < start_s:
         yield f"{what} is dated {_shown(start_s)}, which is after the given time"
     if now_s > end_s:
-        yield f"{what} ended at {_shown(end_s)}"
+        yield f"{what} expired at {_shown(end_s)}"
 
 
 def _shown(seconds: float) -> str:

@@ -1,4 +1,4 @@
-"""The process that plans one day for the dashboard: events on standard output, a run folder.
+"""The process that plans a day for the dashboard, printing events and writing a run folder.
 
     python -m veilgrid.cli._serve_job SCENARIO_FOLDER SCHEME RUN_FOLDER
 

@@ -1,4 +1,4 @@
-"""The part of ``veilgrid verify`` that judges evidence of attestation [attestation 2]."""
+"""The part of ``veilgrid verify`` that checks attestation evidence [attestation 2]."""
 
 import time
 from datetime import UTC, datetime
@@ -33,11 +33,13 @@ def judged(
     findings = []
     if policy is None:
         advice = "`veilgrid init` writes attestation.toml"
-        findings.append(Finding("--policy", "is missing: by what is evidence judged?", advice))
+        findings.append(
+            Finding("--policy", "is missing; evidence is checked against a policy", advice)
+        )
     is_pair = public_key is not None and nonce is not None
     if is_pair == (report_data is not None) or (public_key is None) != (nonce is None):
-        problem = "either --public-key and --nonce, or --report-data, say what was asked"
-        advice = "evidence that is bound to nothing may be old, or another's"
+        problem = "give either --public-key and --nonce, or --report-data"
+        advice = "evidence that is not bound to a challenge could be a replay"
         findings.append(Finding("options", problem, advice))
     if findings or policy is None:
         raise InputError(findings)
@@ -86,6 +88,6 @@ def _seconds(text: str | None) -> float:
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
-        problem = f"is {text[:40]!r}, ISO 8601 is needed"
+        problem = f"is {text[:40]!r}, which is not an ISO 8601 time"
         raise InputError([Finding("--now", problem, "for example 2026-05-04T12:00:00Z")]) from None
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()

@@ -1,4 +1,4 @@
-"""``veilgrid audit``: what each role could recover of a site's data, by really attacking."""
+"""``veilgrid audit``: measure how much of a site's data each role can recover."""
 
 import json
 from dataclasses import dataclass
@@ -26,12 +26,12 @@ from veilgrid.study.leakage.audit import audit as audited
 from veilgrid.study.leakage.score import Recovered
 
 VERDICTS = {
-    "alone": "Nothing is sent, so nothing is seen; nothing is coordinated either.",
+    "alone": "No data is sent, so none is revealed. The sites are not coordinated either.",
     "central": "The operator holds everything. The scheme hides nothing from it.",
     "ledger": "Everything is on the ledger in plain text. The scheme hides nothing from anybody.",
     "neighbour": (
         "Devices and costs stay at the site. Its neighbours together know its net demand in every "
-        "interval, and at the end of a feeder the parent alone does."
+        "interval. At the end of a feeder, the upstream neighbour alone knows it."
     ),
     "neighbour-ledger": (
         "Bids and iterates are recorded in plain text. The scheme hides nothing from anybody."
@@ -41,8 +41,8 @@ VERDICTS = {
         "its devices cost."
     ),
     "masked": (
-        "Masking is not encryption. It hides from outsiders what lies beside the ledger; they see "
-        "from lengths what devices a site has, and from payments roughly its energy. It does not "
+        "Masking is not encryption. It hides off-ledger data from outsiders, who still infer a "
+        "site's devices from message sizes and its approximate energy from payments. It does not "
         "hide schedules, forecasts, batteries or quadratic costs from workers and validators: "
         "each row of a masked problem publishes its slack. With row scaling, permutation and "
         "decoys they still see every device's use as a share of its range, only not the kW. A "
@@ -50,18 +50,18 @@ VERDICTS = {
         "worker it has the load as well."
     ),
     "sealed": (
-        "Nobody got a number of the site: not any party alone, not another site, not the ledger, "
-        "not the operator. What opens to all, prices where no limit binds among it, stands in "
-        "docs/protocols/sealed.md 4.3. Controls show "
-        "that the same attacks read everything once more parties than the bound put their shares "
-        "together, and that all other sites together learn its total cost, because sums open."
+        "No private value of the site was recovered by a single party, another site, the ledger or "
+        "the operator. The public outputs, which include the prices when no limit binds, are "
+        "listed in docs/protocols/sealed.md 4.3. The control experiments show that the same "
+        "attacks recover everything when more parties than the threshold combine their shares, "
+        "and that all other sites together learn the site's total cost, because sums are public."
     ),
 }
 """What each scheme hides and what it does not, in plain words."""
 
 
 def largest(day: Day) -> int:
-    """Return the site with most variables: it has most to lose."""
+    """Return the site with most variables: it has the most data to reveal."""
     return max(range(len(day.sites)), key=lambda i: len(day.sites[i].linear))
 
 
@@ -77,14 +77,14 @@ def audit_summary(found: Audit) -> dict[str, Any]:
 
 
 def _verdict(found: Audit) -> str:
-    """Say what the scheme hides; what it should have hidden and did not comes first."""
+    """Describe what the scheme hides, or list the leaks that the audit found."""
     plain = VERDICTS.get(found.scheme, "")
     if found.scheme != "sealed":
         return plain
     got = [row for row in found.recovered if row.share_recovered > 0.0 and not row.is_in_table]
     apart = [one for one in found.tests if not one.is_passed]
     leaks = [f"{row.role} recovered {row.share_recovered:.0%} of {row.quantity}" for row in got]
-    leaks += [f"not so for {one.role}: {one.what}" for one in apart]
+    leaks += [f"test failed for {one.role}: {one.what}" for one in apart]
     return f"LEAK: {'; '.join(leaks)}." if leaks else plain
 
 
@@ -129,12 +129,16 @@ def _tests(found: Audit) -> dict[str, Any]:
     type=click.Choice(AUDITED),
     default=DEFAULT_SCHEME,
     show_default=True,
-    help="What is audited.",
+    help="Coordination scheme to audit.",
 )
-@click.option("--site", help="Bus of the site, or all. Default: the one with most devices.")
-@click.option("--other", help="Another day on the same network, to recognise the site in.")
+@click.option(
+    "--site", help="Bus of the site to attack, or `all`. Default: the site with the most devices."
+)
+@click.option(
+    "--other", help="Scenario of another day on the same network, for a re-identification attack."
+)
 @with_workers
-@click.option("--seed", type=click.IntRange(min=0), help="Of masks and keys.")
+@click.option("--seed", type=click.IntRange(min=0), help="Random seed for masks and keys.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def audit(
     scenario: str,
@@ -146,7 +150,11 @@ def audit(
     seed: int | None,
     as_json: bool,
 ) -> int:
-    """Attack what each role holds of a site in SCENARIO, and score that against the truth."""
+    """Measure how much of a site's private data each role can recover in SCENARIO.
+
+    The audit runs inference attacks on the data that each role receives, and compares the results
+    with the site's true data.
+    """
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
     opened = open_scenario(scenario)
@@ -194,7 +202,7 @@ def _audited(trial: _Trial) -> Audit:
 def _audit_all(
     trials: list[_Trial], workers: Workers, remarks: list[str], name: str, *, as_json: bool
 ) -> int:
-    """Attack every site that has a choice, side by side; tell each as it is done."""
+    """Audit every site with flexible devices in parallel, printing each result as it arrives."""
     found: dict[str, dict[str, Any]] = {}
     failed: dict[str, str] = {}
     with counted(len(trials), "sites") as one_more:
@@ -222,7 +230,7 @@ def _audit_all(
 def _show(summary: dict[str, Any], name: str) -> None:
     table = Table(title=f"{name}: site {summary['site']} under {summary['scheme']}")
     is_compared = any("baseline_error" in row for row in summary["recovered"])
-    guessed = ("of a guess without a view",) if is_compared else ()
+    guessed = ("error of a blind guess",) if is_compared else ()
     for title in ("quantity", "role", "recovered", "largest error", *guessed, "how"):
         is_text = title in ("quantity", "role", "how")
         table.add_column(title, justify="left" if is_text else "right")
@@ -234,7 +242,7 @@ def _show(summary: dict[str, Any], name: str) -> None:
             f"{100.0 * row['share_recovered']:.0f} %",
             _amount(row["max_error"], row["unit"]),
             *blind,
-            row["how"] + (" (meant to open to all)" if row.get("in_table") else ""),
+            row["how"] + (" (public by design)" if row.get("in_table") else ""),
         )
     console = Console(highlight=False)
     console.print(table)
@@ -244,7 +252,7 @@ def _show(summary: dict[str, Any], name: str) -> None:
 
 
 def _amount(value: float | None, unit: str) -> str:
-    """Return an error as people read it: what a site draws is in kW."""
+    """Format an error for display, with power in kW and energy in kWh."""
     if value is None:
         return "-"
     if unit in ("MW", "MWh"):
@@ -253,11 +261,11 @@ def _amount(value: float | None, unit: str) -> str:
 
 
 def _show_tests(summary: dict[str, Any], console: Console) -> None:
-    table = Table(title="views of two days with different secrets")
-    for title in ("test", "view of", "numbers", "least p-value", ""):
+    table = Table(title="indistinguishability of two days with different private data")
+    for title in ("test", "view of", "samples", "smallest p-value", ""):
         table.add_column(title)
     for row in summary["tests"]:
-        verdict = "not told apart" if row["passed"] else "TOLD APART"
+        verdict = "indistinguishable" if row["passed"] else "DISTINGUISHABLE"
         table.add_row(
             row["what"], row["role"], f"{row['samples']:,}", f"{row['p_least']:.3f}", verdict
         )

@@ -26,18 +26,43 @@ EVENTS = "events.jsonl"
 @click.command()
 @click.argument("folder", default=".", type=click.Path(path_type=Path))
 @click.option("--host", default="127.0.0.1", help="Address to listen on. Default: 127.0.0.1.")
-@click.option("--port", default=8383, type=click.IntRange(0, 65535), help="0 takes a free one.")
+@click.option(
+    "--port",
+    default=8383,
+    type=click.IntRange(0, 65535),
+    help="Port to listen on; 0 picks a free one. Default: 8383.",
+)
 @click.option(
     "--token-file",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="File with the token; made if it is not there. Default: a fresh one, printed.",
+    help="File with the access token, created if missing. Default: a new token, printed.",
 )
-@click.option("--events", type=click.Path(path_type=Path), help="Follow this file of events.")
-@click.option("--deployment", type=click.Path(path_type=Path), help="Watch its processes, too.")
-@click.option("--name", "names", multiple=True, help="Another name of this host; may be repeated.")
-@click.option("--read-only", is_flag=True, help="Show results only; nothing can be started.")
-@click.option("--seed", type=int, help="Accepted by every verb; tokens are never repeatable.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object, then serve.")
+@click.option(
+    "--events",
+    type=click.Path(path_type=Path),
+    help="JSON Lines file of events for the live page. Default: FOLDER/events.jsonl.",
+)
+@click.option(
+    "--deployment",
+    type=click.Path(path_type=Path),
+    help="Deployment folder whose processes are also monitored.",
+)
+@click.option(
+    "--name",
+    "names",
+    multiple=True,
+    help="Additional host name to accept in requests; may be repeated.",
+)
+@click.option(
+    "--read-only", is_flag=True, help="Only show results; do not allow planning from the browser."
+)
+@click.option("--seed", type=int, help="Ignored; tokens are always random.")
+@click.option(
+    "--json",
+    "as_json",
+    is_flag=True,
+    help="Print the address and token as one JSON object, then serve.",
+)
 def serve(
     folder: Path,
     host: str,
@@ -50,10 +75,10 @@ def serve(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Show the results in FOLDER (default: here) in a browser until Ctrl-C.
+    """Serve a dashboard of the results in FOLDER (default: the current folder).
 
-    Whoever has the token can also plan scenarios. On an address that other machines reach, the
-    token is needed for reading, too.
+    The server runs until Ctrl-C. The access token allows planning scenarios from the browser. If
+    other machines can reach the address, the token is also needed for reading.
 
     Examples:
       veilgrid serve runs
@@ -63,8 +88,8 @@ def serve(
       veilgrid serve runs --port 0 --token-file ~/.veilgrid-token --json
     """
     if not folder.is_dir():
-        advice = "make it, or name the folder that --out was given"
-        raise InputError([Finding(str(folder), "is no folder", advice)])
+        advice = "create it, or give the folder that you passed to --out"
+        raise InputError([Finding(str(folder), "is not a folder", advice)])
     watch = None if deployment is None else ProcessWatch(deployment)
     text = secrets.token_urlsafe(32) if token_file is None else _token_of(token_file)
     token = Token(Secret(text))
@@ -94,8 +119,10 @@ def serve(
             if needed:
                 click.echo(f"token: {text if token_file is None else f'in {token_file}'}")
             if is_open:
-                click.echo("other machines reach this address, without TLS: see docs/deploy.md 7")
-            click.echo("Ctrl-C ends it")
+                click.echo(
+                    "other machines can reach this address, without TLS; see docs/deploy.md 7"
+                )
+            click.echo("Press Ctrl-C to stop.")
         sys.stdout.flush()
         _run(app, listener, feed)
     return 0
@@ -107,7 +134,7 @@ def _command(scenario: Path, scheme: str, target: Path) -> Sequence[str]:
 
 
 def _run(app: object, listener: socket.socket, feed: EventFeed) -> None:
-    """Serve until a signal; open streams end at once, for the server waits for connections."""
+    """Serve until a signal arrives, then close the event streams so that shutdown is prompt."""
     import uvicorn
 
     class Server(uvicorn.Server):
@@ -156,7 +183,7 @@ def _listening(host: str, port: int) -> socket.socket:
 
 
 def _token_of(file: Path) -> str:
-    """Read a token, or make one that only this user can read.
+    """Read the token file, or create one that only this user can read.
 
     Raises
     ------
@@ -179,8 +206,8 @@ def _token_of(file: Path) -> str:
     if mode & 0o077:
         findings.append(Finding(str(file), "can be read by others", f"chmod 600 {file}"))
     if len(text) < TOKEN_LENGTH_MIN:
-        problem = f"holds {len(text)} characters, a token has at least {TOKEN_LENGTH_MIN}"
-        findings.append(Finding(str(file), problem, "remove the file to have one made"))
+        problem = f"has {len(text)} characters, but a token needs at least {TOKEN_LENGTH_MIN}"
+        findings.append(Finding(str(file), problem, "delete the file to get a new token"))
     if findings:
         raise InputError(findings)
     return text

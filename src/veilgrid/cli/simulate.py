@@ -1,4 +1,4 @@
-"""``veilgrid simulate``: a masked day of the whole system, simulated, with faults [masked 10]."""
+"""``veilgrid simulate``: run a masked day on a simulated network with faults [masked 10]."""
 
 import json
 import secrets
@@ -26,16 +26,19 @@ from veilgrid.study.simulation.faults import Faults, check_faults
 @click.option(
     "--seed",
     type=click.IntRange(min=0),
-    help="Replay this run exactly. Default: a fresh seed, printed.",
+    help="Random seed; the same seed replays a run exactly. Default: a new seed, printed.",
 )
 @click.option(
     "--faults",
     "faults_path",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="TOML file of what goes wrong; see examples/faults.toml. Default: nothing.",
+    help="TOML file of the faults to inject; see examples/faults.toml. Default: no faults.",
 )
 @click.option(
-    "--runs", type=click.IntRange(min=1), default=1, help="So many days, each with the next seed."
+    "--runs",
+    type=click.IntRange(min=1),
+    default=1,
+    help="Number of days to simulate, with consecutive seeds. Default: 1.",
 )
 @with_workers
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -48,10 +51,11 @@ def simulate(
     cluster: str | None,
     as_json: bool,
 ) -> int:
-    """Run one masked day of SCENARIO on a simulated network, with faults and liars.
+    """Simulate a day of SCENARIO under the masked scheme, with injected faults.
 
-    Sites, workers, validators and the operator run as they do in processes; the network, the
-    clocks and the crashes are simulated. The same seed and faults take the same steps.
+    Sites, workers, validators and the operator run their production code. The network, the clocks,
+    crashes and Byzantine participants are simulated. The same seed and faults always give the same
+    run.
     """
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
@@ -63,7 +67,7 @@ def simulate(
     check_faults(faults, nodes, agreement.buses, str(faults_path))
     if not day.flexible:
         raise InputError(
-            [Finding(scenario, "no site has a choice", "there is nothing to simulate")]
+            [Finding(scenario, "has no flexible devices", "there is nothing to simulate")]
         )
     remarks = tell(opened.remarks)
     chosen = secrets.randbits(31) if seed is None else seed
@@ -105,7 +109,7 @@ def _is_wanted(found: SimulatedDay) -> bool:
 def _simulate_all(
     trials: list[_Trial], workers: Workers, remarks: list[str], *, as_json: bool
 ) -> int:
-    """Simulate days side by side; tell each as it ends, and which seeds to replay."""
+    """Simulate days in parallel and list the seeds of those that failed."""
     found: dict[str, dict[str, Any]] = {}
     unwanted: dict[str, str] = {}
     with counted(len(trials), "simulated days") as one_more:
@@ -121,7 +125,9 @@ def _simulate_all(
     if as_json:
         click.echo(json.dumps({"runs": ordered, "unwanted": unwanted, "remarks": remarks}))
     else:
-        click.echo(f"{len(trials) - len(unwanted)} of {len(trials)} days ended as wanted")
+        click.echo(
+            f"{len(trials) - len(unwanted)} of {len(trials)} days converged without a violation"
+        )
         for seed, why in unwanted.items():
             click.echo(f"--seed {seed}: {why}")
     return 1 if unwanted else 0

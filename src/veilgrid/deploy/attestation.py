@@ -1,4 +1,4 @@
-"""A validator's assessor and a process's quotes, with a clock and files [attestation 8]."""
+"""Connect attestation to a node's clock, policy file and evidence provider [attestation 8]."""
 
 import hashlib
 import logging
@@ -22,7 +22,7 @@ Clock = Callable[[], float]
 """Seconds since 1970."""
 HERE: Final = "as installed here"
 """How the name of a program ends that ``veilgrid init`` writes into a policy for development."""
-EXPIRED: Final = "what was shown has expired or is revoked, and nothing new was shown"
+EXPIRED: Final = "the admission has expired or was revoked, and no new evidence was presented"
 UNAVAILABLE: Final = b"no evidence is available"
 """The answer of a node whose provider failed. It counts as silence, so the challenge is resent."""
 _log = logging.getLogger("veilgrid.attest")
@@ -46,15 +46,16 @@ def quote_by(provider: Provider, clock: Clock) -> Quote:
 
 
 class PolicyAssessor:
-    """Ask and judge by a policy; fits :class:`~veilgrid.ledger.day.attestation.Assessor`.
+    """Challenge peers and verify their evidence against a policy.
 
-    A question is repeated with the same nonce until its answer is overdue, so that a lost message
-    costs nobody his place; an answer to an earlier question is ignored.
+    This implements :class:`~veilgrid.ledger.day.attestation.Assessor`. A challenge is repeated with
+    the same nonce until it times out, so a lost message excludes no node. An answer to an earlier
+    challenge is ignored.
 
     Parameters
     ----------
     policy
-        What evidence has to show; a path is read again whenever the file has changed.
+        The policy, or the path of a policy file, which is reloaded whenever it changes.
     """
 
     def __init__(
@@ -143,7 +144,7 @@ class PolicyAssessor:
         try:
             self.replace_policy(_read(self._path))
         except (ConfigError, SetupError) as error:
-            _log.error("the policy stays as it was: %s", error)
+            _log.error("the previous policy stays in force: %s", error)
 
 
 def _read(path: Path) -> Policy:

@@ -1,4 +1,4 @@
-"""Machines of a masked day that show evidence and, of validators, ask for it [attestation 8]."""
+"""Factories for the roles of a masked day with attestation enabled [attestation 8]."""
 
 import time
 from collections.abc import Mapping, Sequence
@@ -23,17 +23,17 @@ ROOT: Final = "software.root"
 
 
 class Evidenced(msgspec.Struct, frozen=True):
-    """What a process is told, with where its software root and the policy are.
+    """The arguments of an attested process: its role's arguments, software root and policy.
 
     Attributes
     ----------
     inner
-        msgpack of what the role's own factory takes.
+        The arguments of the role's own factory, encoded with msgpack.
     root, policy
-        Files; the root is for development and is not hardware.
+        The paths of the software root, which is for development only, and of the policy.
     measurement
-        What the program is said to be, so that a checkout that is edited while processes start
-        does not pass for several programs.
+        The measurement to claim. It is fixed in advance, so that editing the checkout while
+        processes start does not give them different measurements.
     """
 
     inner: bytes
@@ -43,7 +43,7 @@ class Evidenced(msgspec.Struct, frozen=True):
 
 
 class Files(NamedTuple):
-    """Where a root and a policy for development are, and what that policy accepts."""
+    """The paths of a development root and its policy, and the measurement that it accepts."""
 
     root: Path
     policy: Path

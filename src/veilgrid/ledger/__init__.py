@@ -1,1 +1,1 @@
-"""Agreement between replicas of which up to f of 3f + 1 may be Byzantine [ledger]."""
+"""Byzantine fault-tolerant replication among 3f + 1 replicas, up to f of them faulty [ledger]."""

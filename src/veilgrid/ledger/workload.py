@@ -1,4 +1,4 @@
-"""Work for measuring the ledger: replicas that count, clients that keep asking [ledger 10]."""
+"""A synthetic workload for benchmarking the ledger [ledger 10]."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -19,14 +19,14 @@ _OPERATION_LENGTH: Final = 100
 
 
 class Load(msgspec.Struct, frozen=True):
-    """What a client submits.
+    """The workload of one client.
 
     Attributes
     ----------
     request_count, operation_count
         Requests, and operations in each.
     at_once
-        Requests under way at a time.
+        The number of requests in flight.
     """
 
     request_count: int
@@ -35,7 +35,7 @@ class Load(msgspec.Struct, frozen=True):
 
 
 class CountingApplication:
-    """Count operations and chain their digests: the least that depends on their order."""
+    """A minimal order-dependent application that counts operations and chains their digests."""
 
     def genesis(self) -> tuple[int, bytes]:
         """Return that nothing was counted."""
@@ -68,7 +68,7 @@ def operation_of(number: int) -> bytes:
 
 
 class LoadClient:
-    """A client that submits its load and decides each answer's number."""
+    """A client that submits its workload and reports the number of each answered request."""
 
     def __init__(self, client: Client, load: Load) -> None:
         self._client, self._load = client, load
@@ -101,7 +101,7 @@ def configuration_of(verify_keys: Mapping[NodeId, bytes]) -> Configuration:
 
 
 class Quiet:
-    """A replica whose outcomes stay in its process: nobody listens to them in a measurement."""
+    """A replica that suppresses its outcomes, which a benchmark does not need."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica

@@ -1,1 +1,1 @@
-"""The published scheme: masked problems solved by workers, checked and recorded by validators."""
+"""The masked scheme: workers solve masked problems, and validators verify and record them."""

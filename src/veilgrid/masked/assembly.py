@@ -1,7 +1,6 @@
-"""A masked day on the ledger put together: who is told what, and the factories of processes.
+"""Assemble a masked day: the arguments of each role, and the factories of its processes.
 
-The roles and the order of a day are in [masked 9.1, 9.2]; what starts again goes on by
-[masked 9.5].
+[masked 9.1, 9.2] describes the roles and the order of operations, and [masked 9.5] restarts.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -36,7 +35,7 @@ PATIENCE: Final = Patience(batch_ns=2_000_000)
 
 @dataclass(frozen=True, kw_only=True)
 class MaskedCast:
-    """What makes the machine of each role, with the arguments of its class."""
+    """The factory of each role's state machine, which tests and attacks can replace."""
 
     operator: Callable[..., Operator] = Operator
     validator: Callable[..., Validator] = Validator
@@ -49,14 +48,14 @@ HONEST: Final = MaskedCast()
 
 
 class ValidatorArguments(msgspec.Struct, frozen=True):
-    """What a validator's process is told: nothing that is not public."""
+    """The arguments of a validator process, all of which are public."""
 
     agreement: LedgerAgreement
     public: bytes
 
 
 class OperatorArguments(msgspec.Struct, frozen=True):
-    """What the operator's process is told: what is public, and its register's forecasts."""
+    """The arguments of the operator process: public data and the registered forecasts."""
 
     agreement: LedgerAgreement
     public: bytes
@@ -67,7 +66,7 @@ class OperatorArguments(msgspec.Struct, frozen=True):
 
 
 class GroupArguments(msgspec.Struct, frozen=True):
-    """What a process of sites is told: its own owners' bids, by bus name."""
+    """The arguments of a site process: the bids of its own sites, by bus name."""
 
     agreement: LedgerAgreement
     sites: dict[str, bytes]
@@ -200,7 +199,7 @@ def build_operator(
         floats_of(arguments.demand_q, *shape),
     )
     if demand_p is None or demand_q is None:
-        raise ValueError("the register's forecasts have one number for each bus and interval")
+        raise ValueError("the public parameters must have one forecast for each bus and interval")
     limits = arguments.voltage_min_pu, arguments.voltage_max_pu
     fallback = Fallback(
         demand_p=demand_p, demand_q=demand_q, voltage_min_pu=limits[0], voltage_max_pu=limits[1]

@@ -1,8 +1,8 @@
-"""A site's edge device in the scheme ``masked``: it holds the bid and the key [masked 3, 5].
+"""The edge device of a site, which holds the bid and the mask [masked 3, 5].
 
-Everything that later iterations need follows from what is registered at gate closure: another
-offer changes c', another scale of the penalties changes H' and c', G' and h' stay. Whoever holds
-the recovery rows computes c' anew and so checks what an edge device hands in.
+All later iterations follow from the data registered at gate closure. New prices and targets change
+c', a new penalty scale changes H' and c', and G' and h' never change. The holder of the recovery
+rows can therefore recompute c' and check what an edge device submits.
 """
 
 from dataclasses import dataclass, field, replace
@@ -60,7 +60,7 @@ class SitePrices(NamedTuple):
 
 @dataclass
 class EdgeDevice:
-    """A site's edge device: holds bid and key, makes tasks' data, recovers.
+    """Hold a site's bid and mask, produce its masked problems and recover its solutions.
 
     Attributes
     ----------
@@ -131,16 +131,16 @@ class EdgeDevice:
 
 
 class RegisteredBid(NamedTuple):
-    """What a coordinator holds of a site, to compute its c' anew and recover its net demand.
+    """The data with which the coordinator recomputes a site's c' and recovers its net demand.
 
     Attributes
     ----------
     near, cheapest : (masked,)
         c' of the devices alone, with and without penalty.
     rows
-        Of the net demands: active, then reactive where that matters.
+        The recovery rows of active net demand, then of reactive net demand if it is constrained.
     inverse_penalty : (1 or 2,), > 0
-        Of these net demands, at scale one.
+        The inverse ADMM penalties of these net demands, at scale one.
     """
 
     book: BidDigests

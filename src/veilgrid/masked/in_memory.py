@@ -1,7 +1,7 @@
-"""The machines of a masked day in this process, played step by step [masked 9.7].
+"""Run the state machines of a masked day step by step in one process [masked 9.7].
 
-They are those of a deployment. What is missing is the network between them: messages are handed
-over at once, and the clock moves only when everybody waits.
+The machines are the same as in a deployment, but messages are delivered immediately and the clock
+advances only when all machines are waiting.
 """
 
 from collections.abc import Iterator, Mapping
@@ -40,16 +40,16 @@ _EVENTS_A_SITE_MAX: Final = 20_000
 
 @dataclass(frozen=True, kw_only=True)
 class MaskedSettings:
-    """How a masked day runs.
+    """The settings of a masked day.
 
     Attributes
     ----------
     exchange
-        Of the coordination; :class:`NeighbourSettings` = neighbours do it among themselves: states
-        add up the tree, prices come down, and each parent holds the recovery rows of its children
-        [masked 3.1].
+        The coordination settings. :class:`NeighbourSettings` selects the tree sweeps, in which
+        states are summed up the tree, prices are passed down, and each parent holds its children's
+        recovery rows [masked 3.1].
     options
-        Of the masks.
+        The masking options.
     worker_count : >= 1
     fault_max : >= 0
         f of ``3f + 1`` validators.
@@ -71,18 +71,18 @@ class MaskedDay:
     Parameters
     ----------
     day, limits
-        What to plan and within which limits.
+        The day to plan, and the network limits.
     randomness
-        Of keys and masks.
+        The source of keys and masks.
     start
-        Where an earlier plan ended.
+        A warm start from an earlier plan.
     pool
-        Masks are drawn, and tasks solved and judged, in it side by side.
+        The pool in which masks are generated and tasks are solved and verified in parallel.
 
     Attributes
     ----------
     validator
-        The first one, whose records are exported.
+        The first validator, whose records are exported.
     """
 
     def __init__(
@@ -185,7 +185,7 @@ class MaskedDay:
         self._memory.run_until(lambda: bool(records), self._events_max)
         result = decode_result(msgspec.msgpack.decode(records[0], type=Record).result)
         if isinstance(result, Refused):
-            raise RunAborted(f"the ledger refused what operator wrote: {result.reason}")
+            raise RunAborted(f"the ledger rejected an operation of the operator: {result.reason}")
 
     def end_steps(self) -> None:
         """Let sites and workers go, with their masks and factors; the ledger stays open."""

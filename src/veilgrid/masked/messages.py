@@ -1,7 +1,8 @@
-"""What the participants of a masked day on the ledger tell each other beside it [masked 9.3].
+"""Off-ledger messages, journal records and outcomes of a masked day [masked 9.3].
 
-The ledger orders digests; data travel here and are believed only by digest, by signature, or, of
-the operator, as far as validators and sites can check them.
+The ledger orders only digests, and these messages carry the data. Receivers authenticate it by
+digest or signature. The operator's data is trusted only as far as validators and sites can check
+it.
 """
 
 from typing import Final
@@ -23,12 +24,12 @@ VOID: Final = "void"
 
 
 class BidDigests(msgspec.Struct, frozen=True, tag="Book"):
-    """A site's bid by digests; its own digest is what is bid on the ledger.
+    """The digests of a site's bid. The digest of this structure is the bid on the ledger.
 
     Attributes
     ----------
     near, cheapest
-        Digests of H', G', h' with and without penalty; empty for a site without choice.
+        The digests of H', G' and h' with and without penalty. Empty for an inflexible site.
     linear, rows
         Digests of the registered c' and of the recovery rows.
     """
@@ -53,18 +54,18 @@ class BidDigests(msgspec.Struct, frozen=True, tag="Book"):
 
 
 class Declared(msgspec.Struct, frozen=True, tag=True):
-    """What the operator needs of a site: its demand without choice, and its recovery rows.
+    """A site's declaration to the operator: its uncontrolled demand and its recovery rows.
 
     Attributes
     ----------
     demand_p, demand_q : (interval,) doubles
-        Of a site without choice; of others what they do uncontrolled.
+        The net demand of the site if its devices are not controlled.
     rows, offset : (coupling, masked) and (coupling,) doubles
     near, cheapest : (masked,) doubles
         c' of the devices alone, under both quadratic costs.
     costs : currency
-        Of its devices when they are uncontrolled, and at the masked solution zero, from which
-        masked costs count. Journals of earlier versions lack them.
+        The cost of its devices when uncontrolled, and at the masked solution zero, which is the
+        offset of all masked costs. Journals of earlier versions lack this field.
     """
 
     book: BidDigests
@@ -78,19 +79,19 @@ class Declared(msgspec.Struct, frozen=True, tag=True):
 
 
 class FetchDeclared(msgspec.Struct, frozen=True, tag=True):
-    """The operator misses what a site declares."""
+    """The operator requests a site's missing declaration."""
 
     site: str
 
 
 class FetchBook(msgspec.Struct, frozen=True, tag=True):
-    """A validator misses the book of a site."""
+    """A validator requests the missing digests of a site's bid."""
 
     site: str
 
 
 class Offered(msgspec.Struct, frozen=True, tag=True):
-    """Prices and targets of one site, (interval,) doubles, and the c' that follows from them.
+    """Prices and targets for one site, (interval,) doubles, and the resulting c'.
 
     Its penalties are multiplied by ``BALANCE_FACTOR ** power``.
     """
@@ -107,7 +108,7 @@ class Offered(msgspec.Struct, frozen=True, tag=True):
 
 
 class Tasked(msgspec.Struct, frozen=True, tag=True):
-    """The c' of one task for workers and validators; ``base`` is the digest of the rest.
+    """The c' of one task, for workers and validators; ``base`` is the digest of H', G', h'.
 
     Where ``power`` is not zero, H' follows from that of ``base`` and that of ``cheapest``.
     """
@@ -127,21 +128,21 @@ class Tasked(msgspec.Struct, frozen=True, tag=True):
 
 
 class FetchTask(msgspec.Struct, frozen=True, tag=True):
-    """Somebody misses the c' of a task."""
+    """A request for the missing c' of a task."""
 
     step: int
     site: str
 
 
 class FetchProblem(msgspec.Struct, frozen=True, tag=True):
-    """Somebody misses the H', G', h' with this digest."""
+    """A request for the H', G' and h' with this digest."""
 
     site: str
     digest: bytes
 
 
 class ProblemData(msgspec.Struct, frozen=True, tag=True):
-    """H', G', h' as doubles; believed by their digest."""
+    """H', G' and h' as doubles, authenticated by their digest."""
 
     digest: bytes
     rows: int
@@ -150,7 +151,7 @@ class ProblemData(msgspec.Struct, frozen=True, tag=True):
 
 
 class Solved(msgspec.Struct, frozen=True, tag=True):
-    """A worker's signed claim with the solution that it names."""
+    """A worker's signed claim, together with the solution."""
 
     site: str
     step: int
@@ -172,23 +173,23 @@ class Solved(msgspec.Struct, frozen=True, tag=True):
 
 
 class FetchSolved(msgspec.Struct, frozen=True, tag=True):
-    """Somebody misses the solution of a task."""
+    """A request for the missing solution of a task."""
 
     step: int
     site: str
 
 
 class StepReport(msgspec.Struct, frozen=True, tag="Report"):
-    """What a step came to; its digest is what validators approve.
+    """The result of a step. Validators approve its digest.
 
     Attributes
     ----------
     demand_p, demand_q, target_p, target_q : (member, interval) doubles
     price_p, price_q, total_p, total_q : (bus, interval) doubles
-        Of the last step: prices and net demands of all buses.
+        The prices and net demands of all buses, in the last step only.
     inner : per-unit
-        Of the last step: the distance from limits with which the network step gives these prices.
-        It lets validators do that step anew, and is no part of what they approve.
+        The margin to the limits with which the last network step gives these prices. Validators use
+        it to repeat that step. It is not part of the approved digest.
     """
 
     step: int
@@ -213,13 +214,13 @@ class StepReport(msgspec.Struct, frozen=True, tag="Report"):
 
 
 class FetchReport(msgspec.Struct, frozen=True, tag=True):
-    """A validator misses the report of a step."""
+    """A validator requests the missing report of a step."""
 
     step: int
 
 
 class Costs(msgspec.Struct, frozen=True, tag=True):
-    """What a site's devices cost in the plan, and the site alone, currency."""
+    """A site's device cost in the plan and its stand-alone cost, in currency units."""
 
     site: str
     own: float
@@ -227,7 +228,7 @@ class Costs(msgspec.Struct, frozen=True, tag=True):
 
 
 class FetchCosts(msgspec.Struct, frozen=True, tag=True):
-    """The operator misses the costs of a site."""
+    """The operator requests a site's missing costs."""
 
     site: str
 
@@ -257,36 +258,36 @@ MESSAGES = DAY_MESSAGES | BESIDE
 
 
 class AgreedPayments(msgspec.Struct, frozen=True, tag=True):
-    """The day is settled by these payments, micro-units by ledger name [masked 9.7]."""
+    """The payments that settle the day, in micro-units by ledger name [masked 9.7]."""
 
     payments: tuple[tuple[str, int], ...]
 
 
 class AskCheckpoint(msgspec.Struct, frozen=True, tag=True):
-    """The operator is to have what is recorded so far certified."""
+    """Tell the operator to request a certified checkpoint of the records so far."""
 
 
 # -- records --------------------------------------------------------------------------------------
 
 
 class MaskSeed(msgspec.Struct, frozen=True, tag="Keyed"):
-    """The seed from which a site's mask follows; journals are encrypted."""
+    """Journal record of the seed of a site's mask. Journals are encrypted."""
 
     site: str
     seed: bytes
 
 
 class DeclarationReceived(msgspec.Struct, frozen=True, tag="Known"):
-    """The operator has what a site declares."""
+    """Journal record of a site's declaration to the operator."""
 
     declared: Declared
 
 
 class Begun(msgspec.Struct, frozen=True, tag=True):
-    """The operator began to coordinate without these sites.
+    """Journal record that the operator began coordinating without these sites.
 
-    Journals of earlier versions lack ``asks_tariff``. Their days go on as they began: from the
-    forecasts, under fixed penalties.
+    Journals of earlier versions lack ``asks_tariff``. Such days resume as they began, from the
+    forecasts and with fixed penalties.
     """
 
     excluded: tuple[str, ...]
@@ -294,18 +295,18 @@ class Begun(msgspec.Struct, frozen=True, tag=True):
 
 
 class AnswersReceived(msgspec.Struct, frozen=True, tag="Taken"):
-    """The operator has the answers of a step.
+    """Journal record of the subproblem solutions that the operator received in a step.
 
     Attributes
     ----------
     variables : (masked,) doubles
-        The accepted masked solutions, to the tariff or near targets, by site.
+        The accepted masked solutions by site, with or without penalty.
     site_gap
-        Of the cheapest answers: what they would save, currency.
+        The cost that the unpenalised solutions would save, in currency units.
     excluded
-        Sites excluded during the step: the answers are not used.
+        The sites excluded during the step. If there are any, the solutions are not used.
     own_cost
-        What the devices of all sites cost under these answers, currency; 0 where it is not known.
+        The device cost of all sites under these solutions, or 0 if it is unknown.
     """
 
     step: int
@@ -332,7 +333,7 @@ RECORDS = (
 
 
 class StepEnded(msgspec.Struct, frozen=True, tag=True):
-    """A step was approved: what the operator says of it, for a dashboard."""
+    """The operator's progress report on an approved step, for the dashboard."""
 
     step: int
     kind: str
@@ -341,16 +342,16 @@ class StepEnded(msgspec.Struct, frozen=True, tag=True):
 
 
 class DayResult(msgspec.Struct, frozen=True, tag=True):
-    """How the operator's day ended.
+    """The operator's result of a day.
 
     Attributes
     ----------
     status
         ``converged``, ``iteration_limit`` or ``refused``.
     cost
-        Currency; None if a site did not say what its devices cost.
+        The total cost, or None if a site did not report its device cost.
     steps, iterations
-        On the ledger, and of the coordination.
+        The number of ledger steps and of ADMM iterations.
     payments
         By bus, micro-units.
     demand_p, demand_q : (bus, interval) doubles
@@ -373,7 +374,7 @@ class DayResult(msgspec.Struct, frozen=True, tag=True):
 
 
 class Closed(msgspec.Struct, frozen=True, tag=True):
-    """A participant has seen the day closed."""
+    """A participant has seen the ledger close the day."""
 
     iteration: int
     settlement: bytes

@@ -1,4 +1,4 @@
-"""The operator of a masked day: opens, coordinates, settles; validators check it [masked 9.4]."""
+"""The operator of a masked day, who opens, coordinates and settles it [masked 9.4]."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -79,7 +79,7 @@ _COST_MAX: Final = 1e100
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fallback:
-    """What the operator's register says of each bus, for sites that do not take part.
+    """The registered forecast of each bus, used for sites that do not take part.
 
     Attributes
     ----------
@@ -101,13 +101,13 @@ class Operator:
     Parameters
     ----------
     public
-        Network, tariff, penalties.
+        The network, the tariff and the ADMM penalties.
     fallback
         The register's forecasts.
     start
-        Where an earlier plan ended; the same after a restart.
+        A warm start from an earlier plan. It must be the same after a restart.
     awaits_payments
-        Whether its owner says what is paid; else it is prices times net demands.
+        Whether the caller supplies the payments. Otherwise they are prices times net demands.
     """
 
     def __init__(

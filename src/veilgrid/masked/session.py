@@ -1,6 +1,6 @@
-"""The coordination of a masked day as a function of what its operator has taken so far.
+"""The coordination state of a masked day, derived from the solutions received so far.
 
-After a restart the operator replays what its journal holds and stands where it stood.
+After a restart, the operator replays its journal and reaches the same state.
 """
 
 from dataclasses import dataclass, field, replace
@@ -39,7 +39,7 @@ WHOLE_COST_MAX: Final = 4.0
 
 
 class _CheckedStopRule(StopRule):
-    """Stop where validators, who know only the cost of the exchange, will agree [masked 3.3]."""
+    """A stopping rule that validators, who know only the substation cost, accept [masked 3.3]."""
 
     def scale(self, demand_p: Floats, own_cost: float) -> float:
         """Return what gaps are measured against, currency."""
@@ -49,22 +49,22 @@ class _CheckedStopRule(StopRule):
 
 @dataclass(slots=True)
 class Session:
-    """A day's coordination: the one loop, with answers that arrive as messages.
+    """The ADMM loop of a day, driven by subproblem solutions that arrive as messages.
 
     Attributes
     ----------
     bids
-        What each member declared.
+        Each member's declaration.
     fallback_p, fallback_q : (bus, interval), per-unit
-        Net demands of sites without choice, and of those that do not take part.
+        The net demands of inflexible sites and of sites that do not take part.
     taken
-        Last step of the ledger whose answers were taken.
+        The last ledger step whose solutions were applied.
     answers
         Masked solutions that the plan is made of, by member.
     answered
-        The offer that they answer.
+        The prices and targets that these solutions respond to.
     history, checked
-        One entry an iteration; iterations whose plan was compared with the cheapest answers.
+        One entry per iteration, and the iterations in which the optimality gap was checked.
     """
 
     public: PublicDay

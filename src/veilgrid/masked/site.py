@@ -1,4 +1,4 @@
-"""The edge devices of a process of sites: bid, mask, announce, recover [masked 9.4]."""
+"""A site process, whose edge devices bid, announce problems and recover schedules [masked 9.4]."""
 
 import hashlib
 from collections.abc import Mapping, Sequence
@@ -59,7 +59,7 @@ from veilgrid.signature import Signs
 
 
 class Stretched:
-    """Octets that follow from one seed: as hard to predict as the seed."""
+    """Pseudorandom bytes expanded from a secret seed."""
 
     is_deterministic = False
 
@@ -99,7 +99,7 @@ def is_bid_sound(site: Site) -> bool:
 
 @dataclass(slots=True)
 class _Device:
-    """One edge device: bid, mask, last solutions."""
+    """The bid, mask and latest solutions of one edge device."""
 
     site: Site
     cost_alone: float | None
@@ -119,12 +119,12 @@ class EdgeDevices:
     Parameters
     ----------
     sites, costs_alone
-        By bus name: each owner's bid, and what the site would pay alone, currency. Where that
-        is not given, the operator is told no costs at the end.
+        Each site's bid and stand-alone cost, by bus name. Without the costs, the operator receives
+        none at the end of the day.
     penalties
-        By bus name: of active and reactive demand, from the public register.
+        The public ADMM penalties of active and reactive demand, by bus name.
     options
-        Of the masks; the same after a restart.
+        The masking options. They must be the same after a restart.
     """
 
     def __init__(

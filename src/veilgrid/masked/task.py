@@ -1,9 +1,9 @@
-"""Tasks, claims and verdicts: how a masked solution gets accepted without trusting its worker.
+"""Verify a masked solution without trusting the worker that produced it.
 
-A task is named by the digest of its data. A worker signs the digests of task and solution; each
-validator looks at signature, digests and the certificate that it recomputes from the masked data,
-and gives its verdict. ``2f + 1`` verdicts of ``3f + 1`` validators accept or refuse [masked 4].
-Who may hand in what is in [privacy 3].
+A task is identified by the digest of its data, and a worker signs the digests of the task and its
+solution. Each validator checks the signature and the digests, recomputes the optimality certificate
+from the masked data, and votes. ``2f + 1`` of the ``3f + 1`` votes decide [masked 4]. The threat
+model is in [privacy 3].
 """
 
 import hashlib
@@ -33,9 +33,9 @@ CLAIM_DOMAIN: Final = "masked/1/solution"
 
 
 class SolveTask(msgspec.Struct, frozen=True, tag="Task"):
-    """One solve: whose, in which iteration, of which data, by which worker.
+    """One solve, identified by site, iteration, data and assigned worker.
 
-    ``kind`` is what the loop asks; ``data`` the digest of the problem with its c'.
+    ``kind`` is the type of subproblem, and ``data`` is the digest of the problem with its c'.
     """
 
     site: str
@@ -51,7 +51,7 @@ class SolveTask(msgspec.Struct, frozen=True, tag="Task"):
 
 
 class Claim(msgspec.Struct, frozen=True, tag=True):
-    """What a worker signs: this solution solves this task."""
+    """The statement that a worker signs: this solution solves this task."""
 
     task: bytes
     solution: bytes
@@ -70,7 +70,7 @@ def replace_signature(claim: Claim, signature: bytes) -> Claim:
 
 
 class Vote(msgspec.Struct, frozen=True, tag="Verdict"):
-    """One validator's word on a claim; ``reason`` is empty where it accepts."""
+    """A validator's vote on a claim. An empty ``reason`` accepts it."""
 
     task: bytes
     solution: bytes
@@ -80,7 +80,7 @@ class Vote(msgspec.Struct, frozen=True, tag="Verdict"):
 
 
 class Refusal(StrEnum):
-    """Why a validator refuses a claim."""
+    """The reasons for which a validator rejects a claim."""
 
     OTHER_WORKER = "from a worker that the task is not assigned to"
     UNSIGNED = "without a valid signature of its worker"
@@ -92,7 +92,7 @@ class Refusal(StrEnum):
 
 
 class WorkerSolution(NamedTuple):
-    """A claim and the solution that lies beside the ledger under its digest."""
+    """A claim, together with the off-ledger solution that it refers to."""
 
     claim: Claim
     solution: DenseSolution
@@ -119,12 +119,12 @@ def claimed(task: SolveTask, solution: DenseSolution, worker: str, signer: Signs
 
 
 class TaskSolver:
-    """A third party that solves masked problems and keeps their factors.
+    """A third party that solves masked problems and caches their factorisations.
 
     Parameters
     ----------
     name
-        As tasks name it.
+        The worker's name, as used in tasks.
     signer
         Its key.
     """
@@ -184,12 +184,12 @@ def refusal(
 
 @dataclass(frozen=True, kw_only=True)
 class Council:
-    """``3f + 1`` validators that recompute every certificate by themselves.
+    """``3f + 1`` validators that each recompute every optimality certificate.
 
     Attributes
     ----------
     fault_max
-        f: so many may lie or be silent.
+        f, the number of validators that may be faulty.
     """
 
     fault_max: int = 1

@@ -1,4 +1,4 @@
-"""A validator of a masked day: a replica that recomputes outside ``apply`` [masked 9.4]."""
+"""The validator of a masked day, a replica that verifies results outside ``apply`` [masked 9.4]."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -94,7 +94,7 @@ class Validator(DayReplica):
     public
         Network and tariff, to recompute the last step.
     tells_all
-        Decide what the replica confirms, for checkers and exports.
+        Whether the replica's outcomes are passed on as effects, for checkers and exports.
     """
 
     def __init__(

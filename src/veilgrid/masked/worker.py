@@ -1,4 +1,4 @@
-"""A worker of a masked day on the ledger: solves what is assigned to it, signs [masked 9.4]."""
+"""The worker of a masked day, which solves and signs its assigned tasks [masked 9.4]."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -81,7 +81,7 @@ def _read(data: ProblemData) -> MaskedProblem | None:
 
 @dataclass(slots=True)
 class ProblemCache:
-    """Problems by digest, and the c' of recent tasks: what workers and validators hold."""
+    """A cache of problems by digest, and of the c' of recent tasks."""
 
     problems: dict[bytes, MaskedProblem] = field(default_factory=dict)
     tasks: dict[tuple[int, str], Tasked] = field(default_factory=dict)
@@ -166,14 +166,14 @@ def solution_of(solved: Solved) -> DenseSolution | None:
 
 
 class Worker:
-    """Solve what the ledger assigns.
+    """Solve the tasks that the ledger assigns to this worker.
 
     Parameters
     ----------
     me, agreement, signer
-        Who it is, among whom, and its key.
+        The worker's name, the day's membership and the worker's signing key.
     records
-        What its journal holds: only what it submitted. It learns its tasks from the ledger.
+        The journal's records, which hold only its submissions. Its tasks come from the ledger.
     """
 
     def __init__(

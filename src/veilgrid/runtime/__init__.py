@@ -1,1 +1,1 @@
-"""Drivers of machines: in memory, simulated from one seed, or as processes."""
+"""Run state machines in memory, in a seeded simulator, or as processes."""

@@ -1,4 +1,4 @@
-"""Measure transport and journal on this machine: ``python -m veilgrid.runtime`` [runtime 9]."""
+"""Benchmark the transport and the journal: ``python -m veilgrid.runtime`` [runtime 9]."""
 
 import argparse
 import json
@@ -105,8 +105,8 @@ def measure(tries: int) -> list[dict[str, Any]]:
 
     large = [_exchange(3, 1_600_000, 10) for _ in range(tries)]
     rows = [
-        ("start and end three processes", least(_start_up), "s"),
-        ("round trip of 64 octets, two processes", 1e6 * least(_round_trip, 64, 5000), "us"),
+        ("start and stop three processes", least(_start_up), "s"),
+        ("round trip of 64 bytes, two processes", 1e6 * least(_round_trip, 64, 5000), "us"),
         ("round of three processes, 1 kB to each", 1e6 * least(_small_round), "us"),
         ("the same in one process", 1e6 * least(_in_process, 2000), "us"),
         ("three processes exchange 1.6 MB with each: round", 1e3 * min(large)[0], "ms"),
@@ -139,7 +139,7 @@ def _bulk(
     used = min(cost.processor_seconds for cost in costs)
     return [
         (what, megabytes / seconds, "MB/s"),
-        (f"{what}: processor time, both ends", 1e6 * used / megabytes, "us/MB"),
+        (f"{what}: CPU time of both ends", 1e6 * used / megabytes, "us/MB"),
     ]
 
 
@@ -150,7 +150,9 @@ def _small_round() -> float:
 def main() -> None:
     """Print one row for each measurement."""
     parser = argparse.ArgumentParser(prog="python -m veilgrid.runtime", description=main.__doc__)
-    parser.add_argument("--tries", type=int, default=3, help="take the best of so many")
+    parser.add_argument(
+        "--tries", type=int, default=3, help="number of repetitions; the best one is reported"
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     arguments = parser.parse_args()
     rows = measure(arguments.tries)

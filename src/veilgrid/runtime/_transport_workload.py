@@ -20,14 +20,14 @@ ANSWERER: Final = NodeId("answerer")
 
 
 class Payload(msgspec.Struct, frozen=True, tag="Part", array_like=True):
-    """What one process tells another in one round."""
+    """The message that one process sends to another in one round."""
 
     round: int
     payload: memoryview
 
 
 class TransferTask(msgspec.Struct, frozen=True):
-    """How many rounds of how many octets to each peer."""
+    """The number of rounds, and the bytes sent to each peer per round."""
 
     rounds: int
     length: int
@@ -38,7 +38,7 @@ MESSAGES = Payload
 
 
 class Exchange:
-    """Each round everybody sends ``length`` octets to everybody else and waits for all."""
+    """In each round, send ``length`` bytes to every peer and wait for all of theirs."""
 
     def __init__(self, me: NodeId, peers: Sequence[NodeId], task: TransferTask) -> None:
         self._others = [peer for peer in peers if peer != me]
@@ -69,7 +69,7 @@ class Exchange:
 
 
 class Streamer:
-    """Send all rounds at once to the answerer; done when it says that it has the last."""
+    """Send all payloads to the answerer at once and wait for it to acknowledge the last."""
 
     def __init__(self, task: TransferTask) -> None:
         self._task = task
@@ -84,7 +84,7 @@ class Streamer:
 
 
 class Answerer:
-    """Answer every part, or only the last one."""
+    """Acknowledge every payload, or only the last one."""
 
     def __init__(self, task: TransferTask) -> None:
         self._task = task
@@ -103,7 +103,7 @@ class Answerer:
 
 
 class Asker:
-    """Send one part after the other to the answerer, each when the last was answered."""
+    """Send payloads to the answerer one at a time, waiting for each acknowledgement."""
 
     def __init__(self, task: TransferTask) -> None:
         self._task = task
@@ -138,14 +138,14 @@ def asker(arguments: TransferTask) -> Asker:
 
 
 class TransferCost(NamedTuple):
-    """What moving octets between two processes took.
+    """The cost of a transfer between two processes.
 
     Attributes
     ----------
     seconds
-        By the clock; other work on the machine counts.
+        Wall-clock time, which depends on the host's load.
     processor_seconds
-        Of both processes together; other work hardly counts.
+        CPU time of both processes together.
     """
 
     seconds: float

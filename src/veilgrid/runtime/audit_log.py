@@ -1,4 +1,4 @@
-"""Keys on disk, signed transcripts and the audit log [runtime 6]."""
+"""Signing keys on disk, and the hash-chained audit log [runtime 6]."""
 
 import hashlib
 import json
@@ -36,19 +36,19 @@ def save_signer(signer: Signer, path: Path) -> None:
 
 
 class AuditUnwritable(SetupError):
-    """The audit log could not be written: something happened that leaves no trace."""
+    """The audit log could not be written, so an event would go unrecorded."""
 
 
 class AuditLog:
-    """A hash-chained log of what a process did, one JSON object a line.
+    """A hash-chained log of a process's actions, with one JSON object per line.
 
-    Fields are ids, counts, residuals and digests, never values that somebody keeps to himself.
+    Fields are identifiers, counts, residuals and digests, never private values.
 
     Parameters
     ----------
     alarm
-        Called with a text when a line cannot be written, before :class:`AuditUnwritable` is
-        raised: an unnoticed gap is worse than a stopped process.
+        Called with a message when a line cannot be written, before :class:`AuditUnwritable` is
+        raised. Stopping the process is better than an unnoticed gap.
     now_ns
         Wall clock; passed in for tests.
     """

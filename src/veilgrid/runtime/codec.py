@@ -1,6 +1,6 @@
-"""What crosses a wire: frames, and the codec that fills them [runtime 2].
+"""The wire format: frames and message encoding [runtime 2].
 
-A frame is a fixed header of 22 octets and a body. Numbers are big-endian:
+A frame is a fixed header of 22 bytes followed by a body. Numbers are big-endian:
 
     length u32 | version u8 | kind u8 | sequence u64 | acknowledged u64 | body
 
@@ -37,11 +37,11 @@ _OUTSIDE_BODY: Final = HEADER_LENGTH - 4
 
 
 class MalformedFrame(TransportError):
-    """A peer sent octets that are not a frame or not a known message."""
+    """A peer sent bytes that are not a valid frame or not a known message."""
 
 
 class Frame(NamedTuple):
-    """One frame as it arrived."""
+    """A received frame."""
 
     kind: int
     sequence: int
@@ -50,7 +50,7 @@ class Frame(NamedTuple):
 
 
 class Codec:
-    """Encode and decode the messages of one protocol and refuse everything else.
+    """Encode and decode the messages of one protocol, and reject all others.
 
     Parameters
     ----------
@@ -95,7 +95,8 @@ class Codec:
             return self._decode(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             raise MalformedFrame(
-                f"a body of {len(body)} octets is no known message; do both sides run this version?"
+                f"a body of {len(body)} bytes is not a known message; do both sides run the "
+                "same version?"
             ) from None
 
 
@@ -115,7 +116,7 @@ def pack_header(kind: int, body_length: int, sequence: int = 0, acknowledged: in
 
 
 class FrameReader:
-    """Cut a stream of octets into frames without copying the large ones.
+    """Split a byte stream into frames without copying large ones.
 
     Ask for :meth:`buffer`, let the socket write there, then call :meth:`advance`.
 
@@ -194,4 +195,6 @@ class FrameReader:
         if kind not in KINDS or length < _OUTSIDE_BODY:
             raise MalformedFrame(f"frame of unknown kind {kind} or impossible length {length}")
         if length + 4 > self.length_max:
-            raise FrameTooLarge(f"frame of {length + 4} octets, at most {self.length_max} accepted")
+            raise FrameTooLarge(
+                f"a frame has {length + 4} bytes, but at most {self.length_max} are accepted"
+            )

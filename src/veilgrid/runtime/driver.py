@@ -1,8 +1,8 @@
-"""Run one machine for real: carry out its effects in order [runtime 1].
+"""Run one state machine with real I/O, executing its effects in order [runtime 1].
 
-The driver owns the queue of effects. Machines step as events come in; their effects are carried
-out when the burst of events is over, so that one sync of the journal serves all of them and small
-messages to one peer share a TLS record.
+The driver steps the machine as events arrive and queues the effects. It executes them when the
+burst of events is over, so that one journal sync covers all of them and small messages to the same
+peer share a TLS record.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ _OUTBOX_MAX: Final = 100_000
 
 
 class Transport(Protocol):
-    """What a driver needs of a transport; :class:`~veilgrid.runtime.transport.Endpoint` is one."""
+    """The transport interface, implemented by :class:`~veilgrid.runtime.transport.Endpoint`."""
 
     after_reading: Callable[[], None]
 
@@ -66,7 +66,7 @@ class Transport(Protocol):
 
 
 class _Done:
-    """Marks in the queue of effects where the step of one received message ends."""
+    """A marker in the effect queue for the end of one received message's step."""
 
     __slots__ = ("peer", "receipt")
 
@@ -99,7 +99,7 @@ class Driver:
     on_decide
         Called with each outcome, in order, after everything before it is carried out.
     journal
-        Where records go. A machine that persists without a journal is refused at its first record.
+        The journal for ``Persist`` effects. Without one, the first such effect raises an error.
     compute_threads
         Threads for ``Compute``; 0 runs kernels in place, which is faster when each takes less than
         about 0.1 ms.
@@ -115,7 +115,7 @@ class Driver:
         journal: Journal | None = None,
         compute_threads: int = 1,
     ) -> None:
-        refuse_seeded(f"the machine of {me}", machine)
+        refuse_seeded(f"the state machine of {me}", machine)
         self.me = me
         self._machine = machine
         self._network = network

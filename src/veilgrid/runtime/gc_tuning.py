@@ -1,6 +1,6 @@
-"""Settings of the memory allocator and the garbage collector, for processes that are ours.
+"""Tune the memory allocator and the garbage collector in veilgrid's own processes.
 
-A library leaves both alone: only commands and the processes that they start call :func:`tune`.
+Importing the library changes neither. Only commands and their child processes call :func:`tune`.
 """
 
 import atexit

@@ -1,4 +1,4 @@
-"""Machines in this process: one queue, no sockets, nobody fails [runtime 7]."""
+"""Run state machines in one process, with one queue, no sockets and no faults [runtime 7]."""
 
 import heapq
 import time
@@ -29,29 +29,30 @@ from veilgrid.runtime.codec import HEADER_LENGTH, Codec
 
 
 class InMemory:
-    """All machines and one queue; time moves only when nothing else is left to do.
+    """An event queue for a set of machines. Time advances only when the queue is empty.
 
     Parameters
     ----------
     machines
-        All participants; a message to anybody else is lost.
+        All participants. A message to any other name is dropped.
     codecs
-        By machine. Messages are then encoded and decoded as between processes, and counted with
-        their headers; without, the receiver gets the sender's object.
+        A codec for each machine. If given, messages are encoded, decoded and counted with their
+        headers, as between processes. Otherwise the receiver gets the sender's object.
     watch
         Called after each event.
     keep
-        Called with each record, before any later effect. Without it nothing outlives this process.
+        Called with each persisted record, before any later effect. Without it, records are
+        discarded.
     pool
-        Computations then wait until no message is left, and are done in it side by side. Their
-        values arrive in the order in which they were asked for.
+        If given, computations wait until no message is queued and then run in this pool in
+        parallel. Their results are delivered in request order.
 
     Attributes
     ----------
     outcomes, seconds
-        By machine: all outcomes, and when the last one came.
+        Each machine's outcomes, and the time of its last one.
     sent, received, frames
-        By machine: octets, and messages sent.
+        Each machine's bytes sent, bytes received and messages sent.
     """
 
     def __init__(
@@ -97,7 +98,7 @@ class InMemory:
             if not self._queue and not self._compute() and (not is_open() or not self._fire()):
                 return
             self._step()
-        raise RunAborted(f"no end after {step_max} steps")
+        raise RunAborted(f"the run did not finish within {step_max} steps")
 
     def run_until(self, is_reached: Callable[[], bool], step_max: int) -> None:
         """Step, timers too, until a state is reached; what is left to do waits for the next call.
@@ -111,9 +112,9 @@ class InMemory:
             if is_reached():
                 return
             if not (self._queue or self._compute() or self._fire()):
-                raise RunAborted("everybody waits for somebody else")
+                raise RunAborted("deadlock: no participant can make progress")
             self._step()
-        raise RunAborted(f"no end after {step_max} steps")
+        raise RunAborted(f"the run did not finish within {step_max} steps")
 
     def keep_only(self, nodes: Collection[NodeId]) -> None:
         """Go on with these machines alone, and without a pool."""

@@ -1,4 +1,4 @@
-"""The journal: what a process must still know after it was killed [runtime 5].
+"""The journal: a write-ahead log from which a killed process recovers [runtime 5].
 
 One file, appended to in blocks. A block holds the records of one or more steps and is synced as a
 whole before any later effect of these steps:
@@ -48,7 +48,7 @@ class Journal:
     Attributes
     ----------
     records
-        What was durable when the journal was opened, oldest first.
+        The records that were durable when the journal was opened, oldest first.
     cut : octets
         Length of the torn tail that was removed on opening.
     """
@@ -89,7 +89,7 @@ class Journal:
         """
         require_posix("keeping a journal")
         if key is not None and len(key.reveal_to("length check")) != KEY_LENGTH:
-            raise SetupError(f"the key of journal {path} must have {KEY_LENGTH} octets")
+            raise SetupError(f"the key of journal {path} must be {KEY_LENGTH} bytes long")
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             journal = cls(path, codec, key)
@@ -191,7 +191,7 @@ class Journal:
         self._salt = octets[len(_MAGIC) : len(_MAGIC) + 16]
         if octets[len(_MAGIC) + 16 : _FILE_HEADER] != self._key_check():
             raise SetupError(
-                f"the key given for journal {self.path} is not the one it was made with"
+                f"the key given for journal {self.path} is not the one it was created with"
             )
         offset, records = _FILE_HEADER, []
         while offset < len(octets):

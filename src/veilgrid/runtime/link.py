@@ -1,6 +1,6 @@
-"""Links and the connections they use: the inside of the transport [runtime 4].
+"""Links and their TLS connections, the internals of the transport [runtime 4].
 
-A :class:`Link` is what one endpoint knows of one peer and survives the connections it uses; a
+A :class:`Link` is an endpoint's session with one peer and outlives individual connections. A
 :class:`Connection` is one authenticated TLS connection.
 """
 
@@ -33,14 +33,14 @@ Receipt = tuple[bytes, int]
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True):
-    """What a process takes part in; two processes that differ here have nothing to say.
+    """The run that a process takes part in. Processes in different runs reject each other.
 
     Attributes
     ----------
     name
-        For people; empty: it is not compared.
+        A readable name. An empty name is not compared.
     files
-        Digest of what everybody must have alike.
+        A digest of the files that must be identical for all participants.
     """
 
     name: str = ""
@@ -53,9 +53,9 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     Attributes
     ----------
     run
-        What the sender takes part in.
+        The sender's run.
     clock_s : seconds since 1970
-        What its clock shows; 0 if it does not say.
+        The sender's clock, or 0 if it is not given.
     """
 
     incarnation: bytes
@@ -69,7 +69,7 @@ _hello_decoder = msgspec.msgpack.Decoder(Hello)
 
 
 class Bucket:
-    """A token bucket; ``take`` returns how many seconds too early it was asked."""
+    """A token bucket; ``take`` returns the number of seconds that the caller has to wait."""
 
     __slots__ = ("_burst", "_level", "_rate", "_then")
 
@@ -94,7 +94,7 @@ class Bucket:
 
 
 class Link:
-    """What one endpoint knows of one peer; survives the connections it uses."""
+    """An endpoint's session with one peer, which outlives individual connections."""
 
     __slots__ = (
         "_first",
@@ -160,7 +160,7 @@ class Link:
             self.peer_incarnation = hello.incarnation
             self.delivered = self.consumed = self.told = 0
         elif hello.peer_incarnation != mine and self._first > 1:
-            raise wire.MalformedFrame("a hello older than what the peer has acknowledged")
+            raise wire.MalformedFrame("the peer's hello is older than its own acknowledgements")
         if hello.peer_incarnation == mine:
             position = hello.delivered + 1 - self._first
             if not 0 <= position <= len(self.unacknowledged):
@@ -172,21 +172,20 @@ class Link:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkLimits:
-    """Bounds of an endpoint; every table and queue has one.
+    """The resource limits of an endpoint. Every table and queue has one.
 
     Attributes
     ----------
     frame_length_max : octets
         Longest frame accepted or sent.
     queue_octets_max, queue_frames_max
-        What waits for one peer, sent or not, until it is acknowledged; beyond it a message is
-        dropped and counted.
+        The limits on unacknowledged data for one peer. Further messages are dropped and counted.
     receive_octets_per_s, receive_frames_per_s
-        Faster peers are read more slowly, not cut.
+        The receive rate limits. A faster peer is throttled, not disconnected.
     accept_per_s, accept_burst
         New connections from one address; more are closed before the handshake.
     handshakes_max
-        Handshakes under way at the same time.
+        The maximum number of concurrent handshakes.
     guests_max
         Connected processes that are admitted by role without being in the directory.
     """
@@ -209,7 +208,7 @@ class LinkLimits:
 
 @dataclass(slots=True)
 class Metrics:
-    """Counters of one endpoint: numbers only, never content."""
+    """The counters of one endpoint. They never include message content."""
 
     octets_sent: int = 0
     octets_received: int = 0
@@ -229,7 +228,7 @@ Deliver = Callable[[NodeId, Any, Receipt], None]
 
 
 class Owner(Protocol):
-    """What a connection needs of the endpoint that it belongs to."""
+    """The interface through which a connection calls its endpoint."""
 
     codec: wire.Codec
     deliver: Deliver
@@ -249,7 +248,7 @@ class Owner(Protocol):
 
 
 class Connection:
-    """One authenticated TLS connection: reads frames, writes what its link holds."""
+    """An authenticated TLS connection that reads frames and writes its link's queue."""
 
     def __init__(self, endpoint: Owner, sock: ssl.SSLSocket, identity: Identity) -> None:
         self.identity = identity
@@ -327,8 +326,9 @@ class Connection:
         if self.is_adopted:
             return None
         return HandshakeFailed(
-            f"{self.identity.node} refused this process; does its directory name us, and is our "
-            "certificate of the same authority and within its validity?"
+            f"{self.identity.node} refused this process; check that its deployment.toml "
+            "lists this node, and that this node's certificate is valid and from the "
+            "same authority"
         )
 
     def _take(self, frame: wire.Frame) -> None:
@@ -339,7 +339,7 @@ class Connection:
             try:
                 hello = _hello_decoder.decode(frame.body)
             except msgspec.DecodeError:
-                raise wire.MalformedFrame("a hello that cannot be read") from None
+                raise wire.MalformedFrame("the peer's hello is malformed") from None
             self._reader.length_max = endpoint.limits.frame_length_max
             endpoint.adopt(self, hello)
             return
@@ -359,7 +359,7 @@ class Connection:
         elif frame.kind == wire.GOODBYE:
             self.close("the peer said goodbye")
         elif frame.kind == wire.HELLO:
-            raise wire.MalformedFrame("a second hello")
+            raise wire.MalformedFrame("the peer sent a second hello")
 
     def _throttle(self, octets: int) -> None:
         frame_count, self._frames_read = self._frames_read, 0

@@ -1,4 +1,4 @@
-"""One process of a deployment: links, machine, journal and audit log put together [runtime 7].
+"""One process of a deployment: its links, state machine, journal and audit log [runtime 7].
 
     member = Member(me, codec=..., credentials=..., build=..., on_decide=print, journal=journal)
     member.listen(host, port)
@@ -54,11 +54,11 @@ class NodeProcess:
     credentials
         Its key and certificate.
     build
-        Makes its machine; called once the peers are connected.
+        Creates the state machine. It is called once the peers are connected.
     on_decide
         Called with each outcome.
     journal
-        Its journal, open; closed by :meth:`close`.
+        The open journal, which :meth:`close` closes.
     audit
         Its audit log; closed by :meth:`close`. If a line cannot be written the process ends.
     limits, guest_roles, run

@@ -56,12 +56,12 @@ CLOCK_DIFFERENCE_S: Final = 10.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Peer:
-    """Where a process of the deployment is reached.
+    """The address and expected identity of a peer.
 
     Attributes
     ----------
     role
-        What its certificate must say.
+        The role that its certificate must state.
     port
         None for a process that only dials.
     verify_key : 32 octets, or empty
@@ -82,7 +82,7 @@ def _settle(waiter: "asyncio.Future[None]") -> None:
 
 @dataclass(slots=True)
 class _Dialler:
-    """The task that keeps one link connected, and what it waits for."""
+    """The task that keeps one link connected."""
 
     task: "asyncio.Task[None]"
     wake: asyncio.Event = field(default_factory=asyncio.Event)
@@ -108,7 +108,7 @@ class Endpoint:
     me
         Must equal the NodeId in this process's certificate.
     codec
-        The messages of the protocol; anything else cuts the connection.
+        The protocol's messages. Any other message closes the connection.
     deliver
         Called as ``deliver(peer, message, receipt)`` for each message, in order. The frame is
         acknowledged only after :meth:`acknowledge` of the receipt, so a step that was not
@@ -119,7 +119,7 @@ class Endpoint:
         Told who connected, who was refused and why a connection ended;
         :meth:`veilgrid.runtime.audit_log.AuditLog.write` fits.
     run
-        What this process takes part in; peers in another one are refused.
+        The run that this process takes part in. Peers in another run are rejected.
     """
 
     def __init__(
@@ -203,7 +203,7 @@ class Endpoint:
                 dialler.task.cancel()
             link = self._links.pop(node)
             if link.connection is not None:
-                link.connection.close("no longer in the directory")
+                link.connection.close("no longer in the membership directory")
         for node, peer in wanted.items():
             self._peers[node] = peer
             self._links.setdefault(node, Link())
@@ -296,7 +296,7 @@ class Endpoint:
         limits, link = self.limits, self._links.get(to)
         if len(body) + wire.HEADER_LENGTH > limits.frame_length_max:
             raise FrameTooLarge(
-                f"a {type(message).__name__} of {len(body)} octets, at most "
+                f"a {type(message).__name__} has {len(body)} bytes, but at most "
                 f"{limits.frame_length_max} may be sent; split it or raise frame_length_max"
             )
         if (
@@ -372,7 +372,7 @@ class Endpoint:
         for connection in list(self._connections):
             if connection.link is not None:
                 connection.post(wire.GOODBYE)
-            connection.close("this process ends")
+            connection.close("this process is shutting down")
 
     # -- connections -----------------------------------------------------------------------------
 
@@ -425,7 +425,7 @@ class Endpoint:
             _log.warning("connection refused: %s", error)
             return
         except Unreachable as error:
-            _log.info("a caller hung up: %s", error)
+            _log.info("an incoming connection was closed: %s", error)
             return
         self._connect(secured, identity)
 
@@ -443,7 +443,7 @@ class Endpoint:
         if identity.role != peer.role:
             raise HandshakeFailed(f"{node} has role {identity.role}, expected {peer.role}")
         if peer.verify_key and identity.verify_key != peer.verify_key:
-            raise HandshakeFailed(f"{node} has another signature key than the directory says")
+            raise HandshakeFailed(f"{node} has another signature key than the directory lists")
 
     def _make_room_for(self, node: NodeId) -> None:
         if len(self._guests) < self.limits.guests_max:
@@ -453,7 +453,9 @@ class Endpoint:
                 self._guests.remove(guest)
                 del self._links[guest]
                 return
-        raise HandshakeFailed(f"no room for {node}: {len(self._guests)} guests already")
+        raise HandshakeFailed(
+            f"no room for {node}: {len(self._guests)} guests are already connected"
+        )
 
     async def _dial(self, node: NodeId) -> None:
         """Keep the link to ``node`` connected, with growing pauses between failures."""
@@ -536,8 +538,8 @@ class Endpoint:
             reason = getattr(error, "verify_message", None) or getattr(error, "reason", None)
             reason = reason or type(error).__name__
             raise HandshakeFailed(
-                f"TLS handshake failed ({reason}); are both certificates of this deployment's "
-                "authority and within their validity, and are both clocks right?"
+                f"TLS handshake failed ({reason}); check that both certificates are valid "
+                "and from this deployment's authority, and that both clocks are right"
             ) from None
         except asyncio.CancelledError:
             secured.close()
@@ -569,7 +571,7 @@ class Endpoint:
         node = connection.identity.node
         link = self._links.get(node)
         if link is None:
-            connection.close("no longer in the directory")
+            connection.close("no longer in the membership directory")
             return
         ahead_s = hello.clock_s - self.clock() if hello.clock_s else 0.0
         if (problem := self._other_run(node, hello.run)) is not None:

@@ -54,7 +54,7 @@ TYPED = ("scenario", "scheme", "name", "folder")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Planning:
-    """What starting work needs: the token, the schemes, the process that plans."""
+    """The settings that enable planning: the token, the schemes and the job command."""
 
     token: Token
     schemes: Sequence[str]
@@ -63,7 +63,7 @@ class Planning:
 
 @dataclass(slots=True)
 class AppState:
-    """What routes share."""
+    """The state that all routes share."""
 
     catalogue: Catalogue
     feed: EventFeed
@@ -251,7 +251,7 @@ def _page(request: Request, template: str, value: Any, status: int = 200, **more
 
 
 class Problems(msgspec.Struct, frozen=True):
-    """Why a request was not answered as asked."""
+    """The body of an error response."""
 
     title: str
     findings: list[Finding]
@@ -276,7 +276,7 @@ async def _on_input(request: Request, error: Exception) -> Response:
     told = [
         Finding(_inside(request, f.where), _inside(request, f.problem), f.advice) for f in findings
     ]
-    return _refuse(request, 422, "That cannot be done", told)
+    return _refuse(request, 422, "The request is not valid", told)
 
 
 def _inside(request: Request, text: str) -> str:
@@ -285,13 +285,15 @@ def _inside(request: Request, text: str) -> str:
 
 
 async def _on_missing(request: Request, _error: Exception) -> Response:
-    finding = Finding("request", "there is no such thing here", "GET /api/runs lists what there is")
+    finding = Finding(
+        "request", "this page or resource does not exist", "GET /api/runs lists the available runs"
+    )
     return _refuse(request, 404, "Not found", [finding])
 
 
 async def _on_full(request: Request, _error: Exception) -> Response:
     most = _of(request).bounds.queue_count
-    finding = Finding("queue", f"{most} jobs wait already", "try again when one has ended")
+    finding = Finding("queue", f"{most} jobs are already queued", "try again when one has finished")
     answer = _refuse(request, 429, "The queue is full", [finding])
     answer.headers["retry-after"] = "30"
     return answer
@@ -299,7 +301,9 @@ async def _on_full(request: Request, _error: Exception) -> Response:
 
 async def _on_bug(request: Request, error: Exception) -> Response:
     """Name the kind of an error only: its text may hold anything."""
-    finding = Finding("server", f"failed with {type(error).__name__}", "see its standard error")
+    finding = Finding(
+        "server", f"failed with {type(error).__name__}", "see the server's standard error"
+    )
     answer = _refuse(request, 500, "A bug in veilgrid", [finding])
     answer.headers.update(HEADERS)  # This answer does not pass the guard.
     return answer
@@ -365,7 +369,9 @@ def _live(request: Request) -> Response:
 def _processes(request: Request) -> Response:
     watch = _of(request).watch
     if watch is None:
-        raise HTTPException(404, "no deployment is watched; `veilgrid serve --deployment DIR` does")
+        raise HTTPException(
+            404, "no deployment is monitored; use `veilgrid serve --deployment DIR`"
+        )
     return _answer(request, watch.processes(), "processes.html.j2")
 
 
@@ -377,7 +383,7 @@ def _committee_folder(request: Request) -> Path | None:
 def _figures(request: Request) -> Response:
     folder = _committee_folder(request)
     if folder is None:
-        raise HTTPException(404, "no committee is watched; `veilgrid serve --deployment DIR` does")
+        raise HTTPException(404, "no committee is monitored; use `veilgrid serve --deployment DIR`")
     return _answer(request, committee_view(folder), "committee.html.j2")
 
 
@@ -401,7 +407,7 @@ async def _events(request: Request) -> Response:
     shown = request.headers.get("last-event-id") or request.query_params.get("after") or "0"
     most = request.query_params.get("limit")
     wrong = [
-        Finding(name, "is no whole number")
+        Finding(name, "is not a whole number")
         for name, text in (("after", shown), ("limit", most or "0"))
         if not (text.isascii() and text.isdecimal() and len(text) < 16)
     ]
@@ -452,14 +458,14 @@ def _plan_page(request: Request) -> Response:
 def _jobs_of(request: Request) -> tuple[Planning, Jobs]:
     state = _of(request)
     if state.planning is None or state.jobs is None:
-        raise HTTPException(403, "this server starts nothing")
+        raise HTTPException(403, "this server is read-only")
     return state.planning, state.jobs
 
 
 def _check(planning: Planning, shown: str | None) -> None:
     if not planning.token.is_right(shown):
         asked = {"www-authenticate": 'Bearer realm="veilgrid"'}
-        problem = "this is not the token" if shown else "starting and ending work needs the token"
+        problem = "the token is wrong" if shown else "starting or cancelling a job needs the token"
         raise HTTPException(401, f"{problem}; the server printed it when it was started", asked)
 
 
@@ -509,7 +515,7 @@ async def _start(request: Request) -> Response:
     try:
         given = msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        raise HTTPException(400, "the body is no JSON") from None
+        raise HTTPException(400, "the body is not JSON") from None
     job = await _submit(request, given)
     return _json(job, 202, {"location": f"/api/jobs/{job.id}"})
 

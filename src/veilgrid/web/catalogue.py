@@ -1,7 +1,7 @@
-"""What lies in the served folder: found by walking it, never by a path that a caller sends.
+"""Index the results in the served folder.
 
-An id is the path that the walk found. Whatever a caller asks for is looked up among these, so that
-``..``, absolute paths and links lead nowhere.
+An id is a path that was found by walking the folder. Requests are looked up among these ids and
+never used as paths, so ``..``, absolute paths and links cannot escape the folder.
 """
 
 import json
@@ -56,11 +56,11 @@ ROUNDS = ("aggregate", "capacity", "market", "sensitivity")
 
 
 class Missing(Exception):
-    """There is no such thing in the folder."""
+    """The requested item is not in the served folder."""
 
 
 class Catalogue:
-    """Read the runs, rounds and scenarios below one folder; safe from any thread."""
+    """Read the runs, rounds and scenarios below one folder. It is thread-safe."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder.resolve()
@@ -304,7 +304,7 @@ def _json(path: Path) -> dict[str, Any]:
     except (OSError, ValueError, RecursionError) as error:
         raise InputError([Finding(path.name, f"cannot be read: {type(error).__name__}")]) from error
     if not isinstance(found, dict):
-        raise InputError([Finding(path.name, "holds no JSON object")])
+        raise InputError([Finding(path.name, "does not contain a JSON object")])
     return found
 
 
@@ -404,9 +404,9 @@ def _comparison(records: Mapping[str, RunRecord], with_figures: bool) -> Compari
     currencies = {str(one.get("currency", "")) for one in summaries}
     remarks = []
     if len(scenarios) > 1:
-        remarks.append("The runs planned different scenarios: costs do not tell which is better.")
+        remarks.append("The runs planned different scenarios, so their costs are not comparable.")
     if len(currencies) > 1:
-        remarks.append("The runs count in different currencies.")
+        remarks.append("The runs use different currencies.")
     can_gap = len(scenarios) == 1 and bool(best)
     entries = []
     for name, one in zip(records, summaries, strict=True):
@@ -435,7 +435,7 @@ def _round_title(kind: str, result: Mapping[str, Any]) -> str:
     try:
         if kind == "capacity":
             sure = 100 * result["confidence"]
-            return f"{promise(result)[0]:,.1f} kW can be relied on with {sure:g} %"
+            return f"{promise(result)[0]:,.1f} kW of firm capacity at {sure:g} % confidence"
         if kind == "market":
             return market_title(result, result.get("units", {}))
     except (KeyError, TypeError, ValueError):  # Something else wrote this file.

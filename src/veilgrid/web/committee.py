@@ -1,4 +1,4 @@
-"""The figures of a committee, as a process of this host has kept them."""
+"""Display the committee results that a process on this host has stored."""
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
@@ -47,7 +47,7 @@ def _time(figure: dict[str, Any]) -> str:
 def _card(name: str, figure: dict[str, Any]) -> Card:
     label = f"{name}, {_time(figure)} UTC"
     if figure.get("volume") == 0:
-        return Card(label, "nobody trades", "; ".join(_details(figure)), "")
+        return Card(label, "no trade", "; ".join(_details(figure)), "")
     if figure["value"] is None:
         return Card(label, "withheld", why_withheld(figure), "bad")
     return Card(label, f"{figure['value']:,.6g}", "; ".join(_details(figure)), "")
@@ -74,5 +74,5 @@ def _chart(name: str, figures: Sequence[dict[str, Any]]) -> Chart:
         "line": {"color": "@line0", "width": 2, "shape": "vh"},
     }
     axes = layout(xaxis=axis("end of the interval (UTC)"), yaxis=axis(_unit(figures[-1])))
-    caption = "Where the line is broken, a round had no value."
+    caption = "A gap in the line is a round without a result."
     return Chart(f"question-{name}", name, caption, 300, {"data": [line], "layout": axes})

@@ -1,8 +1,8 @@
-"""Live events of runs and processes, handed out as server-sent events [docs/deploy.md 7].
+"""Live events of runs and processes, published as server-sent events [docs/deploy.md 7].
 
-A runner in the same process publishes, from any thread:
+Code in the same process can publish from any thread:
 
-    feed = Feed()
+    feed = EventFeed()
     app = create_app(folder, feed)
     feed.publish(Event(kind="iteration", source="today", iteration=3, cost=1204.5))
     feed.publish({"kind": "process", "source": "party-1", "status": "ready"})
@@ -37,7 +37,7 @@ HEARTBEAT_S = 15.0
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One thing that happened.
+    """An event of a run, job or process.
 
     Attributes
     ----------
@@ -47,13 +47,13 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     source
         Which job, run or process.
     status
-        What it is now: ``queued``, ``running``, ``ready``, ``converged``, ``failed``, ...
+        The current status, such as ``queued``, ``running``, ``ready``, ``converged`` or ``failed``.
     text
-        For people; no values of sites.
+        A readable message. It must not contain private values of sites.
     iteration, primal, dual, cost
         As in :class:`veilgrid.coordination.outcome.Progress`.
     currency
-        Of the cost.
+        The currency of ``cost``.
     time
         UTC, ISO 8601; filled in on publication.
     """
@@ -71,21 +71,21 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class Numbered(msgspec.Struct, frozen=True):
-    """An event with its place in the feed, counted from 1."""
+    """An event with its position in the feed, counted from 1."""
 
     number: int
     event: Event
 
 
 class Live(msgspec.Struct, frozen=True):
-    """What the live page shows: the latest event of each source, and the last ones of all."""
+    """The data of the live page: each source's latest event, and the most recent events overall."""
 
     latest: list[Numbered]
     recent: list[Numbered]
 
 
 class EventFeed:
-    """Remember the last events and wake whoever waits for the next; safe from any thread."""
+    """A thread-safe buffer of recent events that wakes waiting subscribers."""
 
     def __init__(self, keep_count: int = KEEP_COUNT) -> None:
         invariant(keep_count > 0, "a feed keeps at least one event")
@@ -221,7 +221,7 @@ def _publish_line(line: bytes, number: int, name: str, feed: EventFeed) -> None:
         short = line if len(line) <= LINE_OCTETS_MAX else b"!"
         feed.publish(msgspec.json.decode(short, type=dict[str, Any]))
     except (msgspec.MsgspecError, InputError, UnicodeDecodeError):
-        text = f"line {number} is no event"
+        text = f"line {number} is not a valid event"
         feed.publish(Event(kind="note", source=name, status="unreadable", text=text))
 
 

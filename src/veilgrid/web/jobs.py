@@ -1,9 +1,9 @@
-"""Plans made in the background: a short queue, one at a time, each in a process of its own.
+"""A short queue of background planning jobs, each run in its own process.
 
-A process keeps the listener answering while a solver works, can be ended whatever it does, and
-takes nothing along when it crashes. It writes events to its standard output, one JSON object a
-line (see :mod:`veilgrid.web.events`), and ends when its standard input closes, so that none
-outlives the server.
+A separate process keeps the server responsive while a solver runs, can always be killed, and cannot
+crash the server. It writes events to its standard output as JSON Lines (see
+:mod:`veilgrid.web.events`). It exits when its standard input closes, so it never outlives the
+server.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ Command = Callable[[Path, str, Path], Sequence[str]]
 
 
 class JobOrder(msgspec.Struct, frozen=True):
-    """What to plan: a scenario that the dashboard lists, a scheme, the name of the run's folder."""
+    """A planning request: a listed scenario, a scheme and the name of the run folder."""
 
     scenario: str
     scheme: str
@@ -39,15 +39,15 @@ class JobOrder(msgspec.Struct, frozen=True):
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
-    """A plan that waits, is being made, or was made.
+    """A queued, running or finished planning job.
 
     Attributes
     ----------
     status
-        ``queued``, ``running``, ``done`` (as wanted), ``unwanted`` (ran without the wanted
-        outcome), ``failed``, ``cancelled``.
+        ``queued``, ``running``, ``done``, ``unwanted`` (finished without a valid plan), ``failed``
+        or ``cancelled``.
     run
-        Of the written run, None if nothing was written.
+        The id of the run that was written, or None.
     """
 
     id: int
@@ -72,7 +72,7 @@ class JobList(msgspec.Struct, frozen=True):
 
 
 class QueueFull(Exception):
-    """So many jobs wait that another is refused."""
+    """The job queue is full."""
 
 
 def order_of(
@@ -90,7 +90,7 @@ def order_of(
         Every broken rule at once.
     """
     if not isinstance(given, dict):
-        raise InputError([Finding("body", "is no JSON object", 'e.g. {"scenario": "six-bus"}')])
+        raise InputError([Finding("body", "is not a JSON object", 'e.g. {"scenario": "six-bus"}')])
     findings = [
         Finding(f"key {_short(key)}", "is unknown", "known keys: scenario, scheme, name")
         for key in given
@@ -98,20 +98,22 @@ def order_of(
     ]
     scenario = given.get("scenario")
     if not isinstance(scenario, str) or scenario not in scenarios:
-        problem = "is missing" if scenario is None else f"is no known scenario: {_short(scenario)}"
+        problem = (
+            "is missing" if scenario is None else f"is not a known scenario: {_short(scenario)}"
+        )
         findings.append(Finding("key scenario", problem, "GET /api/scenarios lists them"))
     scheme = given.get("scheme", "exchange")
     if not isinstance(scheme, str) or scheme not in schemes:
-        problem = f"is no scheme: {_short(scheme)}"
+        problem = f"is not a known scheme: {_short(scheme)}"
         findings.append(Finding("key scheme", problem, f"one of {', '.join(schemes)}"))
     name = given.get("name")
     if name is None and not findings:
         name = _free(f"{scenario}-{scheme}", folder, taken)
     elif name is not None and (not isinstance(name, str) or not NAME.fullmatch(name)):
         advice = "up to 64 of a-z, 0-9 and -, beginning with a letter or digit"
-        findings.append(Finding("key name", "cannot name a folder", advice))
+        findings.append(Finding("key name", "is not a valid folder name", advice))
     elif name is not None and (folder / str(name)).exists():
-        findings.append(Finding("key name", "exists already", "choose another one"))
+        findings.append(Finding("key name", "already exists", "choose another one"))
     if findings:
         raise InputError(findings)
     return JobOrder(str(scenario), str(scheme), str(name))
@@ -131,7 +133,7 @@ def _free(text: str, folder: Path, taken: Collection[str]) -> str:
 
 
 class Jobs:
-    """A queue that one task empties."""
+    """The job queue, which runs one job at a time."""
 
     def __init__(self, folder: Path, feed: EventFeed, bounds: Bounds, command: Command) -> None:
         self._folder, self._feed, self._bounds, self._command = folder, feed, bounds, command

@@ -1,8 +1,8 @@
-"""What stands before every route: limits on size and rate, names of this host, headers, the token.
+"""Middleware for size and rate limits, host name checks, security headers and the access token.
 
-Whoever starts work sends the token with that very request, or, from a browser that has shown it
-before, a key that only this server's own forms hold: a cookie alone starts nothing, so no page of
-somebody else can do it in a user's name.
+A request that starts a job must carry the token. A browser that has already authenticated may
+instead send a key that only this server's forms contain. A cookie alone starts nothing, which
+prevents cross-site request forgery.
 """
 
 import base64
@@ -57,22 +57,22 @@ HEADERS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bounds:
-    """Limits of the listener.
+    """The resource limits of the server.
 
     Attributes
     ----------
     requests_per_s, burst_count
-        Of one address; more are answered 429.
+        The rate limit per client address. Excess requests get status 429.
     body_octets, path_octets
-        More are answered 413 and 414.
+        The maximum sizes of a body and a path in bytes. Larger ones get status 413 and 414.
     upload_octets
-        Of files that are handed in at ``UPLOAD``.
+        The maximum size of the files posted to ``UPLOAD``.
     stream_count
-        Of live streams at the same time.
+        The maximum number of concurrent event streams.
     queue_count
-        Of jobs that wait.
+        The maximum number of queued jobs.
     job_s
-        A job that takes longer is ended.
+        The timeout of a job.
     """
 
     requests_per_s: float = 50.0
@@ -86,7 +86,7 @@ class Bounds:
 
 
 class Token:
-    """The secret that starting work needs; compared in constant time."""
+    """The access token, which is compared in constant time."""
 
     def __init__(self, text: Secret[str]) -> None:
         octets = text.reveal_to(self).encode()
@@ -137,15 +137,14 @@ def _password(header: str) -> str | None:
 
 
 class Guard:
-    """Refuse what is too much, too large or for another host; add headers to every answer.
+    """Reject excessive, oversized and misaddressed requests, and add security headers.
 
     Attributes
     ----------
     hosts
-        Names under which this server may be called; a page elsewhere whose name was made to
-        lead here is refused.
+        The accepted values of the Host header. The check prevents DNS rebinding.
     reader
-        The token that reading needs, too; None where only this machine can connect.
+        The token that is required for reading, or None if only this host can connect.
     """
 
     def __init__(
@@ -189,11 +188,13 @@ class Guard:
         ):
             return refused(414, "the address is too long")
         if _host(headers.get(b"host", "")) not in self._hosts:
-            return refused(421, "this server has another name")
+            return refused(
+                421, "the Host header does not name this server; add the name with --name"
+            )
         length = headers.get(b"content-length", "0")
         most = self._body_octets(scope)
         if not length.isdecimal() or int(length[:12]) > most:
-            return refused(413, f"a body has at most {most} octets")
+            return refused(413, f"a request body may have at most {most} bytes")
         if self._reader is not None and scope["path"] != "/api/health":
             shown = _password(headers.get(b"authorization", ""))
             if not self._reader.is_right(shown):
@@ -222,7 +223,7 @@ def _limited(receive: Receive, most: int) -> Receive:
         message = await receive()
         seen += len(message.get("body", b""))
         if seen > most:
-            raise HTTPException(413, f"a body has at most {most} octets")
+            raise HTTPException(413, f"a request body may have at most {most} bytes")
         return message
 
     return counted

@@ -1,4 +1,4 @@
-"""What the HTTP interface returns; each page renders the structure that its JSON route returns."""
+"""The response types of the HTTP API. Each page renders the structure of its JSON route."""
 
 from typing import Any
 
@@ -6,14 +6,14 @@ import msgspec
 
 
 class Version(msgspec.Struct, frozen=True):
-    """Which veilgrid answers."""
+    """The server's version of veilgrid."""
 
     name: str
     version: str
 
 
 class Health(msgspec.Struct, frozen=True):
-    """Whether the server does its work."""
+    """The server's health status."""
 
     status: str
     jobs_waiting: int
@@ -21,7 +21,7 @@ class Health(msgspec.Struct, frozen=True):
 
 
 class Waiting(msgspec.Struct, frozen=True):
-    """A peer for which a process waits, why, and since when."""
+    """A peer that a process is waiting for, with the reason and the start time."""
 
     peer: str
     reason: str
@@ -29,18 +29,18 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class Process(msgspec.Struct, frozen=True, kw_only=True):
-    """One process of a deployment as it was when it was asked last.
+    """The last polled status of one process of a deployment.
 
     Attributes
     ----------
     organisation
-        Whose it is; empty where no file here says so.
+        The organisation that runs it, or empty if no local file says so.
     answers
-        None: it answers on its own host only.
+        Whether it responds, or None if it can be polled only from its own host.
     problem
         Why it does not answer; empty otherwise.
     seen, since
-        When it answered last, and since when it is in its state; empty: never.
+        The times of its last response and of its last state change, or empty.
     state
         ``starting``, ``waiting``, ``planning``, ``ended`` or ``failed``.
     missed_by
@@ -64,7 +64,7 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Processes(msgspec.Struct, frozen=True):
-    """A deployment's processes; times are those of its clocks."""
+    """The processes of a deployment, with times in the deployment's time zone."""
 
     deployment: str
     now: str
@@ -73,7 +73,7 @@ class Processes(msgspec.Struct, frozen=True):
 
 
 class RunEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """A run folder in the list.
+    """A run folder in the overview.
 
     Attributes
     ----------
@@ -84,9 +84,9 @@ class RunEntry(msgspec.Struct, frozen=True, kw_only=True):
     written
         UTC, ISO 8601.
     start
-        Of what was planned, ISO 8601 in its local time; empty if unknown.
+        The start of the planned period, ISO 8601 in local time, or empty if unknown.
     is_present
-        Whether the plan is for now.
+        Whether the plan covers the current time.
     """
 
     id: str
@@ -127,7 +127,7 @@ class ScenarioEntry(msgspec.Struct, frozen=True):
 
 
 class DayByProcesses(msgspec.Struct, frozen=True):
-    """What ``veilgrid up`` knows of its day: schedules stay in the processes of their sites."""
+    """The public result of ``veilgrid up``. Schedules stay in the site processes."""
 
     status: str
     cost: float | None
@@ -147,7 +147,7 @@ class Overview(msgspec.Struct, frozen=True):
 
 
 class Scenarios(msgspec.Struct, frozen=True):
-    """What can be planned, and how."""
+    """The scenarios and schemes that are available for planning."""
 
     scenarios: list[ScenarioEntry]
     schemes: list[str]
@@ -155,7 +155,7 @@ class Scenarios(msgspec.Struct, frozen=True):
 
 
 class Card(msgspec.Struct, frozen=True):
-    """A figure with its label; ``verdict`` is ``good``, ``bad`` or empty."""
+    """A labelled value; ``verdict`` is ``good``, ``bad`` or empty."""
 
     label: str
     value: str
@@ -164,7 +164,7 @@ class Card(msgspec.Struct, frozen=True):
 
 
 class Chart(msgspec.Struct, frozen=True):
-    """A plotly figure with its message; ``figure`` is None where it was not asked for."""
+    """A plotly chart with its caption; ``figure`` is None if it was not requested."""
 
     name: str
     title: str
@@ -174,7 +174,7 @@ class Chart(msgspec.Struct, frozen=True):
 
 
 class CommitteeView(msgspec.Struct, frozen=True, kw_only=True):
-    """A committee's last figures; ``refused`` counts lines that it has not signed like this."""
+    """A committee's latest results; ``refused`` counts lines without valid signatures."""
 
     committee: str
     facts: list[Card]
@@ -190,9 +190,9 @@ class RunView(msgspec.Struct, frozen=True, kw_only=True):
     summary
         The JSON object of ``veilgrid run --json``.
     settlement
-        Rows of the table of that name, who saves most first.
+        The rows of the settlement table, largest saving first.
     sites
-        That have a schedule.
+        The sites that have a schedule.
     """
 
     id: str
@@ -218,14 +218,14 @@ class RunView(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SiteView(msgspec.Struct, frozen=True, kw_only=True):
-    """What one site has to do, interval by interval.
+    """The schedule of one site.
 
     Attributes
     ----------
     id, number
-        Of the run, and the site's place in its ``sites``.
+        The id of the run, and the site's index in its ``sites``.
     columns, rows
-        Of its schedule: the unit stands in the column's name.
+        The schedule table. Each column name includes its unit.
     """
 
     id: str
@@ -239,7 +239,7 @@ class SiteView(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Listing(msgspec.Struct, frozen=True):
-    """A table of a round: columns and rows of text, the first of ``row_count``."""
+    """A table of a round as text, with the first rows of ``row_count``."""
 
     title: str
     columns: list[str]
@@ -248,7 +248,7 @@ class Listing(msgspec.Struct, frozen=True):
 
 
 class RoundView(msgspec.Struct, frozen=True, kw_only=True):
-    """A round as its page shows it; ``result`` is the JSON object that the verb wrote."""
+    """A round as its page shows it; ``result`` is the JSON object that the command wrote."""
 
     id: str
     kind: str
@@ -260,12 +260,12 @@ class RoundView(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
-    """Runs side by side.
+    """A comparison of several runs.
 
     Attributes
     ----------
     remarks
-        What makes them hard to compare, such as different scenarios.
+        Warnings about comparability, such as different scenarios.
     """
 
     title: str

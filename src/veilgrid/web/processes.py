@@ -1,7 +1,7 @@
-"""How the processes of a deployment are: asked again and again, so that one that ends is noticed.
+"""Poll the health endpoints of a deployment's processes.
 
-Each answers on an address of its own host [docs/deploy.md 3]. Of a process elsewhere that does not
-answer this host there is what the processes here say of it.
+Each process serves its status on its own host [docs/deploy.md 3]. For a remote process that cannot
+be polled, the page shows what the local processes report about it.
 """
 
 import time
@@ -33,7 +33,7 @@ ASKED_AT_ONCE: Final = 16
 
 
 class _Told(msgspec.Struct, frozen=True):
-    """What a process says of itself; further keys do not matter here."""
+    """The status that a process reports. Unknown keys are ignored."""
 
     node: str
     state: str
@@ -45,16 +45,16 @@ class _Told(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class _Watched:
-    """One process and what was heard of it.
+    """One monitored process and its last known status.
 
     Attributes
     ----------
     address
-        Where it is asked; empty for one that answers on its own host only.
+        Its status address, or empty if it can be polled only from its own host.
     seen_s, since_s : seconds since 1970
         When it answered last, and since when it is in its present state; 0 if it never answered.
     missing_s
-        Since when it waits for each peer.
+        The time since which it has been waiting for each peer.
     """
 
     entry: ProcessEntry
@@ -89,20 +89,20 @@ class _Watched:
 
 
 class ProcessWatch:
-    """The processes that a deployment's folder lists.
+    """Monitor the processes that a deployment folder lists.
 
     Raises
     ------
     InputError
-        The folder is none of a deployment, or its files break rules.
+        The folder is not a deployment folder, or its files are invalid.
     SetupError
         A file cannot be read.
     """
 
     def __init__(self, folder: Path) -> None:
         if not (folder / DEPLOYMENT).is_file():
-            advice = "`veilgrid init` or `veilgrid join` makes one"
-            raise InputError([Finding(str(folder), "is no folder of a deployment", advice)])
+            advice = "create one with `veilgrid init` or `veilgrid join`"
+            raise InputError([Finding(str(folder), "is not a deployment folder", advice)])
         deployment = read_deployment(folder / DEPLOYMENT)
         self._name, self._zone = deployment.name, ZoneInfo(deployment.zone)
         self.committee_folder = folder if deployment.scheme == COMMITTEE else None

@@ -1,4 +1,4 @@
-"""Scenarios that people hand in: files of a folder become a day that can be planned."""
+"""Validate uploaded files and save them as a scenario folder."""
 
 import re
 from collections.abc import Mapping
@@ -41,13 +41,13 @@ def keep(folder: Path, name: str, files: Mapping[str, bytes]) -> tuple[str, Scen
     """
     if not files:
         advice = "choose scenario.toml and the tables beside it"
-        raise InputError([Finding("files", "hold no table", advice)])
+        raise InputError([Finding("files", "contain no table", advice)])
     scenario = Scenario.from_files(files)
     chosen = name or re.sub(r"[^a-z0-9]+", "-", scenario.name.lower()).strip("-")[:64] or "day"
     if not NAME.fullmatch(chosen):
         advice = "up to 64 of a-z, 0-9 and -, beginning with a letter or digit"
-        raise InputError([Finding("name", "cannot name a folder", advice)])
+        raise InputError([Finding("name", "is not a valid folder name", advice)])
     if (folder / chosen).exists():
-        raise InputError([Finding("name", f"{chosen} exists already", "choose another one")])
+        raise InputError([Finding("name", f"{chosen} already exists", "choose another one")])
     save_scenario(scenario, folder / chosen)
     return chosen, scenario

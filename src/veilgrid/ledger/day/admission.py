@@ -1,8 +1,8 @@
-"""Who is admitted to a day: validators' ballots on evidence of attestation, counted [ledger 9.5].
+"""Count the validators' votes on attestation evidence to admit participants [ledger 9.5].
 
-Each validator asks with a nonce of its own and judges outside ``apply`` [attestation 8]; here its
-ballots are counted like verdicts. A ballot may turn from yes to no, because what was good can
-expire or be revoked; never back within a day.
+Each validator challenges a participant with its own nonce and verifies the evidence outside
+``apply`` [attestation 8]. This module only counts the votes. A vote may change from yes to no,
+because evidence can expire or be revoked, but never back within a day.
 """
 
 from typing import Final
@@ -13,16 +13,16 @@ REASON_LENGTH_MAX: Final = 300
 
 
 class Admission(msgspec.Struct, frozen=True, array_like=True):
-    """What validators say of one participant.
+    """The validators' votes on one participant.
 
     Attributes
     ----------
     ballots
-        By validator: whether the evidence that it was shown is accepted.
+        Whether each validator accepted the evidence that it received.
     verdict
-        Of 2f + 1 equal ballots, None before. A refusal is final for the day.
+        The result of 2f + 1 matching votes, or None before. A rejection is final for the day.
     reason
-        Of the ballot that made it a refusal.
+        The reason given in the vote that completed a rejection.
     """
 
     ballots: dict[str, bool] = {}

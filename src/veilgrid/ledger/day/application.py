@@ -1,7 +1,8 @@
-"""The replicated state of coordination days: integers only, every refusal a result [ledger 9].
+"""The replicated state machine that records planned days [ledger 9].
 
-``apply`` is a pure function of state, context and operation. Validators compute outside and submit
-what they found; here it is only counted, to 2f + 1 of the validators.
+``apply`` is a pure function of the state, the context and an operation. It uses only integers, and
+it returns a rejection as a result. Validators run their numerical checks elsewhere and submit
+votes, which this module counts up to a quorum of 2f + 1.
 """
 
 from collections.abc import Callable, Mapping
@@ -81,14 +82,14 @@ def refused(state: LedgerState, reason: str) -> Step:
 
 @dataclass(frozen=True, slots=True)
 class DayApplication:
-    """The application of the ledger.
+    """The application that the ledger replicates.
 
     Attributes
     ----------
     roles
-        The same on every replica.
+        The participants' roles, identical on every replica.
     notary, keys
-        Check evidence against the keys of the replicas.
+        Used to verify equivocation evidence against the replicas' keys.
     """
 
     roles: Roles

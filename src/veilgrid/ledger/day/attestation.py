@@ -1,7 +1,7 @@
-"""Asking for evidence of attestation, showing it, and saying on the ledger what came [masked 9.6].
+"""Challenge participants for attestation evidence and vote on the result [masked 9.6].
 
-Evidence is judged where there is a clock and a policy file: both come in as capabilities. What is
-judged by whom is agreed on by counting [ledger 9.5], as for any other thing validators find out.
+Verifying evidence needs a clock and a policy file, so the verifier is passed in. Validators then
+agree on the result by voting on the ledger [ledger 9.5].
 """
 
 from collections.abc import Callable
@@ -23,14 +23,14 @@ Quote = Callable[[bytes, bytes], bytes]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Judgement:
-    """What a verifier makes of what was shown.
+    """A verifier's decision on one piece of evidence.
 
     Attributes
     ----------
     evidence
-        Digest of it, empty if nothing was shown.
+        The digest of the evidence, or empty if none was presented.
     reason
-        Why it is refused.
+        The reason for the decision.
     """
 
     is_accepted: bool
@@ -55,14 +55,14 @@ class Assessor(Protocol):
 
 
 class Attested:
-    """A participant that shows evidence when a validator asks for it.
+    """Wrap a participant so that it answers the validators' attestation challenges.
 
     Parameters
     ----------
     machine
-        What it does otherwise.
+        The wrapped state machine, which handles all other events.
     quote
-        Makes evidence.
+        The function that produces evidence.
     """
 
     def __init__(self, machine: Any, me: NodeId, agreement: LedgerAgreement, quote: Quote) -> None:
@@ -93,12 +93,12 @@ class Attested:
 
 
 class AttestingValidator(Attested):
-    """A validator that asks everybody, and says on the ledger whom it believes [attestation 8.1].
+    """Wrap a validator so that it challenges all participants and votes [attestation 8.1].
 
     Parameters
     ----------
     assessor
-        Judges; this validator's own.
+        This validator's own verifier.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Who keeps the ledger of a day, and how everybody else writes to it and follows it."""
+"""The participants of a day's ledger, and the client with which they write to and follow it."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -32,21 +32,20 @@ _OPERATIONS_MAX: Final = 200
 
 
 class Patience(msgspec.Struct, frozen=True):
-    """How long everybody waits, nanoseconds.
+    """Timeouts of a day, in nanoseconds.
 
     Attributes
     ----------
     again_ns
-        Before asking again for what is missing.
+        The interval at which missing data is requested again.
     site_ns, worker_ns
-        Validators wait so long for a site's announcement and a worker's solution.
+        How long validators wait for a site's announcement and for a worker's solution.
     bids_ns
-        The operator waits so long for bids, and for costs at the end.
+        How long the operator waits for bids, and for the sites' costs at the end.
     client_ns, view_ns, status_ns
         See the ledger's client and replica.
     batch_ns
-        Clients wait so long for further operations, and the primary for further requests
-        [ledger 3.5].
+        How long clients wait for more operations, and the primary for more requests [ledger 3.5].
     """
 
     again_ns: int = 2 * SECOND_NS
@@ -60,22 +59,22 @@ class Patience(msgspec.Struct, frozen=True):
 
 
 class LedgerAgreement(msgspec.Struct, frozen=True):
-    """Who takes part in a day; the same for everybody.
+    """The membership of a day, identical for all participants.
 
     Attributes
     ----------
     buses
         All sites, in bus order.
     flexible
-        Indices of the sites with a choice.
+        The indices of the sites that have flexible devices.
     groups
-        By bus: the process that runs its edge device.
+        The process that runs the edge device of each bus.
     keys
-        By process: under which it signs.
+        The public signing key of each process.
     is_attested
-        Whether sites bid, and workers are drawn, only with accepted evidence of attestation.
+        Whether sites and workers need accepted attestation evidence to take part.
     has_engine
-        Whether another engine orders requests, not the validators' replicas [ledger 11.4].
+        Whether CometBFT orders the requests instead of the built-in replicas [ledger 11.4].
     """
 
     day: str
@@ -135,7 +134,7 @@ def bus_of(client: str) -> str:
 
 
 class Clients:
-    """Ledger clients of one process: each has one request under way and collects what follows."""
+    """The ledger clients of one process. Each has one request in flight and queues the rest."""
 
     def __init__(
         self,
@@ -222,7 +221,7 @@ class Clients:
 
 
 class LedgerClient:
-    """What every participant without a replica does: clients, followed records, asking again."""
+    """Base of participants without a replica: it submits operations and follows the records."""
 
     def __init__(
         self,

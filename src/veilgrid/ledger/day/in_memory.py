@@ -1,8 +1,8 @@
-"""The ledger of a planned day: replicas and clients as machines in this process [masked 4.1].
+"""Run the ledger of a day, with all replicas and clients, in one process [masked 4.1].
 
-The replicas are those of a deployment; what is missing is the network between them: each message is
-handed over as soon as it is sent, no clock runs, and nobody fails. What is recorded, counted and
-proved is the same, so an outsider can check the export.
+The replicas are the same as in a deployment, but messages are delivered immediately, no clock runs
+and nothing fails. The records, votes and proofs are the same too, so a third party can verify the
+export.
 """
 
 import hashlib
@@ -60,7 +60,7 @@ ONE_AT_A_TIME: Final = ReplicaSettings(pipeline=1)
 
 
 class _VotingReplica(NamedTuple):
-    """A validator: its replica, and the client by which it votes."""
+    """A validator's replica, together with the client through which it votes."""
 
     replica: Replica
     client: Client
@@ -71,22 +71,22 @@ class _VotingReplica(NamedTuple):
 
 
 class InMemoryLedger:
-    """A day on the ledger.
+    """The ledger of one day, running in this process.
 
     Parameters
     ----------
     day
-        Its name.
+        The name of the day.
     bids
         Digest of each site's registered bid, by site name.
     rigid
-        Sites without choice: they bid and are paid, and have no tasks.
+        Sites without flexibility, which bid and are paid but have no tasks.
     workers
-        Keys by name; without any the day has no tasks.
+        The workers' keys by name. Without workers the day has no tasks.
     validators
-        Names, 3f + 1.
+        The names of the 3f + 1 validators.
     randomness
-        Of all other keys and of the beacon.
+        The source of all other keys and of the beacon.
     """
 
     def __init__(
@@ -159,7 +159,7 @@ class InMemoryLedger:
         for name, own in results.items():
             for result in own:
                 if isinstance(result, Refused):
-                    raise RunAborted(f"the ledger refused what {name} wrote: {result.reason}")
+                    raise RunAborted(f"the ledger rejected an operation of {name}: {result.reason}")
         return results
 
     def _ordered(self, said: Mapping[str, Sequence[bytes]]) -> dict[str, list[bytes]]:

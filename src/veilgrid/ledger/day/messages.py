@@ -1,4 +1,4 @@
-"""What participants of a day tell each other about its ledger: records to follow, and evidence."""
+"""Off-ledger messages for following a day's records and for attestation."""
 
 import msgspec
 
@@ -7,7 +7,7 @@ from veilgrid.ledger.pbft.wal_records import Answered, Asked
 
 
 class Bulletin(msgspec.Struct, frozen=True, tag=True):
-    """Executed records from a position on, as one validator has them."""
+    """Executed records from a given position on, as reported by one validator."""
 
     first: int
     records: tuple[bytes, ...]
@@ -20,14 +20,14 @@ class FetchRecords(msgspec.Struct, frozen=True, tag=True):
 
 
 class Challenge(msgspec.Struct, frozen=True, tag=True):
-    """A validator asks for evidence of attestation; the nonce is its own."""
+    """A validator's request for attestation evidence, with its nonce."""
 
     who: str
     nonce: bytes
 
 
 class Shown(msgspec.Struct, frozen=True, tag=True):
-    """Evidence of a process for ``who``, bound to its key and to the validator's nonce."""
+    """Attestation evidence for ``who``, bound to the process's key and the validator's nonce."""
 
     who: str
     nonce: bytes
@@ -39,7 +39,7 @@ MESSAGES = LEDGER_MESSAGES | Bulletin | FetchRecords | Challenge | Shown
 
 
 class ClientRecord(msgspec.Struct, frozen=True, tag="Seated"):
-    """A record of one of the ledger clients that a process holds."""
+    """A journal record of one of the process's ledger clients."""
 
     client: str
     record: Asked | Answered

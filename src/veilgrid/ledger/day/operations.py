@@ -1,7 +1,7 @@
-"""What may be written to the ledger of a day, and what it answers [ledger 9].
+"""The operations that can be submitted to a day's ledger, and their results [ledger 9].
 
-Each operation is one msgpack-encoded tagged Struct. Who submits it is known from the signature of
-its request. Digests are SHA-256; large things travel and rest beside the ledger.
+Each operation is a tagged Struct encoded with msgpack. The signature of the enclosing request
+identifies its sender. Digests are SHA-256; large data is sent and stored off the ledger.
 """
 
 from typing import Final
@@ -25,7 +25,7 @@ class OpenDay(msgspec.Struct, frozen=True, tag=True):
     redundancy
         How many workers solve each task; 0 for a day without tasks.
     rigid
-        Sites without choice: they bid and are paid, and have no tasks.
+        Sites without flexibility, which bid and are paid but have no tasks.
     """
 
     day: str
@@ -35,7 +35,7 @@ class OpenDay(msgspec.Struct, frozen=True, tag=True):
 
 
 class Bid(msgspec.Struct, frozen=True, tag=True):
-    """A site binds itself to a bid that it keeps."""
+    """A site commits to a bid by its digest."""
 
     day: str
     digest: bytes
@@ -48,21 +48,21 @@ class CloseBids(msgspec.Struct, frozen=True, tag=True):
 
 
 class SealBeacon(msgspec.Struct, frozen=True, tag=True):
-    """A validator binds itself to a random value."""
+    """A validator commits to a random value."""
 
     day: str
     seal: bytes
 
 
 class RevealBeacon(msgspec.Struct, frozen=True, tag=True):
-    """A validator opens its seal."""
+    """A validator reveals the random value that it committed to."""
 
     day: str
     value: bytes
 
 
 class Announce(msgspec.Struct, frozen=True, tag=True):
-    """A site announces the digest of its masked problem; workers are drawn."""
+    """A site announces the digest of its masked problem, which assigns workers to it."""
 
     day: str
     iteration: int
@@ -70,7 +70,7 @@ class Announce(msgspec.Struct, frozen=True, tag=True):
 
 
 class Solve(msgspec.Struct, frozen=True, tag=True):
-    """A worker binds itself to the quantised solution of an announced problem."""
+    """A worker commits to the quantised solution of an announced problem."""
 
     day: str
     iteration: int
@@ -80,7 +80,7 @@ class Solve(msgspec.Struct, frozen=True, tag=True):
 
 
 class Verdict(msgspec.Struct, frozen=True, tag=True):
-    """A validator says whether a solution carries its certificate, and how long it took."""
+    """A validator votes on a solution's optimality certificate and reports the solve time."""
 
     day: str
     iteration: int
@@ -92,7 +92,7 @@ class Verdict(msgspec.Struct, frozen=True, tag=True):
 
 
 class Late(msgspec.Struct, frozen=True, tag=True):
-    """A validator misses the solution of a worker; ``attempt`` counts draws of the task."""
+    """A validator reports a missing solution; ``attempt`` counts the task's assignments."""
 
     day: str
     iteration: int
@@ -102,14 +102,14 @@ class Late(msgspec.Struct, frozen=True, tag=True):
 
 
 class Absent(msgspec.Struct, frozen=True, tag=True):
-    """A validator misses a site, or the beacon value of another validator."""
+    """A validator reports a silent site, or another validator's missing beacon value."""
 
     day: str
     who: str
 
 
 class ProposeIteration(msgspec.Struct, frozen=True, tag=True):
-    """The operator states what an iteration came to; residuals in units of 1e-9 per unit."""
+    """The operator proposes an iteration's result, with residuals in units of 1e-9 per unit."""
 
     day: str
     iteration: int
@@ -120,14 +120,14 @@ class ProposeIteration(msgspec.Struct, frozen=True, tag=True):
 
 
 class ProposeSettlement(msgspec.Struct, frozen=True, tag=True):
-    """The operator states all payments, in micro-units; they sum to zero."""
+    """The operator proposes all payments, in micro-units that sum to zero."""
 
     day: str
     payments: tuple[tuple[str, int], ...]
 
 
 class Approve(msgspec.Struct, frozen=True, tag=True):
-    """A validator has checked the proposal with this digest and says what it thinks."""
+    """A validator votes for or against the proposal with this digest."""
 
     day: str
     subject: bytes
@@ -141,16 +141,16 @@ class Equivocation(msgspec.Struct, frozen=True, tag="Evidence"):
 
 
 class Admit(msgspec.Struct, frozen=True, tag=True):
-    """A validator has judged evidence of attestation, or misses it [ledger 9.5].
+    """A validator votes on a participant's attestation evidence [ledger 9.5].
 
     Attributes
     ----------
     who
         A site, a worker or another validator.
     evidence
-        Digest of what was shown; empty if nothing was.
+        The digest of the evidence, or empty if none was presented.
     reason
-        Why it is refused.
+        The reason for a rejection.
     """
 
     day: str
@@ -190,31 +190,31 @@ Operation = (
 
 
 class Done(msgspec.Struct, frozen=True, tag=True):
-    """Recorded."""
+    """The operation was recorded."""
 
 
 class Refused(msgspec.Struct, frozen=True, tag=True):
-    """Nothing changed, and why."""
+    """The operation was rejected for the given reason and changed nothing."""
 
     reason: str
 
 
 class Counted(msgspec.Struct, frozen=True, tag=True):
-    """A vote was counted; that many of the needed ones are there."""
+    """A vote was counted; the result gives the progress towards the quorum."""
 
     count: int
     needed: int
 
 
 class Assigned(msgspec.Struct, frozen=True, tag=True):
-    """These workers are to solve the task; none if nobody is left."""
+    """The workers assigned to a task, or none if no eligible worker is left."""
 
     site: str
     workers: tuple[str, ...]
 
 
 class Settled(msgspec.Struct, frozen=True, tag=True):
-    """A quorum has decided on what was voted about."""
+    """A vote completed a quorum, which decides the question."""
 
     what: str
     subject: str

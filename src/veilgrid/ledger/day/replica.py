@@ -1,6 +1,6 @@
-"""A validator's replica of a day: it orders records, tells them to others and draws the beacon.
+"""A validator's replica for one day: it orders and publishes records and generates the beacon.
 
-What validators judge besides, each way of planning a day adds for itself.
+Each scheme adds its own checks on top of this.
 """
 
 import hashlib
@@ -64,12 +64,12 @@ def application_of(agreement: LedgerAgreement) -> DayApplication:
 
 
 class DayReplica:
-    """A replica, its ledger client, and what it tells followers.
+    """A replica with its ledger client, which publishes executed records to followers.
 
     Parameters
     ----------
     tells_all
-        Decide what the replica confirms, for checkers and exports.
+        Whether the replica's outcomes are passed on as effects, for checkers and exports.
     """
 
     def __init__(

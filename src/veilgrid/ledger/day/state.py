@@ -1,4 +1,4 @@
-"""The replicated state of days as values, and the ways in which it changes [ledger 9.2]."""
+"""The immutable replicated state of days, and its transitions [ledger 9.2]."""
 
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -15,7 +15,7 @@ replace = msgspec.structs.replace
 
 
 class Performance(msgspec.Struct, frozen=True, array_like=True):
-    """What is known of a worker: reliability up to ``SCORE_MAX``, and its usual time."""
+    """A worker's reliability, up to ``SCORE_MAX``, and its typical solve time."""
 
     score: int = SCORE_MAX // 2
     elapsed_ms: int = 100
@@ -40,7 +40,7 @@ class Performance(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LedgerTask(msgspec.Struct, frozen=True):
-    """A site's problem of this iteration and what became of it."""
+    """A site's problem in the current iteration, and its progress."""
 
     problem: bytes
     workers: tuple[str, ...]
@@ -51,7 +51,7 @@ class LedgerTask(msgspec.Struct, frozen=True):
 
 
 class LedgerDay(msgspec.Struct, frozen=True):
-    """A day under way; ``tasks`` are those of ``iteration``."""
+    """An open day; ``tasks`` belong to the current ``iteration``."""
 
     sites: tuple[str, ...]
     redundancy: int
@@ -88,7 +88,7 @@ class LedgerState(msgspec.Struct, frozen=True):
 
 
 class Roles(msgspec.Struct, frozen=True):
-    """Who may do what: names among clients and replicas of the configuration."""
+    """The roles of the configuration's clients and replicas, which determine their permissions."""
 
     operator: str
     validators: tuple[str, ...]

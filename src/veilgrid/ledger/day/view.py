@@ -1,4 +1,4 @@
-"""Following the ledger of a day: records that f + 1 validators agree on, folded into a view."""
+"""Follow a day's ledger: accept records that f + 1 validators report, and build a view of them."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -44,7 +44,7 @@ _record = msgspec.msgpack.Decoder(Record).decode
 
 
 class Follower:
-    """Believe a record when f + 1 validators say it stands at its position."""
+    """Accept a record once f + 1 validators report it at the same position."""
 
     def __init__(self, validators: Iterable[str]) -> None:
         self._validators = frozenset(validators)
@@ -88,7 +88,7 @@ def bulletins(records: Sequence[bytes], first: int, parts_max: int = 8) -> list[
 
 @dataclass(slots=True)
 class TaskView:
-    """A task of the present step as the ledger has it."""
+    """A task of the current step, as recorded on the ledger."""
 
     problem: bytes
     workers: tuple[str, ...]
@@ -104,16 +104,17 @@ class TaskView:
 
 @dataclass(slots=True)
 class DayView:
-    """A day as its records tell it; everybody who follows sees the same.
+    """The state of a day as derived from its records, identical for all followers.
 
     Attributes
     ----------
     iteration
-        Present step, 1-based.
+        The current step, counted from 1.
     dropped
-        Workers replaced, with why, in order.
+        The replaced workers in order, each with the reason.
     admitted, refused
-        Who has accepted evidence of attestation, and whose is refused, with why.
+        The participants whose attestation evidence was accepted, and those rejected with the
+        reason.
     past
         Tasks of the last steps, by step.
     """

@@ -1,4 +1,4 @@
-"""Checkpoints of a replica: sign, collect, take up [ledger 5.1 to 5.3, 8]."""
+"""Sign, collect and apply a replica's checkpoints [ledger 5.1 to 5.3, 8]."""
 
 from veilgrid.ledger.pbft._state import ReplicaState
 from veilgrid.ledger.pbft.checkpoint import checkpoint_accusation
@@ -8,7 +8,7 @@ from veilgrid.machine import Decide, Effect, Persist
 
 
 class Stability(ReplicaState):
-    """The part of a replica that makes checkpoints stable and follows their configurations."""
+    """The part of a replica that stabilises checkpoints and applies configuration changes."""
 
     def _vouch(self, sequence: int) -> list[Effect]:
         """Sign the checkpoint at ``sequence``."""

@@ -1,8 +1,9 @@
-"""Where a replica stands: what every part of it reads and writes [ledger 3].
+"""The state that all parts of a replica share [ledger 3].
 
-The parts build on each other: this one, checkpoints (``_stability``), agreement (``_ordering``),
-view changes (``_leaving``), what peers lack (``_catching_up``), and the dispatcher with the journal
-(``replica``). Each part calls those below it; the two hooks of those above are named here.
+A replica is built in layers: this state, checkpoints (``_checkpointing``), normal-case operation
+(``_normal_case``), view changes (``_view_changing``), retransmission and state transfer
+(``_state_transfer``), and the dispatcher with the journal (``replica``). Each layer calls only
+those below it, apart from two hooks that are declared here.
 """
 
 from abc import ABC, abstractmethod
@@ -29,7 +30,7 @@ from veilgrid.signature import Signs
 
 
 class ReplicaState(ABC):
-    """The state of a replica and what follows from it without any message."""
+    """The state of a replica and the values derived from it."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""What a replica tells peers that lack something, and fetches itself [ledger 5.4, 5.5]."""
+"""Retransmission to lagging peers, and state transfer from them [ledger 5.4, 5.5]."""
 
 from typing import Final
 
@@ -25,7 +25,7 @@ _RESEND_MAX: Final = 32
 
 
 class CatchingUp(Leaving):
-    """The part of a replica that repeats what was lost and takes over a certified state."""
+    """The part of a replica that resends lost messages and installs certified snapshots."""
 
     def _on_start(self) -> list[Effect]:
         effects: list[Effect] = []

@@ -1,4 +1,4 @@
-"""View changes of a replica: the timer, leaving, joining, entering [ledger 4]."""
+"""View changes: the request timer, leaving a view, and entering the next one [ledger 4]."""
 
 from typing import Final
 
@@ -21,7 +21,7 @@ _ATTEMPTS_MAX: Final = 10
 
 
 class Leaving(Ordering):
-    """The part of a replica that gives up a primary that does not serve."""
+    """The part of a replica that replaces a primary which makes no progress."""
 
     def _waiting(self) -> tuple[str, int] | None:
         """Return the oldest request that could be executed now."""

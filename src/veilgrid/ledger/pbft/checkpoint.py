@@ -1,4 +1,4 @@
-"""Signed checkpoints, and fetching the state behind one [ledger 5]."""
+"""Collect signed checkpoints and download the snapshot of a certified one [ledger 5]."""
 
 from dataclasses import dataclass, field
 from typing import Final
@@ -22,7 +22,7 @@ _HELD_MAX: Final = 8
 
 @dataclass(slots=True)
 class Checkpoints:
-    """The newest checkpoint votes of each replica, at most eight of each."""
+    """The newest checkpoint votes, at most eight per replica."""
 
     votes: dict[str, dict[int, Checkpoint]] = field(default_factory=dict)
 
@@ -75,14 +75,14 @@ def summary_digest(checkpoint: Checkpoint) -> bytes:
 
 @dataclass(slots=True)
 class Transfer:
-    """Fetch one snapshot, part after part from one peer, the next peer if that one fails.
+    """Download a snapshot in parts from one peer, moving to the next peer on failure.
 
     Attributes
     ----------
     target
         A checked lineage whose newest checkpoint lies ahead of this replica.
     is_fresh
-        A part has come since the last tick.
+        Whether a part has arrived since the last timer tick.
     """
 
     target: Lineage | None = None

@@ -1,4 +1,4 @@
-"""A client of the ledger: asks once, believes f + 1 equal signed replies [ledger 3.4].
+"""The ledger client, which accepts a result after f + 1 matching signed replies [ledger 3.4].
 
 Other machines may hold a :class:`Client` and pass events on to it; its only timer is called
 ``ledger``.
@@ -45,16 +45,16 @@ _PATIENCE_MAX: Final = 6
 
 
 class Submit(msgspec.Struct, frozen=True, tag=True):
-    """What whoever owns the client hands to it, as a message from the client's own name."""
+    """Operations for the client to submit, delivered as a message from the client's own name."""
 
     operations: tuple[bytes, ...]
 
 
 class Client:
-    """Submit operations, executed exactly once, and learn their results.
+    """Submit operations for exactly-once execution and report their results.
 
-    An ``Executed`` is decided at least once over all incarnations of its process, and carries its
-    number.
+    The outcome ``Executed`` carries the request number and is delivered at least once across
+    restarts of the process.
 
     Parameters
     ----------
@@ -63,11 +63,11 @@ class Client:
     genesis
         The first configuration.
     records
-        What its journal holds: requests without an answer are sent again.
+        The journal's records. Unanswered requests are sent again.
     patience_ns
-        It waits so long for the primary, then asks all replicas; doubles up to 64 times.
+        The timeout after which a request goes to all replicas. It doubles up to 64 times its value.
     asks_all
-        At once, where nobody knows who proposes next.
+        Whether to send to all replicas at once, for engines whose next proposer is unknown.
     first_operations
         Submitted at the first start, one request each.
     """

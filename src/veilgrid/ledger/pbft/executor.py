@@ -1,6 +1,6 @@
-"""A validator whose requests another engine orders: it executes, replies, certifies [ledger 11.4].
+"""Execute, answer and certify requests that an external engine has ordered [ledger 11.4].
 
-Clients, followers and whoever checks an export cannot tell it from a replica of our own.
+To clients, followers and verifiers of an export, it looks like a built-in replica.
 """
 
 from collections.abc import Sequence
@@ -40,19 +40,19 @@ INTERVAL: Final = 64
 
 
 class Executor:
-    """One of 3f + 1, beside an engine that it believes.
+    """One of 3f + 1 validators, which trusts the ordering of its local consensus engine.
 
     Parameters
     ----------
     records
-        What its journal holds, oldest first.
+        The journal's records, oldest first.
     again_ns
-        So often it repeats its last checkpoint, for validators that were away.
+        The interval at which the last checkpoint is resent, for validators that were offline.
 
     Attributes
     ----------
     lineage
-        The newest checkpoint of its own that a quorum has signed.
+        The newest of its own checkpoints that a quorum has signed.
     """
 
     def __init__(

@@ -1,10 +1,9 @@
-"""The ledger as a file that an outsider checks: records, certificates, proofs [ledger 6.3].
+"""Export the ledger to a file that third parties can verify, with Merkle proofs [ledger 6.3].
 
-What a certified root is worth is in [ledger 6.2].
-
-An export is one JSON object; octets are hexadecimal. It proves that a quorum of the replicas, as
-they follow from the first configuration, signed the root of exactly these records. Whoever checks
-must know the digest of the first configuration from elsewhere: it is the name of the ledger.
+An export is one JSON object with bytes in hex. It proves that a quorum of the replicas that descend
+from the first configuration signed the Merkle root of exactly these records [ledger 6.2]. The
+verifier must obtain the ledger's identifier, the digest of the first configuration, from another
+source.
 """
 
 from dataclasses import dataclass, field
@@ -39,7 +38,7 @@ PROOF_FORMAT: Final = "veilgrid ledger proof 1"
 
 
 class ExportFile(msgspec.Struct, frozen=True, kw_only=True):
-    """What the file holds. Without ``records`` it anchors proofs and shows nothing else."""
+    """The content of an export. Without ``records`` it only serves as an anchor for proofs."""
 
     format: str
     genesis: str
@@ -70,7 +69,7 @@ class ProofFile(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(slots=True)
 class Archive:
-    """Collect the outcomes of one replica, or of several, until there is something to export."""
+    """Collect the outcomes of one or more replicas into an export."""
 
     genesis: Configuration
     records: list[bytes] = field(default_factory=list)
@@ -145,12 +144,12 @@ def consistency_proof(records: list[bytes], first_size: int) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class CheckedExport:
-    """What an export turned out to be.
+    """The result of verifying an export.
 
     Attributes
     ----------
     problems
-        Why it is not believed; empty if it is.
+        The reasons why the export is invalid, or empty if it is valid.
     """
 
     ledger: bytes
@@ -194,7 +193,7 @@ def check_export(
     if ledger is not None and ledger != found:
         problems.append("this is another ledger: its first configuration is not the expected one")
     if not genesis.is_sound():
-        problems.append("the first configuration is not sound")
+        problems.append("the first configuration is not valid")
     elif lineage_end(Notary(found, verify), genesis, lineage) is None:
         problems.append("the checkpoint does not carry the signatures of a quorum")
     summary = lineage.stable.summary
@@ -214,10 +213,12 @@ def _record_problems(records: list[bytes], lineage: Lineage) -> list[str]:
     summary = lineage.stable.summary
     problems = []
     if len(records) != summary.record_count:
-        problems.append(f"{len(records)} records, the checkpoint has {summary.record_count}")
+        problems.append(
+            f"the export has {len(records)} records, but its checkpoint has {summary.record_count}"
+        )
     root = MerkleTree(records).root() if records else EMPTY_ROOT
     if root != summary.record_root:
-        problems.append("the records do not have the root that was signed")
+        problems.append("the records do not have the Merkle root that was signed")
     for position, octets in enumerate(records):
         try:
             record = msgspec.msgpack.decode(octets, type=Record)
@@ -225,7 +226,7 @@ def _record_problems(records: list[bytes], lineage: Lineage) -> list[str]:
             problems.append(f"record {position} cannot be read")
             break
         if record.position != position:
-            problems.append(f"record {position} says that it is record {record.position}")
+            problems.append(f"record {position} is numbered {record.position}")
             break
     return problems
 
@@ -241,15 +242,17 @@ def check_proof(octets: bytes, name: str, checked: CheckedExport) -> list[str]:
     proof = _decoded(octets, name, ProofFile, PROOF_FORMAT)
     path = [_octets(node, name, "path") for node in proof.path]
     if proof.size != checked.record_count:
-        return [f"a proof about {proof.size} records, the export has {checked.record_count}"]
+        return [f"the proof covers {proof.size} records, but the export has {checked.record_count}"]
     if proof.kind == "inclusion":
         leaf = leaf_hash(_octets(proof.record, name, "record"))
         is_shown = inclusion_holds(leaf, proof.index, proof.size, path, checked.root)
-        return [] if is_shown else ["the record is not shown to be in the ledger"]
+        return [] if is_shown else ["the proof does not show that the record is in the ledger"]
     if proof.kind == "consistency":
         first_root = _octets(proof.first_root, name, "first_root")
         is_shown = consistency_holds(proof.first_size, proof.size, path, first_root, checked.root)
-        return [] if is_shown else ["the ledger is not shown to begin with the earlier one"]
+        return (
+            [] if is_shown else ["the proof does not show that the ledger extends the earlier one"]
+        )
     finding = Finding(f"{name}, kind", f"found {proof.kind!r}, expected inclusion or consistency")
     raise InputError([finding])
 

@@ -30,7 +30,7 @@ class MerkleTree:
     Parameters
     ----------
     entries
-        What it holds from the start.
+        The initial entries.
     """
 
     __slots__ = ("_levels",)

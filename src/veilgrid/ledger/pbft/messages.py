@@ -1,8 +1,8 @@
-"""What replicas, clients and journals of the ledger say, and how it is signed [ledger 2].
+"""The messages and outcomes of pBFT, and how they are signed [ledger 2].
 
-Every signature covers canonical octets: msgpack of a tuple of fixed fields that begins with the
-digest of the ledger's first configuration, under a domain that names the kind of statement. Nothing
-here is a map, so there is one encoding of each statement.
+Every signature covers a canonical encoding: msgpack of a tuple of fixed fields that begins with the
+digest of the ledger's first configuration, under a domain that names the kind of statement. No
+statement contains a map, so each has exactly one encoding.
 """
 
 import hashlib
@@ -35,14 +35,14 @@ encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
-    """A name and the key under which it signs."""
+    """A participant's name and public signing key."""
 
     node: str
     verify_key: bytes
 
 
 class Configuration(msgspec.Struct, frozen=True, tag=True):
-    """Who the replicas and clients are, from one boundary to the next [ledger 8]."""
+    """The replicas and clients between two membership changes [ledger 8]."""
 
     number: int
     replicas: tuple[Member, ...]
@@ -97,14 +97,14 @@ class Configuration(msgspec.Struct, frozen=True, tag=True):
 
 
 class Vouch(msgspec.Struct, frozen=True, array_like=True):
-    """One signature of a certificate."""
+    """One replica's signature within a quorum certificate."""
 
     replica: str
     signature: bytes
 
 
 class Request(msgspec.Struct, frozen=True, tag=True):
-    """Operations that a client wants executed together, once, in its order.
+    """A client's operations, to be executed together, in order and exactly once.
 
     Numbers of one client are consecutive from 1.
     """
@@ -116,7 +116,7 @@ class Request(msgspec.Struct, frozen=True, tag=True):
 
 
 class Batch(msgspec.Struct, frozen=True, tag=True):
-    """Requests that share one sequence; without requests it fills a gap."""
+    """The requests that share one sequence number. An empty batch fills a gap."""
 
     requests: tuple[Request, ...]
 
@@ -153,7 +153,7 @@ class Commit(msgspec.Struct, frozen=True, tag=True):
 
 
 class Confirmation(msgspec.Struct, frozen=True, tag=True):
-    """A quorum of commits in one view: proof that this batch has this sequence."""
+    """A quorum of commits from one view, which proves a batch's sequence number."""
 
     view: int
     sequence: int
@@ -162,7 +162,7 @@ class Confirmation(msgspec.Struct, frozen=True, tag=True):
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """Everything that must be equal after ``sequence``, in digests [ledger 5]."""
+    """Digests of all state that replicas must agree on after ``sequence`` [ledger 5]."""
 
     sequence: int
     record_count: int
@@ -174,7 +174,7 @@ class Summary(msgspec.Struct, frozen=True):
 
 
 class Checkpoint(msgspec.Struct, frozen=True, tag=True):
-    """A replica has executed up to ``summary.sequence`` and found this."""
+    """A replica's signed summary after executing up to ``summary.sequence``."""
 
     summary: Summary
     replica: str
@@ -189,7 +189,7 @@ class QuorumCertificate(msgspec.Struct, frozen=True, tag="Certificate"):
 
 
 class Prepared(msgspec.Struct, frozen=True, tag=True):
-    """The proposal's signature and those of 2f backups: no other batch was prepared there."""
+    """A prepared certificate: the signatures of the primary and of 2f backups."""
 
     view: int
     sequence: int
@@ -199,7 +199,7 @@ class Prepared(msgspec.Struct, frozen=True, tag=True):
 
 
 class ViewChange(msgspec.Struct, frozen=True, tag=True):
-    """A replica gives up earlier views and tells what it knows."""
+    """A replica leaves earlier views and reports its checkpoint and prepared certificates."""
 
     view: int
     stable: QuorumCertificate | None
@@ -209,7 +209,7 @@ class ViewChange(msgspec.Struct, frozen=True, tag=True):
 
 
 class NewView(msgspec.Struct, frozen=True, tag=True):
-    """The primary of ``view`` shows a quorum of view changes and proposes what follows."""
+    """The new primary presents a quorum of view changes and the proposals that they imply."""
 
     view: int
     view_changes: tuple[ViewChange, ...]
@@ -218,7 +218,7 @@ class NewView(msgspec.Struct, frozen=True, tag=True):
 
 
 class Reply(msgspec.Struct, frozen=True, tag=True):
-    """What a replica found when it executed a request."""
+    """A replica's signed result of executing a request."""
 
     view: int
     client: str
@@ -229,7 +229,7 @@ class Reply(msgspec.Struct, frozen=True, tag=True):
 
 
 class Status(msgspec.Struct, frozen=True, tag=True):
-    """Where a replica stands; peers answer with what it lacks."""
+    """A replica's progress. Peers respond with the messages that it is missing."""
 
     view: int
     is_changing: bool
@@ -244,13 +244,13 @@ class FetchBatch(msgspec.Struct, frozen=True, tag=True):
 
 
 class FetchedBatch(msgspec.Struct, frozen=True, tag=True):
-    """A batch; its digest says whether it is the right one."""
+    """A requested batch, which the receiver verifies by its digest."""
 
     batch: Batch
 
 
 class Lineage(msgspec.Struct, frozen=True, tag=True):
-    """How each configuration followed from the one before, then the newest checkpoint."""
+    """The certificates of all configuration changes, followed by the newest checkpoint."""
 
     steps: tuple[tuple[QuorumCertificate, Configuration], ...]
     stable: QuorumCertificate
@@ -295,7 +295,7 @@ MESSAGES = (
 
 
 class Confirmed(msgspec.Struct, frozen=True, tag=True):
-    """A replica has executed ``sequence``; its records stand from ``first_record`` on."""
+    """A replica has executed ``sequence``, whose records start at ``first_record``."""
 
     sequence: int
     digest: bytes
@@ -304,13 +304,13 @@ class Confirmed(msgspec.Struct, frozen=True, tag=True):
 
 
 class Anchored(msgspec.Struct, frozen=True, tag=True):
-    """A checkpoint has its certificate; the lineage leads to it from the first configuration."""
+    """A checkpoint is certified, with the lineage that links it to the first configuration."""
 
     lineage: Lineage
 
 
 class CaughtUp(msgspec.Struct, frozen=True, tag=True):
-    """A replica took over a snapshot; these records it had not executed itself."""
+    """A replica installed a snapshot with these records, which it did not execute itself."""
 
     sequence: int
     first_record: int
@@ -318,7 +318,7 @@ class CaughtUp(msgspec.Struct, frozen=True, tag=True):
 
 
 class Accusation(msgspec.Struct, frozen=True, tag=True):
-    """Two signed statements of one replica that cannot both be honest [ledger 7]."""
+    """Proof of equivocation: two conflicting signed statements of one replica [ledger 7]."""
 
     culprit: str
     kind: str
@@ -329,7 +329,7 @@ class Accusation(msgspec.Struct, frozen=True, tag=True):
 
 
 class Diverged(msgspec.Struct, frozen=True, tag=True):
-    """A quorum certified another state than mine: this replica has stopped [ledger 5.3]."""
+    """This replica has stopped because a quorum certified a different state [ledger 5.3]."""
 
     sequence: int
 
@@ -367,7 +367,7 @@ class Notary:
     ledger : 32 octets
         Digest of the first configuration, part of every statement.
     verify
-        ed25519; a simulation may pass something cheaper.
+        The ed25519 verification function. A simulation may pass a cheaper one.
     """
 
     ledger: bytes

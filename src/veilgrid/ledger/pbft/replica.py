@@ -1,11 +1,9 @@
-"""One replica of the ledger: practical Byzantine fault tolerance as a machine [ledger 1; ledger 3].
+"""A pBFT replica, implemented as a state machine without I/O [ledger 1; ledger 3].
 
-What its operators may do is in [privacy 3].
-
-Requests are ordered by the primary of a view in three steps [Castro and Liskov 2002]; a replica
-writes to its journal before each vote, so that its next incarnation can say nothing else. Nothing
-that a peer sends raises; what cannot be honest becomes an
-:class:`~veilgrid.ledger.pbft.messages.Accusation`.
+The primary of a view orders requests in three phases [Castro and Liskov 2002]. A replica journals
+each vote before sending it, so it cannot contradict itself after a restart. No message from a peer
+raises an exception, and provable misbehaviour becomes an
+:class:`~veilgrid.ledger.pbft.messages.Accusation`. The threat model is in [privacy 3].
 """
 
 from collections.abc import Callable, Sequence
@@ -53,7 +51,7 @@ from veilgrid.signature import verify as verify_ed25519
 
 
 class Replica(CatchingUp):
-    """One of 3f + 1.
+    """One of the 3f + 1 replicas.
 
     Parameters
     ----------
@@ -62,13 +60,13 @@ class Replica(CatchingUp):
     genesis
         The first configuration; its digest names the ledger.
     signer
-        Its key.
+        The replica's signing key.
     application
-        What is replicated.
+        The replicated state machine.
     records
-        What its journal holds, oldest first.
+        The journal's records, oldest first.
     verify
-        ed25519; a simulation may pass something cheaper.
+        The ed25519 verification function. A simulation may pass a cheaper one.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""What is replicated: the application, the clients' table, the records and their digests.
+"""The replicated service: the application, the client table, the records and their digests.
 
 Everything here is a function of the sequence of batches, so it is equal on all honest replicas
 after the same sequence [ledger 5].
@@ -30,14 +30,14 @@ DONE: Final = encode("done")
 
 
 class Context(NamedTuple):
-    """Where an operation stands.
+    """The sender of an operation and its position in the ledger.
 
     Attributes
     ----------
     client
-        Who signed it.
+        The client that signed the operation.
     sequence, position
-        Of its batch, and of its record.
+        The sequence number of its batch, and the position of its record.
     head : 32 octets
         Digest of all batches before this one: fixed before the batch was proposed.
     """
@@ -69,7 +69,7 @@ class Application(Protocol):
 
 
 class ClientEntry(msgspec.Struct, frozen=True, array_like=True):
-    """What is kept of one client: its last number and its newest results."""
+    """A client's last executed request number and its most recent results."""
 
     last: int
     results: tuple[tuple[int, tuple[bytes, ...]], ...]
@@ -94,7 +94,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Core(msgspec.Struct, frozen=True, array_like=True):
-    """The small part of a snapshot, next to the application's state."""
+    """The part of a snapshot other than the application state and the records."""
 
     sequence: int
     head: bytes
@@ -105,7 +105,7 @@ class Core(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True):
-    """Everything after one sequence."""
+    """The complete replicated state after one sequence number."""
 
     core: Core
     state: bytes
@@ -114,7 +114,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """The replicated state after one sequence; cheap to keep, because nothing in it changes."""
+    """An immutable reference to the replicated state after one sequence number."""
 
     state: Any
     core: Core
@@ -128,8 +128,8 @@ class Service:
     Attributes
     ----------
     boundary_distance
-        A change of configuration takes effect at the first multiple of ``interval`` at or after
-        this many sequences: nothing later can be under way already.
+        A configuration change takes effect at the first multiple of ``interval`` that is at least
+        this many sequence numbers ahead, so that no later batch can be in flight.
     """
 
     application: Application

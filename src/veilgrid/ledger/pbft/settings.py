@@ -1,4 +1,4 @@
-"""How a replica paces itself [ledger 3.5, 4.1, 5.1]."""
+"""Timing and window settings of a replica [ledger 3.5, 4.1, 5.1]."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -8,7 +8,7 @@ MILLISECOND_NS: Final = 1_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaSettings:
-    """How a replica paces itself; all replicas of a ledger must use the same first two.
+    """Replica settings. ``interval`` and ``window_length`` must be the same on all replicas.
 
     Attributes
     ----------
@@ -17,13 +17,13 @@ class ReplicaSettings:
     window_length
         Sequences between the watermarks.
     pipeline
-        Batches that a primary has under way at a time.
+        The maximum number of batches that a primary has in flight.
     batch_delay_ns
-        A primary waits so long after a request for others to propose with it.
+        How long a primary waits for more requests before it proposes a batch.
     view_timeout_ns
-        A request that waits longer starts a view change; doubles with each.
+        The request timeout that starts a view change. It doubles with each view change.
     status_ns
-        A replica tells its peers so often where it stands.
+        The interval between status messages.
     """
 
     interval: int = 64

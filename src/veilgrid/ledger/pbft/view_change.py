@@ -1,4 +1,4 @@
-"""The rules of a view change: what it must show, and what follows from a quorum [ledger 4]."""
+"""Validate view changes and derive a new view's proposals from a quorum of them [ledger 4]."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -156,18 +156,18 @@ def selected(
 
 @dataclass(slots=True)
 class Views:
-    """Which view a replica is in, and the newest view change of each replica.
+    """A replica's current view, and the newest view change from each replica.
 
     Attributes
     ----------
     is_changing
-        It has left all views before ``view`` and waits for the new one.
+        Whether the replica has left all earlier views and is waiting for ``view`` to start.
     attempts
         View changes since the last progress; the time-out doubles with each.
     new_view
-        What opened ``view``; None in the first one.
+        The message that started ``view``, or None in the first view.
     chosen
-        What ``new_view`` obliges the primary to propose.
+        The proposals that ``new_view`` obliges the primary to make.
     """
 
     view: int

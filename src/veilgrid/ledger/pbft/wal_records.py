@@ -1,4 +1,4 @@
-"""What replicas and clients write to their journals, and before what [ledger 3.2]."""
+"""The write-ahead log records of replicas and clients [ledger 3.2]."""
 
 import msgspec
 
@@ -17,19 +17,19 @@ from veilgrid.ledger.pbft.messages import (
 
 
 class Accepted(msgspec.Struct, frozen=True, tag=True):
-    """Durable before the replica proposes or prepares this."""
+    """Written before the replica proposes or prepares this batch."""
 
     proposal: PrePrepare
 
 
 class Locked(msgspec.Struct, frozen=True, tag=True):
-    """Durable before the replica commits."""
+    """Written before the replica sends a commit."""
 
     prepared: Prepared
 
 
 class Committed(msgspec.Struct, frozen=True, tag=True):
-    """Durable before the replica tells its own process that a sequence is confirmed.
+    """Written before the replica reports a confirmed sequence number to its process.
 
     The batch is left out where an earlier record holds it.
     """
@@ -39,51 +39,51 @@ class Committed(msgspec.Struct, frozen=True, tag=True):
 
 
 class Vouched(msgspec.Struct, frozen=True, tag=True):
-    """Durable before the replica signs a checkpoint."""
+    """Written before the replica signs a checkpoint."""
 
     checkpoint: Checkpoint
 
 
 class Left(msgspec.Struct, frozen=True, tag=True):
-    """Durable before the replica sends a view change."""
+    """Written before the replica sends a view change."""
 
     view_change: ViewChange
 
 
 class EnteredView(msgspec.Struct, frozen=True, tag="Entered"):
-    """Durable before the replica votes in a new view."""
+    """Written before the replica votes in a new view."""
 
     new_view: NewView
 
 
 class Stable(msgspec.Struct, frozen=True, tag=True):
-    """A certificate of a checkpoint was complete."""
+    """A checkpoint became stable."""
 
     certificate: QuorumCertificate
 
 
 class Installed(msgspec.Struct, frozen=True, tag=True):
-    """A snapshot was fetched, checked and taken over."""
+    """A snapshot was downloaded, verified and installed."""
 
     lineage: Lineage
     snapshot: bytes
 
 
 class Ordered(msgspec.Struct, frozen=True, tag=True):
-    """Another engine has decided on this batch [ledger 11.4]."""
+    """An external consensus engine has ordered this batch [ledger 11.4]."""
 
     sequence: int
     batch: Batch
 
 
 class Asked(msgspec.Struct, frozen=True, tag=True):
-    """Durable before a client sends a request."""
+    """Written before a client sends a request."""
 
     request: Request
 
 
 class Answered(msgspec.Struct, frozen=True, tag=True):
-    """A client has f + 1 equal replies."""
+    """A client has received f + 1 matching replies."""
 
     number: int
     results: tuple[bytes, ...]

@@ -1,7 +1,7 @@
-"""Slots between the watermarks: what was proposed and who voted for it [ledger 3, 4].
+"""Proposals and votes for the sequence numbers between the watermarks [ledger 3, 4].
 
-Every table here is bounded: slots by the window, votes by the replicas, views by replacement.
-Votes are stored only after their signature was checked.
+Memory is bounded: the window limits the slots, each replica has one vote per slot, and a newer view
+replaces an older one. Votes are stored only after their signature has been verified.
 """
 
 from collections import Counter
@@ -22,20 +22,20 @@ from veilgrid.ledger.pbft.messages import (
 
 @dataclass(slots=True)
 class Slot:
-    """One sequence.
+    """The proposal and the votes for one sequence number.
 
     Attributes
     ----------
     proposal
-        The newest accepted one.
+        The newest accepted proposal.
     prepares, commits
         The newest vote of each replica. Commits count in whatever view they were made.
     prepared
-        Certificate of the highest view in which this replica saw one.
+        The prepared certificate from the highest view in which this replica saw one.
     is_committing
-        The commit vote of the newest view is sent.
+        Whether the commit for the newest view has been sent.
     proof
-        That a quorum committed one digest.
+        The quorum of commits for one digest.
     """
 
     sequence: int

@@ -1,8 +1,8 @@
-"""Conditions of optimality on an active set, factored once and changed row by row.
+"""The KKT system of an active set, factorised once and updated row by row.
 
-On an active set the conditions are one symmetric system. A change of few rows borders the factored
-system instead of factoring anew [Gill, Murray, Saunders and Wright 1990]: a row that joins is one
-more equation, a row that leaves one more unknown, its slack.
+On an active set, the optimality conditions form one symmetric linear system. When few rows change,
+the factorised system is bordered instead of refactorised [Gill, Murray, Saunders and Wright 1990].
+A row that enters adds an equation, and a row that leaves adds its slack as an unknown.
 """
 
 import numpy as np
@@ -35,7 +35,7 @@ class ActiveSystem:
     rows : (row, masked)
         All rows; active ones are chosen by index.
     active : (active row,)
-        Those that are factored.
+        The indices of the rows to factorise.
 
     Raises
     ------

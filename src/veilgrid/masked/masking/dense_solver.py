@@ -1,9 +1,9 @@
-"""Solve dense inequality-constrained programs again and again with a changing linear cost.
+"""Solve a dense inequality-constrained QP repeatedly with a changing linear cost.
 
-Masked problems have no sparsity left, so general sparse solvers are at their worst. Here ``H'`` and
-``G'`` are prepared once; a solve first tries the last active set, whose factor is kept, and falls
-back to a predictor-corrector interior-point method [Mehrotra 1992] whose only matrices have the
-size of the masked variables. Nobody trusts the outcome: :func:`certificate` recomputes it.
+Masked problems have no sparsity, which is the worst case for general sparse solvers. This solver
+prepares ``H'`` and ``G'`` once. It first tries the last active set, whose factorisation it keeps,
+and falls back to a predictor-corrector interior-point method [Mehrotra 1992] whose matrices have
+the dimension of the masked variables. The result is not trusted: :func:`certificate` verifies it.
 """
 
 from collections.abc import Iterator
@@ -37,7 +37,7 @@ WEIGHT_MAX = 1e20
 
 @dataclass(frozen=True, kw_only=True)
 class DenseSolution:
-    """A worker's claim: variables and multipliers, whole multiples of 1e-9.
+    """A worker's primal and dual solution, in integer multiples of 1e-9.
 
     Attributes
     ----------
@@ -113,7 +113,7 @@ class DenseSolver:
     Parameters
     ----------
     problem
-        Its H', G' and h' are prepared; its c' is only the first.
+        The problem whose H', G' and h' are prepared. Its c' is only the initial cost.
     """
 
     def __init__(self, problem: MaskedProblem) -> None:
@@ -274,7 +274,7 @@ class DenseSolver:
 
 
 class _Folded:
-    """Products with unit rows of which many are each other's negative, as bounds' rows are.
+    """Matrix products that exploit pairs of opposite unit rows, such as those of bounds.
 
     Opposite rows share one direction, which halves every product; the weighted Gram matrix takes
     the symmetric product of that.

@@ -1,8 +1,8 @@
-"""A site's part of exchange ADMM as one problem in standard form, ready to be masked.
+"""A site's subproblem of exchange ADMM in standard form, ready to be masked.
 
-Variables are the site's own set-points, then its net demand, active and - where limits exist -
-reactive; the balance rows tie them together. The net demands are the coupling variables: only
-their recovery rows leave the edge device [masked 2].
+The variables are the site's setpoints, followed by its active net demand and, if there are limits,
+its reactive net demand. The power balance links them. The net demands are the coupling variables,
+and only their recovery rows leave the edge device [masked 2].
 """
 
 from dataclasses import dataclass, field, replace
@@ -17,7 +17,7 @@ from veilgrid.masked.masking.transform import StandardForm
 
 @dataclass(frozen=True, kw_only=True)
 class SiteForm:
-    """A site's problem near a target, and its cheapest answer to a price alone.
+    """A site's penalised ADMM subproblem, and the unpenalised one that responds to prices only.
 
     Attributes
     ----------

@@ -55,7 +55,7 @@ class StandardForm:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MaskOptions:
-    """What is done beyond the source paper's map.
+    """Masking options beyond the transformation of the source paper.
 
     Attributes
     ----------
@@ -86,7 +86,7 @@ EVERY_OPTION = MaskOptions(has_row_scaling=True, has_permutation=True, decoy_sha
 
 @dataclass(frozen=True, kw_only=True)
 class MaskedProblem:
-    """``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``: what workers and validators hold.
+    """The masked problem ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``.
 
     Attributes
     ----------
@@ -135,7 +135,7 @@ def linear_digest(problem: bytes, linear: Floats) -> bytes:
 
 @dataclass(frozen=True, kw_only=True)
 class RecoveryRows:
-    """The rows of ``N R`` and ``x0`` for some variables only, e.g. those that others must know.
+    """The rows of ``N R`` and ``x0`` that recover selected variables from a masked solution.
 
     Attributes
     ----------
@@ -159,7 +159,7 @@ class RecoveryRows:
 
 
 class Mask:
-    """The key of one masked problem: stays with the site's edge device.
+    """The secret key of one masked problem, which stays on the site's edge device.
 
     Parameters
     ----------

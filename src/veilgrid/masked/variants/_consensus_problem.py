@@ -1,9 +1,8 @@
-"""A site's part of neighbours' published form as one problem in standard form, ready to be masked.
+"""A site's subproblem of the paper's consensus ADMM in standard form, ready to be masked.
 
-Variables are the site's own set-points, its copies of the flow from its parent and of the parent's
-squared voltage, its own squared voltage, and what flows on to its children, as one sum: how that
-sum is shared among the children follows from their targets, and the edge device does it
-[masked 3.2; coordination 11.2].
+The variables are the site's setpoints, its copies of the flow from its parent and of the parent's
+squared voltage, its own squared voltage, and the total flow to its children. The edge device splits
+that total among the children according to their targets [masked 3.2; coordination 11.2].
 """
 
 from dataclasses import dataclass, field
@@ -31,7 +30,7 @@ class JunctionForm:
     charging
         Reactive injection of line charging, per-unit.
     own_count
-        Number of the site's own set-points; the copies follow.
+        The number of the site's setpoints. The copies follow them.
     """
 
     site: Site = field(repr=False)

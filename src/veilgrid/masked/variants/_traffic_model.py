@@ -1,4 +1,4 @@
-"""What a deployment of the masked and plain ledger schemes would send, counted as it arises."""
+"""A model of the traffic that a deployment of the comparison schemes would cause."""
 
 from dataclasses import dataclass
 
@@ -8,7 +8,7 @@ ORDERING_OCTETS = 168
 
 @dataclass
 class Traffic:
-    """Messages and octets that a deployment would send, counted as they arise."""
+    """Counters of the messages and bytes that a deployment would send."""
 
     validators: int
     messages: int = 0

@@ -1,7 +1,8 @@
-"""Workers and validators of the published form: problems in, accepted solutions out [masked 3.2].
+"""Workers and validators for the paper's variant, called sequentially [masked 3.2].
 
-No operator computes c' there or states prices, so the machines of a masked day have nothing to
-check a step by. Tasks are solved and judged by their rules, and recorded in turn.
+This variant has no operator that computes c' or states prices, so the state machines of a masked
+day could not check its steps. Tasks are solved, verified and recorded by the same rules, one after
+another.
 """
 
 import hashlib
@@ -38,7 +39,7 @@ _NO_WORKER = "no worker is left that delivers acceptable solutions"
 
 
 class SettledTask(NamedTuple):
-    """One settled task as the ledger has it."""
+    """A decided task, as recorded on the ledger."""
 
     task: SolveTask
     submission: WorkerSolution
@@ -47,14 +48,14 @@ class SettledTask(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Misconduct:
-    """Who departs from the published form; empty in any real run.
+    """Injected misbehaviour for tests and attacks. It is empty in a real run.
 
     Attributes
     ----------
     workers
-        By name: what they make of their submissions.
+        The function with which each named worker alters its submissions.
     refusing
-        By index of the site: from which iteration on its edge device stays silent.
+        The iteration from which each site, by index, stays silent.
     """
 
     workers: Mapping[str, Callable[[WorkerSolution], WorkerSolution]] = field(default_factory=dict)
@@ -75,13 +76,13 @@ class SolverPool:
     fault_max : >= 0
         f of ``3f + 1`` validators.
     randomness
-        Of the workers' keys.
+        The source of the workers' keys.
     pool
-        Workers run in it, side by side.
+        The pool in which workers run in parallel.
     misconduct
         Which workers cheat.
     day
-        Whose sites have the tasks.
+        The day whose sites own the tasks.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
-"""Scheme ``masked`` in the published form: neighbours agree, others solve [masked 3.2].
+"""The masked scheme with the paper's consensus ADMM between neighbours [masked 3.2].
 
-The two ends of each edge average their copies; each site's whole local problem, copies and all, is
-masked, and averages and multipliers are moved by the edge devices.
+The two ends of each line average their copies of its variables. Each site's whole local problem is
+masked, including the copies, and the edge devices update the averages and multipliers.
 """
 
 from collections.abc import Callable
@@ -61,7 +61,7 @@ class SiteSilent(Exception):
 
 @dataclass
 class _Progress:
-    """Iterations so far, over all starts, and whom they lost."""
+    """The iterations so far across all restarts, and the sites excluded in them."""
 
     misconduct: Misconduct
     history: list[Progress] = field(default_factory=list)
@@ -77,9 +77,10 @@ class _Progress:
 
 
 class _EdgeSites:
-    """Masked local problems in the published form.
+    """The masked local problems of the paper's variant.
 
-    The substation solves its own. For an excluded site, whose forecast is known, its parent does.
+    The substation solves its own problem. An excluded site's parent solves that site's problem from
+    its known forecast.
     """
 
     def __init__(

@@ -1,13 +1,13 @@
-"""Schemes ``ledger`` and ``neighbour-ledger``: everything in plain text, recorded and verified.
+"""The plaintext schemes ``ledger`` and ``neighbour-ledger``, which record and verify all data.
 
-``ledger``: bids are recorded; a worker solves the whole problem and signs its plan; each of
-``2f + 1`` validators computes the certificate of the plan anew from the recorded bids, and a plan
-that they refuse goes to the next worker. ``neighbour-ledger``: neighbours plan as without a ledger,
-and every iterate is recorded [masked 6].
+In ``ledger``, bids are recorded, and one worker solves the whole problem and signs its plan. Each
+of ``2f + 1`` validators recomputes the optimality certificate from the recorded bids, and a
+rejected plan is reassigned to the next worker. In ``neighbour-ledger``, neighbours plan as they
+would without a ledger, and every iterate is recorded [masked 6].
 
-Validators recompute one after the other in this process, each by itself. Where asked, bids by
-digest, plans or iterates, and votes go on a ledger [masked 4.1]; ``messages`` and ``bytes`` count
-what a deployment would send.
+The validators run one after another in this process. On request, bid digests, plans or iterates,
+and votes are written to a ledger [masked 4.1]. ``messages`` and ``bytes`` count what a deployment
+would send.
 """
 
 import hashlib
@@ -177,7 +177,7 @@ class LedgerRun:
     Attributes
     ----------
     solvers
-        What dishonest workers, by name, solve instead.
+        The solver that each dishonest worker uses instead, by name.
     is_recorded
         Whether bids, plans and votes go on a ledger; else votes are only counted.
     refused
@@ -251,7 +251,7 @@ class LedgerRun:
 
 
 class RecordedSites(LocalSites):
-    """Sites whose answers are recorded iteration by iteration, and checked against their bids."""
+    """Sites whose solutions are recorded in every iteration and checked against their bids."""
 
     def __init__(
         self, day: Day, metric: Metric, pool: ThreadPoolExecutor, chain: InMemoryLedger

@@ -1,4 +1,4 @@
-"""Run machines in a deterministic simulation: one queue, one seed, any weather [runtime 8]."""
+"""Deterministic simulation of state machines under network faults and crashes [runtime 8]."""
 
 from veilgrid.runtime.simulator.adversaries import (
     Replaying,

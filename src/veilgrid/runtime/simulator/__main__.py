@@ -16,9 +16,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m veilgrid.runtime.simulator", description=main.__doc__
     )
-    parser.add_argument("simulation", help="package.module:function of a seed")
+    parser.add_argument("simulation", help="package.module:function; the function takes a seed")
     parser.add_argument("--seed", type=int, required=True)
-    parser.add_argument("--import-path", action="append", default=[], help="look for modules here")
+    parser.add_argument(
+        "--import-path", action="append", default=[], help="folder to add to the module search path"
+    )
     arguments = parser.parse_args()
     sys.path[:0] = arguments.import_path
     module, _, name = arguments.simulation.partition(":")

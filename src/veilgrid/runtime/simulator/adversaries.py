@@ -1,7 +1,8 @@
-"""The cast: adversaries that wrap any machine [runtime 8.3; privacy 3].
+"""Byzantine behaviours that can wrap any state machine [runtime 8.3; privacy 3].
 
-Each is itself a machine, so it runs under both drivers. They lie about messages only: the timers,
-records and outcomes of the wrapped machine pass. All draw from the generator they are given.
+Each adversary is itself a machine, so it runs under every driver. It alters only messages; the
+timers, records and outcomes of the wrapped machine pass through. All randomness comes from the
+generator that it is given.
 """
 
 import random
@@ -32,7 +33,7 @@ _MEMORY_MAX: Final = 256
 
 
 class Silent:
-    """Behave for ``honest_steps`` events, then say nothing more: a crash that is not noticed."""
+    """Behave honestly for ``honest_steps`` events, then stop sending."""
 
     def __init__(self, machine: Machine, honest_steps: int = 0) -> None:
         self._machine, self._left = machine, honest_steps
@@ -47,7 +48,7 @@ class Silent:
 
 
 class Replaying:
-    """Behave, and send copies of earlier messages, own and received, to anybody."""
+    """Behave honestly, but also replay sent and received messages to random peers."""
 
     def __init__(
         self,
@@ -73,14 +74,14 @@ class Replaying:
 
 
 class Tampering:
-    """Change messages of the given types before they leave.
+    """Modify outgoing messages of the given types.
 
     Parameters
     ----------
     kinds
         Message types to change; empty means all.
     mutate
-        How; a protocol whose messages are signed gives a function that signs the lie.
+        The modification. If messages are signed, it has to sign the modified message.
     """
 
     def __init__(
@@ -112,12 +113,12 @@ class Tampering:
 
 
 class TwoFaced:
-    """Tell some peers the truth and the others a lie: the same lie to each of them.
+    """Equivocate: send the true message to some peers and one modified version to the rest.
 
     Parameters
     ----------
     fooled
-        Who hears the lie.
+        The peers that receive the modified version.
     """
 
     def __init__(
@@ -153,15 +154,15 @@ class TwoFaced:
 
 
 class Twins:
-    """Two honest copies under one name, each talking to its own part of the others.
+    """Run two honest copies under one name, each connected to a subset of the peers.
 
-    Every lie this adversary tells is one that correct code would tell with other inputs, which
-    makes it find faults that random tampering does not.
+    Every message is one that correct code would send on other inputs, so this adversary finds bugs
+    that random tampering misses.
 
     Parameters
     ----------
     sides
-        Peers that hear and are heard by each copy; a peer on both sides hears both.
+        The peers connected to each copy. A peer in both sets is connected to both.
     """
 
     def __init__(
@@ -205,12 +206,12 @@ class Twins:
 
 
 class Rushing:
-    """Hold back what it says until it has heard all others: it speaks last, knowing everything.
+    """A rushing adversary, which withholds its messages until it has heard from all others.
 
     Parameters
     ----------
     patience_ns
-        It speaks at the latest after this time.
+        The timeout after which it sends them anyway.
     """
 
     def __init__(self, machine: Machine, peers: Iterable[NodeId], patience_ns: int) -> None:

@@ -1,4 +1,4 @@
-"""What must hold in every run, watched from outside the machines [runtime 8.4]."""
+"""Checkers that observe a simulation and assert its safety properties [runtime 8.4]."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ _BITS_MIN: Final = 24
 
 
 class Violation(AssertionError):
-    """A property that must hold in every run does not."""
+    """A property that must hold in every run was violated."""
 
 
 class Checker:
-    """Base of all checkers: override the hooks that matter, raise :class:`Violation`."""
+    """Base class of checkers, which override its hooks and raise :class:`Violation`."""
 
     def sent(self, sender: NodeId, to: NodeId, message: Any, frame: bytes) -> None:
         """Look at a message as it leaves, before the weather takes it."""
@@ -38,16 +38,16 @@ class Checker:
 
 
 class SameOutcomes(Checker):
-    """No two honest nodes decide differently about the same thing.
+    """Check agreement: no two honest nodes decide differently on the same subject.
 
     Parameters
     ----------
     key
-        What an outcome is about (a sequence, a round), or None if it does not matter.
+        Returns the subject of an outcome, such as a sequence number, or None to ignore it.
     value
-        What was decided about it; must compare with ``==``.
+        Returns the decision, which is compared with ``==``.
     honest
-        Whom the claim is made for; None means everybody.
+        The nodes to check, or None for all.
     """
 
     def __init__(
@@ -74,16 +74,16 @@ class SameOutcomes(Checker):
 
 
 class Durability(Checker):
-    """What a node has told the world survives its crash.
+    """Check that what a node has reported survives its crash.
 
     Parameters
     ----------
     promise
-        What an outcome promises, or None. It is looked for among what the records hold.
+        Returns the value that an outcome promises to be durable, or None.
     evidence
-        What a record holds, or None.
+        Returns the value that a journal record makes durable, or None.
     honest
-        Whom the claim is made for; None means everybody.
+        The nodes to check, or None for all.
     """
 
     def __init__(
@@ -113,13 +113,12 @@ class Durability(Checker):
 
 
 class NoSecretOnWire(Checker):
-    """No frame holds a planted value in any of the forms it could travel in.
+    """Check that no frame contains a canary value in any common encoding.
 
     Parameters
     ----------
     canaries
-        Name of each planted value and the value: int, float, str or bytes. The name is all that a
-        violation prints.
+        The canary values (int, float, str or bytes) by name. A violation prints only the name.
     """
 
     def __init__(self, canaries: Mapping[str, int | float | str | bytes]) -> None:

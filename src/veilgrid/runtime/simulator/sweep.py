@@ -1,4 +1,4 @@
-"""Many seeds, one function; a failing seed says how to replay it [runtime 8.5].
+"""Run a simulation with many seeds and report how to replay a failure [runtime 8.5].
 
 A simulation is a top-level function of a seed that builds a world, runs it, and returns it. Run
 one seed again with
@@ -19,7 +19,7 @@ Simulation = Callable[[int], World]
 
 @dataclass(frozen=True, slots=True)
 class SweepReport:
-    """What a sweep went through."""
+    """The statistics of a sweep."""
 
     seed_count: int
     step_count: int

@@ -1,7 +1,7 @@
-"""The simulated world: machines, weather, crashes, and one queue in the order of one seed.
+"""A discrete-event simulator of state machines, network faults and crashes.
 
-Two runs with the same seed, machines and weather take the same steps; :attr:`World.digest` shows
-it. Time is virtual and moves from event to event, so hours of timers cost nothing.
+Two runs with the same seed, machines and faults take the same steps and have the same
+:attr:`World.digest`. Time is virtual and jumps from event to event, so long timeouts cost nothing.
 """
 
 import hashlib
@@ -44,7 +44,7 @@ Build = Callable[[Sequence[Any]], Machine]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Weather:
-    """What the network, the clocks and the power supply do to the machines.
+    """The fault model: network faults, clock drift and crashes.
 
     Attributes
     ----------
@@ -55,17 +55,17 @@ class Weather:
     clock_skew
         Each node's timers run faster or slower by up to this share.
     partition_probability
-        For each interval of ``partition_interval_ns``: that the nodes fall into two halves that
-        do not hear each other until the interval ends.
+        The probability, for each ``partition_interval_ns``, that the nodes are partitioned into two
+        halves until the interval ends.
     crash_probability
         At each persist point: half of the crashes lose the record (a torn tail), half come just
         after it is durable; later effects of the step are lost in both.
     step_crash_probability
-        After each step, wherever it is.
+        The probability of a crash after each step.
     crashed_max
-        At most so many nodes are down at the same time.
+        The maximum number of nodes that are down at the same time.
     down_max_ns
-        A crashed node restarts after up to this time.
+        The maximum time until a crashed node restarts.
     """
 
     loss_probability: float = 0.0
@@ -107,11 +107,11 @@ CALM: Final = Weather()
 
 
 class _Restart:
-    """Queued for a node that is down."""
+    """The event that restarts a crashed node."""
 
 
 class _Gust:
-    """Queued once an interval: draws the next partition."""
+    """The periodic event that samples the next network partition."""
 
 
 @dataclass(slots=True)
@@ -129,20 +129,20 @@ class _Node:
 
 
 class World:
-    """Machines under one seed.
+    """A seeded simulation of a set of state machines.
 
     Parameters
     ----------
     builds
-        How to make each machine, first and after each crash. They must draw randomness from the
-        seed only.
+        A factory for each machine, called at the start and after each crash. All its randomness
+        must derive from the seed.
     seed
-        Of everything that happens here.
+        The seed of all random choices.
     messages
         The union of messages. If given, each is decoded again for its receiver as on a real wire;
         else the receiver gets the sender's object.
     checkers
-        Watch the run.
+        The checkers that observe the run.
     crash_points
         Persist points at which a node surely crashes: even numbers lose the record of the
         ``number // 2``-th persist of that node, odd numbers come just after it is durable.
@@ -154,7 +154,7 @@ class World:
     step_count
         Events handled so far.
     octets_sent, frames_sent
-        Before the weather took some.
+        The bytes and frames sent, including those that were lost.
     """
 
     def __init__(

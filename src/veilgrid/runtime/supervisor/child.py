@@ -1,7 +1,7 @@
-"""Inside one process of a local deployment: obey the supervisor, drive the machine [runtime 7].
+"""The main loop of a supervised child process, which drives one state machine [runtime 7].
 
-The supervisor talks over one end of a socket pair. When that closes, this process ends and removes
-its own files from a temporary folder: nothing is left behind when the supervisor dies.
+The supervisor sends commands over a socket pair. When it closes, the child removes its temporary
+files and exits, so nothing is left behind if the supervisor dies.
 """
 
 import asyncio
@@ -113,7 +113,7 @@ def _remove(folder: Path, node: str) -> None:
 
 
 class _Process:
-    """What the supervisor's messages mean for the member."""
+    """Apply the supervisor's commands to the node."""
 
     def __init__(self, begin: Begin, tell: Callable[[Any], None]) -> None:
         self._begin = begin

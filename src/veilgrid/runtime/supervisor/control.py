@@ -1,4 +1,4 @@
-"""What the supervisor and the processes of a local deployment say to each other [runtime 7]."""
+"""Control messages between the supervisor and its child processes [runtime 7]."""
 
 import importlib
 import inspect

@@ -1,8 +1,8 @@
-"""Processes that begin as copies of one that has loaded what all need [runtime 7].
+"""A fork server that starts processes with their libraries already loaded [runtime 7].
 
-Numerical libraries take a second to load. One process loads them once, is told no data and no key,
-and forks whenever a process is wanted. The new one is a child of who asked, which waits for it and
-ends it like any other.
+Numerical libraries take a second to load. The server loads them once, never receives data or keys,
+and forks on request. The new process becomes a child of the requester, which waits for it and stops
+it like any other.
 """
 
 import atexit
@@ -33,12 +33,12 @@ _REQUEST_MAX: Final = 1 << 16
 
 
 class Template:
-    """A process that has loaded modules and makes copies of itself.
+    """A server process that has loaded modules and forks copies of itself.
 
     Parameters
     ----------
     environment
-        Of it and of all its copies.
+        The environment of the server and of all its copies.
     """
 
     def __init__(self, environment: Mapping[str, str]) -> None:

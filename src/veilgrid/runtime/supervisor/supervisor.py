@@ -1,4 +1,4 @@
-"""A whole deployment on this machine: real processes over TLS, or all machines in one [runtime 7].
+"""Run a deployment on this host, as processes over TLS or within one process [runtime 7].
 
     results = run_processes([
         ProcessSpec(node=NodeId("p1"), factory="package.module:build", messages="package.module:M"),
@@ -82,12 +82,12 @@ class ProcessSpec:
     records
         ``package.module:name`` of the union of records; needed by a machine that persists.
     journal
-        File of the journal; None makes one for as long as the deployment lives, encrypted under
-        a key that only the supervisor's memory holds.
+        The journal file. None creates a temporary one, encrypted with a key that exists only in the
+        supervisor's memory.
     journal_key : 32 octets
         Encrypts the journal at rest. Without it a journal that was named is readable on disk.
     outcome_count
-        The process is done after that many outcomes; it goes on serving its peers.
+        The number of outcomes after which the process counts as done. It keeps serving its peers.
     compute_threads
         See :class:`~veilgrid.runtime.driver.Driver`.
     audit
@@ -109,7 +109,7 @@ class ProcessSpec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessResult:
-    """What became of one process.
+    """The outcomes and resource usage of one process.
 
     Attributes
     ----------
@@ -126,7 +126,7 @@ class ProcessResult:
     processor_seconds
         User and system time of all its threads.
     outcome_seconds
-        Of each outcome, from the start of the machine in that incarnation; empty in process.
+        The time of each outcome since the machine's latest start. Empty for an in-process run.
     """
 
     node: NodeId
@@ -165,9 +165,9 @@ class _Child:
 
 
 class Deployment:
-    """Processes on loopback, started, watched and ended by this one.
+    """Start, monitor and stop a set of processes on loopback.
 
-    Use it as a context manager: leaving it ends every process it started, each by its own pid.
+    Use it as a context manager. Leaving it stops every process that it started, by pid.
 
     Parameters
     ----------
@@ -176,7 +176,7 @@ class Deployment:
     import_paths
         Folders in which the processes also look for modules.
     wiring
-        How far apart the processes are; None means not at all.
+        The emulated network between the processes, or None for plain loopback.
     """
 
     def __init__(

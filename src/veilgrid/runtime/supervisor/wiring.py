@@ -1,8 +1,7 @@
-"""How far apart the processes of a local deployment are [runtime 7.1].
+"""Emulate network latency between the processes of a local deployment [runtime 7.1].
 
-On loopback nothing takes time. :class:`Relays` hold what passes between two processes for half a
-round trip; :class:`~veilgrid.bench.network_namespaces.Namespaces` give each process a network of
-its own.
+:class:`Relays` delay traffic by half a round trip.
+:class:`~veilgrid.bench.network_namespaces.Namespaces` give each process its own network stack.
 """
 
 import asyncio
@@ -20,7 +19,7 @@ _START_TIMEOUT_S = 10.0
 
 
 class Wiring(Protocol):
-    """Where processes listen and how others reach them."""
+    """The network between processes: their listening addresses and how peers reach them."""
 
     def host(self, node: NodeId) -> str:
         """Return the address at which a process listens."""
@@ -36,7 +35,7 @@ class Wiring(Protocol):
 
 
 class Loopback:
-    """All processes on one address, with nothing between them."""
+    """Plain loopback, without added latency."""
 
     def host(self, node: NodeId) -> str:  # noqa: ARG002 - the same for all
         """Return the address of loopback."""
@@ -52,16 +51,15 @@ class Loopback:
 
 
 class Relays(Loopback):
-    """Loopback with a relay in front of each process, which holds octets for a while.
+    """Loopback with a delaying TCP relay in front of each process.
 
-    Order is kept and nothing is lost, however much is on its way. A relay ends TCP on both sides,
-    so what TCP itself does over a distance (it starts slowly) is not seen here. Use it as a
-    context manager.
+    The relay preserves order and loses nothing, however much data is in flight. It terminates TCP
+    on both sides, so effects such as slow start do not appear. Use it as a context manager.
 
     Parameters
     ----------
     delay_s : >= 0
-        One way.
+        The one-way delay.
     """
 
     what = "relays on loopback"

@@ -1,1 +1,1 @@
-"""Days on a simulated network, behind `veilgrid simulate`."""
+"""Simulated days with injected faults, used by `veilgrid simulate`."""

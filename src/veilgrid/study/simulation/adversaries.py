@@ -40,7 +40,7 @@ def cast_of(liars: Iterable[Liar]) -> MaskedCast:
 
 
 class FavouringOperator(Operator):
-    """Offer one site a premium on its prices, currency per per-unit; check at the true ones."""
+    """Add a premium (currency per per-unit) to one site's prices, but check at the true ones."""
 
     def __init__(self, *given: Any, site: str, premium: float, **named: Any) -> None:
         super().__init__(*given, **named)
@@ -54,7 +54,7 @@ class FavouringOperator(Operator):
 
 
 class LyingWorker(Worker):
-    """Solve, and submit something else, signed as well as it can be."""
+    """Solve the task, then submit an altered solution with the best possible signature."""
 
     def __init__(self, *given: Any, kind: str) -> None:
         super().__init__(*given)
@@ -76,14 +76,14 @@ class LyingWorker(Worker):
 
 
 class WrongVerdicts(Validator):
-    """Agree on the order, and refuse every sound claim."""
+    """Take part in ordering, but vote against every valid solution."""
 
     def _verdict(self, is_accepted: bool) -> bool:
         return not is_accepted
 
 
 class LyingGroup(EdgeDevices):
-    """A process of sites of which some are silent or announce what does not follow."""
+    """A site process in which some sites stay silent or announce a wrong c'."""
 
     def __init__(self, *given: Any, lies: Mapping[str, tuple[str, int]], **named: Any) -> None:
         super().__init__(*given, **named)
@@ -100,7 +100,7 @@ class LyingGroup(EdgeDevices):
 
 
 class SilentSince:
-    """Behave until a step of the ledger, then say nothing."""
+    """Behave honestly until a given ledger step, then stop sending."""
 
     def __init__(self, machine: Any, since: int) -> None:
         self._machine, self._since = machine, since

@@ -1,4 +1,4 @@
-"""A whole masked day in the simulator: sites, workers, validators, operator, faults [masked 10]."""
+"""Simulate a whole masked day with all its participants and injected faults [masked 10]."""
 
 import hashlib
 import random
@@ -53,18 +53,18 @@ PATIENCE: Final = Patience(
 
 @dataclass(frozen=True, kw_only=True)
 class SimulatedDay:
-    """How a simulated day ended.
+    """The result of a simulated day.
 
     Attributes
     ----------
     digest
-        Of every step: equal for equal scenario, seed and faults.
+        A digest of all steps. The same scenario, seed and faults give the same digest.
     outcome
         The operator's status, or ``stalled``.
     violations
-        Properties that did not hold, in words.
+        Descriptions of the properties that were violated.
     refused
-        Whose evidence a quorum of validators refused, and why.
+        The participants whose evidence a quorum of validators rejected, with the reasons.
     """
 
     seed: int
@@ -79,7 +79,7 @@ class SimulatedDay:
 
 
 class MoneyAndPower(Checker):
-    """Payments sum to zero, and what sites do is what was planned and paid for."""
+    """Check that payments sum to zero and that sites follow the plan that was paid for."""
 
     def __init__(self, day: Day, agreement: LedgerAgreement, honest: Sequence[str]) -> None:
         self._day, self._agreement, self._honest = day, agreement, honest
@@ -105,10 +105,10 @@ class MoneyAndPower(Checker):
                 is_fixed = index not in self._agreement.flexible
                 done = device.site.uncontrolled if is_fixed else device.setpoints
                 if done is None:
-                    raise Violation(f"site {bus} has no set-points at the end of the day")
+                    raise Violation(f"site {bus} has no setpoints at the end of the day")
                 off = float(abs(device.site.demand_p(done) - planned[index]).max())
                 if off > _POWER_TOLERANCE:
-                    raise Violation(f"site {bus} does not do what was planned: {off:.1e} off")
+                    raise Violation(f"site {bus} deviates from its plan by {off:.1e}")
 
 
 def result_of(world: World, agreement: LedgerAgreement) -> DayResult | None:
@@ -259,7 +259,7 @@ def _evidence(record: Any) -> Any:
 
 
 class MaskSeeds(Checker):
-    """The seeds from which masks follow are in journals and in no frame."""
+    """Check that the mask seeds in the journals never appear in a frame."""
 
     def __init__(self) -> None:
         self._seeds: dict[bytes, str] = {}
@@ -274,7 +274,7 @@ class MaskSeeds(Checker):
         for seed, site in self._seeds.items():
             if seed in frame:
                 kind = type(message).__name__
-                raise Violation(f"the mask's seed of {site} left {sender} for {to} in a {kind}")
+                raise Violation(f"{sender} sent the mask seed of {site} to {to} in a {kind}")
 
 
 def day_builds(

@@ -1,4 +1,4 @@
-"""Evidence for simulated days: genuine, and wrong in each way that a policy refuses [masked 10]."""
+"""Valid and invalid attestation evidence for simulated days [masked 10]."""
 
 from collections.abc import Callable, Mapping
 from typing import Final

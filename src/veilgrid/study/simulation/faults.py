@@ -1,4 +1,4 @@
-"""What goes wrong in a simulated day: a TOML file, checked as a whole [masked 10]."""
+"""The TOML file that describes the faults of a simulated day, and its validation [masked 10]."""
 
 from collections.abc import Collection, Iterator
 from typing import Final, Literal
@@ -21,7 +21,7 @@ _SHARES: Final = ("loss", "repeat", "reorder", "clock_skew", "partition", "crash
 
 
 class WeatherFaults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """``[weather]``: probabilities, but ``clock_skew``, a share, and what has a unit."""
+    """``[weather]``: network faults. Keys without a unit are probabilities, or a relative skew."""
 
     loss: float = 0.0
     repeat: float = 0.0
@@ -36,7 +36,7 @@ class WeatherFaults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 
 class Crash(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """``[[crash]]``: a process that surely crashes once.
+    """``[[crash]]``: a process that crashes exactly once.
 
     Attributes
     ----------
@@ -52,14 +52,14 @@ class Crash(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class Liar(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """``[[liar]]``: who departs from the protocol, and how.
+    """``[[liar]]``: a Byzantine participant and its behaviour.
 
     Attributes
     ----------
     node
         ``validator-1`` …, ``worker-1`` …, or ``site:BUS``.
     since
-        Step from which a silent one is silent.
+        The step from which a ``silent`` participant stops sending.
     """
 
     node: str
@@ -68,7 +68,7 @@ class Liar(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
 
 
 class WrongEvidence(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """``[[evidence]]``: whose evidence of attestation is wrong, and how.
+    """``[[evidence]]``: a process that presents invalid attestation evidence.
 
     Attributes
     ----------
@@ -86,9 +86,9 @@ class Faults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     Attributes
     ----------
     storm_steps
-        After so many events the weather is calm, so that a day can end.
+        The number of events after which network faults stop, so that the day can finish.
     attested
-        Whether evidence of attestation is asked for [attestation 8].
+        Whether attestation is required [attestation 8].
     """
 
     validators: int = 4
@@ -136,7 +136,9 @@ def check_faults(faults: Faults, nodes: Collection[str], buses: Collection[str],
         where = f"{path}, crash {number}"
         if crash.node not in nodes:
             advice = f"one of {', '.join(sorted(nodes))}"
-            findings.append(Finding(f"{where}, key node", f"{crash.node!r} is no process", advice))
+            findings.append(
+                Finding(f"{where}, key node", f"{crash.node!r} is not a process", advice)
+            )
         if crash.at_step < 1:
             findings.append(Finding(f"{where}, key at_step", f"is {crash.at_step}", "1 or more"))
         if not crash.down_ms > 0:
@@ -151,7 +153,9 @@ def check_faults(faults: Faults, nodes: Collection[str], buses: Collection[str],
 
 def _counts(faults: Faults, path: str) -> Iterator[Finding]:
     if faults.validators < 4 or faults.validators % 3 != 1:
-        problem = f"is {faults.validators}; 3f + 1 are needed to bear f liars"
+        problem = (
+            f"is {faults.validators}; 3f + 1 validators are needed to tolerate f Byzantine faults"
+        )
         yield Finding(f"{path}, key validators", problem, "take 4")
     for key in ("workers", "site_processes", "storm_steps"):
         if getattr(faults, key) < 1:
@@ -175,14 +179,16 @@ def _evidence(
     wrong: WrongEvidence, faults: Faults, nodes: Collection[str], where: str
 ) -> Iterator[Finding]:
     if not faults.attested:
-        yield Finding(where, "nobody asks for evidence", "put attested = true above it")
+        yield Finding(where, "attestation is not enabled", "put attested = true above it")
     if wrong.node not in nodes or wrong.node == "operator":
-        problem = f"{wrong.node!r} is no process that is asked for evidence"
+        problem = f"{wrong.node!r} is not a process that is asked for evidence"
         advice = f"one of {', '.join(sorted({*nodes} - {'operator'}))}"
         yield Finding(f"{where}, key node", problem, advice)
     if wrong.kind not in EVIDENCE:
         advice = f"one of {', '.join(EVIDENCE)}"
-        yield Finding(f"{where}, key kind", f"{wrong.kind!r} is no wrong evidence", advice)
+        yield Finding(
+            f"{where}, key kind", f"{wrong.kind!r} is not a kind of invalid evidence", advice
+        )
 
 
 def _liar(
@@ -192,7 +198,9 @@ def _liar(
     is_site = role == "site" and liar.node.removeprefix("site:") in buses
     if not is_site and (liar.node not in nodes or role not in ("validator", "worker")):
         problem = f"{liar.node!r} is neither a validator, nor a worker, nor site:BUS"
-        yield Finding(f"{where}, key node", problem, "names stand in docs/protocols/masked.md 10")
+        yield Finding(
+            f"{where}, key node", problem, "the names are listed in docs/protocols/masked.md 10"
+        )
     elif liar.kind not in _LIES[role]:
         problem = f"a {role} cannot be {liar.kind!r}"
         yield Finding(f"{where}, key kind", problem, f"one of {', '.join(_LIES[role])}")
