@@ -4,7 +4,7 @@ from veilgrid.scenario.content import Content
 from veilgrid.scenario.files.branches import written_branches
 from veilgrid.scenario.files.buses import written_buses
 from veilgrid.scenario.files.contracts import written_contracts
-from veilgrid.scenario.files.devices import written_devices
+from veilgrid.scenario.files.devices import written_cops, written_devices
 from veilgrid.scenario.files.time_series import written_series
 from veilgrid.scenario.settings import written_settings
 
@@ -17,5 +17,6 @@ def written(scenario: Content) -> dict[str, str]:
         "branches.csv": written_branches(scenario),
         "devices.csv": written_devices(scenario),
         **written_series(scenario),
+        **written_cops(scenario),
         **written_contracts(scenario),
     }

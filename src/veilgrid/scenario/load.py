@@ -9,7 +9,7 @@ from veilgrid.scenario.discovery import found_files
 from veilgrid.scenario.files.branches import read_branches
 from veilgrid.scenario.files.buses import network_of, read_buses
 from veilgrid.scenario.files.contracts import CONTRACT_FILES, read_contracts
-from veilgrid.scenario.files.devices import built_devices, read_device_rows
+from veilgrid.scenario.files.devices import OPTIONAL_DEVICE_FILES, built_devices, read_device_rows
 from veilgrid.scenario.files.time_series import read_device_series, read_loads, read_tariff
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import check_plausible
@@ -28,7 +28,7 @@ REQUIRED_FILES = {
     "tariff.csv": "holds the prices at the substation",
 }
 DEVICE_SERIES_FILES = ("available_mw.csv", "heat_mw.csv")
-FILES = (*REQUIRED_FILES, *DEVICE_SERIES_FILES, *CONTRACT_FILES)
+FILES = (*REQUIRED_FILES, *DEVICE_SERIES_FILES, *OPTIONAL_DEVICE_FILES, *CONTRACT_FILES)
 
 
 def read_files(

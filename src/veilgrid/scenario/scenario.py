@@ -15,7 +15,7 @@ from veilgrid.errors import Finding, ScenarioError
 from veilgrid.grid.contract import charged, charges_of, traded_sell
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Device
-from veilgrid.grid.site import Site
+from veilgrid.grid.site_rules import build_site
 from veilgrid.scenario._save import written
 from veilgrid.scenario.content import Content
 from veilgrid.scenario.discovery import concerns
@@ -185,17 +185,12 @@ class Scenario(Content):
             devices_at.setdefault(device.bus, []).append(device)
         names = [str(bus.name) for bus in network.buses]
         charges = charges_of(self.contracts, names, self.buy, self.sell)
+        contracts = {contract.bus: contract for contract in self.contracts}
         sites = []
         for index, bus in enumerate(network.buses):
-            site = Site.of(
-                bus.name,
-                index,
-                devices_at.get(bus.name, []),
-                horizon,
-                base,
-                self.load_p_mw[index] / base,
-                self.load_q_mvar[index] / base,
-            )
+            own = devices_at.get(bus.name, []), contracts.get(bus.name)
+            loads = self.load_p_mw[index], self.load_q_mvar[index]
+            site = build_site(network, index, *own, horizon, loads)
             sites.append(charged(site, charges[index], horizon, base))
         return Day(
             name=self.name,

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from veilgrid.coordination.integer_choices import gains
+from veilgrid.coordination.integer_choices import must_choose_before_bidding
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import INNER_RADIUS, Limits
@@ -26,7 +26,7 @@ def shortcomings(day: Day) -> list[str]:
     found = []
     if len(Limits.of(day.network).rated):
         found.append(f"sealed uses ratings to between {100 * INNER_RADIUS:.1f} and 100 %")
-    if any(site.least.any() or gains(site, day.sell).any() for site in day.sites):
+    if any(must_choose_before_bidding(site, day.sell) for site in day.sites):
         found.append(
             "under sealed each site chooses alone when devices are off and which way batteries "
             "go; the certificate bounds what that costs"
