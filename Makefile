@@ -98,6 +98,7 @@ latency: $(READY)  ## LATENCY_DAY sealed with its processes 0.5 and 20 ms apart,
 
 nightly: check  ## every test, drawn anew, then simulations from seeds not tried before
 	HYPOTHESIS_PROFILE=default $(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile
+	VEILGRID_QUIET_MACHINE=1 $(BIN)/python -m pytest -q tests/e2e/test_distance.py
 	$(BIN)/python -m tests.support.ledger_sweep --seeds $(SEEDS) --first-seed $$(date +%Y%m%d)0000
 	$(BIN)/python -m tests.support.mpc_malice --trials $(TRIALS) --first-seed $$(date +%Y%m%d)0000
 

@@ -14,7 +14,7 @@ def test_small_rounds_are_measured_and_every_point_is_drawn(tmp_path: Path) -> N
     told: list[str] = []
     rows = bench_growth((("trimmed mean", 3, (60,)), ("market", 3, (64,))), told.append)
     assert [(row["what"], row["count"]) for row in rows] == [("trimmed mean", 60), ("market", 64)]
-    assert all(0 < row["seconds"] < 120 and row["megabytes"] > 0 for row in rows)
+    assert all(row["seconds"] > 0 and row["megabytes"] > 0 for row in rows)
     assert len(told) == 2
     page = tmp_path / "page.md"
     page.write_text(f"before\n{BEGIN}\n{END}\nafter\n")

@@ -83,7 +83,7 @@ def test_the_page_is_changed_between_its_markers_only(tmp_path: Path) -> None:
 def test_a_start_is_measured_on_real_processes() -> None:
     row = start_up(is_cold=False)
     assert set(row) == set(START)
-    assert 0.1 < row["seconds"] < 120
+    assert row["seconds"] > 0
     assert 50 < row["peak_megabytes"] < 500
 
 

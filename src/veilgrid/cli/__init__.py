@@ -11,6 +11,7 @@ import click
 from veilgrid.cli.interrupt import blocked
 from veilgrid.errors import InvariantError, SetupError, VeilgridError
 from veilgrid.runtime.gc_tuning import tune
+from veilgrid.runtime.posix import require_posix
 
 _VERBS = {
     "run": "veilgrid.cli.run:run",
@@ -66,6 +67,9 @@ _ABOUT = {
 }
 """What the list of verbs says of each, without loading it."""
 
+_PORTABLE = frozenset({"backtest", "bill", "import", "new", "report", "run"})
+"""Commands that need no other process and therefore also run on Windows."""
+
 
 class _Verbs(click.Group):
     """A group that imports a verb only when it is needed."""
@@ -76,6 +80,8 @@ class _Verbs(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:  # noqa: ARG002
         if cmd_name not in _VERBS:
             return None
+        if cmd_name not in _PORTABLE:
+            require_posix(f"`veilgrid {cmd_name}`")
         module, _, attribute = _VERBS[cmd_name].partition(":")
         with blocked():  # Threads that libraries start on import must leave Ctrl-C to us.
             command: click.Command = getattr(importlib.import_module(module), attribute)

@@ -1,9 +1,6 @@
 """Live progress on stderr, and a first Ctrl-C that ends a run with what it reached."""
 
-import _thread
 import math
-import signal
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,7 +8,7 @@ from contextlib import contextmanager
 from rich.console import Console
 from rich.status import Status
 
-from veilgrid.cli.interrupt import blocked
+from veilgrid.cli.interrupt import on_first_interrupt
 from veilgrid.coordination.outcome import Interrupted, Progress, ProgressSink
 
 LINE_INTERVAL_S = 5.0
@@ -23,17 +20,11 @@ def shown(title: str) -> Iterator[ProgressSink]:
     """Show iterations as they come; Ctrl-C once raises :class:`Interrupted` at the next one."""
     console = Console(stderr=True)
     asked = False
-    is_over = threading.Event()
 
-    def watch() -> None:
+    def request_stop() -> None:
         nonlocal asked
-        while signal.sigwait({signal.SIGINT}) and not is_over.is_set():
-            if asked:
-                _thread.interrupt_main()
-            else:
-                asked = True
-                message = "[yellow]stopping after this iteration; Ctrl-C again to drop the run[/]"
-                console.print(message)
+        asked = True
+        console.print("[yellow]stopping after this iteration; Ctrl-C again to drop the run[/]")
 
     status: Status | None = console.status(title) if console.is_terminal else None
     last = time.monotonic()
@@ -53,9 +44,7 @@ def shown(title: str) -> Iterator[ProgressSink]:
         if asked:
             raise Interrupted
 
-    watcher = threading.Thread(target=watch, name="Ctrl-C", daemon=True)
-    with blocked():
-        watcher.start()
+    with on_first_interrupt(request_stop):
         try:
             if status is not None:
                 status.start()
@@ -63,7 +52,3 @@ def shown(title: str) -> Iterator[ProgressSink]:
         finally:
             if status is not None:
                 status.stop()
-            is_over.set()
-            if watcher.ident is not None:
-                signal.pthread_kill(watcher.ident, signal.SIGINT)
-            watcher.join()

@@ -22,14 +22,14 @@ def check_files(settings: Settings, now_s: float) -> list[str]:
     (state,) = folder.states(now_s, [settings.me.node])
     harmless = [text for text in state.problems if any(part in text for part in _HARMLESS)]
     problems = [text for text in state.problems if text not in harmless]
-    problems += _others(settings)
+    problems += _others(settings, now_s)
     if problems:
         listed = "".join(f"\n  - {problem}" for problem in problems)
         raise SetupError(f"{settings.node} cannot start from {settings.path}:{listed}\n  {_HOW}")
     return harmless
 
 
-def _others(settings: Settings) -> Iterator[str]:
+def _others(settings: Settings, now_s: float) -> Iterator[str]:
     if not (settings.keys_folder / f"{settings.me.node}.ca.pem").is_file():
         yield f"{settings.me.node}.ca.pem is missing"
     deployment = settings.deployment
@@ -41,14 +41,18 @@ def _others(settings: Settings) -> Iterator[str]:
     if deployment.attested and settings.me.role != "operator":
         if not settings.policy_path.is_file():
             yield f"{settings.policy_path} is missing, by which evidence of others is judged"
-        yield from _root(settings)
+        yield from _root(settings, now_s)
 
 
-def _root(settings: Settings) -> Iterator[str]:
-    if not settings.file.software_root:
-        yield "attested = true, but the process's file names no software_root"
+def _root(settings: Settings, now_s: float) -> Iterator[str]:
+    hardware = settings.hardware_provider()
+    if hardware is None and not settings.file.software_root:
+        yield "attested = true, but the node's file names no software_root and no [hardware] table"
         return
     try:
-        settings.provider()
+        if hardware is not None:
+            hardware.self_test(now_s)
+        else:
+            settings.provider()
     except SetupError as error:
         yield f"{error}; without it nobody believes this process"

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 import msgspec
 
+from veilgrid.attest.hardware import HardwareProvider, HardwareSettings
 from veilgrid.config import load
 from veilgrid.deploy import gate_closure
 from veilgrid.deploy.gate_closure import Turn
@@ -176,6 +177,8 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
         under that root [attestation 6].
     status
         ``HOST:PORT`` on which it answers ``/health`` and ``/metrics``; empty: it does not.
+    hardware
+        The interface through which this node obtains hardware evidence [attestation 9].
     mqtt
         Of a committee: where it publishes the figures, too.
     """
@@ -192,6 +195,7 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
     sealed: bool = False
     status: str = ""
     mqtt: MqttFile | None = None
+    hardware: HardwareSettings | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -384,6 +388,11 @@ class Settings:
 
     def _provider(self) -> "SoftwareProvider | None":
         return self.provider() if self.file.sealed else None
+
+    def hardware_provider(self) -> HardwareProvider | None:
+        """Return the source of hardware evidence, or None if the node's file configures none."""
+        hardware = self.file.hardware
+        return None if hardware is None else HardwareProvider(hardware, self.path.parent)
 
     def provider(self) -> "SoftwareProvider | None":
         """Return what quotes and seals for this process; None if its file names no root."""

@@ -150,6 +150,7 @@ def show(
 @click.argument("node")
 @click.option("--nonce", required=True, help="Drawn by who asks: 32 hexadecimal digits or more.")
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for NODE.evidence.json.")
+@click.option("--pccs", metavar="URL", help="First download SGX or TDX collateral from this PCCS.")
 @click.option("--seed", type=int, help=_SEED_HELP)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def attest(
@@ -157,31 +158,42 @@ def attest(
     node: str,
     nonce: str,
     out: Path | None,
+    pccs: str | None,
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Quote what NODE runs, by software: for development, NOT hardware."""
+    """Produce attestation evidence for NODE and print its measurement.
+
+    The evidence comes from the hardware if the node's file has a [hardware] table. Otherwise it is
+    signed in software, which is for development only.
+    """
     settings = read_settings(folder / "nodes" / f"{node}.toml")
-    provider = settings.provider()
-    if provider is None:
-        advice = "evidence of hardware is made by its own tools [docs/protocols/attestation.md]"
-        raise InputError([Finding(str(settings.path), "names no software_root", advice)])
     asked = binding(bytes.fromhex(settings.me.verify_key), hexadecimal("--nonce", nonce))
-    evidence = provider.quote(asked, time.time())
+    hardware, now_s = settings.hardware_provider(), time.time()
+    if hardware is not None:
+        if pccs is not None:
+            click.echo(f"wrote {hardware.download_collateral(pccs, now_s)}", err=True)
+        measurement, evidence = hardware.self_test(now_s).measurement, hardware.quote(asked, now_s)
+    elif pccs is None and (software := settings.provider()) is not None:
+        measurement, evidence = software.measurement, software.quote(asked, now_s)
+    else:
+        problem = "has no [hardware] table" + ("" if pccs else " and names no software_root")
+        raise InputError([Finding(str(settings.path), problem, "docs/protocols/attestation.md 9")])
     path = (out or folder) / f"{node}.evidence.json"
     path.parent.mkdir(parents=True, exist_ok=True)
     write_public(path, encode(evidence))
     found = {
         "node": node,
         "kind": evidence.kind,
-        "hardware": provider.hardware,
-        "measurement": provider.measurement.hex(),
+        "hardware": hardware is not None,
+        "measurement": measurement.hex(),
         "path": str(path),
     }
     if as_json:
         click.echo(json.dumps(found))
     else:
-        click.echo(f"quoted by software, NOT hardware: {provider.measurement.hex()}")
+        source = f"{evidence.kind} hardware" if hardware else "software, NOT hardware"
+        click.echo(f"quoted by {source}: {measurement.hex()}")
         click.echo(f"wrote {path}; whoever asked checks it with")
         click.echo(
             f"  veilgrid verify --attestation {path} --policy {settings.policy_path} "

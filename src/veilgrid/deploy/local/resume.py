@@ -5,14 +5,13 @@ their owner only: one with everybody's keys, and one of each process with what t
 It is gone once the results are written.
 """
 
-import fcntl
 import hashlib
 import os
 import secrets
 import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -25,6 +24,7 @@ from veilgrid.machine import NodeId
 from veilgrid.plan.carry_over import KEEP_OPTION
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import KEY_LENGTH, Journal
+from veilgrid.runtime.posix import try_lock
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.messages import BidsCommitted
 from veilgrid.sealed.resume import DayBegun, Kept, MachineRecord, Machines, bid_count, bids_kept
@@ -247,8 +247,7 @@ def _await_free(path: Path) -> None:
     deadline = time.monotonic() + _ENDING_S
     with path.open("rb") as file:
         while time.monotonic() < deadline:
-            with suppress(OSError):
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if try_lock(file.fileno()):
                 return
             time.sleep(0.05)
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.attest.software import SoftwareProvider
+from veilgrid.attest.evidence import Provider
 from veilgrid.deploy.node.serve import Part
 from veilgrid.deploy.settings import SCHEMES, ProcessEntry, Settings
 from veilgrid.errors import Finding, InputError, SetupError
@@ -135,7 +135,7 @@ def ordered(part: Part, settings: Settings, agreement: LedgerAgreement) -> Part:
     return beside_engine(part, settings, agreement)
 
 
-def provider_of(settings: Settings) -> SoftwareProvider:
+def provider_of(settings: Settings) -> Provider:
     """Return what makes a process's evidence.
 
     Raises
@@ -143,11 +143,11 @@ def provider_of(settings: Settings) -> SoftwareProvider:
     SetupError
         The deployment asks for evidence, and this process has nothing to make it with.
     """
-    provider = settings.provider()
+    provider = settings.hardware_provider() or settings.provider()
     if provider is None:
         raise SetupError(
             f"{settings.deployment_path} says attested = true, but {settings.path} names no "
-            "software_root, and there is no provider for hardware here; see attestation.md 8"
+            "software_root and has no [hardware] table; see docs/protocols/attestation.md 9"
         )
     return provider
 

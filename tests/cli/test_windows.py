@@ -1,0 +1,45 @@
+"""Single-process commands use nothing that Windows lacks; the others say what they need."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.support import without_posix
+from veilgrid.cli import _PORTABLE, _VERBS
+
+
+def run_without_posix(folder: Path, commands: list[list[str]]) -> list[tuple[int, str]]:
+    program = [sys.executable, "-P", without_posix.__file__, json.dumps(commands)]
+    process = subprocess.run(program, cwd=folder, capture_output=True, text=True, check=False)
+    assert process.returncode == 0, process.stderr
+    return json.loads(process.stdout)
+
+
+def test_single_process_commands_run_without_posix(tmp_path: Path) -> None:
+    import pandapower
+    import pandapower.networks
+
+    pandapower.to_json(pandapower.networks.simple_four_bus_system(), str(tmp_path / "net.json"))
+    commands = [
+        ["new", "street", "street", "--day", "2026-05-04"],
+        ["run", "street", "--out", "plan"],
+        ["report", "plan"],
+        ["import", "pandapower", "net.json", "--out", "imported"],
+        *([name, "--help"] for name in _VERBS if name in _PORTABLE),
+    ]
+    *results, sealed = run_without_posix(tmp_path, [*commands, ["run", "--scheme", "sealed"]])
+    for command, (code, errors) in zip(commands, results, strict=True):
+        assert code == 0, (command, errors)
+    assert (tmp_path / "plan" / "report.html").is_file()
+    assert sealed[0] == 3
+    assert "needs Linux or macOS" in sealed[1]
+
+
+def test_the_other_commands_say_that_they_need_linux_or_macos(tmp_path: Path) -> None:
+    names = [name for name in _VERBS if name not in _PORTABLE]
+    results = run_without_posix(tmp_path, [[name] for name in names])
+    assert "node" in names
+    for name, (code, errors) in zip(names, results, strict=True):
+        assert code == 3
+        assert f"`veilgrid {name}` needs Linux or macOS" in errors
