@@ -1,56 +1,52 @@
-"""Measure what a demand-response call really brought, while a tenth of the sites lie.
+"""Measure the effect of a demand-response event while a tenth of the sites report false loads.
 
-The baseline of each site on the bundled SimBench feeder is its load a day before, at the same
-time, adjusted by how today differed two hours before the call. Sites were asked to shed a
-quarter of their load; liars say that they shed everything.
+The baseline of each site on the bundled SimBench feeder is its load at the same time on the
+previous day, scaled by the ratio of the two days two hours before the event. Sites shed a quarter
+of their load; dishonest sites claim to have shed all of it.
 """
 
-import csv
-import json
-import subprocess
-import sys
-import tempfile
-from pathlib import Path
+import numpy as np
+import pandas as pd
 
 import veilgrid
 
 BEFORE, EVENT = "simbench-rural-2016-01-18", "simbench-rural-2016-01-19"
-MORNING, EARLIER = 40, 32  # The quarters of an hour from 10:00 and from 8:00.
+MORNING, EARLIER = 40, 32  # The quarter hours that start at 10:00 and at 8:00.
 SHED = 0.25
 
 
 def main() -> None:
-    """Sum the load that is left by ratios to baselines, and compare with adding up."""
-    planned, usual = loads_kw(EVENT, MORNING), loads_kw(BEFORE, MORNING)
-    today, yesterday = loads_kw(EVENT, EARLIER), loads_kw(BEFORE, EARLIER)
-    baselines = {site: usual[site] * today[site] / yesterday[site] for site in planned}
-    left = {site: (1 - SHED) * load for site, load in planned.items()}
-    said = {site: 0.0 if k % 10 == 5 else load for k, (site, load) in enumerate(left.items())}
-    with tempfile.TemporaryDirectory() as name:
-        path = Path(name) / "event.csv"
-        with path.open("w", newline="") as file:
-            rows = csv.writer(file)
-            rows.writerow(["source", "value", "tier", "lower", "upper", "baseline"])
-            for site, load in said.items():
-                size = baselines[site]
-                rows.writerow([site, f"{load:.4f}", "household", 0, f"{3 * size:.4f}", size])
-        command = [sys.executable, "-m", "veilgrid", "aggregate", str(path), "--json"]
-        command += ["--function", "sum"]
-        done = subprocess.run(command, check=True, capture_output=True, text=True)  # noqa: S603
-    found, truth = json.loads(done.stdout), sum(left.values())
-    robust, naive = found["value"] / truth - 1, sum(said.values()) / truth - 1
-    print(f"really left  {truth:8.1f} kW of {sum(planned.values()):.1f} kW planned")
-    print(f"robust sum   {found['value']:8.1f} kW, {robust:+.1%}")
-    print(f"adding up    {sum(said.values()):8.1f} kW, {naive:+.1%}")
-    assert abs(robust) <= 0.03 < abs(naive)
+    """Estimate the remaining load from ratios to baselines, and compare it with the plain sum."""
+    planned = loads_kw(EVENT, MORNING)
+    baseline = loads_kw(BEFORE, MORNING) * loads_kw(EVENT, EARLIER) / loads_kw(BEFORE, EARLIER)
+    remaining = (1 - SHED) * planned
+    reported = remaining.mask(np.arange(len(remaining)) % 10 == 5, 0.0)
+    readings = pd.DataFrame(
+        {
+            "value": reported,
+            "tier": "household",
+            "lower": 0,
+            "upper": 3 * baseline,
+            "baseline": baseline,
+        },
+        index=planned.index,
+    )
+
+    result = veilgrid.aggregate(readings, "sum")
+    truth = remaining.sum()
+    robust_error, plain_error = result.value / truth - 1, reported.sum() / truth - 1
+    print(f"true load    {truth:8.1f} kW of {planned.sum():.1f} kW planned")
+    print(f"robust sum   {result.value:8.1f} kW, {robust_error:+.1%}")
+    print(f"plain sum    {reported.sum():8.1f} kW, {plain_error:+.1%}")
+    assert abs(robust_error) <= 0.03 < abs(plain_error)
 
 
-def loads_kw(day: str, interval: int) -> dict[str, float]:
-    """Return the load of each site that has one, in one quarter of an hour."""
+def loads_kw(day: str, interval: int) -> pd.Series:
+    """Return the load of each site that has one in a quarter hour, indexed by source."""
     scenario = veilgrid.open_scenario(day)
-    loads = 1000 * scenario.load_p_mw[:, interval]
-    names = [str(bus.name) for bus in scenario.network.buses]
-    return {name: float(load) for name, load in zip(names, loads, strict=True) if load > 0.01}
+    names = pd.Index([str(bus.name) for bus in scenario.network.buses], name="source")
+    loads = pd.Series(1000 * scenario.load_p_mw[:, interval], index=names)
+    return loads[loads > 0.01]
 
 
 if __name__ == "__main__":

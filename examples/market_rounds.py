@@ -1,59 +1,49 @@
-"""Trade every five minutes: bidders come and go, and who spoofs weighs a tenth in the next round.
+"""Clear three market rounds in which bidders come and go and a spoofer is penalised.
 
-Thirty-two households on each side bid three times. In the first round one of them orders a hundred
-times what others do, to drive the price up. It is named without anybody seeing an order, is bound
-to twice the middle household at once, and counts a tenth in the second round. A file remembers.
+There are 32 households on each side. In the first round one more bidder orders a hundred times the
+typical quantity to drive up the price. The committee flags it without revealing any order, caps
+its quantity at twice the median, and gives it a tenth of the weight in the second round.
 """
 
-import csv
-import json
 import random
-import subprocess
-import sys
-import tempfile
-from pathlib import Path
+
+import pandas as pd
+
+import veilgrid
 
 HOUSES = 32
 
 
-def bids_of(round_number: int) -> list[list[object]]:
-    """Return the orders of one round: prices in ct/kWh, quantities in kWh."""
-    draw = random.Random(round_number)  # noqa: S311 - made-up households
+def make_bids(round_number: int) -> pd.DataFrame:
+    """Return the orders of one round, with prices in ct/kWh and quantities in kWh."""
+    rng = random.Random(round_number)  # noqa: S311 - synthetic households
     rows = []
     for house in range(HOUSES):
-        rows.append([f"home {house}", "buy", round(draw.gauss(24, 4), 1), draw.randint(5, 40) / 10])
-        rows.append(
-            [f"roof {house}", "sell", round(draw.gauss(20, 4), 1), draw.randint(5, 40) / 10]
-        )
+        rows.append([f"home {house}", "buy", round(rng.gauss(24, 4), 1), rng.randint(5, 40) / 10])
+        rows.append([f"roof {house}", "sell", round(rng.gauss(20, 4), 1), rng.randint(5, 40) / 10])
     rows.append(["mallory", "buy", 40, 400 if round_number == 1 else 2])
-    return rows[2:] if round_number == 2 else rows  # One pair stays at home in the second round.
+    if round_number == 2:
+        rows = rows[2:]  # One buyer and one seller skip the second round.
+    return pd.DataFrame(rows, columns=["participant", "side", "price", "quantity"])
 
 
 def main() -> None:
-    """Clear three rounds and show what became of the spoof."""
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        files = []
-        for number in (1, 2, 3):
-            files.append(str(folder / f"bids_{number}.csv"))
-            with Path(files[-1]).open("w", newline="") as file:
-                rows = csv.writer(file)
-                rows.writerow(["participant", "side", "price", "quantity"])
-                rows.writerows(bids_of(number))
-        command = [sys.executable, "-m", "veilgrid", "market", *files, "--json", "--seed", "1"]
-        command += ["--history", str(folder / "history.sqlite")]
-        done = subprocess.run(command, check=True, capture_output=True, text=True)  # noqa: S603
-    found = json.loads(done.stdout)
-    for one in found["rounds"]:
-        flags = [f"{flag['participant']}: {flag['kind']}" for flag in one["flags"]]
-        weights = [f"{who['participant']} weighs {who['weight']:.2f}" for who in one["weights"]]
+    """Clear the rounds and show the flags and weights of each."""
+    result = veilgrid.clear_market([make_bids(number) for number in (1, 2, 3)], seed=1)
+    for cleared in result.rounds:
+        flags = [f"{flag.participant}: {flag.kind}" for flag in cleared.flags]
+        weights = [
+            f"{entry.participant} has weight {entry.weight:.2f}" for entry in cleared.weights
+        ]
         print(
-            f"round {one['number']}: {one['volume']:6.1f} kWh at {one['price']}", *flags, *weights
+            f"round {cleared.number}: {cleared.volume:6.1f} kWh at {cleared.price}",
+            *flags,
+            *weights,
         )
-    first, second, _ = found["rounds"]
-    assert ("mallory", "spoof") in {(one["participant"], one["kind"]) for one in first["flags"]}
-    assert {who["participant"] for who in second["weights"]} == {"mallory"}
-    assert second["left"] == ["home 0", "roof 0"]
+    first, second, _ = result.rounds
+    assert ("mallory", "spoof") in {(flag.participant, flag.kind) for flag in first.flags}
+    assert {entry.participant for entry in second.weights} == {"mallory"}
+    assert second.left == ("home 0", "roof 0")
 
 
 if __name__ == "__main__":

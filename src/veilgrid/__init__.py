@@ -11,6 +11,11 @@ from typing import TYPE_CHECKING
 from veilgrid import _kernel_cache
 
 if TYPE_CHECKING:
+    from veilgrid.analytics.api.aggregate import aggregate
+    from veilgrid.analytics.api.capacity import capacity
+    from veilgrid.analytics.api.market import clear_market
+    from veilgrid.analytics.api.observer import Observer
+    from veilgrid.analytics.api.results import AggregateResult, CapacityResult, MarketResult
     from veilgrid.coordination.outcome import RunStatus
     from veilgrid.errors import Finding, InputError, ScenarioError, VeilgridError
     from veilgrid.grid.lindistflow import Limits
@@ -20,30 +25,44 @@ if TYPE_CHECKING:
     from veilgrid.scenario.scenario import Scenario
 
 __all__ = [
+    "AggregateResult",
+    "CapacityResult",
     "DayPlan",
     "Finding",
     "InputError",
     "Limits",
+    "MarketResult",
+    "Observer",
     "RunStatus",
     "Scenario",
     "ScenarioError",
     "VeilgridError",
+    "aggregate",
     "bundled_scenarios",
+    "capacity",
+    "clear_market",
     "open_scenario",
     "plan_day",
     "save_scenario",
 ]
 
 _HOMES = {
+    "AggregateResult": "veilgrid.analytics.api.results",
+    "CapacityResult": "veilgrid.analytics.api.results",
     "DayPlan": "veilgrid.plan.day_plan",
     "Finding": "veilgrid.errors",
     "InputError": "veilgrid.errors",
     "Limits": "veilgrid.grid.lindistflow",
+    "MarketResult": "veilgrid.analytics.api.results",
+    "Observer": "veilgrid.analytics.api.observer",
     "RunStatus": "veilgrid.coordination.outcome",
     "Scenario": "veilgrid.scenario.scenario",
     "ScenarioError": "veilgrid.errors",
     "VeilgridError": "veilgrid.errors",
+    "aggregate": "veilgrid.analytics.api.aggregate",
     "bundled_scenarios": "veilgrid.scenario.folders",
+    "capacity": "veilgrid.analytics.api.capacity",
+    "clear_market": "veilgrid.analytics.api.market",
     "open_scenario": "veilgrid.scenario.folders",
     "plan_day": "veilgrid.plan.pipeline",
     "save_scenario": "veilgrid.scenario.folders",

@@ -11,10 +11,13 @@ import msgspec
 import numpy as np
 
 from veilgrid.analytics.aggregate.confidence import LEVEL, Side
+from veilgrid.analytics.aggregate.program import AggregateQuery
 from veilgrid.analytics.aggregate.query import Question, Source
-from veilgrid.analytics.dp.run import Where
+from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
+from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.query import Query
 from veilgrid.committee.market_query import Market, Prices
-from veilgrid.committee.queries import Computation, Exact, Private, releases_a_day
+from veilgrid.committee.queries import releases_a_day
 from veilgrid.config import load
 from veilgrid.errors import invariant
 from veilgrid.machine import NodeId
@@ -193,7 +196,7 @@ def _alone(asked: NamedQuestion, file: QuestionsFile) -> CommitteeFile:
     return CommitteeFile(format=file.format, source=source, **common)
 
 
-def _capacity_of(file: CommitteeFile) -> Computation:
+def _capacity_of(file: CommitteeFile) -> Query:
     # Only who computes a capacity waits for the statistics that it needs.
     from veilgrid.analytics.capacity.program import History
     from veilgrid.committee.capacity_query import Fleet, FleetCapacity
@@ -259,7 +262,7 @@ class Agreed:
         return self.name.removesuffix(f"/{self.question}")
 
     @cached_property
-    def computation(self) -> Computation:
+    def computation(self) -> Query:
         """Return what is computed in every round.
 
         Raises
@@ -277,10 +280,12 @@ class Agreed:
             for one in file.source
         )
         if file.epsilon is None:
-            return Exact(file.question(), sources)
-        where = Where(parties=len(terms.parties), degree=terms.degree)
+            return AggregateQuery(file.question(), sources)
+        where = CommitteeConfig(parties=len(terms.parties), degree=terms.degree)
         releases = releases_a_day(file.every_s)
-        return Private(file.question(), sources, where, file.epsilon, file.delta, releases)
+        return NoisyAggregateQuery(
+            file.question(), sources, where, file.epsilon, file.delta, releases
+        )
 
     @cached_property
     def rows(self) -> Mapping[str, int]:

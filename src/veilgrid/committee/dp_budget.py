@@ -9,7 +9,9 @@ from collections.abc import Iterable
 
 import msgspec
 
-from veilgrid.committee.queries import DAY_S, Computation, Private
+from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
+from veilgrid.analytics.query import Query
+from veilgrid.committee.queries import DAY_S
 
 
 class Charged(msgspec.Struct, frozen=True, tag=True):
@@ -30,8 +32,10 @@ class DayBudget:
         Of the journal.
     """
 
-    def __init__(self, computation: Computation, records: Iterable[object]) -> None:
-        self._releases = computation.releases if isinstance(computation, Private) else None
+    def __init__(self, computation: Query, records: Iterable[object]) -> None:
+        self._releases = (
+            computation.releases if isinstance(computation, NoisyAggregateQuery) else None
+        )
         self._numbers: dict[int, set[int]] = {}
         for record in records:
             if isinstance(record, Charged):

@@ -10,7 +10,9 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.analytics.aggregate.run import REASONS, RoundSetting, against_rating
+from veilgrid.analytics.aggregate.rating_check import check_rating
+from veilgrid.analytics.query import REJECTION_REASONS, Reputations
+from veilgrid.analytics.reputation.update import encode_reputations
 from veilgrid.committee.config import Agreed
 from veilgrid.committee.dp_budget import DayBudget, present_days
 from veilgrid.committee.held_readings import HeldMailbox
@@ -26,7 +28,7 @@ from veilgrid.committee.messages import (
     RollCall,
     RoundTime,
 )
-from veilgrid.committee.reputation import Learnt, Memory, Standings, written
+from veilgrid.committee.reputation import Learnt, Memory
 from veilgrid.errors import invariant
 from veilgrid.machine import Decide, Effect, Event, NodeId, Persist, Received, Send
 from veilgrid.mpc import Mailbox, Program
@@ -84,7 +86,7 @@ class CommitteeParty:
         self.party_index = agreed.terms.parties.index(me) + 1
         self._moments: dict[int, RoundTime] = {}
         self._memory = Memory(self._is_signed, records)
-        self._standings: Standings = {}
+        self._standings: Reputations = {}
         self._now_s: int | None = None
         self._budget = DayBudget(agreed.computation, records)
         self._together: Together = ((), 0)
@@ -317,7 +319,7 @@ def needed(records: Sequence[PartyRecord]) -> list[PartyRecord]:
 
 
 def figure_of(
-    agreed: Agreed, outcome: Outcome, time_s: int, standings: Standings, marks: Sequence[str]
+    agreed: Agreed, outcome: Outcome, time_s: int, standings: Reputations, marks: Sequence[str]
 ) -> bytes:
     """Return the JSON object that every party of a round signs; it is the same at all of them."""
     file = agreed.file
@@ -335,7 +337,7 @@ def figure_of(
     }
     if outcome.kind == "refused":
         why, _, _ = outcome.reason.partition(";")  # What follows is advice for who runs one round.
-        kept = {"standings": written(standings)} if file.learns else {}
+        kept = {"standings": encode_reputations(standings)} if file.learns else {}
         return json.dumps({**told, **kept, "withheld": why}).encode()
     answer, found = agreed.computation.answer(outcome.result, standings)
     flags = outcome.result["flags"]
@@ -344,9 +346,9 @@ def figure_of(
     ]
     told |= {"confidence": file.confidence, **found, "rejected": rejected}
     if file.rating is not None and answer is not None:
-        told |= against_rating(answer, RoundSetting(rating=file.rating))
+        told |= check_rating(answer, file.rating)
     return json.dumps(told).encode()
 
 
 def _reason(flag: str) -> str:
-    return "no reading in time" if flag == "missing" else REASONS[flag]
+    return "no reading in time" if flag == "missing" else REJECTION_REASONS[flag]
