@@ -44,7 +44,7 @@ def without_cost(report: dict) -> dict:
 
 
 def test_an_aggregate_of_a_dataframe_is_the_sum_of_its_valid_readings() -> None:
-    result = aggregate(READINGS.set_index("source"), "sum", rating=7.0, seed=1)
+    result = aggregate(READINGS.set_index("source"), "sum", rating=np.float64(7), seed=np.int64(1))
     assert (result.value, result.unit, result.accepted) == (7.875, "kW", 3)
     assert result.overloaded is True
     assert result.rejected[0] == RejectedSource("d", "no reading")
@@ -92,9 +92,11 @@ def test_the_command_prints_what_the_function_returns(
 
 def test_a_repeated_noisy_query_returns_the_stored_answer(tmp_path: Path) -> None:
     notices: list[str] = []
-    options = {"epsilon": 0.5, "budget": tmp_path / "budget", "day": date(2026, 6, 15)}
-    first = aggregate(READINGS, "sum", observer=Observer(privacy_notice=notices.append), **options)
-    second = aggregate(READINGS, "sum", **options)
+    options = {"budget": tmp_path / "budget", "day": date(2026, 6, 15)}
+    first = aggregate(
+        READINGS, "sum", epsilon=1, observer=Observer(privacy_notice=notices.append), **options
+    )
+    second = aggregate(READINGS, "sum", epsilon=np.float32(1), **options)
     assert "predicted error" in notices[0]
     assert second.value == first.value
     assert (second.privacy.budget.repeated, second.privacy.budget.day) == (True, "2026-06-15")

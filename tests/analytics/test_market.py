@@ -143,7 +143,7 @@ def test_a_market_of_neighbours_trades_the_optimum_and_money_adds_up(tmp_path: P
         unit = abs(trade["payment"]) / trade["quantity"]
         assert unit <= limit + 1e-5 if side == "buy" else unit >= limit - 1e-5
     page = (tmp_path / "out" / "report.html").read_text(encoding="utf-8")
-    assert "Supply, demand and where they meet" in page
+    assert "Supply and demand curves" in page
     assert json.loads((tmp_path / "out" / "market.json").read_text(encoding="utf-8")) == report
 
 
@@ -406,7 +406,7 @@ def test_a_common_shock_lowers_what_can_be_relied_on(tmp_path: Path) -> None:
     assert with_shock["capacity_kw"] < 0.95 * without["capacity_kw"]
     assert [one["scenario"] for one in with_shock["scenarios"]] == ["usual", "storm"]
     page = (tmp_path / "out" / "report.html").read_text(encoding="utf-8")
-    assert "How likely less power is there" in page
+    assert "Distribution of the available power" in page
 
 
 def test_faults_of_a_fleet_are_named_at_once(tmp_path: Path) -> None:

@@ -325,7 +325,7 @@ def test_report_shows_what_was_cut_off_and_weights_over_time(tmp_path: Path) -> 
     page = (out / "report.html").read_text()
     for said in ("What was counted and what was cut off", "Weights over time", "<td>far</td>"):
         assert said.replace("<td>", '<td class="text">') in page
-    assert "opened the figure only" in page
+    assert "revealed only the result" in page
 
 
 def test_processes_give_the_same_figure(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The page of an aggregation: its figure, the distribution, who was cut off, weights over time."""
+"""The HTML report of an aggregate: result, distribution, trimmed readings and weight history."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -22,22 +22,24 @@ def write_page(
     values: Sequence[float | None],
     shares: Sequence[tuple[int, Mapping[str, float]]],
 ) -> Path:
-    """Write ``report.html`` and ``aggregate.json`` into a folder; return the path of the former.
+    """Write ``report.html`` and ``aggregate.json`` and return the path of the page.
 
     Parameters
     ----------
     folder
-        Made if it does not exist.
+        The output folder, which is created if necessary.
     report
         The JSON object of ``veilgrid aggregate``.
     plan
-        Of the round.
+        The public parameters of the round.
     values : (source,)
-        Readings as they stand in the file on this machine; the committee opened none of them.
+        The readings from the local input table; the committee revealed none of them.
     shares
-        Number of each remembered round, and each source's part of the weight in it.
+        The number of each recorded round and each source's share of the weight in it.
     """
-    pictures = [one for one in (_distribution(report, plan, values), _weights(shares)) if one]
+    pictures = [
+        picture for picture in (_distribution(report, plan, values), _weights(shares)) if picture
+    ]
     text = _page(
         "risk.html.j2",
         pictures,
@@ -56,9 +58,9 @@ def write_page(
 def _facts(report: Mapping[str, Any]) -> list[tuple[str, str]]:
     facts = [
         ("accepted", f"{report['accepted']}"),
-        ("left out", f"{len(report['rejected'])}"),
+        ("rejected", f"{len(report['rejected'])}"),
         ("method", str(report["method"])),
-        ("one source moves the figure by", f"at most {report['influence']:.2%} of the range"),
+        ("influence of a single source", f"at most {report['influence']:.2%} of the range"),
         ("committee", f"{report['parties']} parties, {report['degree']} may collude"),
         ("time, traffic", f"{report['seconds']:.2f} s, {report['bytes'] / 1e6:.2f} MB"),
     ]
@@ -72,30 +74,30 @@ def _facts(report: Mapping[str, Any]) -> list[tuple[str, str]]:
 def _distribution(
     report: Mapping[str, Any], plan: RoundPlan, values: Sequence[float | None]
 ) -> Picture | None:
-    """Draw weight by bin, what is cut off at the ends, and the figure with its interval."""
+    """Plot the weight per bin, the trimmed tails, and the result with its interval."""
     low, high = plan.lower / plan.scale, plan.upper / plan.scale
     sizes = np.ones(len(low)) if plan.usual is None else plan.usual
     rows = [
-        place
-        for place, value in enumerate(values)
-        if value is not None and low[place] <= value / sizes[place] <= high[place]
+        index
+        for index, value in enumerate(values)
+        if value is not None and low[index] <= value / sizes[index] <= high[index]
     ]
     if not rows:
         return None
-    shown = np.array([float(values[row] or 0.0) / sizes[row] for row in rows])
+    ratios = np.array([float(values[row] or 0.0) / sizes[row] for row in rows])
     weights = plan.weights[rows] / plan.weights[rows].sum()
     cut = _cuts(report, plan)
-    counts, edges = np.histogram(shown, bins=min(64, max(10, len(rows) // 2)), weights=weights)
+    counts, edges = np.histogram(ratios, bins=min(64, max(10, len(rows) // 2)), weights=weights)
     before = np.concatenate([[0.0], np.cumsum(counts)])
-    kept = np.clip(before[1:], cut[0], cut[1]) - np.clip(before[:-1], cut[0], cut[1])
+    retained = np.clip(before[1:], cut[0], cut[1]) - np.clip(before[:-1], cut[0], cut[1])
     middles, width = (edges[:-1] + edges[1:]) / 2, float(edges[1] - edges[0])
-    unit = "reading / what is usual" if plan.usual is not None else "reading"
+    unit = "reading / typical value" if plan.usual is not None else "reading"
     figure = layout(
-        barmode="stack", xaxis=axis(unit), yaxis=axis("part of the weight", rangemode="tozero")
+        barmode="stack", xaxis=axis(unit), yaxis=axis("share of the weight", rangemode="tozero")
     )
     bars = [
-        _bars("counted", middles, width, kept, "@plan"),
-        _bars("cut off", middles, width, counts - kept, "@line3"),
+        _bars("counted", middles, width, retained, "@plan"),
+        _bars("trimmed", middles, width, counts - retained, "@line3"),
     ]
     value, interval = report["value"], report["confidence_interval"]
     if value is not None and report["function"] != "variance" and report["function"] != "sum":
@@ -115,17 +117,17 @@ def _distribution(
         ]
     return Picture(
         name="distribution",
-        title="What was counted and what was cut off",
+        title="Distribution of the readings",
         caption=(
-            "Drawn from the file on this machine. The committee opened the figure only. Lines: the "
-            f"figure and its {report['confidence']:.0%} interval."
+            "Plotted from the local input file; the committee revealed only the result. The lines "
+            f"mark the result and its {report['confidence']:.0%} confidence interval."
         ),
         figure={"data": bars, "layout": figure},
     )
 
 
 def _cuts(report: Mapping[str, Any], plan: RoundPlan) -> tuple[float, float]:
-    """Return between which parts of the weight the figure lies."""
+    """Return the cumulative weights between which readings enter the result."""
     question = plan.question
     if plan.sizes is not None or report["function"] == "trimmed-mean":
         return plan.trim, 1 - plan.trim
@@ -148,7 +150,7 @@ def _bars(name: str, at: Any, width: float, heights: Any, colour: str) -> dict[s
 
 
 def _weights(shares: Sequence[tuple[int, Mapping[str, float]]]) -> Picture | None:
-    """Draw the part of the weight of the sources whose weight changed most, round by round."""
+    """Plot the share of the weight per round for the sources whose weight changed most."""
     if len(shares) < 2:
         return None
     names = sorted({name for _, parts in shares for name in parts})
@@ -160,21 +162,21 @@ def _weights(shares: Sequence[tuple[int, Mapping[str, float]]]) -> Picture | Non
         {
             "type": "scatter",
             "mode": "lines+markers",
-            "name": safe(names[place]),
+            "name": safe(names[index]),
             "x": rounds,
-            "y": plain(table[place]),
+            "y": plain(table[index]),
             "line": {"color": f"@line{order % 6}"},
-            "hovertemplate": "round %{x}: %{y:.3%}<extra>" + safe(names[place]) + "</extra>",
+            "hovertemplate": "round %{x}: %{y:.3%}<extra>" + safe(names[index]) + "</extra>",
         }
-        for order, place in enumerate(chosen)
+        for order, index in enumerate(chosen)
     ]
     figure = layout(
         xaxis=axis("round", dtick=max(1, len(rounds) // 12)),
-        yaxis=axis("part of the weight", rangemode="tozero"),
+        yaxis=axis("share of the weight", rangemode="tozero"),
     )
     return Picture(
         name="weights",
         title="Weights over time",
-        caption="The sources whose weight changed most. A round changes the next one's weights.",
+        caption="The sources whose weight changed most. A round affects only later weights.",
         figure={"data": data, "layout": figure},
     )

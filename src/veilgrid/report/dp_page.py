@@ -1,6 +1,6 @@
-"""The page of a noisy figure: what it is worth, and how much of the day's budget is spent.
+"""The HTML report of a differentially private aggregate: its accuracy and the budget spent.
 
-It shows what may be published: no reading and no figure without its noise.
+The page may be published: it shows no reading and no noise-free value.
 """
 
 from collections.abc import Mapping
@@ -12,22 +12,14 @@ import numpy as np
 from veilgrid.report.page import _page
 from veilgrid.report.plots.style import Picture, axis, layout, plain
 from veilgrid.report.round_page import write_page as write_round
+from veilgrid.report.round_text import describe_noise
 
 
 def write_page(folder: Path, report: Mapping[str, Any]) -> Path:
-    """Write ``report.html`` and ``aggregate.json`` into a folder; return the path of the former.
+    """Write ``report.html`` and ``aggregate.json`` and return the path of the page.
 
-    Parameters
-    ----------
-    folder
-        Made if it does not exist.
-    report
-        The JSON object of ``veilgrid aggregate --epsilon``.
-
-    Raises
-    ------
-    SetupError
-        The folder cannot be written.
+    ``report`` is the JSON object of ``veilgrid aggregate --epsilon``. The folder is created if
+    necessary; :class:`SetupError` is raised if it cannot be written.
     """
     return write_round(folder, "aggregate", report, render(report))
 
@@ -36,19 +28,20 @@ def render(report: Mapping[str, Any]) -> str:
     """Render the JSON object of ``veilgrid aggregate --epsilon`` as a page."""
     privacy, value = report["privacy"], report["value"]
     budget = privacy["budget"]
+    noise = describe_noise(privacy["noise_sd"], privacy["noise_unit"])
     facts = [
-        ("figure, with noise", "withheld" if value is None else f"{value:,.6g}"),
-        ("promise", f"epsilon {privacy['epsilon']:g}, delta {privacy['delta']:.3g}"),
-        ("figures that share it", f"{privacy['releases']}"),
-        ("noise", f"{privacy['noise_sd']:,.4g} {privacy['noise_unit']}, {privacy['mechanism']}"),
-        ("who added it", str(privacy["noise"])),
+        ("result with noise", "withheld" if value is None else f"{value:,.6g}"),
+        ("privacy guarantee", f"epsilon {privacy['epsilon']:g}, delta {privacy['delta']:.3g}"),
+        ("releases covered", f"{privacy['releases']}"),
+        ("mechanism", f"{privacy['mechanism']}, {noise}"),
+        ("noise added by", str(privacy["noise"])),
         ("predicted error", f"{privacy['predicted_error']:.2%}"),
-        ("sources", f"{report['accepted']}, and {len(report['rejected'])} left out"),
+        ("sources", f"{report['accepted']}, and {len(report['rejected'])} rejected"),
         ("committee", f"{report['parties']} parties, {report['degree']} may collude"),
     ]
     interval = report["confidence_interval"]
     if interval is not None:
-        name = f"without noise ({report['confidence']:.0%})"
+        name = f"{report['confidence']:.0%} interval for the noise-free value"
         facts.insert(1, (name, f"{interval[0]:,.6g} to {interval[1]:,.6g}"))
     if budget is not None:
         facts.append(("budget", f"{budget['spent_epsilon']:.3g} of {budget['allowed_epsilon']:g}"))
@@ -59,23 +52,23 @@ def render(report: Mapping[str, Any]) -> str:
         name=report["function"],
         title=f"{report['function']} with noise" + ("" if value is None else f": {value:,.6g}"),
         facts=facts,
-        table_title="To be considered",
+        table_title="Warnings",
         columns=["warning"],
         rows=[(text,) for text in privacy["warnings"]],
     )
 
 
 def _running(feed: Mapping[str, Any]) -> Picture:
-    """Draw the published totals with twice their noise on both sides."""
-    each = feed["each"]
-    at = [one["interval"] for one in each]
-    totals = np.array([one["total"] for one in each])
-    noise = 2 * np.array([one["noise_sd"] for one in each])
+    """Plot the published totals with error bars of two standard deviations."""
+    releases = feed["each"]
+    intervals = [release["interval"] for release in releases]
+    totals = np.array([release["total"] for release in releases])
+    noise = 2 * np.array([release["noise_sd"] for release in releases])
     line = {
         "type": "scatter",
         "mode": "lines+markers",
         "name": "published",
-        "x": at,
+        "x": intervals,
         "y": plain(totals),
         "error_y": {"type": "data", "array": plain(noise), "thickness": 1},
         "line": {"color": "@plan", "width": 2},
@@ -84,15 +77,15 @@ def _running(feed: Mapping[str, Any]) -> Picture:
     figure = layout(xaxis=axis("interval"), yaxis=axis("running total"))
     return Picture(
         name="running",
-        title=f"Running total, {len(each)} of {feed['intervals']} intervals",
-        caption="What was published, with two standard deviations of its noise. The same numbers "
-        "are given to whoever asks again.",
+        title=f"Running total, {len(releases)} of {feed['intervals']} intervals",
+        caption="The published totals with two standard deviations of the noise. A repeated "
+        "query returns the same numbers.",
         figure={"data": [line], "layout": figure},
     )
 
 
 def _spent(budget: Mapping[str, Any]) -> Picture:
-    """Draw the day's loss after each release, and what the day allows."""
+    """Plot the day's cumulative privacy loss after each release against the daily allowance."""
     course = [(0, 0.0), *budget["course"]]
     releases, losses = zip(*course, strict=True)
     steps = {
@@ -121,8 +114,8 @@ def _spent(budget: Mapping[str, Any]) -> Picture:
         name="budget",
         title=f"Budget of {budget['day']}: {budget['spent_epsilon']:.3g} "
         f"of {budget['allowed_epsilon']:g} spent",
-        caption="What the releases of the day promise together, at delta "
-        f"{budget['allowed_delta']:.3g}; less than the sum of what each promises. A release "
-        "that was reserved and not answered counts, because somebody may have seen it.",
+        caption="Cumulative privacy loss of the day's releases at delta "
+        f"{budget['allowed_delta']:.3g}, which is less than the sum of their epsilons. An "
+        "interrupted release is charged too, because its result may have been seen.",
         figure={"data": [steps, allowed], "layout": figure},
     )

@@ -1,4 +1,4 @@
-"""Reports of rounds in the committee: a fleet's capacity, a market, each as one HTML file."""
+"""The HTML reports of the ``capacity`` and ``market`` commands."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -49,37 +49,37 @@ def write_page(out: Path, name: str, report: Mapping[str, Any], page: str) -> Pa
 def render_capacity(name: str, report: Mapping[str, Any]) -> str:
     """Render the JSON object of ``veilgrid capacity --json`` as a page."""
     percent = f"{100 * report['confidence']:g} %"
-    promised, why = promise(report)
+    firm_kw, basis = promise(report)
     facts = [
-        ("promise", f"{promised:,.2f} kW: {why}"),
-        (f"there with {percent}", f"{report['capacity_kw']:,.2f} kW"),
-        ("proved to be there", f"{report['certified_kw']:,.2f} kW"),
-        ("in the worst cases", f"{report['cvar_kw']:,.2f} kW, their mean"),
-        ("on average", f"{report['mean_kw']:,.2f} kW of {report['installed_kw']:,.2f} kW"),
-        ("a normal approximation would promise", f"{report['normal_kw']:,.2f} kW"),
+        ("recommended firm capacity", f"{firm_kw:,.2f} kW: {basis}"),
+        (f"available with {percent} confidence", f"{report['capacity_kw']:,.2f} kW"),
+        ("certified lower bound", f"{report['certified_kw']:,.2f} kW"),
+        ("mean of the worst cases (CVaR)", f"{report['cvar_kw']:,.2f} kW"),
+        ("expected power", f"{report['mean_kw']:,.2f} kW of {report['installed_kw']:,.2f} kW"),
+        ("normal approximation, for comparison", f"{report['normal_kw']:,.2f} kW"),
         ("devices", f"{report['devices']}, and {len(report['rejected'])} rejected"),
     ]
     scenarios = [
-        (one["scenario"], f"{one['probability']:g}", f"{one['mean_kw']:,.2f} kW")
-        for one in report["scenarios"]
+        (entry["scenario"], f"{entry['probability']:g}", f"{entry['mean_kw']:,.2f} kW")
+        for entry in report["scenarios"]
     ]
     return _page(
         "round.html.j2",
-        [_quantiles(report)],
+        [_plot_quantiles(report)],
         name=name,
-        title=f"{promised:,.1f} kW can be relied on with {percent}",
+        title=f"{firm_kw:,.1f} kW of firm capacity at {percent} confidence",
         facts=facts,
         tables=[("Scenarios", ["scenario", "probability", "mean power"], scenarios)],
     )
 
 
-def _quantiles(report: Mapping[str, Any]) -> Picture:
-    power = np.array([one["kw"] for one in report["quantiles"]])
-    chance = np.array([one["probability"] for one in report["quantiles"]])
+def _plot_quantiles(report: Mapping[str, Any]) -> Picture:
+    power = np.array([entry["kw"] for entry in report["quantiles"]])
+    chance = np.array([entry["probability"] for entry in report["quantiles"]])
     curve = {
         "type": "scatter",
         "mode": "lines",
-        "name": "chance of less",
+        "name": "probability of a shortfall",
         "x": plain(power),
         "y": plain(100 * chance),
         "line": {"color": "@plan", "width": 2},
@@ -87,17 +87,18 @@ def _quantiles(report: Mapping[str, Any]) -> Picture:
     }
     miss = 100 * (1 - report["confidence"])
     marks = [
-        _point("with the confidence", report["capacity_kw"], miss, "@uncontrolled"),
-        _point("proved", report["certified_kw"], miss, "@battery"),
+        _point("firm capacity", report["capacity_kw"], miss, "@uncontrolled"),
+        _point("certified bound", report["certified_kw"], miss, "@battery"),
     ]
     figure = layout(
-        xaxis=axis("power there (kW)"), yaxis=axis("chance of less (%)", rangemode="tozero")
+        xaxis=axis("available power (kW)"),
+        yaxis=axis("probability of less (%)", rangemode="tozero"),
     )
     return Picture(
         name="quantiles",
-        title="How likely less power is there",
-        caption="The curve is the distribution that the committee's sums give; the proved bound "
-        "stands left of the exact quantile whatever the devices are.",
+        title="Distribution of the available power",
+        caption="The curve is computed from the sums that the committee revealed. The certified "
+        "bound is never above the exact quantile, whatever the sizes of the devices.",
         figure={"data": [curve, *marks], "layout": figure},
     )
 
@@ -126,7 +127,7 @@ def render_market(
 ) -> str:
     """Render the JSON object of ``veilgrid market --json`` and the curves of its bids as a page.
 
-    Of several rounds the curves are those of the last one.
+    With several rounds, the curves are those of the last round.
     """
     rounds = report.get("rounds", [])
     last = rounds[-1] if rounds else report
@@ -135,12 +136,12 @@ def render_market(
         ("price", "none" if price is None else with_unit(f"{price:,.6g}", units.get("price", ""))),
         ("rule", report["rule"]),
         ("volume", with_unit(f"{report['volume']:,.6g}", units.get("quantity", ""))),
-        ("gained by trading", describe_welfare(report, units)),
+        ("welfare", describe_welfare(report, units)),
         ("participants that trade", f"{len(report['trades'])} of {report['bidders']}"),
         (
-            "shown here",
-            "all bids: whoever ran this holds the file; the committee opened the price,"
-            " the volume and who is flagged",
+            "disclosure",
+            "This page shows all bids, taken from the local input file. The committee revealed"
+            " only the price, the volume and the flags.",
         ),
     ]
     if "network" in last:
@@ -148,17 +149,25 @@ def render_market(
     if rounds:
         facts.insert(0, ("rounds", f"{rounds[0]['number']} to {rounds[-1]['number']}"))
     flags = [
-        (*((f"{one['round']}",) if rounds else ()), one["participant"], one["kind"], one["reason"])
-        for one in report["flags"]
+        (
+            *((f"{entry['round']}",) if rounds else ()),
+            entry["participant"],
+            entry["kind"],
+            entry["reason"],
+        )
+        for entry in report["flags"]
     ]
-    rejected = [(one["participant"], one["reason"]) for one in report["rejected"]]
+    rejected = [(entry["participant"], entry["reason"]) for entry in report["rejected"]]
     awards = [
-        (one["participant"], describe_trade(one, units))
-        for one in sorted(report["trades"], key=lambda one: -one["quantity"])[:AWARDS_SHOWN]
+        (entry["participant"], describe_trade(entry, units))
+        for entry in sorted(report["trades"], key=lambda entry: -entry["quantity"])[:AWARDS_SHOWN]
     ]
-    pictures = [_curves(last, is_buy, prices, quantities)]
+    pictures = [_plot_curves(last, is_buy, prices, quantities)]
     if len(rounds) > 1:
-        pictures += [_course(rounds, "price", "Price"), _course(rounds, "volume", "Volume")]
+        pictures += [
+            _plot_by_round(rounds, "price", "Price"),
+            _plot_by_round(rounds, "volume", "Volume"),
+        ]
     return _page(
         "round.html.j2",
         pictures,
@@ -168,11 +177,11 @@ def render_market(
         tables=[
             (
                 "Flags, which lower weights in the next round",
-                [*(["round"] if rounds else []), "participant", "kind", "why"],
+                [*(["round"] if rounds else []), "participant", "kind", "reason"],
                 flags,
             ),
-            ("Left out", ["participant", "why"], rejected),
-            (_awards_title(report), ["participant", "what"], awards),
+            ("Rejected orders", ["participant", "reason"], rejected),
+            (_awards_title(report), ["participant", "trade"], awards),
         ],
     )
 
@@ -180,17 +189,17 @@ def render_market(
 def _awards_title(report: Mapping[str, Any]) -> str:
     count = len(report["trades"])
     most = f", the largest {AWARDS_SHOWN} of {count}" if count > AWARDS_SHOWN else ""
-    return f"What each trades, which opened to itself only{most}"
+    return f"Trades{most} (the committee revealed each only to its owner)"
 
 
-def _course(rounds: Sequence[Mapping[str, Any]], key: str, title: str) -> Picture:
-    told = [one for one in rounds if one[key] is not None]
+def _plot_by_round(rounds: Sequence[Mapping[str, Any]], key: str, title: str) -> Picture:
+    priced = [entry for entry in rounds if entry[key] is not None]
     line = {
         "type": "scatter",
         "mode": "lines+markers",
         "name": title,
-        "x": plain(np.array([one["number"] for one in told], np.float64)),
-        "y": plain(np.array([one[key] for one in told], np.float64)),
+        "x": plain(np.array([entry["number"] for entry in priced], np.float64)),
+        "y": plain(np.array([entry[key] for entry in priced], np.float64)),
         "line": {"color": "@plan", "width": 2},
         "hovertemplate": f"round %{{x}}: {key} %{{y:,.6g}}<extra></extra>",
     }
@@ -204,7 +213,7 @@ def _course(rounds: Sequence[Mapping[str, Any]], key: str, title: str) -> Pictur
     )
 
 
-def _curves(
+def _plot_curves(
     report: Mapping[str, Any], is_buy: npt.NDArray[np.bool_], prices: Floats, quantities: Floats
 ) -> Picture:
     lines = []
@@ -229,7 +238,7 @@ def _curves(
     figure = layout(xaxis=axis("quantity", rangemode="tozero"), yaxis=axis("price"))
     return Picture(
         name="curves",
-        title="Supply, demand and where they meet",
-        caption="Quantities as they count, after caps and weights.",
+        title="Supply and demand curves",
+        caption="Quantities are shown after caps and weights.",
         figure={"data": lines, "layout": figure},
     )

@@ -5,8 +5,9 @@ Errors name an argument as its command-line option: ``--daily-epsilon`` is ``dai
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from datetime import date
+from numbers import Integral, Real
 from pathlib import Path
 from typing import Final, Literal
 
@@ -88,6 +89,19 @@ class AggregateOptions:
     feed: int | None
     per_day: int | None
     seed: int | None
+
+    def __post_init__(self) -> None:
+        """Convert numbers to the types that the command line passes.
+
+        Budget files identify a query by its JSON, in which 1 and 1.0 differ, and NumPy scalars
+        cannot be serialised at all.
+        """
+        for entry in fields(self):
+            value = getattr(self, entry.name)
+            if isinstance(value, Real) and entry.type in (float, float | None):
+                object.__setattr__(self, entry.name, float(value))
+            elif isinstance(value, Integral) and entry.type in (int, int | None):
+                object.__setattr__(self, entry.name, int(value))
 
     def validate(self) -> AggregateRequest:
         """Return the request, or raise an :class:`InputError` that lists the invalid arguments."""

@@ -159,6 +159,6 @@ def aggregate(
             )
         report, estimate = run.report, run.estimate
         plot_data = AggregatePlotData(run.plan, table.values, shares)
-    if rating is not None:
-        report |= check_rating(estimate, rating, measured)
+    if options.rating is not None:
+        report |= check_rating(estimate, options.rating, options.measured)
     return AggregateResult.from_report(report | notes, plot_data=plot_data)

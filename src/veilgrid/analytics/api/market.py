@@ -88,7 +88,7 @@ def clear_market(
     remarks = observer.report_warnings([*warnings, *more, *(network.remarks if network else ())])
 
     def clear_round(orders: Orders, index: int) -> dict[str, Any]:
-        round_seed = None if seed is None else seed + index
+        round_seed = None if seed is None else int(seed) + index
         if network is None:
             report = play(orders, rule, round_seed, observer.progress)
         else:
