@@ -12,6 +12,7 @@ from veilgrid.scenario.files.contracts import CONTRACT_COLUMNS
 from veilgrid.scenario.files.devices import DEVICE_COLUMNS, FURTHER_DEVICE_COLUMNS
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.settings import toml_line
+from veilgrid.tables.cells import unescape_formula
 from veilgrid.tables.reader import meant
 
 NUMBERS = (
@@ -32,7 +33,8 @@ def tables_of_files(files: Mapping[str, bytes]) -> dict[str, pd.DataFrame]:
         what = name.removesuffix(".csv")
         if what == name:
             continue
-        texts = ("bus", "kind", "device", "from_bus", "to_bus")
+        is_series = contents.startswith(b"interval,")  # Its columns have names of the user.
+        texts = () if is_series else ("bus", "kind", "device", "from_bus", "to_bus")
         frame = pd.read_csv(
             io.BytesIO(contents),
             dtype=dict.fromkeys(texts, str),
@@ -40,6 +42,9 @@ def tables_of_files(files: Mapping[str, bytes]) -> dict[str, pd.DataFrame]:
             na_values={column: [""] for column in NUMBERS},
             float_precision="round_trip",
         )
+        frame = frame.rename(columns=unescape_formula)
+        for column in frame.columns.intersection(list(texts)):
+            frame[column] = frame[column].map(unescape_formula).astype(frame[column].dtype)
         index = INDEX.get(what, "interval" if "interval" in frame.columns else None)
         tables[what] = frame.set_index(index) if index else frame
     return tables

@@ -1,4 +1,4 @@
-"""Settings in TOML; a line that is none is told with what people usually mean by it."""
+"""Parse TOML, and explain the mistakes that people usually make when they type it."""
 
 import re
 import tomllib
@@ -36,6 +36,9 @@ def parsed(file: str, text: str, notes: Notes) -> dict[str, Any] | None:
     keys: dict[str, int] = {}
     for line, content in enumerate(text.splitlines(), 1):
         here = f"{file} line {line}"
+        if re.fullmatch(r"\s*\[+[\w.]+\]+\s*(#.*)?", content):
+            keys.clear()
+            continue
         try:
             for key in tomllib.loads(content):
                 if key in keys:

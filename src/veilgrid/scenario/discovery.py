@@ -5,7 +5,7 @@ one workbook ``scenario.xlsx``: the name says what it holds and, if it ends with
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -17,7 +17,18 @@ from veilgrid.tables.reader import csv_text, number
 from veilgrid.tables.units import stem_and_unit
 from veilgrid.tables.workbook import is_workbook, sheets_of
 
-_ENDINGS: Final = re.compile(r"(\.(csv|tsv|txt|xlsx|xlsm|ods|gz|toml))+", re.IGNORECASE)
+_ENDINGS: Final = re.compile(r"(\.(csv|tsv|txt|xlsx|xlsm|ods|gz|toml|json))+", re.IGNORECASE)
+_TABLE_SUFFIXES: Final = (
+    ".csv",
+    ".tsv",
+    ".xlsx",
+    ".xlsm",
+    ".xls",
+    ".ods",
+    ".gz",
+    ".json",
+    ".parquet",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +53,23 @@ def concerns(name: str, known: Sequence[str]) -> bool:
     return _meaning_of_file(name, known) is not None or bool(_misspelt(name, known))
 
 
+def may_be_input(name: str) -> bool:
+    """Return whether a file can hold a table or settings. Hidden files and lock files cannot."""
+    suffixes = (*_TABLE_SUFFIXES, ".txt", ".toml")
+    return name.casefold().endswith(suffixes) and not name.startswith((".", "~"))
+
+
+def unused_files(files: Iterable[str], known: Sequence[str]) -> list[str]:
+    """Return the files that look like tables but are none of the ``known`` ones."""
+    tables = [
+        name for name in files if may_be_input(name) and name.casefold().endswith(_TABLE_SUFFIXES)
+    ]
+    return [name for name in tables if not concerns(name, known)]
+
+
 def _misspelt(name: str, known: Sequence[str]) -> str:
-    return meant(name, known) if _ENDINGS.search(name) else ""
+    is_table = _ENDINGS.search(name) and not name.casefold().endswith(".json")
+    return meant(name, known) if is_table else ""
 
 
 def _meaning_of_file(name: str, known: Sequence[str]) -> tuple[str, str] | None:
@@ -51,7 +77,9 @@ def _meaning_of_file(name: str, known: Sequence[str]) -> tuple[str, str] | None:
     ending = _ENDINGS.search(name)
     if ending is None or ending.end() < len(name) or not ending.start():
         return None
-    return _meaning(name[: ending.start()], known)
+    meaning = _meaning(name[: ending.start()], known)
+    is_json = name.casefold().endswith(".json")
+    return None if meaning and is_json and meaning[0].endswith(".toml") else meaning
 
 
 def _meaning(title: str, known: Sequence[str]) -> tuple[str, str] | None:

@@ -1,22 +1,29 @@
-"""The files of a scenario folder, read into domain objects; every fault is noted at once."""
+"""Read the files of a scenario folder into domain objects, collecting all errors at once."""
 
 import math
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from veilgrid.scenario import members
-from veilgrid.scenario.discovery import found_files
+from veilgrid.scenario.discovery import File, concerns, found_files, unused_files
+from veilgrid.scenario.downloads.sources import Source, read_sources, section_header
 from veilgrid.scenario.files.branches import read_branches
 from veilgrid.scenario.files.buses import network_of, read_buses
 from veilgrid.scenario.files.contracts import CONTRACT_FILES, read_contracts
 from veilgrid.scenario.files.devices import OPTIONAL_DEVICE_FILES, built_devices, read_device_rows
-from veilgrid.scenario.files.time_series import read_device_series, read_loads, read_tariff
+from veilgrid.scenario.files.time_series import (
+    fixed_tariff,
+    read_device_series,
+    read_loads,
+    read_tariff,
+)
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import check_plausible
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
 from veilgrid.scenario.settings import read_settings
 from veilgrid.scenario.time_axis import horizon_of
-from veilgrid.tables.reader import Notes, several
+from veilgrid.tables.reader import Notes, meant, several
 
 REQUIRED_FILES = {
     "scenario.toml": "names the horizon, the currency and the substation",
@@ -29,6 +36,9 @@ REQUIRED_FILES = {
 }
 DEVICE_SERIES_FILES = ("available_mw.csv", "heat_mw.csv")
 FILES = (*REQUIRED_FILES, *DEVICE_SERIES_FILES, *OPTIONAL_DEVICE_FILES, *CONTRACT_FILES)
+_LISTS = ("scenario.toml", "buses.csv", "branches.csv", "devices.csv", "contracts.csv")
+SHORTENED_SHARE_MIN = 0.75
+"""A day is shortened to the end of its prices only if this share of it remains."""
 
 
 def read_files(
@@ -38,13 +48,81 @@ def read_files(
 
     Returns
     -------
-    The fields of a Scenario, ``None`` if anything was found; and all notes.
+    The fields of a Scenario, or ``None`` if there is an error; and all errors and warnings.
     """
+    reading = _begin(files, best_effort=best_effort)
+    parts, horizon, count = _read_tables(reading), reading.horizon, reading.priced_intervals
+    if parts or horizon is None or "interval_count" in reading.settings:
+        return parts, reading.notes
+    if count >= SHORTENED_SHARE_MIN * horizon.interval_count:
+        shorter = _begin(files, best_effort=best_effort)
+        shorter.horizon = replace(horizon, interval_count=count)
+        if parts := _read_tables(shorter):
+            end, whole = horizon.local_time(count), horizon.interval_count
+            problem = f"ends at {end:%H:%M}, so {count} of {whole} intervals are planned"
+            advice = "add the prices of the day before to have the rest estimated"
+            shorter.notes.remark(shorter.files["tariff.csv"].name, problem, advice)
+            return parts, shorter.notes
+    return None, reading.notes
+
+
+def _begin(files: Mapping[str, bytes], *, best_effort: bool) -> PartialScenario:
+    """Read the settings, and assign the other files to the tables that they hold."""
     notes = Notes()
-    reading = PartialScenario(found_files(files, FILES, notes), notes, best_effort)
-    if SETTINGS_FILE in reading.files:
-        reading.settings = read_settings(reading.files[SETTINGS_FILE].data, notes)
-        reading.horizon = horizon_of(reading.settings, notes)
+    settings = read_settings(files[SETTINGS_FILE], notes) if SETTINGS_FILE in files else {}
+    sources = read_sources(settings, [file for file in FILES if file not in _LISTS], notes)
+    named = {source.file for entries in sources.values() for source in entries}
+    others = {name: data for name, data in files.items() if name not in named}
+    unused = unused_files(others, FILES) if any(concerns(name, FILES) for name in others) else []
+    tables = found_files(
+        {name: others[name] for name in others if name not in unused}, FILES, notes
+    )
+    if SETTINGS_FILE in tables and SETTINGS_FILE not in files:
+        settings = read_settings(tables[SETTINGS_FILE].data, notes)
+    reading = PartialScenario(tables, notes, best_effort, settings, unused_files=unused)
+    if SETTINGS_FILE in tables:
+        reading.horizon = horizon_of(settings, notes)
+    for table, entries in sources.items():
+        _add_sources(reading, tables, table, entries, files)
+    for name in unused:
+        advice = f'to use it, rename it or write file = "{name}" in a section of {SETTINGS_FILE}'
+        notes.remark(name, "is not read: it is no table of the format", advice)
+    return reading
+
+
+def _add_sources(
+    reading: PartialScenario,
+    tables: dict[str, File],
+    table: str,
+    sources: list[Source],
+    files: Mapping[str, bytes],
+) -> None:
+    """Register the files that sections of the settings name, beside the table's standard file."""
+    standard = tables.get(table)
+    if standard and all(source.file for source in sources):
+        if table == "tariff.csv":
+            reading.notes.remark(standard.name, f"is not read: {sources[0].file} is the tariff")
+            del tables[table]
+        else:
+            sources = [Source(), *sources]
+    reading.sources[table] = sources
+    for source in sources:
+        if source.file in files:
+            alone = found_files({source.file: b""}, (table,), Notes()).get(table)
+            own = File(source.file, files[source.file], alone.unit if alone else "")
+            reading.downloads[source.file] = own
+            tables.setdefault(table, own)
+        elif source.file:
+            where = f"{SETTINGS_FILE} section {section_header(table).strip('[]')}, key file"
+            problem = f"is {source.file!r}, which is not in the scenario folder"
+            reading.notes.fault(where, problem, meant(source.file, files))
+        elif standard is None and table not in REQUIRED_FILES:
+            problem = f"is missing, though {SETTINGS_FILE} has a section {section_header(table)}"
+            reading.notes.fault(table, problem, 'name its file there with file = "..."')
+
+
+def _read_tables(reading: PartialScenario) -> dict[str, Any] | None:
+    notes = reading.notes
     members.settle_base_voltage(reading)
     _check_required_files(reading)
     _tell_units(reading)
@@ -60,9 +138,9 @@ def read_files(
     contracts = read_contracts(reading)
     members.name_member_list(reading)
     if notes.findings or reading.horizon is None or tariff is None:
-        return None, notes
+        return None
     if load_p is None or load_q is None or reading.buses is None or reading.branches is None:
-        return None, notes
+        return None
     parts = {
         "name": reading.settings["name"],
         "description": reading.settings.get("description", ""),
@@ -77,16 +155,22 @@ def read_files(
         "contracts": contracts,
     }
     check_plausible(parts, reading)
-    return (None if notes.findings else parts), notes
+    return None if notes.findings else parts
 
 
 def _check_required_files(reading: PartialScenario) -> None:
     optional = set(members.NETWORK_FILES if members.lacks_network(reading) else ())
     if "load_power_factor" in reading.settings or not reading.settings:
         optional.add("load_q_mvar.csv")
+    if fixed_tariff(reading):
+        optional.add("tariff.csv")
     for file, role in REQUIRED_FILES.items():
         if file not in reading.files and file not in optional:
-            reading.notes.fault(file, "is missing", f"it {role}")
+            reading.notes.fault(
+                file,
+                "is missing",
+                f"it {role}{reading.download_advice(file) * (file not in _LISTS)}",
+            )
 
 
 def _read_network(reading: PartialScenario) -> None:

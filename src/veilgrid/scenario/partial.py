@@ -1,39 +1,25 @@
-"""What has been read of a scenario folder so far; the readers of its files share it."""
+"""The state that the readers of a scenario's files share, and their access to its tables."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
+
+import numpy as np
 
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Branch, Bus, Floats
 from veilgrid.scenario.discovery import File
-from veilgrid.scenario.resample import ROW_COLUMNS, Placed, placed, read_values
-from veilgrid.tables.reader import TOTALS, Notes, Row, Table, Wanted, number, read_table
-from veilgrid.tables.units import stem_and_unit, unit_of
+from veilgrid.scenario.downloads import layout
+from veilgrid.scenario.downloads.raw_table import RawTable
+from veilgrid.scenario.downloads.series import Column, PartTable, read_part
+from veilgrid.scenario.downloads.sources import TARIFF, Source, section_header
+from veilgrid.scenario.downloads.time_columns import ALIASES, ROW_COLUMNS
+from veilgrid.scenario.resample import Placed, read_values
+from veilgrid.tables.reader import Finder, Notes, Row, Table, Wanted, read_sheet, read_table
+from veilgrid.tables.units import unit_of
 
 _UNITS: Final = {"mw": "{}W", "mvar": "{}var", "mva": "{}VA", "mwh": "{}Wh", "mvarh": "{}varh"}
 """Units of the format, and how the scenario's own are called where it states ``kW`` or ``W``."""
-_TIMES: Final = {
-    "interval": (
-        "period",
-        "hour",
-        "quarter",
-        "slot",
-        "mtu",
-        "stunde",
-        "viertelstunde",
-        "intervall",
-    ),
-    "date": ("day", "datum", "tag", "fecha", "delivery day"),
-    "time": (
-        *("timestamp", "datetime", "date time", "start", "start time", "begin", "from", "utc"),
-        *("local time", "valid from", "mtu (cet/cest)", "mtu (utc)", "delivery start"),
-        *("zeit", "uhrzeit", "zeitstempel", "zeitpunkt", "datum uhrzeit", "datum zeit", "von"),
-        *("beginn", "datum von", "date von", "anfang"),
-    ),
-    "end": ("end time", "to", "until", "valid to", "ende", "bis", "datum bis", "date bis"),
-}
-"""What people and programs call the columns that say which interval a row is."""
 _PRICES: Final = {
     "buy": (
         *("price", "buy price", "import", "import price", "purchase price", "energy price"),
@@ -44,14 +30,26 @@ _PRICES: Final = {
         *("einspeisung", "einspeisepreis", "einspeisevergütung"),
     ),
 }
-"""What they call the columns of a tariff."""
+"""Common names of the columns of a tariff."""
+_SINGLE_MEMBER: Final = "home"
 
 
 @dataclass
 class PartialScenario:
-    """What has been read so far; ``None`` where a part is not usable.
+    """What has been read so far; a part is ``None`` if it is not usable.
 
-    ``is_best_effort`` lets devices want more than they can get.
+    Attributes
+    ----------
+    files
+        For each table of the format, the (first) file that holds it.
+    is_best_effort
+        Whether devices may need more energy than they can get.
+    sources, downloads
+        The sections of the settings for each table, and the files that they name.
+    parts
+        By file and name, the columns whose sum is a series that has no column of that name.
+    priced_intervals
+        If the tariff ends before the horizon does, the number of intervals that it covers.
     """
 
     files: Mapping[str, File]
@@ -67,6 +65,11 @@ class PartialScenario:
     devices_table: Table | None = None
     series: dict[str, dict[str, Floats]] = field(default_factory=dict)
     places: dict[str, Placed] = field(default_factory=dict)
+    sources: dict[str, list[Source]] = field(default_factory=dict)
+    downloads: dict[str, File] = field(default_factory=dict)
+    unused_files: Sequence[str] = ()
+    parts: dict[tuple[str, str], list[Column]] = field(default_factory=dict)
+    priced_intervals: int = 0
 
     def table(
         self, file: str, required: Sequence[str], optional: Sequence[str] = ()
@@ -85,22 +88,41 @@ class PartialScenario:
         )
         return read_table(self.files[file].name, self.files[file].data, wanted, self.notes)
 
+    def download_advice(self, file: str) -> str:
+        """Return how to name an unused file as a missing table; empty if there is none."""
+        if not self.unused_files:
+            return ""
+        setting = f'file = "{self.unused_files[0]}" under {section_header(file)}'
+        return f"; if it has another name, write e.g. {setting} in scenario.toml"
+
     def member_names(self, file: str) -> list[str]:
-        """Return the names of the numeric columns of a table by interval, without their units."""
-        own, notes = self.files[file], Notes()
-        wanted = Wanted(required=(), optional=ROW_COLUMNS, also=_TIMES)
-        table = read_table(own.name, own.data, wanted, notes)
-        if table is None:
-            return []
-        names = [
-            stem_and_unit(column)[0]
-            for column in table.header
-            if column not in ROW_COLUMNS and not TOTALS.fullmatch(column)
-            if any(not number(row.cells[column].replace(",", "."))[1] for row in table.rows[:100])
-        ]
+        """Return the members whose loads a table holds.
+
+        The export of a single meter belongs to the owner of the devices, or else to ``home``.
+        """
+        names: list[str] = []
+        notes = Notes()
+        for source, own in self._sources_of(file):
+            if source.columns:
+                names += source.columns
+                continue
+            finder = Finder(Wanted(required=(), optional=ROW_COLUMNS, also=ALIASES))
+            sheet = read_sheet(own.name, own.data, finder, notes, allows_json=True)
+            if sheet is not None:
+                listed = layout.member_names(RawTable(own.name, file, sheet, source, finder, notes))
+                names += [self._device_owner()] if listed is None else listed
         if not names:
-            self.notes.fault(own.name, "has no column of numbers", "give every member a column")
+            self.notes.findings += notes.findings
+            problem = "names no member"
+            self.notes.fault(
+                self.files[file].name, problem, "give every member a column of numbers"
+            )
         return list(dict.fromkeys(names))
+
+    def _device_owner(self) -> str:
+        table = replace(self, notes=Notes()).table("devices.csv", ("device", "bus", "kind"))
+        owners = {row.cells["bus"] for row in table.rows} if table else set()
+        return owners.pop() if len(owners) == 1 else _SINGLE_MEMBER
 
     def _stated(self, column: str) -> str:
         """Return the unit that the settings state for a column of the format; empty if none."""
@@ -122,51 +144,100 @@ class PartialScenario:
         unit: str = "",
         required: Sequence[str] = (),
         optional: Sequence[str] = (),
+        *,
+        needed: Sequence[str] = (),
     ) -> Table | None:
-        """Read a table with a row an interval, whose ``names`` are handed out in ``unit``."""
+        """Read a table by interval, which may be spread over several downloads.
+
+        The header of the result has those of the ``names`` for which there is a series, and
+        :meth:`values` returns them in ``unit``. If only one name is ``needed``, it gets the series
+        of a file that names nobody.
+        """
         if file not in self.files:
             return None
-        own, horizon = self.files[file], self.horizon
-        written = {column: self._stated(column) for column in (*required, *optional)}
-        if unit:
-            written["*"] = self._series_unit(own, unit)
         wanted = Wanted(
             required=required,
             optional=[*optional, *(column for column in ROW_COLUMNS if column not in names)],
             names=names,
             unit=unit,
-            written={column: text for column, text in written.items() if text},
             also={
-                column: [one for one in also if one not in names]
-                for column, also in (_TIMES | (_PRICES if "buy" in required else {})).items()
+                column: [alias for alias in aliases if alias not in names]
+                for column, aliases in (ALIASES | (_PRICES if "buy" in required else {})).items()
+                if column not in names
             },
-            hours=horizon.hours if horizon else 1.0,
+            hours=self.horizon.hours if self.horizon else 1.0,
             currency=self.settings.get("currency", ""),
         )
-        table = read_table(own.name, own.data, wanted, self.notes)
-        if table is None or horizon is None:
-            return table
-        is_held = not unit or "/" in unit  # Prices hold until the next one.
-        where = placed(table, horizon, self.notes, is_held=is_held)
-        if where is None:
-            return table
-        self.places[own.name] = where
-        if where.minutes == horizon.interval_minutes:
-            return table
-        # What a row holds as energy is so much power over the row's own length.
-        wanted = replace(wanted, hours=where.minutes / 60.0)
-        return read_table(own.name, own.data, wanted, Notes())
+        mapped = {name for source in self.sources.get(file, ()) for name in source.columns}
+        unmapped = [name for name in needed if name not in mapped]
+        results = [
+            self._read_source(file, source, own, wanted, unmapped)
+            for source, own in self._sources_of(file)
+        ]
+        return self._combined(file, results) if results and all(results) else None
+
+    def _sources_of(self, file: str) -> Iterator[tuple[Source, File]]:
+        for source in self.sources.get(file, [Source()]):
+            own = self.downloads.get(source.file) if source.file else self.files.get(file)
+            if own is not None:
+                yield source, own
+
+    def _read_source(
+        self, file: str, source: Source, own: File, wanted: Wanted, needed: Sequence[str]
+    ) -> list[PartTable]:
+        """Read one file of a table; the result is empty if it is not usable."""
+        prices = (*wanted.required, *wanted.optional)
+        written = {
+            column: source.unit or self._stated(column)
+            for column in prices
+            if not wanted.is_text(column)
+        }
+        written["*"] = source.unit or self._series_unit(own, wanted.unit)
+        wanted = replace(wanted, written={column: unit for column, unit in written.items() if unit})
+        finder = Finder(wanted)
+        sheet = read_sheet(own.name, own.data, finder, self.notes, allows_json=True)
+        if sheet is None:
+            return []
+        before = len(self.notes.findings)
+        raw = RawTable(own.name, file, sheet, source, finder, self.notes)
+        zone, parts = raw.zone(), layout.find_parts(raw, needed)
+        if len(self.notes.findings) > before:
+            return []
+        is_price = not wanted.unit or "/" in wanted.unit
+        tables = [read_part(raw, part, self.horizon, zone, is_price=is_price) for part in parts]
+        return [table for table in tables if table] if all(tables) else []
+
+    def _combined(self, file: str, results: Sequence[Sequence[PartTable]]) -> Table:
+        """Return one table whose header names the series of all files."""
+        name = self.files[file].name
+        plain = [part for parts in results for part in parts if not part.columns]
+        table = replace(plain[0].table, file=name) if plain else Table(name, (), ())
+        if plain and plain[0].placed:
+            self.places[name] = plain[0].placed
+        if file == TARIFF:
+            self.priced_intervals = results[0][0].covered
+        for parts in results:
+            series: dict[str, list[Column]] = {}
+            for part in parts:
+                others = [] if part.columns or part is plain[0] else part.table.header
+                named = [(column, Column(part.table, part.placed, column)) for column in others]
+                for member, column in (*part.columns, *named):
+                    if member not in ROW_COLUMNS or part.columns:
+                        series.setdefault(member, []).append(column)
+            for member in series.keys() & set(table.header):
+                problem = f"has a series for {member}, and so has another file or section"
+                self.notes.fault(parts[0].table.file, problem, "keep one of them")
+            self.parts |= {(name, member): columns for member, columns in series.items()}
+            table = replace(table, header=tuple(dict.fromkeys((*table.header, *series))))
+        return table
 
     def _series_unit(self, own: File, unit: str) -> str:
-        """Return the unit of the figures in a file: its name says it, or the settings do."""
-        if "/" in unit:
-            return str(self.settings.get("price_unit", ""))
+        """Return the unit of a file's numbers according to its name or the settings, if any."""
+        if "/" in unit or not unit:
+            return str(self.settings.get("price_unit", "")) if unit else ""
         stated = str(self.settings.get("power_unit", ""))
         if unit == "Mvar":
             stated = stated.lower().replace("w", "var")
-        if not stated and not own.unit:
-            advice = "end the name with it, as load_p_kw.csv, or say power_unit in scenario.toml"
-            self.notes.fault(own.name, "says no unit", advice)
         is_formats_own = unit_of(own.unit) == unit_of(unit)
         return stated if stated and is_formats_own else own.unit or stated
 
@@ -176,10 +247,42 @@ class PartialScenario:
         columns: Sequence[str],
         rule: Callable[[float], str] = lambda value: "",  # noqa: ARG005 - no rule by default
     ) -> Floats | None:
-        """Read columns of a table by interval, (column, interval); see :func:`read_values`."""
-        return read_values(table, self.places.get(table.file), columns, self.notes, rule)
+        """Read series of a table by interval, (column, interval); see :func:`read_values`."""
+        plain = [column for column in columns if (table.file, column) not in self.parts]
+        if len(plain) == len(columns):
+            return read_values(table, self.places.get(table.file), columns, self.notes, rule)
+        own = self.values(table, plain, rule) if plain else None
+        series = {} if own is None else dict(zip(plain, own, strict=True))
+        for column in columns:
+            if column not in plain and (total := self._sum(table.file, column, rule)) is not None:
+                series[column] = total
+        return np.array([series[name] for name in columns]) if len(series) == len(columns) else None
+
+    def _sum(self, file: str, name: str, rule: Callable[[float], str]) -> Floats | None:
+        terms = []
+        for part in self.parts[file, name]:
+            if part.placed is None:
+                return None
+            values = read_values(part.table, part.placed, [part.name], self.notes, rule)
+            if values is None:
+                return None
+            terms.append(part.sign * values[0])
+        total: Floats = np.sum(terms, axis=0)
+        total[np.abs(total) < 1e-15] = 0.0
+        if problem := rule(float(total.min())):
+            self.notes.fault(
+                self._cell(file, int(total.argmin()), name), f"gives a sum that {problem}"
+            )
+            return None
+        return total
 
     def at(self, file: str, interval: int, column: str) -> str:
-        """Name the cell of an interval as findings do."""
-        name = self.files[file].name
-        return f"{name} row {self.places[name].lines[interval]}, column {column}"
+        """Return the location of an interval's cell for a message."""
+        return self._cell(self.files[file].name, interval, column) if file in self.files else file
+
+    def _cell(self, file: str, interval: int, column: str) -> str:
+        for part in self.parts.get((file, column), ())[:1]:
+            if part.placed:
+                return part.table.at(part.placed.lines[interval], part.name)
+        row = f" row {self.places[file].lines[interval]}," if file in self.places else ""
+        return f"{file}{row} column {column}"

@@ -12,7 +12,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import flows
 from veilgrid.grid.network import Branch, Floats, Integers, Network
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.tables.reader import Notes, Row, likewise
+from veilgrid.tables.reader import Notes, Row, likewise, several
 from veilgrid.tables.units import shown_power
 
 POWER_PER_KV = 8.0
@@ -27,6 +27,11 @@ WEAK_PRICE_MAX = 50_000_000.0
 HARD_CURRENCIES = ("EUR", "USD", "GBP", "CHF", "CNY", "AUD", "CAD", "DKK", "SEK", "NOK", "PLN")
 VOLTAGE_SQUARED_RANGE = (0.25, 2.25)
 SPIKE = 300.0
+LOW_VOLTAGE_MAX_KV = 1.0
+LOW_VOLTAGE_MEAN_MW = 0.05
+LOW_VOLTAGE_PEAK_MW = 0.25
+LOW_VOLTAGE_STORAGE_MWH = 1.0
+"""Mean load, peak power and storage that few sites on a low-voltage network exceed."""
 REGISTER_MIN = 20
 """Intervals in which the load of a site falls at least once."""
 HOURS_MAX = 500.0
@@ -56,6 +61,54 @@ def check_plausible(parts: dict[str, Any], reading: PartialScenario) -> None:
     _check_prices(parts, reading)
     if len(notes.findings) == before:
         _check_voltages(parts, reading)
+        _check_low_voltage_sizes(parts, reading)
+        _check_peak_charges(parts, reading)
+
+
+def _check_low_voltage_sizes(parts: dict[str, Any], reading: PartialScenario) -> None:
+    """Warn of loads and devices that a low-voltage network can carry but hardly ever has."""
+    network, notes = parts["network"], reading.notes
+    low = {
+        str(bus.name): load
+        for bus, kv, load in zip(network.buses, network.nominal_kv, parts["load_p_mw"], strict=True)
+        if kv <= LOW_VOLTAGE_MAX_KV
+    }
+    large = [
+        name
+        for name, load in low.items()
+        if load.mean() > LOW_VOLTAGE_MEAN_MW or load.max() > LOW_VOLTAGE_PEAK_MW
+    ]
+    advice = "if the numbers are kW or kWh, say so in the name of the file or column"
+    if large:
+        load = low[large[0]]
+        problem = (
+            f"is {shown_power(load.max())}, with a mean of {shown_power(load.mean())}: implausibly "
+            f"large for a home on a low-voltage network; this concerns {several(large)}"
+        )
+        notes.remark(reading.at("load_p_mw.csv", int(load.argmax()), large[0]), problem, advice)
+    lines = {row.cells["device"]: row.line for row, _ in reading.devices}
+    powers = ("p_max_mw", "charge_max_mw", "discharge_max_mw", "available_mw", "heat_mw")
+    limits = dict.fromkeys(powers, LOW_VOLTAGE_PEAK_MW) | {
+        "energy_max_mwh": LOW_VOLTAGE_STORAGE_MWH
+    }
+    for device in (device for device in parts["devices"] if device.bus in low):
+        sizes = {name: float(np.max(getattr(device, name, 0.0))) for name in limits}
+        for name in [name for name in limits if limits[name] < sizes[name] < np.inf][:1]:
+            size = shown_power(sizes[name]) + "h" * name.endswith("mwh")
+            problem = f"has a {name} of {size}: implausibly large for a low-voltage network"
+            notes.remark(f"devices.csv row {lines[device.name]}", problem, advice)
+
+
+def _check_peak_charges(parts: dict[str, Any], reading: PartialScenario) -> None:
+    """Warn that a peak charge is planned on means over intervals that are longer than a meter's."""
+    minutes, file = parts["horizon"].interval_minutes, reading.files["load_p_mw.csv"].name
+    charged = [str(contract.bus) for contract in parts["contracts"] if contract.peak_price > 0.0]
+    places = [reading.places.get(file)]
+    places += [part.placed for bus in charged for part in reading.parts.get((file, bus), ())]
+    if charged and any(place and place.rows.size > len(place.lines) for place in places):
+        problem = f"applies to means over {minutes} minutes, which hide the shorter peaks in {file}"
+        advice = "set interval_minutes to the period of the peak charge, usually 15"
+        reading.notes.remark("contracts.csv column peak_price", problem, advice)
 
 
 def _check_branch(
@@ -178,7 +231,7 @@ def _check_loads(file: str, values: Floats, network: Network, reading: PartialSc
         size = np.abs(own)
         if _counts_up(own):
             problem = "never falls and began long before, as a meter's register does"
-            advice = "enter what each interval used: the difference from row to row"
+            advice = "to use differences, write cumulative = true under [[load]] in scenario.toml"
             reading.notes.fault(reading.at(file, 0, str(bus.name)), problem, advice)
             continue
         above: Integers = np.flatnonzero(size > limit)

@@ -1,114 +1,166 @@
-"""Rows of a table put onto the intervals of a horizon, whether they have numbers or times.
+"""Put the rows of a table on the intervals of a horizon, whether they are numbered or have times.
 
-A row begins at a moment and holds until the next one. Where that is longer than an interval, the
-row holds for several; where it is shorter, an interval gets the mean of its rows.
+A row applies from its time until the next row. A long row applies to several intervals, and an
+interval with several rows gets their time-weighted mean. Rows outside the horizon are not checked.
+Times are minutes after the start of the horizon.
 """
 
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime, tzinfo
 from typing import Final
 
 import numpy as np
+from numpy.typing import NDArray
+from scipy import sparse
 
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Integers
-from veilgrid.scenario.timestamps import Unplaced, daily, minutes_of
+from veilgrid.scenario.downloads.time_columns import ROW_COLUMNS
+from veilgrid.scenario.downloads.uneven import durations, overlaps
+from veilgrid.scenario.timestamps import Unplaced, daily, parse_times
 from veilgrid.tables.reader import Notes, Table, likewise, number, several
 
-ROW_COLUMNS: Final = ("interval", "date", "time", "end")
-"""Columns that may say which interval a row is."""
+__all__ = ["ROW_COLUMNS", "Placed", "Timing", "placed", "read_values"]
+
 COUNTED_MINUTES: Final = (1, 5, 10, 15, 20, 30, 60)
-"""Lengths that rows may have if they are only counted; with times, any length will do."""
+"""Lengths that numbered rows may have; rows with times may have any length."""
 MANY: Final = 12
-"""Rows from which a table that has one only where something changes looks like one with gaps."""
+"""Rows per day from which uneven steps of a tariff are taken for gaps, not for price changes."""
+NIGHT_SHARE: Final = 0.05
+"""A forecast may omit the night if it begins and ends below this share of its peak."""
+_DAY: Final = 1440.0
 _NUMBERED: Final = re.compile(r"^(?:h|hour|stunde|q|pt)\s*(\d+)$", re.IGNORECASE)
+_NO_VALUE: Final = frozenset({"", "-", "–", "n/e", "n/a", "N/A"})
+
+
+@dataclass(kw_only=True)
+class Timing:
+    """What is known about the rows of a table before they are placed.
+
+    Attributes
+    ----------
+    columns
+        Name of the column for each role of :data:`ROW_COLUMNS` that the table has.
+    values
+        Names of the columns of numbers.
+    has_starts
+        Whether the header says that times are starts, so that they are never taken for ends.
+    is_price, is_solar, is_cumulative
+        Prices may have a row only where they change, and a solar forecast may omit the night. The
+        rows of a cumulative table are readings of a register.
+    missing
+        The user's rule for times without a value; empty for the default.
+    zone
+        The scenario's own clock, on which messages give times.
+    advice
+        Completes a remedy with the section of the settings for this table.
+    covered
+        Set by :func:`placed` if the rows end early: the number of intervals that they cover.
+    """
+
+    columns: Mapping[str, str]
+    values: Sequence[str]
+    has_starts: bool
+    is_price: bool
+    is_solar: bool
+    is_cumulative: bool
+    missing: str
+    zone: tzinfo
+    advice: Callable[[str], str]
+    covered: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Placed:
-    """Which rows of a table hold for which interval.
+    """The rows of a table that apply to each interval.
 
     Attributes
     ----------
-    rows : (interval, row of the interval)
-        Positions in the table; an interval gets the mean of its rows.
+    rows
+        Positions in the table: (interval, row of the interval), or (span,) with ``overlap``.
     minutes
-        For which a row holds.
+        Length over which the energy of a row was converted to power.
     lines : (interval,)
-        In which row of the file an interval stands first.
+        First row of the file that applies to each interval.
+    overlap : (interval, span), minutes
+        For rows of uneven length; ``None`` if an interval gets the plain mean of its rows.
+    lengths : (span,), minutes
+        Duration of each span.
+    following : (span,)
+        For a register, the position of the reading that ends each span.
     """
 
     rows: Integers = field(repr=False)
     minutes: float
     lines: tuple[int, ...] = field(repr=False)
+    overlap: sparse.csr_matrix | None = field(default=None, repr=False)
+    lengths: Floats | None = field(default=None, repr=False)
+    following: Integers | None = field(default=None, repr=False)
 
     @classmethod
     def of(cls, table: Table, rows: Integers, minutes: float) -> "Placed":
-        """Place rows, (interval, row of the interval), of a table."""
+        """Place rows of equal length, (interval, row of the interval)."""
         return cls(rows, minutes, tuple(table.rows[row].line for row in rows[:, 0]))
 
 
-def placed(table: Table, horizon: Horizon, notes: Notes, *, is_held: bool = False) -> Placed | None:
-    """Find the rows of each interval; ``None`` if that is not possible, which is noted.
+@dataclass(frozen=True, slots=True)
+class _Rows:
+    """Rows in the order of time: their times, their positions in the table, their stated ends."""
 
-    What ``is_held`` may have a row only where it changes.
-    """
-    column, texts = _labels(table)
-    numbers = [number(_NUMBERED.sub(r"\1", text))[0] for text in texts]
-    is_counted = column == "interval" and 2 * np.isfinite(numbers).sum() >= len(numbers)
-    if not column and len(table.rows) in (1, horizon.interval_count):
+    times: Floats
+    at: Integers
+    ends: Floats
+
+    def where(self, chosen: NDArray[np.bool_] | Integers) -> "_Rows":
+        return _Rows(self.times[chosen], self.at[chosen], self.ends[chosen])
+
+
+def placed(table: Table, horizon: Horizon, timing: Timing, notes: Notes) -> Placed | None:
+    """Find the rows of each interval, or report why that is not possible and return ``None``."""
+    role = next((role for role in ROW_COLUMNS if role in timing.columns), "")
+    if not role and len(table.rows) in (1, horizon.interval_count):
         rows = np.arange(horizon.interval_count) % len(table.rows)
         how = "holds throughout" if len(table.rows) == 1 else "has a row an interval, in order"
         notes.remark(table.file, f"says no times: it {how}")
         return Placed.of(table, rows[:, np.newaxis], float(horizon.interval_minutes))
-    if not column:
+    if not role:
         problem = "is missing: nothing says which interval a row is"
-        advice = "number the intervals from 0, or give their times"
+        advice = timing.advice('number the intervals from 0, give times, or write time = "COLUMN"')
         notes.fault(f"{table.file} row 1, column interval", problem, advice)
         return None
-    highest = max(filter(np.isfinite, numbers), default=0.0)
-    if is_counted and highest < 1e9:  # beyond are seconds since 1970
-        return _counted(table, numbers, horizon, notes)
+    texts = _cells(table, timing, role)
+    if role == "interval":
+        numbers = [number(_NUMBERED.sub(r"\1", text))[0] for text in texts]
+        is_counted = 2 * np.isfinite(numbers).sum() >= len(numbers)
+        if is_counted and max(filter(np.isfinite, numbers), default=0.0) < 1e9:  # not Unix time
+            if "date" in timing.columns and len(set(_cells(table, timing, "date"))) > 1:
+                return _counted_by_day(table, np.array(numbers), horizon, timing, notes)
+            return _counted(table, numbers, horizon, notes)
     if not texts:
         notes.fault(table.file, "holds no rows", "give every interval one row")
         return None
-    if is_held and len(texts) < min(MANY, horizon.interval_count):
-        found = _held(table, texts, horizon, notes)
-        if found is not None:
-            return found
-    return _dated(table, column, texts, horizon, notes)
+    if role == "date" and (clock := next((r for r in ("time", "end") if r in timing.columns), "")):
+        texts = _joined(texts, _cells(table, timing, clock))
+        role = "end" if clock == "end" else role
+    return _dated(table, role, texts, horizon, timing, notes)
 
 
-def _held(table: Table, texts: Sequence[str], horizon: Horizon, notes: Notes) -> Placed | None:
-    """Let a few rows with times of the day, unevenly spaced, each hold until the next one."""
-    each_day = daily(texts, horizon)
-    if each_day is None or each_day.are_ends:
-        return None
-    begins, at, _ = each_day
-    if len(np.unique(np.diff(np.sort(begins)))) < min(2, len(texts)):
-        return None
-    order = np.argsort(begins)
-    starts = np.arange(horizon.interval_count) * horizon.interval_minutes
-    rows = at[order][np.searchsorted(begins[order], starts + 1e-6) - 1]
-    notes.remark(table.file, f"has {len(texts)} rows: each holds until the next one, every day")
-    return Placed.of(table, rows[:, np.newaxis], float(horizon.interval_minutes))
+def _cells(table: Table, timing: Timing, role: str) -> list[str]:
+    column = timing.columns[role]
+    return [row.cells[column] for row in table.rows]
 
 
-def _labels(table: Table) -> tuple[str, list[str]]:
-    """Return the column that says which interval a row is, and its cells."""
-    there = [name for name in ROW_COLUMNS if name in table.header]
-    column = there[0] if there else ""
-    texts = [row.cells[column] for row in table.rows] if column else []
-    if column == "date" and "time" in there:
-        times = [row.cells["time"] for row in table.rows]
-        texts = [f"{day} {time}" for day, time in zip(texts, times, strict=True)]
-    return column, texts
+def _joined(days: Sequence[str], clocks: Sequence[str]) -> list[str]:
+    """Join dates and times of day; a spreadsheet gives a date the time 00:00."""
+    bare = {day: re.sub(r"[T ]00:00(:00)?$", "", day) for day in set(days)}
+    return [f"{bare[day]} {clock}" for day, clock in zip(days, clocks, strict=True)]
 
 
 def _counted(table: Table, numbers: list[float], horizon: Horizon, notes: Notes) -> Placed | None:
-    """Place rows by number; too few or many that count without a gap are longer or shorter."""
+    """Place rows by number. Fewer or more rows than intervals are longer or shorter ones."""
     length, low = float(horizon.interval_minutes), 0
     each = horizon.minutes / max(len(numbers), 1)
     if each in (length, *COUNTED_MINUTES):
@@ -140,62 +192,313 @@ def _counted(table: Table, numbers: list[float], horizon: Horizon, notes: Notes)
     return Placed.of(table, np.array(list(seen.values()))[found], length)
 
 
-def _dated(
-    table: Table, column: str, texts: Sequence[str], horizon: Horizon, notes: Notes
+def _counted_by_day(
+    table: Table, numbers: Floats, horizon: Horizon, timing: Timing, notes: Notes
 ) -> Placed | None:
-    """Place rows by time; a file may be longer than the horizon."""
-    begins, at = minutes_of(texts, horizon), np.arange(len(texts))
+    """Place rows that have a date and the number of an hour or a shorter period of that day."""
+    days = _cells(table, timing, "date")
+    midnights, errors = parse_times(days, horizon)
+    per_day = Counter(Counter(days).values()).most_common(1)[0][0]
+    length = min(COUNTED_MINUTES, key=lambda minutes: abs(_DAY / minutes - per_day))
+    low = min(float(np.nanmin(numbers)), 1.0)
+    problem = f"counts periods of {length} minutes from {low:g} on each day"
+    notes.remark(f"{table.file} column {timing.columns['interval']}", problem)
+    rows = _sorted(midnights + (numbers - low) * length)
+    return _place(
+        table, "date", days, rows, errors, horizon, replace(timing, has_starts=True), notes
+    )
+
+
+def _sorted(times: Floats, at: Integers | None = None, ends: Floats | None = None) -> _Rows:
+    at = np.arange(len(times)) if at is None else at
+    rows = _Rows(times, at, np.full(len(times), np.nan) if ends is None else ends)
+    return rows.where(np.argsort(times, kind="stable")[: np.isfinite(times).sum()])
+
+
+def _dated(
+    table: Table, role: str, texts: Sequence[str], horizon: Horizon, timing: Timing, notes: Notes
+) -> Placed | None:
+    """Place rows by their times. Times without a date apply on every day."""
+    times, errors = parse_times(texts, horizon)
     each_day = None
-    if isinstance(begins, Unplaced) or not _is_whole(begins, horizon):
-        each_day = daily(texts, horizon, are_ends=column == "end")
-    if each_day is not None:
-        begins, at, are_ends = each_day
-        how = "up to" if are_ends else "from"
-        problem = f"has times without a date: a row holds {how} its time on every day"
-        notes.remark(f"{table.file} column {column}", problem)
-    if isinstance(begins, Unplaced):
-        here = table.at(table.rows[begins.positions[0]].line, column)
-        notes.fault(here, begins.problem + likewise(len(begins.positions) - 1), begins.advice)
+    if errors or not _is_whole(times, horizon):
+        each_day = daily(texts, horizon, are_ends=role == "end")
+    if each_day is None:
+        ends = None
+        if role == "time" and "end" in timing.columns:
+            ends = parse_times(_cells(table, timing, "end"), horizon)[0]
+        return _place(
+            table, role, texts, _sorted(times, None, ends), errors, horizon, timing, notes
+        )
+    how = "up to" if each_day.are_ends else "from"
+    problem = f"has times without a date: a row holds {how} its time on every day"
+    rows = _sorted(each_day.begins, each_day.rows)
+    if not timing.is_price or not _lists_changes(rows, len(texts)):
+        notes.remark(f"{table.file} column {timing.columns[role]}", problem)
+    role = "time" if role == "end" else role
+    columns = {**timing.columns, role: timing.columns.get(role) or timing.columns["end"]}
+    daily_timing = replace(timing, columns=columns, has_starts=True)
+    return _place(table, role, texts, rows, [], horizon, daily_timing, notes)
+
+
+def _place(
+    table: Table,
+    role: str,
+    texts: Sequence[str],
+    rows: _Rows,
+    errors: Sequence[Unplaced],
+    horizon: Horizon,
+    timing: Timing,
+    notes: Notes,
+) -> Placed | None:
+    """Place the rows with readable times; the others matter only if they may be in the horizon."""
+    column, attempt = timing.columns[role], Notes()
+    near = rows.where((rows.times > -_DAY) & (rows.times < horizon.minutes + _DAY))
+    length = _length(near.times if len(near.times) > 1 else rows.times, horizon)
+    inside = rows.at[(rows.times >= -length) & (rows.times <= horizon.minutes)]
+    low, high = (inside.min() - 1, inside.max() + 1) if len(inside) else (0, -1)
+    is_hopeless = sum(len(error.positions) for error in errors) > 0.1 * len(texts)
+    suspects = [
+        replace(error, positions=positions)
+        for error in errors
+        if (positions := [at for at in error.positions if low <= at <= high or is_hopeless])
+    ]
+    where = None
+    if len(rows.times):
+        are_ends = role == "end" or (
+            not timing.has_starts
+            and not timing.is_cumulative
+            and _are_ends(rows.times, length, horizon)
+        )
+        if are_ends and role != "end":
+            attempt.remark(f"{table.file} column {column}", "is read as when intervals end")
+        placer = _Placer(table, column, texts, horizon, timing, attempt, length, are_ends)
+        where = placer.place(
+            rows,
+            may_be_uneven=not any(low < at < high for error in suspects for at in error.positions),
+        )
+    if where is None and (suspects or not len(rows.times)):
+        for error in suspects[:1] or errors[:1]:
+            here = table.at(table.rows[error.positions[0]].line, column)
+            notes.fault(here, error.problem + likewise(len(error.positions) - 1), error.advice)
         return None
-    length = _length(begins, horizon)
-    if each_day is None and (column == "end" or _are_ends(begins, length, horizon)):
-        begins = begins - length
-        if column != "end":
-            notes.remark(f"{table.file} column {column}", "is read as when intervals end")
-    inside = np.flatnonzero((begins > -length) & (begins < horizon.minutes))
-    first: dict[float, int] = {}
-    for position in inside.tolist():
-        other = first.setdefault(begins[position], position)
-        if other != position:
-            here = table.at(table.rows[at[position]].line, column)
-            problem = f"{texts[at[position]]} is already in row {table.rows[at[other]].line}"
-            notes.fault(here, problem, "an interval has one row")
+    notes.findings += attempt.findings
+    notes.remarks += attempt.remarks
+    for error in errors if where else ():
+        here = table.at(table.rows[error.positions[0]].line, column)
+        notes.remark(
+            here, f"{error.problem}, so the row is not read{likewise(len(error.positions) - 1)}"
+        )
+    return where
+
+
+@dataclass(slots=True)
+class _Placer:
+    """Places dated rows whose usual length is ``length`` minutes."""
+
+    table: Table
+    column: str
+    texts: Sequence[str]
+    horizon: Horizon
+    timing: Timing
+    notes: Notes
+    length: float
+    are_ends: bool
+
+    def place(self, rows: _Rows, *, may_be_uneven: bool) -> Placed | None:
+        """Try rows of equal length first; if that fails too, their errors are reported."""
+        if not self._are_distinct(rows):
             return None
-    if not len(inside):
-        about = (horizon.local_time(time / horizon.interval_minutes) for time in (begins[0], 0))
-        theirs, ours = (f"{time:%Y-%m-%d}" for time in about)
-        advice = "correct start in scenario.toml, or the dates"
-        notes.fault(table.file, f"is about {theirs}, the scenario begins on {ours}", advice)
-        return None
-    outside = len(texts) - len(np.unique(at[inside]))
-    if outside and len(at) == len(texts):
-        notes.remark(table.file, f"{outside} of {len(texts)} rows lie outside the horizon")
+        is_sparse = self.timing.is_price and may_be_uneven and _lists_changes(rows, len(self.texts))
+        if is_sparse and (held := self._uneven(rows, is_sparse=True)):
+            self.notes.remark(
+                self.table.file, f"has {len(self.texts)} rows: each holds until the next one"
+            )
+            return held
+        rows = self._with_previous_day(rows)
+        attempt = Notes()
+        where = None if self.timing.is_cumulative else self._even(rows, attempt)
+        if where is None and may_be_uneven and (uneven := self._uneven(rows)):
+            return uneven
+        if where is None and self.timing.is_cumulative:
+            problem = "lacks register readings for a part of the horizon, or at its start or end"
+            attempt.fault(self.table.file, problem, "download a longer period")
+        self.notes.findings += attempt.findings
+        self.notes.remarks += attempt.remarks
+        return where
 
-    def named(interval: int) -> str:
-        return horizon.local_time(interval).isoformat(" ", "minutes")
+    def _clock(self, minutes: float) -> datetime:
+        moment = self.horizon.local_time(minutes / self.horizon.interval_minutes)
+        return moment.astimezone(self.timing.zone)
 
-    found = _covering(table.file, begins[inside], length, horizon, notes, named)
-    return None if found is None else Placed.of(table, at[inside[found]], length)
+    def _begins(self, rows: _Rows) -> Floats:
+        return rows.times - self.length * self.are_ends
+
+    def _is_inside(self, rows: _Rows) -> NDArray[np.bool_]:
+        begins = self._begins(rows)
+        return (begins > -self.length) & (begins < self.horizon.minutes)
+
+    def _are_distinct(self, rows: _Rows) -> bool:
+        inside = rows.where(self._is_inside(rows))
+        for index in np.flatnonzero(np.diff(inside.times) == 0.0)[:1]:
+            first, second = inside.at[index : index + 2]
+            here = self.table.at(self.table.rows[second].line, self.column)
+            problem = f"{self.texts[second]} is already in row {self.table.rows[first].line}"
+            self.notes.fault(here, problem, "an interval has one row")
+            return False
+        return True
+
+    def _with_previous_day(self, rows: _Rows) -> _Rows:
+        """Estimate the values after the end of the file by those of 24 hours earlier.
+
+        Prices get this for one day by default, because those of tomorrow are published late.
+        """
+        rule, horizon = self.timing.missing, self.horizon
+        if rule != "previous-day" and (rule or not self.timing.is_price):
+            return rows
+        count = len(rows.at)
+        while count and all(
+            self.table.rows[rows.at[count - 1]].cells[name] in _NO_VALUE
+            for name in self.timing.values
+        ):
+            count -= 1
+        known = rows.where(np.arange(count))
+        begins = self._begins(known)
+        end = begins[-1] + self.length if count else horizon.minutes
+        days = int(np.ceil((horizon.minutes - end) / _DAY))
+        if days < 1 or (not rule and (end <= 0.0 or days > 1)):
+            return rows
+        if begins[0] > end - _DAY:
+            self.timing.covered = int(end // horizon.interval_minutes)
+            return rows
+        last_day = known.where(begins >= end - _DAY)
+        shifts = _DAY * np.arange(1, days + 1)[:, np.newaxis]
+        since = self._clock(max(end, 0.0))
+        problem = (
+            f"has no values from {since:%Y-%m-%d %H:%M} on; those of 24 hours earlier are used"
+        )
+        self.notes.remark(
+            self.table.file, problem, self.timing.advice('or write missing = "reject"')
+        )
+        return _Rows(
+            np.append(known.times, last_day.times + shifts),
+            np.append(known.at, np.tile(last_day.at, days)),
+            np.append(known.ends, last_day.ends + shifts),
+        )
+
+    def _even(self, rows: _Rows, notes: Notes) -> Placed | None:
+        horizon, file = self.horizon, self.table.file
+        inside = rows.where(self._is_inside(rows))
+        if not len(inside.at):
+            times = (*self._begins(rows)[[0, -1]], 0.0)
+            first, last, ours = (f"{self._clock(time):%Y-%m-%d}" for time in times)
+            period = first if first == last else f"{first} to {last}"
+            advice = "correct start in scenario.toml, or the dates"
+            notes.fault(file, f"is about {period}, the scenario begins on {ours}", advice)
+            return None
+        outside = len(self.texts) - len(np.unique(inside.at))
+        if outside and len(rows.at) <= len(self.texts):
+            notes.remark(file, f"{outside} of {len(self.texts)} rows lie outside the horizon")
+
+        def named(interval: int) -> str:
+            return horizon.local_time(interval).isoformat(" ", "minutes")
+
+        begins = self._begins(inside)
+        if (np.diff(begins) < self.length - 1e-6).any():
+            notes.fault(
+                file,
+                "has rows of uneven length that do not cover the horizon",
+                "add the missing rows",
+            )
+            return None
+        found = _covering(file, begins, self.length, horizon, notes, named)
+        return None if found is None else Placed.of(self.table, inside.at[found], self.length)
+
+    def _spans(self, rows: _Rows, *, is_sparse: bool) -> tuple[Floats, Floats]:
+        """Return when each row begins and ends."""
+        times = rows.times
+        if self.timing.is_cumulative:
+            return times, np.append(times[1:], times[-1])
+        if self.are_ends:
+            return times - durations(-times[::-1])[::-1], times
+        lengths = durations(times)
+        if is_sparse:
+            last = self.horizon.local_time(times[-1] / self.horizon.interval_minutes)
+            rest_of_day = _DAY - 60.0 * last.hour - last.minute
+            lengths = np.append(np.diff(times), max(rest_of_day, np.diff(times).max()))
+        ends = np.where(rows.ends > times, rows.ends, times + lengths)
+        return times, np.minimum(ends, np.append(times[1:], np.inf))
+
+    def _uneven(self, rows: _Rows, *, is_sparse: bool = False) -> Placed | None:
+        """Weight the rows by their overlap with each interval; ``None`` if there are gaps."""
+        step, count = self.horizon.interval_minutes, self.horizon.interval_count
+        rows = rows.where(np.diff(rows.times, prepend=-np.inf) > 0.0)
+        if len(rows.at) < 2:
+            return None
+        begins, ends = self._spans(rows, is_sparse=is_sparse)
+        used = np.flatnonzero((ends > np.maximum(begins, 0.0)) & (begins < self.horizon.minutes))
+        overlap = overlaps(begins[used], ends[used], step, count)
+        is_short = np.asarray(overlap.sum(axis=1)).ravel() < step - 1e-6
+        if not len(used) or (
+            is_short.any() and not self._may_be_zero(rows.at[used], overlap, is_short)
+        ):
+            return None
+        lengths = (ends - begins)[used]
+        if not is_sparse and not is_short.any() and (lengths != step).any():
+            low, high = lengths.min(), lengths.max()
+            span = f"{low:g}" if low == high else f"{low:g} to {high:g}"
+            problem = f"has rows of {span} minutes; each interval gets their time-weighted mean"
+            self.notes.remark(self.table.file, problem)
+        first = overlap.indices[np.minimum(overlap.indptr[:-1], overlap.nnz - 1)]
+        lines = tuple(self.table.rows[at].line for at in rows.at[used][first])
+        following = rows.at[used + 1] if self.timing.is_cumulative else None
+        return Placed(rows.at[used], float(step), lines, overlap, lengths, following)
+
+    def _may_be_zero(
+        self, used: Integers, overlap: sparse.csr_matrix, is_short: NDArray[np.bool_]
+    ) -> bool:
+        """Return whether times without rows count as zero, and say so if they do."""
+        file, short = self.table.file, np.flatnonzero(is_short)
+        if self.timing.missing == "zero":
+            self.notes.remark(file, f"lacks rows in {len(short)} intervals, which count as 0")
+            return True
+        if self.timing.missing or not self.timing.is_solar:
+            return False
+        if any(
+            10 <= self._clock(at).hour < 14 for at in short * self.horizon.interval_minutes * 1.0
+        ):
+            return False
+        # The rows next to a gap are those that begin or end the covered part of a day.
+        before = overlap.indices[np.maximum(overlap.indptr[short + 1] - 1, 0)]
+        after = overlap.indices[np.minimum(overlap.indptr[short], overlap.nnz - 1)]
+        for name in self.timing.values:
+            values = np.nan_to_num(self.table.numbers(name))
+            if values[used[np.union1d(before, after)]].max() > NIGHT_SHARE * values.max():
+                return False
+        self.notes.remark(file, "has no rows for the night, which counts as 0")
+        return True
+
+
+def _lists_changes(rows: _Rows, row_count: int) -> bool:
+    """Return whether a table has only a few rows per day, one for each change of the price."""
+    steps = np.diff(rows.times)
+    if not len(steps) or steps.min() <= 0.0:
+        return False
+    is_uneven = bool(np.ptp(steps) > 0.0)
+    if len(rows.at) > row_count:  # Times without a date were repeated for each day.
+        return row_count == 1 or (is_uneven and row_count < MANY)
+    is_few = row_count < MANY * np.ceil(np.ptp(rows.times) / _DAY) and np.median(steps) > 60.0
+    return bool(steps.min() >= _DAY - 60.0 or (is_few and (is_uneven or row_count == 2)))
 
 
 def _length(begins: Floats, horizon: Horizon) -> float:
-    """Return for how many minutes a row holds: what most often lies between two."""
+    """Return the most common number of minutes between two rows."""
     steps = Counter(np.diff(np.unique(begins)).tolist()).most_common(1)
     return steps[0][0] if steps else float(horizon.interval_minutes)
 
 
 def _is_whole(times: Floats, horizon: Horizon) -> bool:
-    """Whether times, be they beginnings or ends, reach over the horizon without a gap."""
+    """Return whether times, as starts or as ends, cover the horizon without a gap."""
     length, known = _length(times, horizon), np.unique(times)
     begin, end = known[0], known[-1] + length
     if begin == length:
@@ -205,17 +508,18 @@ def _is_whole(times: Floats, horizon: Horizon) -> bool:
 
 
 def _are_ends(times: Floats, length: float, horizon: Horizon) -> bool:
-    """Whether times are ends of intervals: as beginnings, they would lack the first one.
+    """Return whether times are the ends of rows, because as starts they would lack the first one.
 
-    A file that is longer than the horizon tells by the midnight at its end.
+    A file that is longer than the horizon shows it by ending at midnight.
     """
     first, last = float(times.min()), float(times.max())
     may_be_begins = first <= 0.0 and last + length >= horizon.minutes
     may_be_ends = first - length <= 0.0 and last >= horizon.minutes
     if not (may_be_begins and may_be_ends):
         return may_be_ends
-    clocks = [horizon.local_time(time / horizon.interval_minutes) for time in (first, last)]
-    return [f"{clock:%H:%M}" == "00:00" for clock in clocks] == [False, True]
+    ends = (first - length, first, last)
+    clocks = [horizon.local_time(time / horizon.interval_minutes) for time in ends]
+    return [f"{clock:%H:%M}" == "00:00" for clock in clocks] == [True, False, True]
 
 
 def _covering(
@@ -226,9 +530,9 @@ def _covering(
     notes: Notes,
     named: Callable[[int], str],
 ) -> Integers | None:
-    """Return which of some rows hold for each interval, (interval, row), by place in ``begins``.
+    """Return the rows of equal length for each interval, (interval, row), as indices of ``begins``.
 
-    ``named`` tells an interval as the file does.
+    ``named`` writes an interval as the file does.
     """
     step, count = horizon.interval_minutes, horizon.interval_count
     each = max(1, round(step / length))
@@ -237,7 +541,10 @@ def _covering(
     place = np.searchsorted(begins[order], wanted + 1e-6) - 1
     since = wanted - np.append(begins[order], -np.inf)[place]
     is_there = (since < length - 1e-6).all(axis=1)
-    if (length % step and step % length) or (since[is_there] % min(step, length) > 1e-6).any():
+    is_unaligned = (length % step and step % length) or (
+        since[is_there] % min(step, length) > 1e-6
+    ).any()
+    if is_unaligned and (is_there.all() or len(begins) < MANY):
         problem = f"has a row every {length:g} minutes; intervals of {step} minutes do not fit them"
         notes.fault(file, problem, "correct start and interval_minutes in scenario.toml")
         return None
@@ -263,13 +570,17 @@ def read_values(
     notes: Notes,
     rule: Callable[[float], str] = lambda value: "",  # noqa: ARG005 - no rule by default
 ) -> Floats | None:
-    """Read columns of a table by interval, (column, interval); ``None`` if anything was noted.
+    """Read columns of a table by interval, (column, interval); ``None`` after any error.
 
-    ``rule`` says what is wrong with a value, empty if nothing is. Without places all rows are
-    looked at for faults.
+    ``rule`` returns what is wrong with a value, or nothing. If the rows could not be placed, all
+    of them are checked.
     """
     before = len(notes.findings)
-    used = range(len(table.rows)) if where is None else np.unique(where.rows).tolist()
+    used: Sequence[int] = range(len(table.rows))
+    if where is not None:
+        used = np.union1d(
+            where.rows, where.rows if where.following is None else where.following
+        ).tolist()
     values = np.zeros((len(columns), len(table.rows)))
     for index, column in enumerate(columns):
         faults: dict[str, list[tuple[int, str]]] = {}
@@ -286,4 +597,15 @@ def read_values(
             notes.fault(table.at(line, column), problem + more)
     if where is None or len(notes.findings) > before:
         return None
-    return np.asarray(values[:, where.rows].mean(axis=2))
+    if where.overlap is None or where.lengths is None:
+        return np.asarray(values[:, where.rows].mean(axis=2))
+    spans = values[:, where.rows]
+    if where.following is not None:
+        spans = values[:, where.following] - spans
+        for index, span in np.argwhere(spans < 0.0)[:1]:
+            here = table.at(table.rows[where.following[span]].line, columns[index])
+            notes.fault(here, "is lower than the reading before it", "was the meter replaced?")
+            return None
+    is_energy = np.array([column in table.energies for column in columns], dtype=bool)
+    powers = np.where(is_energy[:, np.newaxis], spans * where.minutes / where.lengths, spans)
+    return np.asarray((where.overlap @ powers.T).T / where.minutes)

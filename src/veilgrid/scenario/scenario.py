@@ -18,7 +18,7 @@ from veilgrid.grid.devices import Device
 from veilgrid.grid.site_rules import build_site
 from veilgrid.scenario._save import written
 from veilgrid.scenario.content import Content
-from veilgrid.scenario.discovery import concerns
+from veilgrid.scenario.discovery import concerns, may_be_input
 from veilgrid.scenario.load import FILES, read_files
 from veilgrid.tables.reader import told_once
 
@@ -100,7 +100,7 @@ class Scenario(Content):
             problem = f"cannot be read: {error.strerror or error}"
             raise ScenarioError([Finding("folder", problem)]) from error
         for name in names:
-            if not concerns(name, FILES):
+            if not concerns(name, FILES) and not may_be_input(name):
                 continue
             file = folder.joinpath(name)
             try:
@@ -108,7 +108,7 @@ class Scenario(Content):
                     contents[name] = file.read_bytes()
             except OSError as error:
                 unreadable.append(Finding(name, f"cannot be read: {error.strerror or error}"))
-        if not contents and not unreadable:
+        if not any(concerns(name, FILES) for name in contents) and not unreadable:
             problem = f"holds none of the files of a scenario: {', '.join(FILES)}"
             unreadable.append(Finding("folder", problem, "see docs/scenario-format.md"))
         if unreadable:

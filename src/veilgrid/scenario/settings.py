@@ -1,4 +1,4 @@
-"""``scenario.toml`` of a scenario folder: known keys, types and ranges."""
+"""Read and write ``scenario.toml``: its keys, their types and their ranges."""
 
 import json
 from dataclasses import dataclass
@@ -12,6 +12,8 @@ from veilgrid.tables.reader import Notes, decoded, meant, number, plain
 from veilgrid.tables.units import unit_of
 
 FILE = "scenario.toml"
+SECTIONS = "sections"
+"""Key under which the settings hold the sections that describe tables, each as a list."""
 INTERVAL_COUNT_MAX = 100_000
 
 
@@ -59,11 +61,15 @@ def read_settings(data: bytes, notes: Notes) -> dict[str, Any]:
     raw = None if text is None else parsed(FILE, text, notes)
     if raw is None:
         return {}
-    for key in raw:
-        if key not in KEYS:
+    sections = {}
+    for key, value in raw.items():
+        entries = value if isinstance(value, list) and value else [value]
+        if key not in KEYS and all(isinstance(entry, dict) for entry in entries):
+            sections[key] = entries
+        elif key not in KEYS:
             known = f"known keys: {', '.join(KEYS)}"
             notes.fault(f"{FILE} key {key}", "is unknown", meant(key, KEYS) or known)
-    settings: dict[str, Any] = dict(DEFAULTS)
+    settings: dict[str, Any] = {**DEFAULTS, SECTIONS: sections}
     for key in KEYS:
         here, rule = f"{FILE} key {key}", NUMBERS.get(key)
         if key in raw and rule is not None:

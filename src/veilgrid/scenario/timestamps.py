@@ -1,10 +1,11 @@
-"""Times as people, meters and markets write them, on the clock of a horizon."""
+"""Parse dates and times in the forms that people, meters and markets use."""
 
 import re
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
+from functools import lru_cache
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -22,8 +23,11 @@ _CLOCK: Final = (
     r"(?P<hour>\d\d?)[:.h]?(?P<minute>\d\d)(?:[:.]?(?P<seconds>\d\d)(?:[.,]\d+)?)?"
     r"(?:\s*(?P<half>[ap])\.?m\.?)?(?:\s*(?:Uhr|h))?"
 )
-_OFFSETS: Final = {"Z": 0, "UTC": 0, "GMT": 0, "MEZ": 1, "CET": 1, "MESZ": 2, "CEST": 2}
-_OFFSET: Final = rf"(?P<zone>{'|'.join(_OFFSETS)}|[+-]\d\d(?::?\d\d)?)"
+_OFFSETS: Final = {
+    **{"Z": 0, "UTC": 0, "GMT": 0, "WET": 0, "WEST": 1, "BST": 1, "MEZ": 1, "CET": 1},
+    **{"MESZ": 2, "CEST": 2, "EET": 2, "EEST": 3, "EDT": -4, "EST": -5, "PDT": -7, "PST": -8},
+}
+_OFFSET: Final = rf"(?:[A-Z]{{3,4}}(?=[+-]))?(?P<zone>{'|'.join(_OFFSETS)}|[+-]\d\d(?::?\d\d)?)"
 _TIME: Final = re.compile(
     rf"(?:[^\W\d]{{2,}}\.?,?\s+)?(?:{_DATE})(?:\s*[T,\s]\s*{_CLOCK}(?:\s*\(?{_OFFSET}\)?)?)?",
     re.IGNORECASE,
@@ -72,33 +76,53 @@ class Unplaced:
     advice: str = WRITE
 
 
-def minutes_of(texts: Sequence[str], horizon: Horizon) -> Floats | Unplaced:
-    """Return how long after the start of the horizon each time is, in minutes.
+def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[Unplaced]]:
+    """Return the minutes from the start of the horizon to each time, and the errors.
 
-    Times without offset are those of the horizon's zone. The hour that a change of the clocks
-    doubles is told apart by the order of the rows.
+    A time that cannot be placed is NaN. Times without an offset are on the horizon's clock. The
+    two passes of the hour that is repeated in autumn are told apart by the order of the rows.
     """
-    first, end = horizon.local_time(0), horizon.local_time(horizon.interval_count)
-    known = {text: times_of(text, first.date()) for text in set(texts)}
-    bad = [at for at, text in enumerate(texts) if known[text] == (None, None)]
-    if bad:
+    first, end = horizon.local_time(0).date(), horizon.local_time(horizon.interval_count).date()
+    readings = [times_of(text, first) for text in texts]
+    good = [at for at, pair in enumerate(readings) if pair != (None, None)]
+    minutes, errors = np.full(len(texts), np.nan), []
+    if bad := [at for at, pair in enumerate(readings) if pair == (None, None)]:
         text = texts[bad[0]]
-        return Unplaced(bad, f"is {text[:40]!r}, a time is needed" if text else "is empty")
-    orders = []
-    for order in (0, 1):
-        times = [time for text in texts if (time := known[text][order]) is not None]
-        if len(times) == len(texts):
-            orders.append(times)
+        errors.append(Unplaced(bad, f"is {text[:40]!r}, a time is needed" if text else "is empty"))
+    if not good:
+        return minutes, errors
+    orders = [[time for at in good if (time := readings[at][order])] for order in (0, 1)]
+    orders = [times for times in orders if len(times) == len(good)]
     if not orders:
-        return Unplaced([0], "has the day first in some rows and the month first in others")
+        problem = "has the day first in some rows and the month first in others"
+        return minutes, [Unplaced(range(len(texts)), problem)]
 
-    def inside(times: Sequence[datetime]) -> int:
-        return sum(first.date() <= time.date() <= end.date() for time in times)
+    def plausibility(times: Sequence[datetime]) -> tuple[int, int]:
+        """Prefer the reading with consecutive days, then the one with more rows in the horizon."""
+        days = [time.date() for time in times]
+        return -(max(days) - min(days)).days, sum(first <= day <= end for day in days)
 
-    times = max(orders, key=inside)
-    if _TIME.fullmatch(texts[0]) is None and times[0].tzinfo is None:
+    times = max(orders, key=plausibility)
+    text = texts[good[0]]
+    if times[0].tzinfo is None and times_of(text, first) != times_of(text, first + _DAY):
         times = _with_days(times)
-    return _since(datetime.fromisoformat(horizon.start), times, horizon)
+    minutes[good], misplaced = _since(times, horizon)
+    errors += [
+        replace(error, positions=[good[at] for at in error.positions]) for error in misplaced
+    ]
+    return _without_jitter(minutes), errors
+
+
+def minutes_of(texts: Sequence[str], horizon: Horizon) -> Floats | Unplaced:
+    """Return the result of :func:`parse_times` if all times can be placed, else an error."""
+    minutes, errors = parse_times(texts, horizon)
+    return errors[0] if errors else minutes
+
+
+def _without_jitter(minutes: Floats) -> Floats:
+    """Round times to whole minutes if the rows are several minutes apart, as loggers run late."""
+    steps = np.diff(np.unique(minutes[np.isfinite(minutes)]))
+    return np.round(minutes) if len(steps) and steps.min() >= 2.0 else minutes
 
 
 def _with_days(times: Sequence[datetime]) -> list[datetime]:
@@ -189,32 +213,44 @@ def interval_at(text: str, horizon: Horizon, after: int = 0) -> int | str:
     return interval
 
 
-def _since(start: datetime, times: Sequence[datetime], horizon: Horizon) -> Floats | Unplaced:
-    zone, minutes, seen = horizon.zone, np.zeros(len(times)), Counter[datetime]()
+def _since(times: Sequence[datetime], horizon: Horizon) -> tuple[Floats, list[Unplaced]]:
+    start, zone = datetime.fromisoformat(horizon.start), horizon.zone
+    minutes, seen = np.zeros(len(times)), Counter[datetime]()
     doubled: list[int] = []
-    is_falling = times[-1].replace(tzinfo=None) < times[0].replace(tzinfo=None)
-    for at in range(len(times))[:: -1 if is_falling else 1]:
+    skipped: list[int] = []
+    direction = -1 if times[-1].replace(tzinfo=None) < times[0].replace(tzinfo=None) else 1
+    for at in range(len(times))[::direction]:
         moment = times[at]
         if moment.tzinfo is None:
             moments = _moments(moment, zone)
-            if not moments:
-                problem = f"is {moment}, which the clocks leave out in {horizon.time_zone}"
-                return Unplaced([at], problem, WITH_OFFSET)
             if len(moments) > 1:
                 doubled.append(at)
                 seen[moment] += 1
-            moment = moments[seen[moment] > 1]
+            elif not moments:
+                skipped.append(at)
+            moment = moments[seen[moment] > 1] if moments else moment.replace(tzinfo=zone)
         minutes[at] = (moment - start).total_seconds() / 60.0
-    steps = np.diff(minutes[::-1] if is_falling else minutes)
-    if max(seen.values(), default=0) > 1 and bool((steps <= 0.0).any()):
+    errors = []
+    # 02:00 may stand for the moment at which clocks jump to 03:00, unless 03:00 has a row too.
+    others = np.delete(minutes, skipped)
+    if skipped := sorted(at for at in skipped if times[at].minute or minutes[at] in others):
+        problem = f"is {times[skipped[0]]}, which the clocks leave out in {horizon.time_zone}"
+        errors.append(Unplaced(skipped, problem, WITH_OFFSET))
+    ordinary = np.delete(minutes, [*doubled, *skipped])[::direction]
+    ordinary = ordinary[(ordinary >= 0.0) & (ordinary <= horizon.minutes)]
+    doubled = [at for at in doubled if 0.0 <= minutes[at] <= horizon.minutes]
+    if any(seen[times[at]] > 1 for at in doubled) and bool((np.diff(ordinary) < 0.0).any()):
         problem = f"is {times[doubled[0]]}, which the clocks show twice, and rows are in no order"
-        return Unplaced(doubled, problem, WITH_OFFSET)
-    return minutes
+        errors.append(Unplaced(doubled, problem, WITH_OFFSET))
+    for error in errors:
+        minutes[list(error.positions)] = np.nan
+    return minutes, errors
 
 
 Reading = datetime | None
 
 
+@lru_cache(maxsize=1 << 16)  # The meters of a table in long form share their times.
 def times_of(text: str, day: date) -> tuple[Reading, Reading]:
     """Read a time with the day first, and with the month first; ``None`` if it is none.
 

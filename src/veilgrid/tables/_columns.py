@@ -33,7 +33,9 @@ _PRICES: Final = {
     "peak_price": "price of power",
 }
 """Kinds of unit of columns in currency/MWh and the like."""
-IF_MISSING: Final = {"sell": "what feeding in earns; 0 in every row if nothing"}
+IF_MISSING: Final = {
+    "sell": "what feeding in earns; add it, or write sell = 0 under [tariff] in scenario.toml"
+}
 """What a column is for that people leave out."""
 
 
@@ -62,6 +64,8 @@ class Wanted:
         In which columns are handed out whose names say no unit, e.g. ``{"quantity": "MW"}``.
     alike
         Columns that have one unit, whichever the file uses.
+    texts
+        Further columns whose cells are handed out as they are written.
     """
 
     required: Sequence[str]
@@ -74,6 +78,7 @@ class Wanted:
     currency: str = ""
     units: Mapping[str, str] = field(default_factory=dict)
     alike: Sequence[str] = ()
+    texts: Sequence[str] = ()
 
     @cached_property
     def named(self) -> frozenset[str]:
@@ -85,7 +90,7 @@ class Wanted:
         last = column.rpartition("_")[2]
         if column in self.named:
             return False
-        return column in _TIMES or _TEXTS.fullmatch(last) is not None
+        return column in _TIMES or column in self.texts or _TEXTS.fullmatch(last) is not None
 
     def is_keyword(self, column: str) -> bool:
         """Whether a column holds one of a few words, which may stand in any letters."""
@@ -99,13 +104,14 @@ class Wanted:
             codes = frozenset({self.currency.upper()} if self.currency else ())
             return Unit(_PRICES[column], Decimal(1), codes)
         last = column.rpartition("_")[2]
-        if _SHARES.fullmatch(last):
+        if _SHARES.fullmatch(last) or column.endswith("_per_hour"):
             return unit_of("share")
         return unit_of(last) if "_" in column and len(last) > 1 and last != "min" else None
 
     def written_unit_of(self, column: str) -> Unit | None:
         """Return the unit that the caller says a column is written in."""
-        return unit_of(self.written.get("*" if column in self.named else column, ""))
+        common = self.written.get("*", "") if column in self.named else ""
+        return unit_of(self.written.get(column, common))
 
     def known(self) -> tuple[str, ...]:
         """Return the names of all columns, those of the format first."""
@@ -190,8 +196,9 @@ class Finder:
             if found:
                 return found
         short = folded(cell)
-        if short in self.folded:
-            return [Place(column, None, FOLDED) for column in self.folded[short]]
+        for spelling in (short, *_restated(cell)):
+            if spelling in self.folded:
+                return [Place(column, None, FOLDED) for column in self.folded[spelling]]
         return [Place(column, None, NO_UNIT) for column in self.stems.get(short, ())]
 
     def _has_unit(self, column: str, unit: Unit, stem: str) -> bool:
@@ -326,6 +333,18 @@ class Finder:
                     advice = f"column {other} is in a unit that {name} cannot have"
             notes.fault(f"{here}, column {name}", "is missing", advice)
         return not missing
+
+
+def _restated(cell: str) -> list[str]:
+    """Return the folded names that a header can mean if its unit is part of the column's name.
+
+    ``r (Ohm/km)`` and ``r_ohm_per_km (Ohm/km)`` both mean ``r_ohm_per_km``.
+    """
+    bracketed = re.fullmatch(r"(.*\S)\s*[\[(](.*/.*)[\])]", cell)
+    if bracketed is None:
+        return []
+    stem, unit = folded(bracketed[1]), folded(bracketed[2].replace("/", "per").replace("Ω", "ohm"))
+    return [stem if stem.endswith(unit) else stem + unit]
 
 
 def _check_nameless(

@@ -71,6 +71,10 @@ class Numbers:
                 found.add(",")
         return found
 
+    def is_energy_per_row(self) -> bool:
+        """Return whether the cells are energies."""
+        return any(unit and "energy" in unit.kind for unit in (self.unit, *self.units_in_cells()))
+
     def units_in_cells(self) -> list[Unit]:
         """Return the units that stand beside numbers."""
         return [numeral.unit for numeral in self.odd.values() if numeral.unit]

@@ -1,11 +1,14 @@
-"""The cells of a table as they stand in a text with separators."""
+"""Split delimited text into cells: decompression, separator detection and size limits."""
 
 import csv
 import gzip
 import io
+import re
 import zlib
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from veilgrid.tables.diagnostics import Notes
@@ -13,11 +16,21 @@ from veilgrid.tables.encoding import plain
 
 SEPARATORS: Final = ",;\t|"
 HEADER_MAX: Final = 100_000
-"""Columns of a table at most."""
+"""Largest number of columns."""
 HEAD_ROWS: Final = 60
-"""The header stands in one of so many first rows."""
-UNPACKED_MAX: Final = 2**30
-"""Octets that a compressed file may hold, so that a small one cannot fill the memory."""
+"""The header is searched for in this many rows."""
+UNPACKED_MAX: Final = 256 * 2**20
+"""Bytes to which a compressed file or workbook may unpack, so that it cannot fill the memory."""
+UNPACKED_ROWS_MAX: Final = 5_000_000
+UNPACKED_CELLS_MAX: Final = 50_000_000
+TOO_LARGE: Final = f"unpacks to more than {UNPACKED_MAX >> 20} MB"
+NOT_COMPUTED: Final = "a formula without its result"
+SPREADSHEET_ERROR: Final = re.compile(
+    rf"#(N/?A|NV|(DIV/0|VALUE|WERT|REF|BEZUG|NUM|ZAHL|NULL|SPILL|CALC)!|NAME\?)|{NOT_COMPUTED}"
+)
+_FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")
+_SIGNED_NUMBER: Final = re.compile(r"[+-](\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
+_LINE: Final = re.compile(r"[^\r\n]+(?:\r\n?|\n)?|\r\n?|\n")
 PART: Final = 2**20
 Line = tuple[int, list[str]]
 Counts = tuple[int, int]
@@ -39,47 +52,77 @@ class Sheet:
 
 
 class PlainCells(dict[str, str]):
-    """Cells in one spelling; equal ones share their memory."""
+    """A cache of normalised cells, so that equal cells share their memory."""
 
     def __missing__(self, text: str) -> str:
-        found = self[text] = plain(text)
-        return found
+        cell = self[text] = unescape_formula(plain(text))
+        return cell
+
+
+def escape_formula(text: str) -> str:
+    """Put an apostrophe before a text that a spreadsheet would evaluate as a formula."""
+    return f"'{text}" if _FORMULA.match(text) and not _SIGNED_NUMBER.fullmatch(text) else text
+
+
+def unescape_formula(text: str) -> str:
+    """Undo :func:`escape_formula`, and the form ``="007"`` that protects leading zeros."""
+    if text.startswith("'") and _FORMULA.match(text):
+        return text[1:]
+    return text[2:-1] if text.startswith('="') and text.endswith('"') else text
 
 
 def unpacked(file: str, data: bytes, notes: Notes) -> bytes | None:
     """Return the contents of a file that may be compressed with gzip."""
     if not data.startswith(b"\x1f\x8b"):
         return data
-    found, problem = bytearray(), ""
+    content, rows, cells, problem = bytearray(), 0, 0, ""
     try:
         with gzip.open(io.BytesIO(data)) as packed:  # It may have been written in several pieces.
-            while len(found) <= UNPACKED_MAX and (part := packed.read(PART)):
-                found += part
+            while not problem and (part := packed.read(PART)):
+                content += part
+                rows += max(part.count(b"\n"), part.count(b"\r"))
+                cells += max(part.count(separator.encode()) for separator in SEPARATORS)
+                if len(content) > UNPACKED_MAX:
+                    problem = TOO_LARGE
+                elif rows > UNPACKED_ROWS_MAX:
+                    problem = f"unpacks to more than {UNPACKED_ROWS_MAX:,} rows"
+                elif cells > UNPACKED_CELLS_MAX:
+                    problem = f"unpacks to more than {UNPACKED_CELLS_MAX:,} cells"
     except (OSError, EOFError, zlib.error):
         problem = "is a damaged gzip file"
-    if len(found) > UNPACKED_MAX:
-        problem = "holds more than 1 GB"
     if problem:
         notes.fault(file, problem, "unpack it, or save it again")
-    return None if problem else bytes(found)
+    return None if problem else bytes(content)
 
 
 def separator_of(text: str, header_row: Callable[[Sequence[Line]], tuple[int, Counts]]) -> str:
-    """Return what stands between the cells of a text: with it, one of the first rows is a header.
+    """Return the separator with which one of the first rows is the best header.
 
-    ``header_row`` returns which of some rows it is, and how many columns are known. Empty if no
-    row is a header.
+    ``header_row`` returns the index of the header among some rows and how many of its columns are
+    known. If no column is known, the separator is the one that gives most rows the same width;
+    the result is empty if none splits the rows.
     """
-    lines = io.StringIO(text, newline="")
-    start = "".join(line for line, _ in zip(lines, range(HEAD_ROWS), strict=False))
-    best, found = ((0, 0), HEADER_MAX), ""
+    start = "".join(islice(_lines(text), HEAD_ROWS))
+    best, chosen = ((0, 0), HEADER_MAX), ""
+    regular: dict[str, int] = {}
     for separator in SEPARATORS:
         rows = list(_rows("", start, separator, Notes(), is_strict=False))
         if rows:
             at, counts = header_row(rows)
             if (counts, len(rows[at][1])) > best:
-                best, found = (counts, len(rows[at][1])), separator
-    return found
+                best, chosen = (counts, len(rows[at][1])), separator
+            widths = Counter(len(cells) for _, cells in rows if len(cells) > 1)
+            regular[separator] = max(widths.values(), default=0)
+    most = max(regular.values(), default=0)
+    if chosen or most < 2:
+        return chosen
+    # Decimal commas split rows regularly too, so the comma comes last.
+    return next(separator for separator in "\t;,|" if regular.get(separator, 0) >= 0.9 * most)
+
+
+def _lines(text: str) -> Iterator[str]:
+    """Yield the lines with their endings, without copying the whole text."""
+    return (line[0] for line in _LINE.finditer(text))
 
 
 def sheet_of(file: str, text: str, separator: str, notes: Notes) -> Sheet | None:
@@ -92,7 +135,7 @@ def sheet_of(file: str, text: str, separator: str, notes: Notes) -> Sheet | None
 def _rows(
     file: str, text: str, separator: str, notes: Notes, *, is_strict: bool = True
 ) -> Iterator[Line]:
-    lines = csv.reader(io.StringIO(text, newline=""), delimiter=separator, strict=is_strict)
+    lines = csv.reader(_lines(text), delimiter=separator, strict=is_strict)
     known, before = PlainCells(), 0
     while True:
         first = before + 1
@@ -113,7 +156,7 @@ def _rows(
 
 
 def _why(error: str) -> tuple[str, str]:
-    """Say what a person can do about an error of the reader of text."""
+    """Translate an error of the CSV parser into a problem and its remedy."""
     if "field limit" in error:
         return "has a cell of more than 100,000 characters", "is this a table?"
     if "end of data" in error:

@@ -32,7 +32,7 @@ def told_once(findings: Iterable[Finding]) -> list[Finding]:
     They may differ in row and value. A few are told one by one; the order stays.
     """
     groups: dict[tuple[str, str, str], list[Finding]] = {}
-    for one in findings:
+    for one in dict.fromkeys(findings):
         where = re.sub(r" row \d+", " row", one.where)
         problem = re.sub(r"'[^']*'|\"[^\"]*\"|-?\d[\d.e+-]*", "#", one.problem)
         groups.setdefault((where, problem, one.advice), []).append(one)

@@ -1,10 +1,10 @@
-"""One reader of tables: whatever program wrote a file, its rows come out as the format has them.
+"""The one table reader: it turns files from any program into rows in the project's own format.
 
-Bytes become text (:mod:`_text`) and cells (:mod:`_cells`) or the sheets of a workbook
-(:mod:`_workbook`); the header is found and its columns get the names of the format
-(:mod:`_columns`); numbers get a decimal point and the unit of their column (:mod:`_canonical`).
-What has one meaning is read, with a remark on what was taken how; what has two is refused. Every
-fault is noted, none is raised.
+Bytes become text (:mod:`encoding`) and cells (:mod:`cells`), or the sheets of a workbook
+(:mod:`workbook`). The header is located and its columns are matched to known names
+(:mod:`_columns`). Numbers are converted to a decimal point and the unit of their column
+(:mod:`_normalise`). Unambiguous input is read, with a warning where it was interpreted; ambiguous
+input is rejected. Errors are collected in :class:`Notes` and never raised.
 """
 
 import csv
@@ -13,21 +13,34 @@ import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 
 import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.tables._columns import Column, Finder, Wanted
 from veilgrid.tables._normalise import Numbers, Unclear, canonical
-from veilgrid.tables.cells import HEADER_MAX, Line, Sheet, separator_of, sheet_of, unpacked
+from veilgrid.tables._numerals import numeral_of
+from veilgrid.tables.cells import (
+    HEADER_MAX,
+    SPREADSHEET_ERROR,
+    Line,
+    Sheet,
+    escape_formula,
+    separator_of,
+    sheet_of,
+    unpacked,
+)
 from veilgrid.tables.diagnostics import NAMED_MAX, Notes, likewise, meant, several, shown, told_once
-from veilgrid.tables.encoding import decoded, keyword, plain
-from veilgrid.tables.units import Unit, in_kilo, is_kilo
+from veilgrid.tables.encoding import decoded, folded, keyword, plain
+from veilgrid.tables.json_rows import is_json, sheet_of_json
+from veilgrid.tables.units import Unit, in_kilo, is_kilo, stem_and_unit
 from veilgrid.tables.workbook import is_workbook, sheets_of
 
 __all__ = [
     "NAMED_MAX",
     "TOTALS",
+    "Finder",
     "Notes",
     "Row",
     "Table",
@@ -40,9 +53,12 @@ __all__ = [
     "meant",
     "number",
     "plain",
+    "quantity",
+    "read_sheet",
     "read_table",
     "several",
     "shown",
+    "table_of",
     "told_once",
 ]
 
@@ -108,6 +124,10 @@ class Table:
         Of columns of numbers, where the format or the file says one.
     in_kilo
         Columns that the file has in kW, kWh or the like: so they are named to people.
+    energies
+        Columns that the file gives as energy per row and that are handed out as power.
+    labels
+        The file's own header of columns that were renamed, for use in messages.
     """
 
     file: str
@@ -116,6 +136,8 @@ class Table:
     head: int = 1
     units: Mapping[str, Unit] = field(default_factory=dict, repr=False)
     in_kilo: frozenset[str] = frozenset()
+    energies: frozenset[str] = frozenset()
+    labels: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     def numbers(self, column: str) -> NDArray[np.float64]:
         """Return the numbers of a column, (row,); NaN where a cell holds none."""
@@ -126,7 +148,7 @@ class Table:
 
     def at(self, line: int, column: str) -> str:
         """Name a cell as findings do."""
-        name = in_kilo(column) if column in self.in_kilo else column
+        name = self.labels.get(column, in_kilo(column) if column in self.in_kilo else column)
         return f"{self.file} row {line}, column {name}"
 
 
@@ -148,10 +170,27 @@ def read_table(
     else:
         wanted = Wanted(required=required, optional=optional)
     finder = Finder(wanted)
-    sheet = _sheet(file, data, finder, notes)
-    if sheet is None:
-        return None
-    at = finder.header_row(sheet.rows)[0]
+    sheet = read_sheet(file, data, finder, notes)
+    return None if sheet is None else table_of(file, sheet, finder, notes, track=track)
+
+
+def table_of(
+    file: str,
+    sheet: Sheet,
+    finder: Finder,
+    notes: Notes,
+    *,
+    header_at: int | None = None,
+    is_dated: bool = False,
+    track: Callable[[Sequence[Line]], Iterable[Line]] = iter,
+) -> Table | None:
+    """Interpret the cells of a sheet; ``header_at`` is the index of the header if it is known.
+
+    A table that ``is_dated`` may cover more than is needed. Its malformed rows are kept, with
+    cells that report the error when they are read as numbers.
+    """
+    wanted = finder.wanted
+    at = finder.header_row(sheet.rows)[0] if header_at is None else header_at
     line, header = sheet.rows[at]
     _check_above(file, sheet.rows[: at + 1], notes)
     if len(header) > HEADER_MAX:
@@ -168,9 +207,11 @@ def read_table(
         return None
     names = [one.position for one in columns if one.is_known and wanted.is_text(one.name)]
     has_comments = any(not cells[0].startswith("#") for _, cells in body)
-    rows = list(
-        _rows_of_data(file, header, columns, names, track(body), notes, has_comments=has_comments)
-    )
+    data = _without_comments(file, header, track(body), notes, has_comments=has_comments)
+    if is_dated:
+        rows = list(_with_deferred_errors(columns, names, data))
+    else:
+        rows = list(_well_formed(file, columns, names, data, notes))
     numbers = _numbers(columns, rows, wanted)
     texts = canonical(file, list(numbers.values()), sheet.separator, notes)
     new = dict(zip(numbers, texts, strict=True))
@@ -186,10 +227,13 @@ def read_table(
         line,
         {one.name: one.wanted for one in numbers.values() if one.wanted},
         frozenset(one.name for one in columns if is_kilo(one.unit)),
+        frozenset(one.name for one in numbers.values() if one.is_energy_per_row()),
     )
 
 
-def _sheet(file: str, data: bytes, finder: Finder, notes: Notes) -> Sheet | None:
+def read_sheet(
+    file: str, data: bytes, finder: Finder, notes: Notes, *, allows_json: bool = False
+) -> Sheet | None:
     """Return the cells of the file, of a workbook those of the sheet with the wanted columns."""
     content = unpacked(file, data, notes)
     if content is None:
@@ -198,6 +242,8 @@ def _sheet(file: str, data: bytes, finder: Finder, notes: Notes) -> Sheet | None
         text = decoded(file, content, notes)
         if text is None:
             return None
+        if allows_json and is_json(text):
+            return sheet_of_json(file, text, notes)
         return sheet_of(file, text, separator_of(text, finder.header_row), notes)
     sheets = sheets_of(file, content, notes)
     counts = [finder.header_row(sheet.rows)[1] for sheet in sheets]
@@ -228,42 +274,72 @@ def _check_above(file: str, rows: Sequence[Line], notes: Notes) -> None:
         notes.remark(f"{file} row {head}", f"is the header; {what} above it is no data")
 
 
-def _rows_of_data(
-    file: str,
-    header: Sequence[str],
-    columns: Sequence[Column],
-    names: Sequence[int],
-    body: Iterable[Line],
-    notes: Notes,
-    *,
-    has_comments: bool,
+def _without_comments(
+    file: str, header: Sequence[str], body: Iterable[Line], notes: Notes, *, has_comments: bool
 ) -> Iterator[Line]:
-    """Leave out rows that are none: comments, the header once more, totals, ragged ones.
+    """Leave out comments, code fences and repetitions of the header.
 
-    ``names`` are the positions of the columns of names. Rows that begin with ``#`` are comments
-    unless there are no others (``has_comments``).
+    Rows that begin with ``#`` are comments unless there are no others (``has_comments``).
     """
-    width = 1 + max(column.position for column in columns)
     for line, cells in body:
-        here = f"{file} row {line}"
-        if cells[0].startswith("#") and has_comments:
-            if any(cells[1:]) and not re.match("#+ ", cells[0]):
-                notes.remark(here, f"is no data but a comment: {shown(cells[0])}")
-        elif len(cells) > width and any(cells[width:]):
-            count = max(at for at, cell in enumerate(cells, 1) if cell)
-            advice = "a text or number with a comma in it needs quotes, decimals a point"
-            notes.fault(here, f"has {count} cells, the header has {width}", advice)
-        elif cells[0].startswith("```") and not any(cells[1:]):
-            notes.remark(here, f"is no data: {shown(cells[0])}")
-        elif len(cells) < width:
-            advice = "an empty cell still needs its comma"
-            notes.fault(here, f"has {len(cells)} cells, the header has {width}", advice)
-        elif cells[0] == header[0] and cells[:width] == header[:width]:
-            notes.remark(here, "is the header once more and no data")
-        elif any(TOTALS.fullmatch(cells[at]) for at in names):
-            notes.fault(here, "is a row of totals", "leave it out")
+        first = cells[0]
+        if first.startswith("#") and has_comments and not SPREADSHEET_ERROR.fullmatch(first):
+            if any(cells[1:]) and not re.match("#+ ", first):
+                notes.remark(f"{file} row {line}", f"is no data but a comment: {shown(first)}")
+        elif first.startswith("```") and not any(cells[1:]):
+            notes.remark(f"{file} row {line}", f"is no data: {shown(first)}")
+        elif first == header[0] and list(filter(None, cells)) == list(filter(None, header)):
+            notes.remark(f"{file} row {line}", "is the header once more and no data")
         else:
             yield line, cells
+
+
+def _length_error(cells: Sequence[str], width: int) -> tuple[str, str] | None:
+    """Return problem and remedy if a row has too many or too few cells."""
+    if len(cells) > width and any(cells[width:]):
+        count = max(at for at, cell in enumerate(cells, 1) if cell)
+        advice = "a text or number with a comma in it needs quotes, decimals a point"
+        return f"has {count} cells, the header has {width}", advice
+    if len(cells) < width:
+        advice = "an empty cell still needs its comma"
+        return f"has {len(cells)} cells, the header has {width}", advice
+    return None
+
+
+def _well_formed(
+    file: str, columns: Sequence[Column], names: Sequence[int], body: Iterable[Line], notes: Notes
+) -> Iterator[Line]:
+    """Reject rows of the wrong length, totals, and error values in the text columns ``names``."""
+    width = 1 + max(column.position for column in columns)
+    titles = {column.position: column.name for column in columns}
+    for line, cells in body:
+        if error := _length_error(cells, width):
+            notes.fault(f"{file} row {line}", *error)
+        elif any(TOTALS.fullmatch(cells[at]) for at in names):
+            notes.fault(f"{file} row {line}", "is a row of totals", "leave it out")
+        elif broken := [at for at in names if SPREADSHEET_ERROR.fullmatch(cells[at])]:
+            where = f"{file} row {line}, column {titles[broken[0]]}"
+            notes.fault(where, f"is {shown(cells[broken[0]])}", "correct it in the spreadsheet")
+        else:
+            yield line, cells
+
+
+def _with_deferred_errors(
+    columns: Sequence[Column], names: Sequence[int], body: Iterable[Line]
+) -> Iterator[Line]:
+    """Pad rows that lack only unused cells; make the numbers of other ragged rows unreadable."""
+    width = 1 + max(column.position for column in columns)
+    needed = 1 + max((column.position for column in columns if column.is_known), default=0)
+    for line, cells in body:
+        error = _length_error(cells, width)
+        if error is None:
+            yield line, cells
+            continue
+        padded = [*cells, *[""] * width][:width]
+        if not needed <= len(cells) < width:
+            cell = Unclear.of(f"<{error[0]}>", f"is in a row that {error[0]}: {error[1]}")
+            padded = [text if at in names else cell for at, text in enumerate(padded)]
+        yield line, padded
 
 
 def _numbers(columns: Sequence[Column], rows: Sequence[Line], wanted: Wanted) -> dict[int, Numbers]:
@@ -283,15 +359,21 @@ def _numbers(columns: Sequence[Column], rows: Sequence[Line], wanted: Wanted) ->
 
 
 def check_strangers(table: Table, known: Sequence[str], notes: Notes) -> None:
-    """Note columns that nobody reads: as a fault if a known name resembles them."""
+    """Report unknown columns: as an error if they seem to mean a known one, else as a warning."""
+    absent = [word for word in known if word not in table.header]
     for name in table.header:
-        if name not in known:
-            absent = [word for word in known if word not in table.header]
-            close, here = meant(name, absent), f"{table.file} row {table.head}, column {name}"
-            if close:
-                notes.fault(here, "is unknown", close)
-            else:
-                notes.remark(here, "is ignored: the format knows no such column")
+        if name in known:
+            continue
+        here, close = f"{table.file} row {table.head}, column {name}", meant(name, absent)
+        stem = folded(stem_and_unit(re.sub(r"\s*[\[(].*", "", name))[0])
+        same = [word for word in absent if folded(stem_and_unit(word)[0]) == stem]
+        if same and stem != folded(name):
+            problem = f"is unknown: {same[0]} cannot be converted from this unit"
+            notes.fault(here, problem, f"convert the values and call the column {same[0]}")
+        elif close:
+            notes.fault(here, "is unknown", close)
+        else:
+            notes.remark(here, "is ignored: the format knows no such column")
 
 
 def number(text: str) -> tuple[float, str]:
@@ -309,6 +391,18 @@ def number(text: str) -> tuple[float, str]:
     return value, f"is {shown(text)}, a finite number is needed" if text else "is empty"
 
 
+def quantity(value: object) -> tuple[float, Unit | None]:
+    """Read a single number with an optional unit, such as ``"2,5 ct/kWh"``; NaN if it is none.
+
+    A number with two readings is taken to have a decimal mark, not a thousands mark.
+    """
+    numeral = None if isinstance(value, bool) else numeral_of(str(value))
+    if numeral is None:
+        return math.nan, None
+    readings = [float(text) for text in (numeral.with_point, numeral.with_comma) if text]
+    return min(readings, key=abs), numeral.unit
+
+
 def figure(value: float | None) -> str:
     """Write a number so that it reads back the same; absent and unlimited are empty."""
     if value is None or math.isinf(value):
@@ -318,9 +412,11 @@ def figure(value: float | None) -> str:
 
 
 def csv_text(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
-    """Write a table as CSV text."""
+    """Write a table as CSV text in which no cell is a spreadsheet formula."""
     stream = io.StringIO()
     writer = csv.writer(stream, lineterminator="\n")
-    writer.writerow(header)
-    writer.writerows(rows)
+    writer.writerows(
+        [escape_formula(cell) if isinstance(cell, str) else cell for cell in row]
+        for row in chain([header], rows)
+    )
     return stream.getvalue()

@@ -12,6 +12,9 @@ _SIZES: Final[Mapping[str, tuple[str, str]]] = {
         "w": ("power", "1e-6"),
         "kw": ("power", "1e-3"),
         "mw": ("power", "1"),
+        "wp": ("power", "1e-6"),
+        "kwp": ("power", "1e-3"),
+        "mwp": ("power", "1"),
         "gw": ("power", "1e3"),
     },
     **{"var": ("reactive", "1e-6"), "kvar": ("reactive", "1e-3"), "mvar": ("reactive", "1")},
@@ -31,6 +34,7 @@ _SIZES: Final[Mapping[str, tuple[str, str]]] = {
     },
     **{"%": ("share", "1e-2"), "percent": ("share", "1e-2"), "prozent": ("share", "1e-2")},
     **{"‰": ("share", "1e-3"), "share": ("share", "1")},
+    **{"%/h": ("share", "1e-2"), "1/h": ("share", "1")},
     **{"pu": ("per-unit", "1"), "p.u.": ("per-unit", "1")},
 }
 """What a unit measures, and its size among units of that kind."""
@@ -46,11 +50,21 @@ _CODES: Final = re.compile(
     "sgd|hkd|isk|uah"
 )
 _HUNDREDTHS: Final = {
-    **{"ct": "", "cts": "", "cent": "", "cents": "", "¢": "", "p": "GBP", "pence": "GBP"},
+    **{
+        "ct": "",
+        "cts": "",
+        "cent": "",
+        "eurocent": "EUR",
+        "cents": "",
+        "¢": "",
+        "p": "GBP",
+        "pence": "GBP",
+    },
     **{"øre": "NOK DKK", "öre": "SEK", "ore": "NOK DKK SEK", "rp": "CHF", "rappen": "CHF"},
     **{"gr": "PLN", "grosz": "PLN"},
 }
 _PRICE: Final = re.compile(r"(.+?)(?:/|per|pro)([kmg]?wh)(?:/([km]?w))?")
+_PRICE_OF_POWER: Final = re.compile(r"(.+?)(?:/|per|pro)([km]?w)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +93,12 @@ def unit_of(text: str) -> Unit | None:
         return Unit(_SIZES[word][0], Decimal(_SIZES[word][1]))
     price = _PRICE.fullmatch(word)
     if price is None:
-        return _money(word)
+        of_power = _PRICE_OF_POWER.fullmatch(word)
+        money = _money(of_power[1] if of_power else word)
+        if money is None or of_power is None:
+            return money
+        size = money.size / Decimal(_SIZES[of_power[2]][1])
+        return Unit("price of power", size, money.currencies)
     money = _money({"c": "ct", "rp.": "rp"}.get(price[1], price[1])) or Unit(
         "money", Decimal(1), frozenset({price[1].upper()})
     )
@@ -127,7 +146,10 @@ def stem_and_unit(name: str) -> tuple[str, Unit | None]:
     bracketed = re.fullmatch(r"(.*\S)\s*[\[(（]([^\])）]*)[\])）]", name)
     if bracketed:
         unit = unit_of(bracketed[2])
-        return (bracketed[1], unit) if unit else (name, None)
+        if unit is None:
+            return name, None
+        bare, repeated = stem_and_unit(bracketed[1]) if "_" in bracketed[1] else ("", None)
+        return bare if repeated == unit else bracketed[1], unit
     words = re.split(r"[\s_,]+", name)
     for count in range(min(4, len(words) - 1), 0, -1):
         unit = unit_of("".join(words[-count:]))

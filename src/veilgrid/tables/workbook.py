@@ -1,42 +1,46 @@
-"""The cells of the sheets of a workbook."""
+"""Read the sheets of an .xlsx or .ods workbook as rows of text."""
 
-import html
 import io
-import re
 import zipfile
 import zlib
 from collections.abc import Iterator
-from decimal import Decimal
-from typing import Any, Final
+from datetime import date, datetime, time, timedelta
+from typing import Any
+from xml.etree.ElementTree import ParseError
 
-from veilgrid.tables.cells import Line, PlainCells, Sheet
+from veilgrid.tables._sheet_xml import CELLS_MAX, SheetDetails, scan_workbook, unambiguous
+from veilgrid.tables.cells import PART, TOO_LARGE, UNPACKED_MAX, Line, PlainCells, Sheet
 from veilgrid.tables.diagnostics import Notes
 from veilgrid.tables.encoding import SAVE_AS_TEXT
 
-_CELL: Final = re.compile(rb'<c r="([A-Z]+)(\d+)"([^>]*)>(.*?)</c>', re.DOTALL)
-_NOT_COMPUTED: Final = re.compile(rb"<f.*(<v\s*/>|<v></v>|</f>|<f[^>]*/>)$", re.DOTALL)
+_UNREADABLE = (
+    *(zipfile.BadZipFile, zlib.error, ParseError, EOFError),
+    *(KeyError, RuntimeError, ValueError, ArithmeticError),
+)
 
 
 def is_workbook(data: bytes) -> bool:
-    """Whether these may be the bytes of a workbook: it is a zip archive."""
+    """Return whether the bytes are a zip archive, as every workbook is."""
     return data.startswith(b"PK\x03\x04")
 
 
 def sheets_of(file: str, data: bytes, notes: Notes) -> list[Sheet]:
-    """Read the sheets of a workbook that are not hidden and have anything in them."""
+    """Read the sheets of a workbook that are neither hidden nor empty."""
     from python_calamine import CalamineError, CalamineWorkbook, SheetVisibleEnum
 
     try:
+        details = _inspect(file, data, notes)
+        if details is None:
+            return []
         book = CalamineWorkbook.from_filelike(io.BytesIO(data))
-        odd = _odd_cells(data)
         sheets = []
-        for one in book.sheets_metadata:
-            if one.visible == SheetVisibleEnum.Visible and "WorkSheet" in str(one.typ):
-                sheet = book.get_sheet_by_name(one.name)
-                left = sheet.start[1] if sheet.start else 0
-                rows = _rows(sheet.iter_rows(), left, odd.get(one.name, {}))
-                sheets.append(Sheet(one.name, "", rows))
-    except (CalamineError, zipfile.BadZipFile, KeyError, zlib.error, RuntimeError, ValueError):
+        for entry in book.sheets_metadata:
+            if entry.visible == SheetVisibleEnum.Visible and "WorkSheet" in str(entry.typ):
+                sheet = book.get_sheet_by_name(entry.name)
+                cells, left = (sheet.iter_rows(), sheet.start[1]) if sheet.start else (iter(()), 0)
+                rows = _rows(cells, left, details.get(entry.name, SheetDetails()))
+                sheets.append(Sheet(entry.name, "", rows))
+    except (CalamineError, *_UNREADABLE):
         notes.fault(file, "is a zip archive, but no workbook that can be read", SAVE_AS_TEXT)
         return []
     if not any(sheet.rows for sheet in sheets):
@@ -44,96 +48,70 @@ def sheets_of(file: str, data: bytes, notes: Notes) -> list[Sheet]:
     return [sheet for sheet in sheets if sheet.rows]
 
 
-def _rows(
-    rows: Iterator[list[Any]], left: int, odd: dict[int, list[tuple[int, str]]]
-) -> list[Line]:
-    known = PlainCells()
-    found = []
-    for line, cells in enumerate(rows, 1):
-        texts = [known[_written(cell)] for cell in cells]
-        for column, text in odd.get(line, ()):
-            texts[column - left] = text
-        if any(texts):
-            found.append((line, texts))
-    return found
-
-
-def _written(cell: Any) -> str:
-    """Write a cell's value so that reading it leaves no choice."""
-    if isinstance(cell, str):
-        return cell
-    if isinstance(cell, float):
-        return _certain(repr(cell).removesuffix(".0"))
-    if hasattr(cell, "isoformat"):
-        text = cell.isoformat()
-        return f"{text}T00:00" if re.fullmatch(r"\d+-\d\d-\d\d", text) else text
-    return str(cell).lower()
-
-
-def _certain(number: str) -> str:
-    """Write a number with three decimals with four, as three could be thousands in a text."""
-    return f"{number}0" if re.fullmatch(r"-?\d+\.\d{3}", number) else number
-
-
-def _odd_cells(data: bytes) -> dict[str, dict[int, list[tuple[int, str]]]]:
-    """Find cells of which the library does not say all, by sheet and row: column and text.
-
-    It leaves cells empty that show an error or a formula never computed, and gives 0.02 for what
-    people see as 2 %.
-    """
-    found: dict[str, dict[int, list[tuple[int, str]]]] = {}
+def _inspect(file: str, data: bytes, notes: Notes) -> dict[str, SheetDetails] | None:
+    """Scan the sheets, and reject a workbook that would exhaust the memory when it is loaded."""
     with zipfile.ZipFile(io.BytesIO(data)) as archive:
-        names = archive.namelist()
-        if "xl/workbook.xml" not in names:
-            return found
-        links = archive.read("xl/_rels/workbook.xml.rels").decode()
-        targets = {}
-        for link in re.findall(r"<Relationship [^>]*>", links):
-            path = _attribute(link, "Target").removeprefix("/xl/")
-            targets[_attribute(link, "Id")] = f"xl/{path}"
-        styles = archive.read("xl/styles.xml").decode() if "xl/styles.xml" in names else ""
-        percent = _percent_styles(styles)
-        for sheet in re.findall(r"<sheet [^>]*>", archive.read("xl/workbook.xml").decode()):
-            path = targets.get(_attribute(sheet, "r:id"), "")
-            text = archive.read(path) if path in names else b""
-            if percent or b' t="e"' in text or b"<f" in text:
-                rows = found.setdefault(html.unescape(_attribute(sheet, "name")), {})
-                for letters, line, attributes, inner in _CELL.findall(text):
-                    shown = _shown(attributes.decode(), inner, percent)
-                    if shown:
-                        rows.setdefault(int(line), []).append((_position(letters), shown))
-    return found
+        if sum(member.file_size for member in archive.infolist()) > UNPACKED_MAX:
+            notes.fault(file, TOO_LARGE, "keep only the sheets and rows that are needed")
+            return None
+        for member in archive.infolist():  # The checksum exposes a wrong size in the directory.
+            with archive.open(member) as stream:
+                while stream.read(PART):
+                    pass
+        details = scan_workbook(archive)
+    if sum(sheet.height * sheet.width for sheet in details.values()) > CELLS_MAX:
+        problem = f"has sheets that span more than {CELLS_MAX:,} cells"
+        notes.fault(file, problem, f"delete stray cells far from the table, or {SAVE_AS_TEXT}")
+        return None
+    return details
 
 
-def _percent_styles(styles: str) -> set[str]:
-    """Return the numbers of cell styles that show per cent."""
-    own = re.findall(r"<numFmt [^>]*>", styles)
-    formats = {_attribute(one, "numFmtId") for one in own if "%" in _attribute(one, "formatCode")}
-    formats |= {"9", "10"}
-    cells = re.search(r"<cellXfs.*?</cellXfs>", styles, re.DOTALL)
-    kinds = re.findall(r"<xf [^>]*>", cells[0]) if cells else []
-    return {str(at) for at, one in enumerate(kinds) if _attribute(one, "numFmtId") in formats}
+def _rows(cells: Iterator[list[Any]], left: int, details: SheetDetails) -> list[Line]:
+    """Return the rows that are not empty, all equally wide, from the first column in use."""
+    known = PlainCells()
+    rows = {}
+    for line, values in enumerate(cells, 1):
+        texts = [known[_as_text(value)] for value in values]
+        if any(texts):
+            rows[line] = [""] * left + texts
+    for (line, column), text in details.texts.items():
+        row = rows.setdefault(line, [])
+        row += [""] * (column + 1 - len(row))
+        row[column] = text
+        left = min(left, column)
+    width = max(map(len, rows.values()), default=0)
+    for row in rows.values():
+        row += [""] * (width - len(row))
+    for lines, columns in details.merged:
+        _fill_merged(rows, lines, range(columns.start, min(columns.stop, width)))
+    return [(line, rows[line][left:]) for line in sorted(rows)]
 
 
-def _shown(attributes: str, inner: bytes, percent: set[str]) -> str:
-    """Return what a cell shows where the library does not; empty if it does."""
-    kind = _attribute(attributes, "t")
-    value = re.search(rb"<v>([^<]+)</v>", inner)
-    if kind == "e":
-        return value[1].decode() if value else "an error"
-    if kind in ("", "n") and value and _attribute(attributes, "s") in percent:
-        return f"{_certain(f'{Decimal(value[1].decode()) * 100:f}')} %"
-    return "a formula without its result" if not kind and _NOT_COMPUTED.search(inner) else ""
+def _fill_merged(rows: dict[int, list[str]], lines: range, columns: range) -> None:
+    """Copy the value of merged cells into each of them; a text that spans columns is a title."""
+    if lines.start not in rows or not columns:
+        return
+    text = rows[lines.start][columns.start]
+    is_number = text.removesuffix(" %").lstrip("-").replace(".", "", 1).isdigit()
+    for line in range(lines.start, min(lines.stop, max(rows) + 1)):
+        if line in rows:
+            for column in columns if is_number else columns[:1]:
+                rows[line][column] = text
 
 
-def _attribute(tag: str, name: str) -> str:
-    found = re.search(rf' {name}="([^"]*)"', tag)
-    return found[1] if found else ""
-
-
-def _position(letters: bytes) -> int:
-    """Return the number of a column, A being 0."""
-    number = 0
-    for letter in letters:
-        number = 26 * number + letter - 64
-    return number - 1
+def _as_text(value: Any) -> str:
+    """Write the value of a cell unambiguously. Times are rounded to seconds, as they drift."""
+    if isinstance(value, str):
+        return value
+    if isinstance(value, float):
+        return unambiguous(repr(value).removesuffix(".0"))
+    if isinstance(value, datetime):
+        return (value + timedelta(milliseconds=500)).isoformat(timespec="seconds")
+    if isinstance(value, date):
+        return f"{value.isoformat()}T00:00"
+    if isinstance(value, time):
+        value = datetime.combine(date.min, value) - datetime.combine(date.min, time())
+    if isinstance(value, timedelta):
+        minutes, seconds = divmod(round(value.total_seconds()), 60)
+        return f"{minutes // 60:02}:{minutes % 60:02}:{seconds:02}"
+    return str(value).lower()

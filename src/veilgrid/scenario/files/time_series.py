@@ -1,12 +1,16 @@
-"""Files by interval of a scenario folder: loads, forecasts, heat and the tariff."""
+"""Read and write the tables by interval: loads, forecasts, heat demand and the tariff."""
 
 from collections.abc import Sequence
+from math import isfinite
 from typing import Final
 
 import numpy as np
 
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.content import Content
+from veilgrid.scenario.downloads.headers import is_auxiliary
+from veilgrid.scenario.downloads.price_formula import EXAMPLE, PriceFormula
+from veilgrid.scenario.downloads.sources import TARIFF, Source, section_header
 from veilgrid.scenario.files.devices import SERIES_OF_KIND
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.resample import ROW_COLUMNS
@@ -18,7 +22,7 @@ from veilgrid.tables.reader import (
     csv_text,
     figure,
     meant,
-    number,
+    quantity,
 )
 from veilgrid.tables.units import shown_power
 
@@ -31,11 +35,11 @@ def read_loads(reading: PartialScenario, file: str) -> Floats | None:
         return None
     buses = reading.buses
     names = [str(bus.name) for bus in buses or ()]
-    table = reading.by_interval(file, names, LOAD_UNITS[file])
+    needed = [str(bus.name) for bus in buses or () if bus.kind == "customer"]
+    table = reading.by_interval(file, names, LOAD_UNITS[file], needed=needed)
     if table is None or buses is None:
         return None
-    needed = [str(bus.name) for bus in buses if bus.kind == "customer"]
-    is_whole = _check_columns(table, names, needed, "bus", "buses.csv", reading.notes)
+    is_whole = _check_columns(table, file, names, needed, "bus", reading.notes)
     header = set(table.header)
     places = [place for place, name in enumerate(names) if name in header]
     present = [names[place] for place in places]
@@ -59,34 +63,36 @@ def _not_negative(value: float) -> str:
 
 
 def _check_columns(
-    table: Table, names: list[str], needed: list[str], what: str, listed: str, notes: Notes
+    table: Table, file: str, names: list[str], needed: list[str], what: str, notes: Notes
 ) -> bool:
-    """Note columns for unknown buses or devices, and those that need a column and have none.
-
-    A column of words, a weekday for example, is nobody's. Return whether nothing is missing.
-    """
+    """Report columns of unknown buses or devices, and return whether all ``needed`` have one."""
     header, known = set(table.header), {*names, *ROW_COLUMNS}
     absent = [name for name in needed if name not in header]
-    for column in table.header if absent == needed and table.rows else ():
-        if {row.cells[column] for row in table.rows[:100]} <= {*names}:
-            here = f"{table.file} row {table.head}, column {column}"
-            advice = f"give every {what} a column and every interval a row, as a pivot table does"
-            notes.fault(here, f"names a {what} in every row", advice)
-            return False
+    listed, section = "buses.csv" if what == "bus" else "devices.csv", section_header(file)
     for column in table.header:
         if column in known:
             continue
         here = f"{table.file} row {table.head}, column {column}"
+        cells = [row.cells.get(column, "") for row in table.rows[:100]]
         if TOTALS.fullmatch(column):
             notes.remark(here, "is not read: it holds totals")
-        elif any(not number(row.cells[column])[1] for row in table.rows[:100]):
-            advice = meant(column, absent) or "add it there, or leave the column out"
-            notes.fault(here, f"{what} {column} is not in {listed}", advice)
+        elif is_auxiliary(column) and not absent:
+            notes.remark(here, f"is not read: it is no {what}")
+        elif any(isfinite(quantity(cell)[0]) for cell in cells):
+            advice = (
+                f'add it there, or write ignore = ["{column}"] under {section} in scenario.toml'
+            )
+            notes.fault(
+                here, f"{what} {column} is not in {listed}", meant(column, absent) or advice
+            )
         else:
             notes.remark(here, "is not read: it holds no numbers")
     for name in absent:
         here = f"{table.file} row {table.head}, column {name}"
-        notes.fault(here, f"is missing for {what} {name}")
+        advice = (
+            f'add it, or write columns = {{ "{name}" = "COLUMN" }} under {section} in scenario.toml'
+        )
+        notes.fault(here, f"is missing for {what} {name}", advice)
     return not absent
 
 
@@ -98,9 +104,13 @@ def read_device_series(reading: PartialScenario, file: str) -> None:
     notes = reading.notes
     if file not in reading.files:
         if names:
-            notes.fault(file, "is missing", f"{names[0]} and others of its kind need it")
+            notes.fault(
+                file,
+                "is missing",
+                f"{names[0]} and others of its kind need it{reading.download_advice(file)}",
+            )
         return
-    table = reading.by_interval(file, names, "MW")
+    table = reading.by_interval(file, names, "MW", needed=names)
     if table is None or reading.devices_table is None:
         return
     header, others = set(table.header), kinds.keys() - names
@@ -108,24 +118,46 @@ def read_device_series(reading: PartialScenario, file: str) -> None:
         here = f"{table.file} row {table.head}, column {column}"
         notes.fault(here, f"device {column} is a {kinds[column]}, which has no {what}")
     listed = [row.cells["device"] for row in reading.devices_table.rows]
-    _check_columns(table, listed, names, "device", "devices.csv", notes)
+    _check_columns(table, file, listed, names, "device", notes)
     present = [name for name in names if name in header]
     values = reading.values(table, present, _not_negative)
     if values is not None:
         reading.series[what] = dict(zip(present, values, strict=True))
 
 
+def fixed_tariff(reading: PartialScenario) -> tuple[PriceFormula, PriceFormula] | None:
+    """Return the formulas for buying and selling if neither depends on a table."""
+    source = reading.sources.get(TARIFF, [Source()])[0]
+    if source.buy and source.sell and source.buy.factor == source.sell.factor == 0.0:
+        return source.buy, source.sell
+    return None
+
+
 def read_tariff(reading: PartialScenario) -> tuple[Floats, Floats] | None:
-    """Read the prices for import and export, each (interval,)."""
-    notes = reading.notes
-    table = reading.by_interval("tariff.csv", (), required=("buy", "sell"))
+    """Read the prices for import and export, each (interval,), and apply their formulas."""
+    notes, source = reading.notes, reading.sources.get(TARIFF, [Source()])[0]
+    if (fixed := fixed_tariff(reading)) and reading.horizon:
+        if TARIFF in reading.files:
+            notes.remark(reading.files[TARIFF].name, "is not read: scenario.toml has fixed prices")
+        market = np.zeros(reading.horizon.interval_count)
+        return fixed[0].apply(market), fixed[1].apply(market)
+    required = ("buy",) if source.sell else ("buy", "sell")
+    table = reading.by_interval(TARIFF, (), required=required, optional=("sell",))
     if table is None:
         return None
     check_strangers(table, (*ROW_COLUMNS, "buy", "sell"), notes)
-    values = reading.values(table, ("buy", "sell"))
+    values = reading.values(table, [name for name in ("buy", "sell") if name in table.header])
     if values is None:
         return None
-    return values[0], values[1]
+    unstated = [name for name in ("buy", "sell") if getattr(source, name) is None]
+    if len(values) == 1 and "sell" in unstated:
+        problem = f"has one price, which is used for {' and '.join(unstated)} without fees or taxes"
+        advice = f'write e.g. {EXAMPLE} and sell = "market" under [tariff] in scenario.toml'
+        notes.remark(table.file, problem, advice)
+    buy, sell = values[0], values[-1]
+    return source.buy.apply(buy) if source.buy else buy, source.sell.apply(
+        sell
+    ) if source.sell else sell
 
 
 def written_series(scenario: Content) -> dict[str, str]:

@@ -1,0 +1,122 @@
+"""The vocabulary of meter exports, forecasts and price lists: which column holds what."""
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from veilgrid.scenario.downloads.time_columns import words_of
+from veilgrid.tables.units import unit_of
+
+FEED_IN: Final = re.compile(
+    r"return|export|inject|feed ?in|einspeis|teruglever|invoeding|\b2 8 \d|\bto grid"
+)
+PRODUCTION: Final = re.compile(
+    r"produ[ck]|generat|erzeug|yield|ertrag|opwek|\bpv\b|solar|estimate|\bwatt"
+)
+CONSUMPTION: Final = re.compile(
+    r"consum|conso\b|verbrauch|verbruik|usage|\bload\b|forbrug|förbruk|kulutus"
+)
+IMPORT: Final = re.compile(
+    r"import|bezug|afname|offtake|pr[ée]l[èe]vement|purchased|from grid|\bactive energy|"
+    r"ele[ck]tricit|delivered|\b1 8 \d"
+)
+GENERIC: Final = re.compile(
+    r"\b(value|valeur|wert|waarde|volume|menge|state|power|leistung|energy|energie|[km]?wh?)\b"
+)
+AUXILIARY: Final = re.compile(
+    r"\b(gas|water|costs?|kosten|price|preis|voltage|current|temp|temperature|status|quality|"
+    r"min v|max [vw]|reactive|capacitief|inductief|capacitive|inductive|frequency|ean|serial|"
+    r"meter ?(id|number|nummer)|id|standing charge|estimate ?[19]0|p[19]0|irradiance|[gd][hnt]i)\b"
+)
+IDENTIFIER: Final = re.compile(
+    r"\b(meter|member|bus|site|name|device|customer|household|ean|id|zähler\w*|mpan|path)\b"
+)
+UNIT_COLUMN: Final = re.compile(r"units?|eenheid|(mess)?einheit|unité|uom|unit of measure\w*")
+AUCTION: Final = re.compile(r"sequence|auction|auktion")
+NO_CONSUMPTION: Final = re.compile(
+    r"geen verbruik|no consumption|pas de consommation|kein verbrauch", re.IGNORECASE
+)
+OTHER_COMMODITIES: Final = frozenset({"gas", "water", "wasser"})
+PERIOD_ENERGY: Final = "watt_hours_period"
+"""Forecast.Solar's energy of the period that ends at the given time."""
+_PRICE: Final = re.compile(r"price|preis|prijs|prix|precio|pris|hinta|tarif|\brate\b|\blmp\b|vat")
+_REGISTER_MARK: Final = re.compile(
+    r"\b([tl]?\d|low|high|normal|dal|piek|day|night|dag|nacht|ht|nt|phase|[abc])\b"
+)
+_IMPLIED_UNITS: Final = (
+    (r"pv estimate|pv power rooftop", "kW"),
+    (r"watts", "W"),
+    (r"watt hours( period)?", "Wh"),
+    (r"electricity ?[12]( returned)?( .*tariff)?", "kWh"),
+)
+"""Units that Solcast, Forecast.Solar and DSMR-reader do not write into their headers."""
+
+
+def unit_in(label: str) -> str:
+    """Return the unit of power, energy or price that a header contains anywhere, if any."""
+    bracketed = re.findall(r"[\[(]([^\])]*)[\])]", label)
+    spaced = re.sub(r"[\s_]*/[\s_]*|[\s_]per[\s_]", "/", label)
+    tokens = [
+        re.sub(r"^\w{4,}/(?=[kM]?Wh?$)", "", word) for word in re.split(r"[\s_.,()\[\]]+", spaced)
+    ]
+    for text in (*bracketed, *tokens):
+        unit = unit_of(text)
+        if unit and unit.kind in ("power", "energy", "price", "reactive", "reactive energy"):
+            return str(text)
+    words = words_of(label)
+    return next((unit for form, unit in _IMPLIED_UNITS if re.fullmatch(form, words)), "")
+
+
+def currencies_in(label: str) -> list[str]:
+    """Return the currency codes that are words of a header, as in ``SpotPriceDKK``."""
+    units = {word.upper(): unit_of(word) for word in words_of(label).split()}
+    return [code for code, unit in units.items() if unit and unit.currencies == {code}]
+
+
+def is_auxiliary(label: str) -> bool:
+    """Return whether a header names something other than active power or energy."""
+    units = [unit_of(text) for text in re.findall(r"[\[(]([^\])]*)[\])]", label)]
+    has_other_unit = any(unit and unit.kind in ("voltage", "share", "money") for unit in units)
+    return has_other_unit or "°" in label or bool(AUXILIARY.search(words_of(label)))
+
+
+def load_columns(labels: Mapping[int, str]) -> list[int]:
+    """Return the columns whose sum is the load of one meter; empty if that is ambiguous.
+
+    Total consumption is preferred to the import from the grid. Tariff registers and phases of the
+    same quantity are summed.
+    """
+    words = {at: words_of(label) for at, label in labels.items() if not is_auxiliary(label)}
+    words = {
+        at: text
+        for at, text in words.items()
+        if not FEED_IN.search(text) and not PRODUCTION.search(text) and "batter" not in text
+    }
+    for pattern in (CONSUMPTION, IMPORT):
+        if matching := [at for at, text in words.items() if pattern.search(text)]:
+            stems = {words_of(re.sub(r"\(.*\)", "", labels[at])) for at in matching}
+            stems = {"".join(_REGISTER_MARK.sub("", stem).split()).rstrip("12") for stem in stems}
+            units = {unit_in(labels[at]) for at in matching}
+            return matching if len(stems) == len(units) == 1 else []
+    return list(words) if len(words) == 1 else []
+
+
+def forecast_columns(labels: Mapping[int, str]) -> list[int]:
+    """Return the column with the expected generation; empty if that is ambiguous."""
+    words = {at: words_of(label) for at, label in labels.items() if not is_auxiliary(label)}
+    for pattern in (words_of(PERIOD_ENERGY), "^watts$", PRODUCTION.pattern, ""):
+        matching = [at for at, text in words.items() if re.search(pattern, text)]
+        if matching:
+            is_load = CONSUMPTION.search(words[matching[0]]) or IMPORT.search(words[matching[0]])
+            return matching if len(matching) == 1 and (pattern or not is_load) else []
+    return []
+
+
+def price_columns(labels: Mapping[int, str], currency: str) -> list[int]:
+    """Return the column with the market price; empty if that is ambiguous."""
+    words = {at: words_of(label) for at, label in labels.items()}
+    found = [at for at in words if "/" in unit_in(labels[at]) or _PRICE.search(words[at])]
+    found = found or list(words)
+    for preferred in ("day ahead", rf"\b{re.escape(currency.casefold())}\b"):
+        found = [at for at in found if re.search(preferred, words[at])] or found
+    return found if len(found) == 1 else []

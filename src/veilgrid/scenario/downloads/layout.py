@@ -1,0 +1,351 @@
+"""Find the series of members, devices or prices in a file, in wide or in long form.
+
+The result is a list of parts. Each is a sheet with canonical column names that the table reader
+can interpret, and its rows keep their numbers in the file.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import pairwise
+
+from veilgrid.scenario.downloads import headers
+from veilgrid.scenario.downloads.raw_table import RawTable
+from veilgrid.scenario.downloads.sources import TARIFF
+from veilgrid.scenario.downloads.time_columns import words_of
+from veilgrid.tables.cells import Line
+from veilgrid.tables.diagnostics import meant, several, shown
+from veilgrid.tables.reader import TOTALS, quantity
+from veilgrid.tables.units import stem_and_unit
+
+LOADS = "load_p_mw.csv"
+FORECASTS = "available_mw.csv"
+_DESCRIPTIVE_COLUMNS_MAX = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Term:
+    """A column of a file that is added to the series of ``name``, or subtracted from it."""
+
+    name: str
+    position: int
+    sign: float = 1.0
+    unit: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """Rows that share one time axis. Without ``terms``, the header has the format's own names."""
+
+    rows: Sequence[Line] = field(repr=False)
+    terms: Sequence[Term] = ()
+    is_cumulative: bool = False
+    has_ends: bool = False
+
+
+def find_parts(raw: RawTable, needed: Sequence[str]) -> list[Part]:
+    """Return the parts of a file; ``needed`` are the members or devices that must have a series."""
+    rows = _selected_rows(raw)
+    if raw.table == TARIFF:
+        return _price_parts(raw, rows)
+    if raw.source.columns:
+        return _mapped_parts(raw, rows)
+    if not raw.named and rows:
+        groups = _rows_by_name(raw, rows, needed)
+        if groups:
+            return [part for name in groups for part in _series_parts(raw, name, groups[name])]
+        if len(needed) == 1 and raw.numeric_columns(rows) and raw.times.positions:
+            return _series_parts(raw, needed[0], rows)
+    return [Part(_with_zeros(raw, rows, set(raw.named)), is_cumulative=bool(raw.source.cumulative))]
+
+
+def member_names(raw: RawTable) -> list[str] | None:
+    """Return the members that a load table names, or ``None`` if it is the export of one meter."""
+    rows = _selected_rows(raw)
+    labels = raw.numeric_columns(rows)
+    for at in _distinguishing_columns(raw, rows):
+        if headers.IDENTIFIER.search(words_of(raw.header[at])):
+            return list(dict.fromkeys(raw.cells(rows, at)))
+    words = [words_of(label) for label in labels.values()]
+    is_export = any(headers.FEED_IN.search(text) for text in words)
+    kept = [label for label in labels.values() if not headers.is_auxiliary(label)]
+    if is_export and headers.load_columns(labels):
+        return None
+    quantities = (headers.CONSUMPTION, headers.IMPORT, headers.GENERIC, headers.PRODUCTION)
+    stems = [stem_and_unit(label)[0] for label in kept if not TOTALS.fullmatch(label)]
+    is_quantity = [any(form.search(words_of(stem)) for form in quantities) for stem in stems]
+    if all(is_quantity) and len(headers.load_columns(labels)) == 1:
+        return None
+    return list(dict.fromkeys(stems))
+
+
+def _selected_rows(raw: RawTable) -> list[Line]:
+    """Apply the setting ``where``, and keep the first auction of a file that has several."""
+    rows = raw.body
+    for label, values in raw.source.where.items():
+        at = raw.position(label, "where")
+        if at is None:
+            continue
+        raw.ignored.add(at)
+        cells = raw.cells(rows, at)
+        rows = [row for row, cell in zip(rows, cells, strict=True) if cell in values]
+        if not rows:
+            problem = f"has no row with {shown(values[0])}, only {several(dict.fromkeys(cells))}"
+            raw.notes.fault(raw.column(at), problem, raw.advice("correct where"))
+    for at, label in enumerate(raw.header):
+        if raw.table == TARIFF and headers.AUCTION.search(words_of(label)):
+            rows = _first_auction(raw, rows, at)
+            raw.ignored.add(at)
+    return _without_other_commodities(raw, rows) if raw.table == LOADS and not raw.named else rows
+
+
+def _without_other_commodities(raw: RawTable, rows: list[Line]) -> list[Line]:
+    for at in raw.other_columns()[:_DESCRIPTIVE_COLUMNS_MAX]:
+        cells = raw.cells(rows, at)
+        others = {cell for cell in set(cells) if cell.casefold() in headers.OTHER_COMMODITIES}
+        if others:
+            raw.notes.remark(raw.column(at), f"has rows of {several(sorted(others))}, not read")
+            rows = [row for row, cell in zip(rows, cells, strict=True) if cell not in others]
+    return rows
+
+
+def _first_auction(raw: RawTable, rows: list[Line], at: int) -> list[Line]:
+    pairs = list(zip(raw.time_labels(rows), raw.cells(rows, at), strict=True))
+    first: dict[tuple[str, ...], str] = {}
+    for time, auction in pairs:
+        first[time] = min(auction, first.get(time, auction))
+    others = [(time, auction) for time, auction in pairs if auction != first[time]]
+    if others:
+        problem = f"lists several auctions; the first, {shown(first[others[0][0]])}, is used"
+        setting = f'where = {{ "{raw.header[at]}" = "{others[0][1]}" }}'
+        raw.notes.remark(raw.column(at), problem, raw.advice(f"for another, write {setting}"))
+    return [row for row, (time, auction) in zip(rows, pairs, strict=True) if auction == first[time]]
+
+
+def _price_parts(raw: RawTable, rows: list[Line]) -> list[Part]:
+    """Return a tariff with its own columns, or one whose only price is read as ``buy``."""
+    if not _has_one_series(raw, rows):
+        return []
+    labels = raw.numeric_columns(rows)
+    if raw.source.price:
+        at = raw.position(raw.source.price, "price")
+        return [] if at is None else [Part(rows, [_term(raw, rows, "buy", at)])]
+    is_retail = any(
+        re.search("buy|import|purchase|bezug", words_of(raw.header[at])) for at in raw.named
+    )
+    if "sell" in raw.named.values() or is_retail or not labels:
+        return [Part(rows)]
+    chosen = headers.price_columns(labels, raw.finder.wanted.currency)
+    if not chosen:
+        problem = f"has several columns that may be the price: {several(labels.values())}"
+        setting = f'write price = "{next(iter(labels.values()))}"'
+        raw.notes.fault(f"{raw.file} row {raw.head}", problem, raw.advice(setting))
+        return []
+    _report_unused(raw, labels, chosen)
+    return [Part(rows, [_term(raw, rows, "buy", chosen[0])])]
+
+
+def _mapped_parts(raw: RawTable, rows: list[Line]) -> list[Part]:
+    """Return the parts that the setting ``columns`` describes."""
+    parts, terms = [], []
+    known = raw.finder.wanted.names
+    for name, entries in raw.source.columns.items():
+        if name not in known:
+            problem = f"has columns for {name}, but no bus or device of that name uses this table"
+            raw.notes.fault(raw.file, problem, meant(name, known) or raw.advice("correct columns"))
+            continue
+        for entry in entries:
+            is_negative = entry.startswith("-") and raw.find(entry, is_exact=True) is None
+            label, sign = (entry[1:].strip(), -1.0) if is_negative else (entry, 1.0)
+            own = [row for row in rows if label in row[1]] if raw.find(label) is None else []
+            if own:
+                parts += _series_parts(raw, name, own, sign, is_identified=True)
+            elif (at := raw.position(label, "columns")) is not None:
+                terms.append(_term(raw, rows, name, at, sign))
+    if terms:
+        _report_unused(raw, raw.numeric_columns(rows), [term.position for term in terms])
+        for own in _by_register(raw, rows):
+            parts.append(_part(raw, own, terms))
+    elif parts and (unread := len(rows) - sum(len(part.rows) for part in parts)) > 0:
+        raw.notes.remark(raw.file, f"has {unread} rows that no entry of columns selects")
+    return parts
+
+
+def _rows_by_name(raw: RawTable, rows: list[Line], needed: Sequence[str]) -> dict[str, list[Line]]:
+    """Group the rows of a table in long form; empty if no column names members or devices."""
+    for at in raw.other_columns():
+        cells = raw.cells(rows, at)
+        places = {cell: raw.finder.places(cell) for cell in set(cells) if cell}
+        names = {
+            cell: found[0].column
+            for cell, found in places.items()
+            if len(found) == 1 and found[0].column in raw.finder.wanted.named
+        }
+        is_key = not raw.is_numeric(rows, at) or headers.IDENTIFIER.search(words_of(raw.header[at]))
+        if not is_key or not {*names.values()} & {*(needed or names.values())}:
+            continue
+        if unknown := sorted(places.keys() - names.keys()):
+            problem = f"names {several(unknown)}, which the scenario does not have"
+            raw.notes.remark(raw.column(at), f"{problem}; these rows are not read")
+        groups: dict[str, list[Line]] = {}
+        for row, cell in zip(rows, cells, strict=True):
+            if cell in names:
+                groups.setdefault(names[cell], []).append(row)
+        raw.keys.add(at)
+        return groups
+    return {}
+
+
+def _series_parts(
+    raw: RawTable, name: str, rows: list[Line], sign: float = 1.0, *, is_identified: bool = False
+) -> list[Part]:
+    """Return the parts whose sum is the series of one member or device."""
+    labels = raw.numeric_columns(rows)
+    if raw.source.value:
+        at = raw.position(raw.source.value, "value")
+        chosen = [] if at is None else [at]
+    else:
+        choose = {LOADS: headers.load_columns, FORECASTS: headers.forecast_columns}.get(raw.table)
+        chosen = choose(labels) if choose else list(labels) if len(labels) == 1 else []
+        if not chosen:
+            first = next(iter(labels.values()), "...")
+            is_long = is_identified or raw.keys
+            setting = f'value = "{first}"' if is_long else f'columns = {{ "{name}" = "{first}" }}'
+            problem = f"does not say which column holds the values: {several(labels.values())}"
+            raw.notes.fault(f"{raw.file} row {raw.head}", problem, raw.advice(f"write {setting}"))
+        elif not raw.keys and not is_identified:
+            columns = " + ".join(labels[at] for at in chosen)
+            raw.notes.remark(f"{raw.file} row {raw.head}, column {columns}", f"is read as {name}")
+    if not chosen:
+        return []
+    _report_unused(raw, labels, chosen)
+    return [
+        _part(raw, own, [_term(raw, own, name, at, sign) for at in chosen])
+        for own in _by_register(raw, rows, is_identified=is_identified)
+    ]
+
+
+def _by_register(
+    raw: RawTable, rows: list[Line], *, is_identified: bool = False
+) -> list[list[Line]]:
+    """Keep the rows of a meter's import registers; registers that run in parallel are separate."""
+    groups = [rows]
+    for at in _distinguishing_columns(raw, rows) if raw.table == LOADS else ():
+        cells = raw.cells(rows, at)
+        labels = dict(enumerate(dict.fromkeys(cells)))
+        drawn = [labels[index] for index in headers.load_columns(labels)]
+        if not drawn or (is_identified and len(drawn) == len(labels)):
+            continue
+        if others := [label for label in labels.values() if label not in drawn]:
+            problem = f"also has {several(others)}; only {several(drawn)} is read as load"
+            raw.notes.remark(raw.column(at), problem)
+        pairs = list(zip(rows, cells, strict=True))
+        groups = [[row for row, cell in pairs if cell in drawn]]
+        if _repeats_times(raw, groups[0]):
+            groups = [[row for row, cell in pairs if cell == label] for label in drawn]
+        break
+    return groups if all(_has_one_series(raw, group) for group in groups) else []
+
+
+def _repeats_times(raw: RawTable, rows: Sequence[Line]) -> bool:
+    """Return whether times repeat throughout, rather than in a single hour or by mistake."""
+    if not raw.times.positions or len(rows) < 4:
+        return False
+    counts = Counter(raw.time_labels(rows))
+    return sum(count for count in counts.values() if count > 1) > 0.5 * len(rows)
+
+
+def _distinguishing_columns(raw: RawTable, rows: Sequence[Line]) -> list[int]:
+    """Return the text columns that tell rows with the same time apart."""
+    if not _repeats_times(raw, rows):
+        return []
+    times = raw.time_labels(rows)
+    return [
+        at
+        for at in raw.other_columns()
+        if not raw.is_numeric(rows, at) or headers.IDENTIFIER.search(words_of(raw.header[at]))
+        if len(set(zip(times, raw.cells(rows, at), strict=True))) > 1.2 * len(set(times))
+    ]
+
+
+def _has_one_series(raw: RawTable, rows: Sequence[Line]) -> bool:
+    for at in _distinguishing_columns(raw, rows)[:1]:
+        values = list(dict.fromkeys(raw.cells(rows, at)))
+        setting = f'write where = {{ "{raw.header[at]}" = "{values[0]}" }}'
+        problem = f"separates several series: {several(values)}"
+        raw.notes.fault(raw.column(at), problem, raw.advice(setting))
+        return False
+    return True
+
+
+def _term(raw: RawTable, rows: Sequence[Line], name: str, at: int, sign: float = 1.0) -> Term:
+    """Take the unit of a column from the settings, its header or a column of units."""
+    unit = raw.source.unit or headers.unit_in(raw.full_label(at))
+    for other, label in enumerate(raw.header):
+        if not unit and headers.UNIT_COLUMN.fullmatch(words_of(label)):
+            units = [cell for cell in dict.fromkeys(raw.cells(rows, other)) if cell]
+            unit = headers.unit_in(f"({units[0]})") if units else ""
+            if len(units) > 1 or (units and not unit):
+                problem = f"is {several(units)}; one unit of power, energy or price is needed"
+                raw.notes.fault(raw.column(other), problem, raw.advice("set where or unit"))
+    codes, own = headers.currencies_in(raw.header[at]), raw.finder.wanted.currency.upper()
+    if raw.table == TARIFF and own and codes and own not in codes:
+        problem = f"is in {codes[0]}, but the currency of the scenario is {own}"
+        raw.notes.fault(raw.column(at), problem, "correct currency, or download the other prices")
+    return Term(name, at, sign, unit)
+
+
+def _part(raw: RawTable, rows: list[Line], terms: Sequence[Term]) -> Part:
+    part = Part(
+        _with_zeros(raw, rows, {term.position for term in terms}),
+        terms,
+        bool(raw.source.cumulative),
+    )
+    if raw.source.cumulative is None and _are_registers(raw, rows, terms):
+        problem = "never falls, so it is read as a meter register and differences are used"
+        advice = raw.advice("otherwise write cumulative = false")
+        raw.notes.remark(raw.column(terms[0].position), problem, advice)
+        return replace(part, is_cumulative=True)
+    return replace(part, has_ends=raw.header[terms[0].position] == headers.PERIOD_ENERGY)
+
+
+def _with_zeros(raw: RawTable, rows: list[Line], positions: set[int]) -> list[Line]:
+    """Fill in 0 for an empty value if the settings or the status of its row say so."""
+    filled, count = [], 0
+    for line, cells in rows:
+        empty = {at for at in positions if at < len(cells) and not cells[at]} if "" in cells else ()
+        is_marked = bool(empty) and any(map(headers.NO_CONSUMPTION.fullmatch, cells))
+        is_idle = is_marked or (bool(empty) and raw.source.missing == "zero")
+        count += is_idle
+        zeroed = (
+            ["0" if at in empty else cell for at, cell in enumerate(cells)] if is_idle else cells
+        )
+        filled.append((line, zeroed))
+    if count:
+        raw.notes.remark(
+            raw.file, f"has {count} rows with an empty value for no consumption, read as 0"
+        )
+    return filled
+
+
+def _are_registers(raw: RawTable, rows: Sequence[Line], terms: Sequence[Term]) -> bool:
+    """Return whether energy columns only count up, in the order of the file or against it."""
+    is_counting = False
+    for term in terms:
+        cells = raw.cells(rows[:2000], term.position)
+        values = [value for cell in cells if (value := quantity(cell.replace(",", "."))[0]) >= 0.0]
+        steps = [after - before for before, after in pairwise(values) if after != before]
+        if (term.unit and "h" not in term.unit.lower()) or (steps and min(steps) < 0 < max(steps)):
+            return False
+        is_counting |= len(steps) >= 5 and max(values) > 50.0 * max(map(abs, steps))
+    return is_counting
+
+
+def _report_unused(raw: RawTable, labels: Mapping[int, str], chosen: Iterable[int]) -> None:
+    used = set(chosen)
+    unused = [label for at, label in labels.items() if at not in used]
+    unused = [label for label in unused if not headers.IDENTIFIER.search(words_of(label))]
+    if unused:
+        problem = f"has columns that are not read: {several(unused)}"
+        raw.notes.remark(f"{raw.file} row {raw.head}", problem)

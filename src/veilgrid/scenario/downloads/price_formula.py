@@ -1,0 +1,77 @@
+"""Retail prices from a market price: ``(factor * price + markup + fees) * (1 + vat)``."""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from veilgrid.grid.network import Floats
+from veilgrid.tables.diagnostics import Notes, meant
+from veilgrid.tables.reader import quantity
+from veilgrid.tables.units import factor, unit_of
+
+FORMULA_KEYS: Final = ("factor", "markup", "fees", "vat")
+EXAMPLE: Final = 'buy = { markup = "2 ct/kWh", fees = "15 ct/kWh", vat = "19 %" }'
+
+
+@dataclass(frozen=True, slots=True)
+class PriceFormula:
+    """A linear function of the market price. Amounts are in currency/MWh, ``vat`` is a share."""
+
+    factor: float = 1.0
+    markup: float = 0.0
+    fees: float = 0.0
+    vat: float = 0.0
+
+    def apply(self, market: Floats) -> Floats:
+        """Return the retail price for each market price, both in currency/MWh."""
+        return (self.factor * market + self.markup + self.fees) * (1.0 + self.vat)
+
+
+def read_formula(
+    where: str, raw: Any, settings: Mapping[str, Any], notes: Notes
+) -> PriceFormula | None:
+    """Read ``"market"``, a fixed price, or a table with the keys of :class:`PriceFormula`."""
+    if raw == "market":
+        return PriceFormula()
+    values = {}
+    terms = raw if isinstance(raw, dict) else {"factor": 0.0, "fees": raw}
+    for key, value in terms.items():
+        here = f"{where}.{key}" if isinstance(raw, dict) else where
+        if key not in FORMULA_KEYS:
+            notes.fault(here, "is unknown", meant(key, FORMULA_KEYS) or f"for example {EXAMPLE}")
+            continue
+        try:
+            is_share = key in ("factor", "vat")
+            values[key] = _share(key, value) if is_share else _amount(value, settings)
+        except ValueError as expected:
+            advice = f"for example {EXAMPLE}"
+            notes.fault(here, f"is {str(value)[:40]!r}, expected {expected}", advice)
+    return PriceFormula(**values)
+
+
+def _share(key: str, raw: Any) -> float:
+    value, unit = quantity(raw)
+    if unit is not None:
+        value = value * float(unit.size) if unit.kind == "share" else math.nan
+    if key == "vat" and not 0.0 <= value < 1.0:
+        raise ValueError('a share such as 0.19 or "19 %"')
+    if not 0.0 <= value <= 100.0:
+        raise ValueError("a factor such as 1.03")
+    return value
+
+
+def _amount(raw: Any, settings: Mapping[str, Any]) -> float:
+    """Return a price, or the sum of a list of prices, in currency/MWh."""
+    if isinstance(raw, list):
+        return sum(_amount(entry, settings) for entry in raw)
+    value, unit = quantity(raw)
+    unit = unit or unit_of(settings.get("price_unit", ""))
+    currency = settings.get("currency", "EUR")
+    target = unit_of(f"{currency}/MWh")
+    scale = factor(unit, target) if unit and target else None
+    if value == 0.0:
+        return 0.0
+    if scale is None or not math.isfinite(value):
+        raise ValueError(f'a price with its unit, such as "0.02 {currency}/kWh"')
+    return value * float(scale)

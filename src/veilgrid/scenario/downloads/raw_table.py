@@ -1,0 +1,201 @@
+"""A table by interval before its numbers are read: its header, time columns and time zone."""
+
+from collections import Counter
+from collections.abc import Sequence
+from datetime import tzinfo
+from math import isfinite
+from typing import Final
+
+from veilgrid.scenario.downloads import time_columns
+from veilgrid.scenario.downloads.sources import Source, section_header
+from veilgrid.scenario.settings import FILE as SETTINGS_FILE
+from veilgrid.tables.cells import HEAD_ROWS, Line, Sheet
+from veilgrid.tables.diagnostics import Notes, meant, several, shown
+from veilgrid.tables.encoding import folded
+from veilgrid.tables.reader import Finder, quantity
+
+_SAMPLE_ROWS: Final = 30
+
+
+class RawTable:
+    """The cells of a file with the structure that can be seen without reading its numbers.
+
+    Attributes
+    ----------
+    file, table
+        Name of the file, and the standard name of the table that it holds.
+    titles, head, header, units, body
+        Rows above the header; number and cells of the header; a row of units; rows of data.
+    named
+        Columns, by position, whose header is the name of a member, a device or a price.
+    keys
+        Columns that identify the member or device of a row.
+    """
+
+    def __init__(
+        self, file: str, table: str, sheet: Sheet, source: Source, finder: Finder, notes: Notes
+    ) -> None:
+        self.file, self.table, self.separator = file, table, sheet.separator
+        self.source, self.finder, self.notes = source, finder, notes
+        self.keys: set[int] = set()
+        self._split(sheet.rows)
+        ignored = [self.position(label, "ignore") for label in source.ignore]
+        self.ignored = {at for at in ignored if at is not None}
+        self.named = {
+            at: column
+            for at, label in enumerate(self.header)
+            if at not in self.ignored
+            for column in self._data_columns(label)
+        }
+        stated = {
+            role: at
+            for role in ("date", "time", "end")
+            if getattr(source, role)
+            if (at := self.position(getattr(source, role), role)) is not None
+        }
+        sample = _sample(self.body)
+        # A member may be called "Start" or "time"; a column of times is still not its load.
+        holds_times = [at for at in self.named if any(map(_has_clock, self.cells(sample, at)))]
+        self.named = {at: name for at, name in self.named.items() if at not in holds_times}
+        taken = {*self.named, *self.ignored}
+        self.times = time_columns.find_time_columns(self.header, sample, taken, stated)
+
+    def _data_columns(self, label: str) -> list[str]:
+        wanted = self.finder.wanted
+        places = self.finder.places(label) if label else []
+        return [place.column for place in places if not wanted.is_text(place.column)]
+
+    def _split(self, rows: list[Line]) -> None:
+        """Locate the header: by known names, or else above the first rows with times."""
+        at, _ = self.finder.header_row(rows)
+        first = None
+        if not any(map(self._data_columns, rows[at][1])):
+            first = _first_dated_row(rows)
+        if first is not None:
+            width = sum(map(bool, rows[first][1]))
+            above = [index for index in range(first) if sum(map(bool, rows[index][1])) >= width - 1]
+            at = (
+                at
+                if at in above[-2:]
+                else max(above[-2:], default=-1, key=lambda index: _header_rank(rows[index][1]))
+            )
+        self.titles = rows[: max(at, 0)]
+        if at < 0 and first is not None:
+            self.titles, at = rows[:first], first - 1
+            self.head = rows[first][0]
+            self.header = [f"column {number}" for number in range(1, len(rows[first][1]) + 1)]
+        else:
+            self.head, self.header = rows[at]
+        self.body = rows[at + 1 :]
+        self.units: Line | None = None
+        if self.body and (first == at + 2 or self.finder.units_below(self.header, self.body[0][1])):
+            is_data = any(map(time_columns.is_time, self.body[0][1]))
+            self.units = None if is_data else self.body.pop(0)
+
+    def zone(self) -> tzinfo | None:
+        """Return the zone of the times, if the settings or the file state one."""
+        if self.source.time_zone:
+            return time_columns.zone_named(self.source.time_zone)
+        positions = self.times.positions
+        roles = [role for role in ("time", "date", "end", "interval") if role in positions]
+        for at in (positions[role] for role in roles):
+            if zone := time_columns.zone_named(self.full_label(at)):
+                return zone
+            if name := time_columns.unknown_zone(self.full_label(at)):
+                problem = f"names the time zone {name}, which is unknown or ambiguous"
+                self.notes.fault(self.column(at), problem, self.advice('write time_zone = "..."'))
+        stated = time_columns.zone_of_file(self.titles, self.header, self.body)
+        if stated is None or not roles:
+            return None
+        self.notes.remark(self.file, f"says {shown(stated[1])}, so its times are in {stated[0]}")
+        return stated[0]
+
+    def find(self, label: str, *, is_exact: bool = False) -> int | None:
+        """Return the position of the only column whose header is ``label`` or begins with it."""
+        short = folded(label)
+        tests = (
+            lambda cell: cell == label,
+            lambda cell: folded(cell) == short,
+            lambda cell: bool(short) and folded(cell).startswith(short),
+        )
+        for test in tests[: 1 if is_exact else None]:
+            matching = [at for at, cell in enumerate(self.header) if test(cell)]
+            if len(matching) == 1:
+                return matching[0]
+        return None
+
+    def position(self, label: str, key: str) -> int | None:
+        """Return the position of a column that the setting ``key`` names, or report its absence."""
+        at = self.find(label)
+        if at is None:
+            problem = f"has no single column {shown(label)}, which {key} in {SETTINGS_FILE} names"
+            advice = meant(label, self.header) or f"its columns are {several(self.header)}"
+            self.notes.fault(f"{self.file} row {self.head}", problem, advice)
+        return at
+
+    def full_label(self, at: int) -> str:
+        """Return the header of a column with what stands below it in a row of units."""
+        below = self.cells([self.units], at)[0] if self.units else ""
+        return f"{self.header[at]} ({below.strip('[]()')})" if below else self.header[at]
+
+    def column(self, at: int) -> str:
+        """Return the location of a column's header for a message."""
+        return f"{self.file} row {self.head}, column {self.header[at]}"
+
+    def advice(self, setting: str) -> str:
+        """Return a remedy that names the section of the settings for this table."""
+        return f"{setting} under {section_header(self.table)} in {SETTINGS_FILE}"
+
+    @staticmethod
+    def cells(rows: Sequence[Line], at: int) -> list[str]:
+        """Return the cells of a column; a row that is too short gives an empty one."""
+        return [cells[at] if at < len(cells) else "" for _, cells in rows]
+
+    def time_labels(self, rows: Sequence[Line]) -> list[tuple[str, ...]]:
+        """Return the cells of the time columns for each row."""
+        columns = [self.cells(rows, at) for at in self.times.positions.values()]
+        return list(zip(*columns, strict=True)) if columns else [()] * len(rows)
+
+    def other_columns(self) -> list[int]:
+        """Return the positions of the columns that hold neither times nor keys."""
+        skipped = {*self.times.positions.values(), *self.times.redundant, *self.ignored, *self.keys}
+        return [at for at, label in enumerate(self.header) if label and at not in skipped]
+
+    def is_numeric(self, rows: Sequence[Line], at: int) -> bool:
+        """Return whether a column holds numbers."""
+        cells = [cell for cell in self.cells(rows, at) if cell not in ("", "-")]
+        sample = cells[:: len(cells) // _SAMPLE_ROWS + 1]
+        return 3 * sum(isfinite(quantity(cell)[0]) for cell in sample) > len(sample)
+
+    def numeric_columns(self, rows: Sequence[Line]) -> dict[int, str]:
+        """Return the header of each column of numbers, by position."""
+        return {at: self.header[at] for at in self.other_columns() if self.is_numeric(rows, at)}
+
+
+def _has_clock(cell: str) -> bool:
+    return ":" in cell and time_columns.is_time(cell)
+
+
+def _sample(rows: Sequence[Line]) -> list[Line]:
+    """Return the first rows, and some from all over the file."""
+    spread = rows[_SAMPLE_ROWS :: len(rows) // _SAMPLE_ROWS + 1]
+    return [row for row in (*rows[:_SAMPLE_ROWS], *spread) if not row[1][0].startswith("#")]
+
+
+def _header_rank(cells: Sequence[str]) -> int:
+    """Rank a row as a header by the amount of text in it, which a row of units lacks."""
+    return sum(map(len, cells))
+
+
+def _first_dated_row(rows: Sequence[Line]) -> int | None:
+    """Return the index at which rows of the usual width with a time in one column begin."""
+    start = [cells for _, cells in rows[:HEAD_ROWS]]
+    width = Counter(map(len, start)).most_common(1)[0][0]
+    dated = [
+        {at for at, cell in enumerate(cells[:20]) if time_columns.is_time(cell)}
+        if len(cells) >= width - 1 and not cells[0].startswith("#")
+        else set()
+        for cells in start
+    ]
+    runs = (index for index in range(len(dated) - 1) if set.intersection(*dated[index : index + 4]))
+    return next(runs, None)

@@ -1,0 +1,172 @@
+"""Read the files of one table by interval and put their rows on the horizon."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, tzinfo
+
+from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.downloads.headers import unit_in
+from veilgrid.scenario.downloads.layout import FORECASTS, Part
+from veilgrid.scenario.downloads.raw_table import RawTable
+from veilgrid.scenario.downloads.sources import TARIFF
+from veilgrid.scenario.downloads.time_columns import on_clock, words_of
+from veilgrid.scenario.resample import Placed, Timing, placed
+from veilgrid.tables.cells import Sheet
+from veilgrid.tables.encoding import folded
+from veilgrid.tables.reader import Finder, Notes, Table, Wanted, table_of
+
+_UNUSED = "unused column "
+"""Prefix of the names that hide columns which have already been accounted for."""
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """A column of numbers with the rows of each interval; ``placed`` is ``None`` after an error."""
+
+    table: Table
+    placed: Placed | None
+    name: str
+    sign: float = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class PartTable:
+    """An interpreted part of a file.
+
+    Attributes
+    ----------
+    columns
+        For a part with terms, each column with the member or device to whose series it belongs.
+    covered
+        Number of intervals from the start of the horizon for which the part has rows.
+    """
+
+    table: Table
+    placed: Placed | None
+    columns: Sequence[tuple[str, Column]]
+    covered: int
+
+
+def read_part(
+    raw: RawTable, part: Part, horizon: Horizon | None, zone: tzinfo | None, *, is_price: bool
+) -> PartTable | None:
+    """Interpret the numbers of a part and find the rows of each interval."""
+    roles = dict(raw.times.positions)
+    if part.has_ends and "time" in roles:
+        roles["end"] = roles.pop("time")
+    named = raw.finder.wanted.named
+    titles = {role: f"{role} of row" if role in named else role for role in roles}
+    sheet, wanted, labels = _canonical(raw, part, {roles[role]: titles[role] for role in roles})
+    is_dated = bool(roles.keys() - {"interval"})
+
+    def interpret(hours: float, notes: Notes) -> Table | None:
+        finder = Finder(replace(wanted, hours=hours))
+        at = len(raw.titles)
+        table = table_of(raw.file, sheet, finder, notes, header_at=at, is_dated=is_dated)
+        if table is None:
+            return None
+        hidden = [title for role, title in titles.items() if title != role]
+        shown = [
+            name for name in table.header if not name.startswith(_UNUSED) and name not in hidden
+        ]
+        return replace(table, header=tuple(shown), labels=labels)
+
+    table, where = interpret(wanted.hours, raw.notes), None
+    if table is None or not _has_units(raw, part, wanted):
+        return None
+    timing = Timing(
+        columns=titles,
+        values=[
+            name for name in table.header if name in wanted.known() and not wanted.is_text(name)
+        ],
+        has_starts=raw.times.has_starts,
+        is_price=is_price,
+        is_solar=raw.table == FORECASTS,
+        is_cumulative=part.is_cumulative,
+        missing=raw.source.missing,
+        zone=horizon.zone if horizon else UTC,
+        advice=raw.advice,
+    )
+    if horizon is not None:
+        where = placed(table, on_clock(horizon, zone), timing, raw.notes)
+        if where is not None and where.minutes != horizon.interval_minutes and table.energies:
+            # The energy of a row is converted to power over the row's own length.
+            table = interpret(where.minutes / 60.0, Notes()) or table
+    columns = [
+        (term.name, Column(table, where, title, term.sign))
+        for term, title in zip(part.terms, _term_titles(part), strict=True)
+    ]
+    return PartTable(table, where, columns, timing.covered)
+
+
+def _term_titles(part: Part) -> list[str]:
+    return [f"series {index}" for index in range(len(part.terms))]
+
+
+def _canonical(
+    raw: RawTable, part: Part, times: dict[int, str]
+) -> tuple[Sheet, Wanted, dict[str, str]]:
+    """Return a part with canonical headers, its schema, and the original headers of its series."""
+    wanted = raw.finder.wanted
+    header = [times.get(at, label) for at, label in enumerate(raw.header)]
+    unused = {*raw.times.redundant, *raw.ignored}
+    also = {name: others for name, others in wanted.also.items() if not wanted.is_text(name)}
+    optional = [name for name in wanted.optional if not wanted.is_text(name)]
+    wanted = replace(
+        wanted, also=also, optional=[*optional, *times.values()], texts=[*times.values()]
+    )
+    rows, labels = list(part.rows), {}
+    if part.terms:
+        titles = _term_titles(part)
+        unit = f"{wanted.currency or 'EUR'}/MWh" if raw.table == TARIFF else wanted.unit
+        common = wanted.written.get("*" if wanted.unit else "buy", "")
+        written = {
+            title: term.unit or common for term, title in zip(part.terms, titles, strict=True)
+        }
+        wanted = replace(wanted, required=(), also={}, names=titles, unit=unit, written=written)
+        unused = set(range(len(header))) - times.keys()
+        rows, header = _with_term_columns(part, header, titles)
+        labels = {
+            title: raw.header[term.position] for term, title in zip(part.terms, titles, strict=True)
+        }
+    else:
+        rows = [raw.units, *rows] if raw.units else rows
+        for at, title in times.items():
+            if folded(title) not in folded(raw.header[at]) and words_of(raw.header[at]):
+                raw.notes.remark(raw.column(at), f"is read as {title}")
+    for at in range(len(header)):
+        if at in unused and header[at] not in labels:
+            header[at] = f"{_UNUSED}{at}"
+    return Sheet("", raw.separator, [*raw.titles, (raw.head, header), *rows]), wanted, labels
+
+
+def _has_units(raw: RawTable, part: Part, wanted: Wanted) -> bool:
+    """Report powers whose unit is given neither by the file nor by its name nor by the settings."""
+    if not wanted.unit or "/" in wanted.unit or "*" in raw.finder.wanted.written:
+        return True
+    labels = [term.unit for term in part.terms] or [unit_in(raw.full_label(at)) for at in raw.named]
+    if not all(labels):
+        advice = raw.advice('end the name with it, as load_p_kw.csv, or write unit = "kWh"')
+        raw.notes.fault(raw.file, "says no unit", advice)
+    return all(labels)
+
+
+def _with_term_columns(
+    part: Part, header: list[str], titles: Sequence[str]
+) -> tuple[list[tuple[int, list[str]]], list[str]]:
+    """Name the column of each term; a column that several terms use is duplicated."""
+    copies = []
+    for term, title in zip(part.terms, titles, strict=True):
+        if header[term.position] in titles:
+            copies.append((term.position, title))
+        else:
+            header[term.position] = title
+    if not copies:
+        return list(part.rows), header
+    width = len(header)
+    rows = [
+        (line, [*padded[:width], *(padded[at] for at, _ in copies), *cells[width:]])
+        for line, cells in part.rows
+        for padded in [[*cells, *[""] * width]]
+    ]
+    return rows, [*header, *(title for _, title in copies)]

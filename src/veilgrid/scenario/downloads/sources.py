@@ -1,0 +1,149 @@
+"""Sections of ``scenario.toml`` that say which file and column is what, and the price formulas.
+
+A section is named after its table, such as ``[tariff]`` or ``[[load]]``. All keys are optional.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, fields
+from typing import Any, Final
+
+from veilgrid.scenario.downloads.price_formula import PriceFormula, read_formula
+from veilgrid.scenario.downloads.time_columns import zone_named
+from veilgrid.scenario.settings import FILE, SECTIONS
+from veilgrid.tables.diagnostics import Notes, meant
+from veilgrid.tables.encoding import plain
+from veilgrid.tables.units import stem_and_unit, unit_of
+
+TARIFF: Final = "tariff.csv"
+MISSING_RULES: Final = ("reject", "zero", "previous-day")
+_TARIFF_KEYS: Final = ("price", "buy", "sell")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Source:
+    """How to read one file of a table. Empty fields are detected from the file.
+
+    Attributes
+    ----------
+    file
+        Name of the file in the scenario folder; empty for the table's standard name.
+    time, date, end
+        Columns with the start of a row, with its date, and with its end.
+    time_zone
+        Zone of times that have no offset.
+    columns
+        For each member or device, the columns that are summed; a leading ``-`` subtracts one. In
+        long form the entries are the cells that identify its rows.
+    value, price
+        Column with the numbers of a table in long form; column with the market price.
+    unit
+        Unit of the numbers.
+    where
+        Only rows with these cells are read.
+    ignore
+        Columns that are not read.
+    cumulative
+        Whether the numbers are readings of a register.
+    missing
+        One of :data:`MISSING_RULES`: what to do about times without a value.
+    buy, sell
+        Formulas of the tariff.
+    """
+
+    file: str = ""
+    time: str = ""
+    date: str = ""
+    end: str = ""
+    time_zone: str = ""
+    columns: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    value: str = ""
+    price: str = ""
+    unit: str = ""
+    where: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    ignore: Sequence[str] = ()
+    cumulative: bool | None = None
+    missing: str = ""
+    buy: PriceFormula | None = None
+    sell: PriceFormula | None = None
+
+
+SOURCE_KEYS: Final = tuple(entry.name for entry in fields(Source))
+
+
+def section_name(file: str) -> str:
+    """Return the name of a table's section: ``load`` for ``load_p_mw.csv``."""
+    return stem_and_unit(file.partition(".")[0])[0].removesuffix("_p")
+
+
+def section_header(file: str) -> str:
+    """Return the header of a table's section as it is written in ``scenario.toml``."""
+    return "[tariff]" if file == TARIFF else f"[[{section_name(file)}]]"
+
+
+def read_sources(
+    settings: Mapping[str, Any], tables: Sequence[str], notes: Notes
+) -> dict[str, list[Source]]:
+    """Return the sources that the settings describe for each of the ``tables`` by interval."""
+    known = {section_name(file): file for file in tables}
+    sources: dict[str, list[Source]] = {}
+    for name, entries in settings.get(SECTIONS, {}).items():
+        where = f"{FILE} section {name}"
+        if name not in known:
+            notes.fault(where, "is unknown", meant(name, known) or f"known: {', '.join(known)}")
+        elif known[name] == TARIFF and len(entries) > 1:
+            notes.fault(where, "is listed more than once", "keep one of them")
+        else:
+            file = known[name]
+            sources[file] = [_read_source(where, file, raw, settings, notes) for raw in entries]
+    return sources
+
+
+def _read_source(
+    section: str, file: str, raw: Mapping[str, Any], settings: Mapping[str, Any], notes: Notes
+) -> Source:
+    excluded = ("columns", "value", "cumulative") if file == TARIFF else _TARIFF_KEYS
+    keys = [key for key in SOURCE_KEYS if key not in excluded]
+    values: dict[str, Any] = {}
+    for key, value in raw.items():
+        where = f"{section}, key {key}"
+        if key not in keys:
+            advice = f"known keys: {', '.join(keys)}; general settings go above the first section"
+            notes.fault(where, "is unknown", meant(key, keys) or advice)
+        elif key in ("buy", "sell"):
+            values[key] = read_formula(where, value, settings, notes)
+        else:
+            try:
+                values[key] = _convert(key, value)
+            except ValueError as expected:
+                notes.fault(where, f"is {str(value)[:40]!r}, expected {expected}")
+    return Source(**values)
+
+
+def _convert(key: str, value: Any) -> Any:
+    """Return the value of a field of :class:`Source`, or raise ValueError with what is expected."""
+    if key in ("columns", "where"):
+        if not isinstance(value, dict):
+            raise ValueError('a table such as { name = "text" }')
+        return {plain(name): _texts(entry) for name, entry in value.items()}
+    if key == "ignore":
+        return _texts(value)
+    if key == "cumulative":
+        if not isinstance(value, bool):
+            raise ValueError("true or false")
+        return value
+    if not isinstance(value, str):
+        raise ValueError("a text in quotes")
+    if key == "missing" and value not in MISSING_RULES:
+        raise ValueError(f"one of {', '.join(MISSING_RULES)}")
+    if key == "unit" and unit_of(value) is None:
+        raise ValueError('a unit such as "kWh", "W" or "EUR/MWh"')
+    if key == "time_zone" and zone_named(value) is None:
+        raise ValueError('a time zone such as "UTC", "UTC+1" or "Europe/Berlin"')
+    return value if key == "file" else plain(value)
+
+
+def _texts(value: Any) -> tuple[str, ...]:
+    entries = value if isinstance(value, list) else [value]
+    if not entries or not all(isinstance(entry, str | int) for entry in entries):
+        raise ValueError("a text or a list of texts")
+    return tuple(plain(str(entry)) for entry in entries)

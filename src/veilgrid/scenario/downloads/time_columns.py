@@ -1,0 +1,211 @@
+"""Recognise the columns that say when a row applies, and the time zone that a file states."""
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import date, datetime, timedelta, timezone, tzinfo
+from typing import Final
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.timestamps import times_of
+from veilgrid.tables.cells import Line
+from veilgrid.tables.encoding import folded
+
+ROW_COLUMNS: Final = ("interval", "date", "time", "end")
+"""Roles of the columns that say when a row applies."""
+ALIASES: Final = {
+    "interval": (
+        *("period", "hour", "quarter", "slot", "mtu", "stunde", "viertelstunde", "intervall"),
+        *("hora", "uur", "settlement period", "hour ending"),
+    ),
+    "date": ("day", "datum", "tag", "fecha", "delivery day"),
+    "time": (
+        *("timestamp", "datetime", "date time", "start", "start time", "begin", "from", "utc"),
+        *("local time", "valid from", "delivery start", "zeit", "uhrzeit", "zeitstempel"),
+        *("zeitpunkt", "datum uhrzeit", "datum zeit", "von", "beginn", "datum von", "date von"),
+        "anfang",
+    ),
+    "end": ("end time", "to", "until", "valid to", "ende", "bis", "datum bis", "date bis"),
+}
+"""Common names of those columns. Others are recognised by their cells."""
+_ROLE_OF: Final = {folded(name): role for role, names in ALIASES.items() for name in (role, *names)}
+_START: Final = re.compile(
+    r"\b(start\w*|begin\w*|from|von|van|od|anfang|ab|d[ée]but|mtu|alku\w*)\b"
+)
+_END: Final = re.compile(r"\b(end|ends|ending|endtime|ende|eind\w*|to|until|till|bis|tot|do|fin)\b")
+_NOT_OF_ROW: Final = re.compile(r"creat|updat|issu|publish|modif|fetch|retriev|intraday")
+_DURATION: Final = re.compile(r"PT(\d+[HMS])+")
+_DATE_ONLY: Final = re.compile(r"[^:]*|.*[T ]00:00(:00)?")
+_REGIONS: Final = {
+    "Europe/Berlin": "CET CEST MEZ MESZ",
+    "Europe/Helsinki": "EET EEST",
+    "Europe/Lisbon": "WET WEST",
+    "Europe/London": "BST",
+    "America/New_York": "ET EDT EPT",
+    "America/Chicago": "CDT CPT",
+    "America/Denver": "MDT",
+    "America/Los_Angeles": "PDT PPT",
+    "Australia/Sydney": "AEDT",
+}
+"""Abbreviations that files use for the local time of a region, including its summer time."""
+_REGION_OF: Final = {name: zone for zone, names in _REGIONS.items() for name in names.split()}
+_FIXED_HOURS: Final = {
+    **{"UTC": 0, "GMT": 0, "ZULU": 0, "EST": -5, "MST": -7, "PST": -8},
+    **{"AEST": 10, "AWST": 8, "JST": 9},
+}
+_OFFSET: Final = re.compile(
+    r"(?:UTC|GMT|\(|^)\s*([+-])\s*(\d\d?)(?::?(\d\d))?(?!\d)", re.IGNORECASE
+)
+_UNKNOWN_ZONE: Final = re.compile(r"[(\[]\s*([A-Z]{1,3}[SD]T)\s*[)\]]")
+_ZONE_LABEL: Final = re.compile(r"time.?zone|zeitzone|tijdzone|\btz\b|\btimes?\b|zeit", re.I)
+
+
+@dataclass(frozen=True, slots=True)
+class TimeColumns:
+    """The time columns of a table.
+
+    Attributes
+    ----------
+    positions
+        Position of the column for each role of :data:`ROW_COLUMNS` that the table has.
+    redundant
+        Positions of further columns with times or durations.
+    has_starts
+        Whether the header says that the times are the starts of the rows.
+    """
+
+    positions: Mapping[str, int] = field(default_factory=dict)
+    redundant: frozenset[int] = frozenset()
+    has_starts: bool = False
+
+
+def words_of(label: str) -> str:
+    """Return a header in lower case with spaces between its words: ``PeriodEnd`` is two."""
+    return re.sub(r"[\W_]+", " ", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", label)).casefold().strip()
+
+
+def is_time(text: str) -> bool:
+    """Return whether a cell is a date or a time, and could not be an ordinary number."""
+    is_number = re.fullmatch(r"[\d.,]+", text) and text.count(".") < 2
+    if is_number and not re.fullmatch(r"1\d{9}(\d{3})?|20\d\d[01]\d[0-3]\d(\d{4})?", text):
+        return False
+    return times_of(text, date(2000, 1, 1)) != (None, None)
+
+
+def find_time_columns(
+    header: Sequence[str], sample: Sequence[Line], taken: Collection[int], stated: Mapping[str, int]
+) -> TimeColumns:
+    """Assign roles to columns by their names and their cells.
+
+    Columns in ``taken`` belong to members or devices. ``stated`` has the roles that the settings
+    give; if there are any, no others are assigned.
+    """
+    candidates: dict[str, list[int]] = {}
+    redundant = set()
+    for at, label in enumerate(header):
+        cells = [row[at] for _, row in sample if at < len(row) and row[at]]
+        if at in taken:
+            continue
+        if cells and all(_DURATION.fullmatch(cell) for cell in cells):
+            redundant.add(at)
+        elif role := _role(label, cells, is_first=at == 0):
+            candidates.setdefault(role, []).append(at)
+            redundant.add(at)
+    positions = dict(stated) or _choose(candidates, header, sample)
+    label = words_of(header[positions["time"]]) if "time" in positions else ""
+    has_starts = "time" in stated or "end" in candidates or bool(_START.search(label))
+    return TimeColumns(positions, frozenset(redundant - {*positions.values()}), has_starts)
+
+
+def _role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
+    words = words_of(label)
+    bare = re.sub(r"[(\[].*|\b(utc|gmt|local)\b.*", "", label.replace("_", " "), flags=re.I)
+    named = _ROLE_OF.get(folded(label)) or _ROLE_OF.get(folded(bare), "")
+    if label in ("interval", "end") or 2 * sum(map(is_time, cells)) <= len(cells):
+        return named if cells or label in ROW_COLUMNS or is_first else ""
+    is_numeric = all(cell.isdigit() for cell in cells)
+    if is_numeric and not (named or is_first or re.search("time|date|unix|epoch|start|end", words)):
+        return ""
+    if _NOT_OF_ROW.search(words) and not is_first and "last" not in words:
+        return "other"
+    is_date = all(_DATE_ONLY.fullmatch(cell) and len(cell) != 13 for cell in cells)
+    is_date = is_date and not (is_numeric and len(cells[0]) > 8) and named != "interval"
+    if _END.search(words) and not _START.search(words):
+        return "end date" if is_date else "end"
+    return "date" if is_date and (named != "time" or cells[0][-1:].isdigit()) else "time"
+
+
+def _choose(
+    candidates: Mapping[str, Sequence[int]], header: Sequence[str], sample: Sequence[Line]
+) -> dict[str, int]:
+    """Choose one column for each role. Among several, times in UTC are the least ambiguous."""
+    chosen = {
+        role: min(found, key=lambda at: (header[at] != role, "utc" not in header[at].lower(), at))
+        for role, found in candidates.items()
+    }
+
+    def cells(role: str) -> list[str]:
+        return [row[chosen[role]] for _, row in sample if chosen[role] < len(row)]
+
+    def has_dates(role: str) -> bool:
+        first, second = (times_of(cells(role)[0], date(year, 1, 1)) for year in (2000, 2001))
+        return first == second
+
+    if "date" in chosen and len(candidates["date"]) > 1 and "time" not in chosen:
+        chosen["date"] = candidates["date"][0]
+    clock = next((role for role in ("time", "end") if role in chosen and cells(role)), None)
+    if clock and has_dates(clock):
+        chosen.pop("date", None)
+    elif clock == "end" and "end date" in chosen:
+        chosen["date"] = chosen["end date"]
+    elif clock == "time":
+        chosen.pop("end", None)
+    if clock and "interval" in chosen and header[chosen["interval"]] != "interval":
+        del chosen["interval"]
+    return {role: at for role, at in chosen.items() if role in ROW_COLUMNS}
+
+
+def zone_named(text: str) -> tzinfo | None:
+    """Return the time zone that a header, a title or a setting names, if it names one."""
+    for name in re.findall(r"[A-Z][a-z]+/[A-Z][A-Za-z_/-]+", text):
+        try:
+            return ZoneInfo(name)
+        except (ZoneInfoNotFoundError, ValueError, OSError):
+            continue
+    offset = _OFFSET.search(text.replace("−", "-"))
+    if offset and int(offset[2]) <= 14:
+        shift = timedelta(hours=int(offset[2]), minutes=int(offset[3] or 0))
+        return timezone(-shift if offset[1] == "-" else shift)
+    words = [word for word in words_of(text).upper().split() if len(word) > 2 or word in text]
+    for word in words:
+        if word in _REGION_OF:
+            return ZoneInfo(_REGION_OF[word])
+    hours = [_FIXED_HOURS[word] for word in words if word in _FIXED_HOURS]
+    return timezone(timedelta(hours=hours[0])) if hours else None
+
+
+def unknown_zone(label: str) -> str:
+    """Return an abbreviation in a header that looks like a time zone but has no single meaning."""
+    match = _UNKNOWN_ZONE.search(label)
+    return match[1] if match and zone_named(label) is None else ""
+
+
+def zone_of_file(
+    titles: Sequence[Line], header: Sequence[str], sample: Sequence[Line]
+) -> tuple[tzinfo, str] | None:
+    """Return a zone that a title row or a column of its own states, with the text that does."""
+    texts = [" ".join(cells) for _, cells in titles]
+    texts = [text for text in texts if _ZONE_LABEL.search(text)]
+    for at, label in enumerate(header):
+        if folded(label) in ("timezone", "tz", "zeitzone"):
+            texts += [cells[at] for _, cells in sample[:1] if at < len(cells)]
+    return next(((zone, text) for text in texts if (zone := zone_named(text))), None)
+
+
+def on_clock(horizon: Horizon, zone: tzinfo | None) -> Horizon:
+    """Return the same intervals with the wall clock of another zone."""
+    if zone is None:
+        return horizon
+    start = datetime.fromisoformat(horizon.start).astimezone(zone)
+    return replace(horizon, start=start.isoformat(), time_zone=getattr(zone, "key", ""))

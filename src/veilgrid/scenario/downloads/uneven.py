@@ -1,0 +1,52 @@
+"""Rows of uneven length: how long each one lasts, and how much of each interval it covers.
+
+All times are minutes after the start of the horizon.
+"""
+
+from typing import Final
+
+import numpy as np
+from scipy import sparse
+
+from veilgrid.grid.network import Floats
+
+_LONGER: Final = 1.5
+"""A step that is this much longer than the usual one is a gap, unless it is part of a run."""
+_RUN: Final = 3
+"""Equal steps in a row that show a change of resolution rather than missing rows."""
+_IRREGULAR_HOLD_MINUTES: Final = 120.0
+"""Longest time for which a value of a log without a regular step is held."""
+
+
+def durations(times: Floats) -> Floats:
+    """Return how long each row lasts, given increasing start times.
+
+    A row lasts until the next one. Before a gap, and at the end, it lasts as long as rows usually
+    do at that place of the file.
+    """
+    steps = np.diff(times)
+    values, counts = np.unique(steps, return_counts=True)
+    usual = float(values[counts.argmax()])
+    starts = np.flatnonzero(np.diff(steps, prepend=np.nan) != 0.0)
+    lengths = np.diff(starts, append=len(steps))
+    is_in_run = np.repeat(lengths >= _RUN, lengths)
+    if 2 * is_in_run.sum() < len(steps) and 2 * counts.max() < len(steps):
+        longest = max(_IRREGULAR_HOLD_MINUTES, _LONGER * float(np.median(steps)))
+        return np.append(np.minimum(steps, longest), np.median(steps))
+    # The resolution at a row is the step of the latest run, or of the first one before that.
+    latest = np.maximum.accumulate(np.where(is_in_run, np.arange(len(steps)), is_in_run.argmax()))
+    local = steps[latest] if is_in_run.any() else np.full(len(steps), usual)
+    return np.append(np.where(steps > _LONGER * local, local, steps), local[-1])
+
+
+def overlaps(begins: Floats, ends: Floats, step: float, count: int) -> sparse.csr_matrix:
+    """Return the minutes that each row shares with each interval, (interval, row)."""
+    first = np.clip(np.floor(begins / step), 0, count).astype(np.int64)
+    stop = np.clip(np.ceil(ends / step), first, count).astype(np.int64)
+    sizes = stop - first
+    rows = np.repeat(np.arange(len(begins)), sizes)
+    intervals = first[rows] + np.arange(sizes.sum()) - np.repeat(sizes.cumsum() - sizes, sizes)
+    shared = np.minimum(ends[rows], (intervals + 1) * step) - np.maximum(
+        begins[rows], intervals * step
+    )
+    return sparse.csr_matrix((shared, (intervals, rows)), shape=(count, len(begins)))

@@ -1,0 +1,130 @@
+"""Read the time series in the JSON response of a price, meter or forecast service as a table.
+
+Three shapes are recognised at any depth: a list of records, objects whose keys are times, and
+parallel lists. The first row of the result is a header, so record n is called row n + 1.
+"""
+
+import json
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+from veilgrid.tables._sheet_xml import unambiguous
+from veilgrid.tables.cells import PlainCells, Sheet
+from veilgrid.tables.diagnostics import Notes, several
+
+DEPTH_MAX: Final = 32
+SIZE_MAX: Final = 64 * 2**20
+_COLUMNS_MAX: Final = 200
+_TIME_KEY: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d|\d{10}")
+_Records = list[dict[str, Any]]
+
+
+def is_json(text: str) -> bool:
+    """Return whether a text begins as JSON with objects or nested lists does."""
+    return re.match(r'\s*(\{\s*["}]|\[\s*[\[{])', text) is not None
+
+
+def sheet_of_json(file: str, text: str, notes: Notes) -> Sheet | None:
+    """Return the longest series of a JSON text, together with others of the same columns.
+
+    Where there are several such series, the column ``path`` tells them apart.
+    """
+    if len(text) > SIZE_MAX:
+        notes.fault(file, f"is more than {SIZE_MAX >> 20} MB of JSON", "download a shorter period")
+        return None
+    try:
+        series = dict(_find_series(json.loads(text), "", 0))
+    except RecursionError:
+        notes.fault(file, f"is JSON that is nested more than {DEPTH_MAX} levels deep")
+        return None
+    except ValueError as error:
+        notes.fault(file, f"is not valid JSON: {error}", "download it again")
+        return None
+    if not series:
+        notes.fault(file, "is JSON without a time series", "is it an error message of the service?")
+        return None
+    preferred = {path: series[path] for path in series if "forecast" in path.lower()} or series
+    main = max(preferred.values(), key=len)
+    used = {path: records for path, records in preferred.items() if set(records[0]) == set(main[0])}
+    if unused := [path for path in series if path not in used]:
+        notes.remark(file, f"has further lists that are not read: {several(unused)}")
+    records = [
+        record | ({"path": path} if len(used) > 1 else {})
+        for path, own in used.items()
+        for record in own
+    ]
+    header = list(dict.fromkeys(key for record in records for key in record))
+    if len(header) > _COLUMNS_MAX:
+        notes.fault(file, f"has records with more than {_COLUMNS_MAX} different keys")
+        return None
+    known = PlainCells()
+    rows = [[known[_as_text(record.get(key))] for key in header] for record in records]
+    return Sheet("", ",", list(enumerate([header, *rows], 1)))
+
+
+def _find_series(value: Any, path: str, depth: int) -> Iterator[tuple[str, _Records]]:
+    if depth > DEPTH_MAX:
+        raise RecursionError
+    if isinstance(value, list):
+        if len(value) > 1 and all(map(_is_record, value)):
+            yield path, [_flatten(item) for item in value]
+            return
+        value = dict(enumerate(value))
+    if not isinstance(value, dict):
+        return
+    unit = {"unit": value["unit"]} if isinstance(value.get("unit"), str) else {}
+    if records := _keyed_by_time(value) or _parallel_lists(value):
+        yield path, [unit | record for record in records]
+        return
+    for key, inner in value.items():
+        for name, found in _find_series(inner, f"{path}.{key}".lstrip("."), depth + 1):
+            yield name, [unit | record for record in found] if unit else found
+
+
+def _is_record(item: Any) -> bool:
+    """Return whether an item is an object with plain values, rather than a holder of lists."""
+    return isinstance(item, dict) and not any(
+        isinstance(value, list) and len(value) > 1 and isinstance(value[0], dict)
+        for value in item.values()
+    )
+
+
+def _keyed_by_time(value: dict[Any, Any]) -> _Records:
+    def has_time_keys(inner: object) -> bool:
+        return isinstance(inner, dict) and bool(_TIME_KEY.match(str(next(iter(inner), ""))))
+
+    columns = {"value": value} if has_time_keys(value) else value
+    records: dict[str, dict[str, Any]] = {}
+    for name, inner in columns.items():
+        for time, item in inner.items() if has_time_keys(inner) else ():
+            cells = _flatten(item) if isinstance(item, dict) else {str(name): item}
+            records.setdefault(time, {"time": time}).update(cells)
+    return list(records.values())
+
+
+def _parallel_lists(value: dict[Any, Any]) -> _Records:
+    lists = {
+        str(key): inner
+        for key, inner in value.items()
+        if isinstance(inner, list) and len(inner) > 1 and not isinstance(inner[0], dict | list)
+    }
+    if len(lists) < 2 or len({len(inner) for inner in lists.values()}) > 1:
+        return []
+    return [dict(zip(lists, row, strict=True)) for row in zip(*lists.values(), strict=True)]
+
+
+def _flatten(record: dict[str, Any]) -> dict[str, Any]:
+    flat: dict[str, Any] = {}
+    for key, value in record.items():
+        if isinstance(value, dict):
+            flat |= {f"{key}.{name}": inner for name, inner in value.items()}
+        else:
+            flat[key] = value
+    return flat
+
+
+def _as_text(value: Any) -> str:
+    if value is None or isinstance(value, dict | list):
+        return ""
+    return unambiguous(repr(value)) if isinstance(value, float) else str(value)
