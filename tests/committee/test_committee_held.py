@@ -183,14 +183,14 @@ def test_a_held_reading_is_checked_once_and_its_successor_anew(
     assert checked == [4, 1]
 
 
-def test_a_party_that_lies_in_the_check_of_new_readings_alone_is_named(
+def test_a_party_that_lies_in_the_check_of_new_readings_alone_is_left_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The dispute computes the round again, and has to check the same readings then."""
+    """The sources send their readings again to the next triple."""
     gather, check, lying = Engine._gather, batch._valid, []
 
     def noting(mpc: Any, layout: Any, data: Any, *more: Any) -> Any:
-        lying.extend([mpc] * (type(mpc) is Engine and mpc.me == 4 and len(data) == 1))
+        lying.extend([mpc] * (mpc.me == 3 and len(data) == 1 and not lying))
         return check(mpc, layout, data, *more)
 
     def bent(mpc: Engine, field: Any, said: Any) -> Any:
@@ -200,7 +200,7 @@ def test_a_party_that_lies_in_the_check_of_new_readings_alone_is_named(
     monkeypatch.setattr(Engine, "_gather", bent)
     played = Meddling(agreed_on("sum", 4, 4, hold_s=240), [FIRST, {"meter-1": 3.0}, FIRST])
     last = run(played)[-1]
-    assert (last["value"], last["parties"]) == (15, ["p1", "p2", "p3"])
+    assert (last["value"], last["parties"]) == (15, ["p1", "p2", "p4"])
 
 
 def test_no_message_holds_a_reading_as_a_number_or_as_its_elements() -> None:

@@ -19,7 +19,8 @@ from tests.support.standing_committee import (
 )
 from veilgrid.analytics.reputation.update import reliabilities_of
 from veilgrid.analytics.reputation.weights import Standing, TrustSettings, weights_for
-from veilgrid.committee.dp_budget import Charged
+from veilgrid.committee.config import Agreed
+from veilgrid.committee.dp_budget import NUMBERS_PER_DAY, Charged
 from veilgrid.committee.messages import Due, Published, Requested, RoundTime
 from veilgrid.committee.reputation import Learnt, read
 from veilgrid.machine import (
@@ -137,9 +138,11 @@ class Mortal:
         return effects
 
 
-@pytest.mark.parametrize(("parties", "expected"), [(4, [4, 3, 3, 4]), (3, [3, 3, 3])])
+@pytest.mark.parametrize(
+    ("parties", "expected"), [(4, ["123", "124", "124", "124"]), (3, ["123"] * 3)]
+)
 def test_a_party_that_dies_and_comes_back_does_not_stop_the_rounds(
-    parties: int, expected: list[int]
+    parties: int, expected: list[str]
 ) -> None:
     """Four go on with three; three have no figure for that interval, and the next one again."""
     intervals = [readings(1), readings(2), readings(3), readings(4)]
@@ -147,7 +150,7 @@ def test_a_party_that_dies_and_comes_back_does_not_stop_the_rounds(
     played = Played(agreed, intervals)
     makes = parties_of(agreed)
     everyone: dict[NodeId, Machine] = {name: make(()) for name, make in makes.items()}
-    last = agreed.terms.parties[-1]
+    last = agreed.terms.parties[2]
     everyone[last] = Mortal(makes[last], played, {1})
     memory = InMemory({**everyone, COORDINATOR: played})
     memory.run(lambda: played.at < len(played.intervals))
@@ -156,7 +159,7 @@ def test_a_party_that_dies_and_comes_back_does_not_stop_the_rounds(
     by_time = {one["time"] // 60 - 1: one for one in figures}
     for at, figure in by_time.items():
         assert figure["value"] == pytest.approx(np.mean(list(intervals[at].values())), abs=1e-5)
-    assert [len(one["parties"]) for one in figures] == expected
+    assert ["".join(name[1] for name in one["parties"]) for one in figures] == expected
 
 
 @pytest.mark.parametrize("function", ["mean", "median"])
@@ -177,20 +180,41 @@ def test_a_days_figures_share_one_privacy_budget(function: str) -> None:
         assert figure["accepted"] == count
 
 
-def test_a_party_counts_the_days_rounds_by_itself() -> None:
-    """Whatever the coordinator calls, and also after a restart."""
+def refusals(
+    party: Machine, agreed: Agreed, number: int, time_s: int, members: list[int]
+) -> list[str]:
+    """Call a round as the coordinator; return why the party does not enter it."""
+    call = Call(agreed.terms.committee, number, 0, members, agreed.terms.degree, [])
+    party.handle(Received(COORDINATOR, RoundTime(number, time_s)))
+    effects = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))
+    return [one.outcome.reason for one in effects if isinstance(one, Decide)]
+
+
+def test_a_coordinator_gets_no_more_rounds_by_calling_different_triples() -> None:
+    """Each party sits out a quarter of the rounds, which are charged all the same."""
+    agreed = agreed_on("mean", COUNT, 4, every_s=43_200, epsilon=8.0)
+    parties = [make(()) for make in parties_of(agreed).values()]
+    entered = 0
+    for number in range(1, 13):
+        members = [k for k in (1, 2, 3, 4) if k != number % 4 + 1]
+        entered += not any(refusals(parties[k - 1], agreed, number, 60, members) for k in members)
+    assert entered == agreed.computation.releases == 4
+
+
+def test_two_groups_of_parties_cannot_release_under_the_same_number() -> None:
+    agreed = agreed_on("mean", COUNT, 5, every_s=43_200, epsilon=8.0)
+    party = parties_of(agreed)[agreed.terms.parties[0]](())
+    assert "too few" in refusals(party, agreed, 1, 60, [1, 2, 3])[0]
+
+
+def test_rounds_that_an_earlier_version_charged_count_on_the_day_of_the_upgrade() -> None:
     agreed = agreed_on("mean", COUNT, 3, every_s=43_200, epsilon=8.0)
-    terms, coordinator = agreed.terms, signer_of(COORDINATOR)
-    spent = [Charged(number, 0) for number in range(1, 5)]
-    party = parties_of(agreed)[terms.parties[0]](spent)
-    for number, time_s, is_entered in ((5, 60, False), (6, 86_460, True)):
-        call = Call(terms.committee, number, 0, [1, 2, 3], terms.degree, [])
-        party.handle(Received(COORDINATOR, RoundTime(number, time_s)))
-        effects = party.handle(Received(COORDINATOR, signed_call(call, coordinator)))
-        reasons = [one.outcome.reason for one in effects if isinstance(one, Decide)]
-        assert reasons == ([] if is_entered else ["the privacy budget of the day is spent"])
-        entered = [one.record for one in effects if isinstance(one, Persist)]
-        assert (Charged(number, 1) in entered) == is_entered
+    party = parties_of(agreed)[agreed.terms.parties[0]]([Charged(k, 1) for k in (1, 2, 3)])
+    spent = ["the privacy budget of the day is spent"]
+    assert refusals(party, agreed, 4, 86_460, [1, 2, 3]) == spent
+    assert refusals(party, agreed, NUMBERS_PER_DAY + 1, 86_460, [1, 2, 3]) == []
+    assert refusals(party, agreed, NUMBERS_PER_DAY + 2, 86_520, [1, 2, 3]) == spent
+    assert refusals(party, agreed, 2 * NUMBERS_PER_DAY + 1, 172_860, [1, 2, 3]) == []
 
 
 def test_a_party_believes_its_own_clock() -> None:
@@ -243,13 +267,13 @@ def test_weights_follow_what_sources_did_also_where_a_party_was_away() -> None:
     played = Played(agreed, intervals)
     makes = parties_of(agreed)
     everyone: dict[NodeId, Machine] = {name: make(()) for name, make in makes.items()}
-    last = agreed.terms.parties[-1]
+    last = agreed.terms.parties[2]
     everyone[last] = Mortal(makes[last], played, {1})
     memory = InMemory({**everyone, COORDINATOR: played})
     memory.run(lambda: played.at < len(played.intervals))
     lines = [one.line for one in memory.outcomes[COORDINATOR] if isinstance(one, Published)]
     figures = [json.loads(line)["figure"] for line in lines]
-    assert [len(one["parties"]) for one in figures] == [4, 3, 3, 4, 4]
+    assert ["p4" in one["parties"] for one in figures] == [False, True, True, True, True]
     names, tiers, settings = list(agreed.rows), ["household"] * COUNT, TrustSettings()
     standings: dict[str, Standing] = {}
     shares = []
@@ -286,9 +310,9 @@ def test_a_round_that_is_repeated_is_for_the_present_interval() -> None:
     }
     machine.handle(Received(COORDINATOR, Due(120)))
     effects = []
-    for party_index, name in enumerate(agreed.terms.parties[:3], 1):
+    for party_index, name in enumerate(agreed.terms.parties[:2], 1):
         verdict = signed_verdict(
-            RoundVerdict(session, 1, party_index, "silent", b"", [4]), signer_of(name)
+            RoundVerdict(session, 1, party_index, "silent", b"", [3]), signer_of(name)
         )
         effects += machine.handle(Received(name, verdict))
     sent = [one.message for one in effects if isinstance(one, Send)]

@@ -67,19 +67,22 @@ def played(
     return _result(results, 0.0, PROCESSES), report
 
 
-@pytest.mark.parametrize(("factory", "kind"), [("tampering", "cheated"), ("silent", "silent")])
-def test_who_deviates_is_named_and_the_next_round_runs_without_it(
-    tmp_path: Path, factory: str, kind: str
+@pytest.mark.parametrize(
+    ("factory", "failures"),
+    [("tampering", [("unclear", [])] * 2), ("silent", [("silent", ["party-2"])])],
+)
+def test_four_parties_reach_a_triple_without_the_one_that_deviates(
+    tmp_path: Path, factory: str, failures: list[tuple[str, list[str]]]
 ) -> None:
     """Over TLS, as in the simulator; and no file of any process holds an input."""
     done, report = played(4, 1, factory, folder=tmp_path / "deployment")
     assert [(one.kind, one.culprits) for one in report.rounds] == [
-        (kind, ["party-2"]),
+        *failures,
         ("finished", []),
     ]
-    assert report.rounds[1].members == ["party-1", "party-3", "party-4"]
+    assert report.rounds[-1].members == ["party-1", "party-3", "party-4"]
     assert done.result["sum"] == str(sum(SECRETS.values()))
-    assert done.excluded == ["party-2"]
+    assert done.excluded == failures[0][1]
     forms = [form for value in SECRETS.values() for form in canary_forms(value)]
     files = [path for path in (tmp_path / "deployment").rglob("*") if path.is_file()]
     assert {path.suffix for path in files} >= {".journal", ".stderr", ".key", ".pem"}

@@ -2,7 +2,7 @@
 
 import hashlib
 import random
-from itertools import product
+from itertools import count, product
 from typing import Any
 
 import msgspec
@@ -28,6 +28,7 @@ from veilgrid.machine import (
     Persist,
     Received,
     Send,
+    SetTimer,
     TimerFired,
 )
 from veilgrid.mpc import prss
@@ -35,6 +36,7 @@ from veilgrid.mpc.messages import Said
 from veilgrid.mpc.session.coordinator import CommitteeReport
 from veilgrid.mpc.session.member import CommitteeMember, digest_of_result
 from veilgrid.mpc.session.messages import (
+    SILENCE_ROUNDS,
     Call,
     Entered,
     Exclusion,
@@ -74,6 +76,24 @@ class FalseWitness:
         return Send(effect.to, signed_verdict(lie, self._member._signer))
 
 
+class Slow:
+    """A member whose every message leaves after a delay."""
+
+    def __init__(self, machine: Machine, delay_ns: int) -> None:
+        self._machine, self._delay_ns = machine, delay_ns
+        self._held: dict[str, list[Effect]] = {}
+        self._names = (f"slow {number}" for number in count())
+
+    def handle(self, event: Event) -> list[Effect]:
+        if isinstance(event, TimerFired) and event.name in self._held:
+            return self._held.pop(event.name)
+        effects, name = self._machine.handle(event), next(self._names)
+        if sends := [effect for effect in effects if isinstance(effect, Send)]:
+            self._held[name] = sends
+            effects.append(SetTimer(name, self._delay_ns))
+        return [effect for effect in effects if not isinstance(effect, Send)]
+
+
 def twins(machine: Machine, member: CommitteeMember, rng: random.Random) -> Machine:
     other = CommitteeMember(
         member.me,
@@ -104,6 +124,10 @@ def cast(name: str, at: int) -> Wrap:
             return lambda m, one, rng: Liar(m, one, rng, at, two_faced=True)
         case "silent":
             return lambda m, one, rng: Silent(m, 7 * at)  # noqa: ARG005
+        case "dead":
+            return lambda m, one, rng: Silent(m, 0)  # noqa: ARG005
+        case "slow":
+            return lambda m, one, rng: Slow(m, rng.randrange(5 * SECOND_NS))  # noqa: ARG005
         case "replay":
             return lambda m, one, rng: Replaying(m, rng, one.terms.parties, 0.3)
         case "tamper":
@@ -121,6 +145,7 @@ def cast(name: str, at: int) -> Wrap:
 
 
 CAST = ("lie", "two faces", "silent", "replay", "tamper", "rush", "twins", "false witness")
+FOUR_PARTY_CAST = (*CAST, "dead", "slow")
 
 
 def is_done(world: World) -> bool:
@@ -179,13 +204,14 @@ def test_one_word_against_another_proves_nothing() -> None:
 # -- the next round -------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("name", ["lie", "rush", "silent"])
-@pytest.mark.parametrize(("n", "degree", "degree_after"), [(4, 1, 1), (5, 2, 1), (7, 3, 2)])
-def test_the_next_round_runs_without_the_faulty(
+@pytest.mark.parametrize("name", ["two faces", "silent"])
+@pytest.mark.parametrize(("n", "degree", "degree_after"), [(5, 1, 1), (5, 2, 1), (7, 3, 2)])
+def test_the_next_round_runs_without_a_party_that_was_proved_faulty(
     name: str, n: int, degree: int, degree_after: int
 ) -> None:
-    """Otherwise one party could keep a committee from ever giving a result."""
-    world = Committees(n, degree, 5).world(corrupt={P2: cast(name, 5)}, task_count=2)
+    """These committees have agreed that the degree may fall."""
+    made = Committees(n, degree, 5, degree_min=1)
+    world = made.world(corrupt={P2: cast(name, 5)}, task_count=2)
     report = report_of(world)
     failed, first, second = report.rounds
     assert failed.culprits == ["p2"]
@@ -202,15 +228,48 @@ def test_the_next_round_runs_without_the_faulty(
 
 def test_a_round_that_cannot_go_on_says_how_many_parties_are_needed() -> None:
     """Of three, two are left: no degree lets two go on, and nobody comes back."""
-    report = report_of(Committees(3, 1, 1).world(corrupt={P2: cast("lie", 4)}))
+    report = report_of(Committees(3, 1, 1).world(corrupt={P2: cast("two faces", 4)}))
     assert [one.culprits for one in report.rounds] == [["p2"]]
     assert report.stopped == "2 parties are left, 3 are needed for the agreed least degree"
 
 
-def test_no_round_runs_below_the_agreed_least_degree() -> None:
-    report = report_of(Committees(5, 2, 1, degree_min=2).world(corrupt={P3: cast("lie", 4)}))
+def test_the_degree_is_not_lowered_unless_the_deployment_allows_it() -> None:
+    report = report_of(Committees(5, 2, 1).world(corrupt={P3: cast("two faces", 4)}))
     assert [one.culprits for one in report.rounds] == [["p3"]]
     assert report.stopped == "4 parties are left, 5 are needed for the agreed least degree"
+
+
+def four_party_trial(seed: int) -> str:
+    """Run two rounds of four parties of which one deviates; return how it deviated."""
+    rng = random.Random(seed)
+    name, liar = FOUR_PARTY_CAST[seed % len(FOUR_PARTY_CAST)], NodeId(f"p{rng.randint(1, 4)}")
+    corrupt = {liar: cast(name, 0 if name == "dead" else rng.randrange(14))}
+    world = Committees(4, 1, seed).world(corrupt=corrupt, task_count=2)
+    report = report_of(world, 200_000)
+    finished = [one for one in report.rounds if one.kind == "finished"]
+    assert (len(finished), report.stopped) == (2, ""), f"{seed=}"
+    assert len(report.rounds) <= 2 * 4, f"{seed=}"
+    assert {name for one in report.rounds for name in one.culprits} <= {liar}, f"{seed=}"
+    honest = [party for party in (P1, P2, P3, NodeId("p4")) if party != liar]
+    accepted = {one.digest for one in finished}
+    opened = [one["opened"] for one in results(world, honest) if digest_of_result(one) in accepted]
+    assert opened, f"{seed=}"
+    assert all(values == right(SECRETS) for values in opened), f"{seed=}"
+    return name
+
+
+def test_four_parties_get_the_right_result_whatever_one_of_them_does() -> None:
+    """``make sim`` runs more seeds."""
+    assert {four_party_trial(seed) for seed in range(30)} == set(FOUR_PARTY_CAST)
+
+
+def test_four_parties_keep_the_triple_that_worked() -> None:
+    report = report_of(Committees(4, 1, 1).world(corrupt={P2: cast("lie", 4)}, task_count=3))
+    assert [(one.kind == "finished", *one.members) for one in report.rounds] == [
+        (False, "p1", "p2", "p3"),
+        (False, "p1", "p2", "p4"),
+        *[(True, "p1", "p3", "p4")] * 3,
+    ]
 
 
 # -- restarts -------------------------------------------------------------------------------------
@@ -340,7 +399,7 @@ def refused(made: Committees, call: Call) -> str:
 
 def test_a_convener_cannot_choose_its_committee() -> None:
     """It is curious and may collude: three of its friends would see every input."""
-    made = Committees(5, 2, 1)
+    made = Committees(5, 2, 1, degree_min=1)
     assert refused(made, call_of(made, [1, 2, 3, 4, 5], [])) == ""
     assert "without a reason" in refused(made, call_of(made, [1, 2, 3, 4], []))
     told = [verdict_of(made, party_index, "cheated", [5]) for party_index in (1, 2)]
@@ -358,6 +417,19 @@ def test_a_convener_cannot_choose_its_committee() -> None:
     assert "not signed" in refused(made, low)
     low = signed_call(msgspec.structs.replace(low, signature=b""), made.signers[COORDINATOR])
     assert "degree" in refused(made, low)
+
+
+def test_a_proof_of_silence_expires_and_a_proof_of_cheating_does_not() -> None:
+    """Else a coordinator that once withheld a call could leave that party out for ever."""
+    made = Committees(5, 2, 1, degree_min=1)
+    for kind, is_lasting in (("silent", False), ("cheated", True)):
+        verdicts = [verdict_of(made, party_index, kind, [5]) for party_index in (1, 2, 3)]
+        call = call_of(made, [1, 2, 3, 4], [Exclusion(8, [1, 2, 3, 4, 5], 2, verdicts)])
+        for number, is_valid in ((8 + SILENCE_ROUNDS, True), (9 + SILENCE_ROUNDS, is_lasting)):
+            later = signed_call(
+                msgspec.structs.replace(call, number=number), made.signers[COORDINATOR]
+            )
+            assert (refused(made, later) == "") == is_valid
 
 
 def test_a_number_is_entered_once_whatever_the_convener_says() -> None:
@@ -393,7 +465,7 @@ def trial(seed: int) -> str:
         name = rng.choice(CAST)
         corrupt[NodeId(f"p{rng.randint(1, n)}")] = cast(name, rng.randrange(14))
     weather = Weather.draw(rng, crashed_max=1)
-    world = Committees(n, degree, seed).world(weather, corrupt, task_count=2)
+    world = Committees(n, degree, seed, degree_min=1).world(weather, corrupt, task_count=2)
     world.run(rng.choice([300, 1000, 4000]), until=is_done)
     was_done = is_done(world)
     world.heal()

@@ -10,7 +10,7 @@ import sys
 import time
 from collections import Counter
 
-from tests.simulation.test_committee import trial
+from tests.simulation.test_committee import four_party_trial, trial
 
 
 def main() -> int:
@@ -18,14 +18,17 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=1000)
     parser.add_argument("--first-seed", type=int, default=0)
+    parser.add_argument("--four", action="store_true", help="four parties, of which one deviates")
     chosen = parser.parse_args()
+    run, more = (four_party_trial, " --four") if chosen.four else (trial, "")
     began, cast = time.perf_counter(), Counter[str]()
     for seed in range(chosen.first_seed, chosen.first_seed + chosen.seeds):
         try:
-            cast[trial(seed)] += 1
+            cast[run(seed)] += 1
         except Exception as error:  # noqa: BLE001 - whatever breaks, the seed is what matters
             print(f"{seed=}: {type(error).__name__}: {error}")
-            print(f"replay: python -m tests.support.committee_sweep --first-seed {seed} --seeds 1")
+            options = f"--first-seed {seed} --seeds 1{more}"
+            print(f"replay: python -m tests.support.committee_sweep {options}")
             return 1
     for name, count in sorted(cast.items()):
         print(f"{name:15} {count}")

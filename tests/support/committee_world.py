@@ -59,7 +59,7 @@ def right(clients: Iterable[str]) -> list[str]:
 class Committees:
     """Everything that is fixed before a run."""
 
-    def __init__(self, n: int, degree: int, seed: int, *, degree_min: int = 1) -> None:
+    def __init__(self, n: int, degree: int, seed: int, *, degree_min: int | None = None) -> None:
         names = tuple(NodeId(f"p{party_index}") for party_index in range(1, n + 1))
         self.terms = Terms(b"sim %d" % seed, names, degree, degree_min)
         self.seed = seed

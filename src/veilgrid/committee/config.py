@@ -226,13 +226,17 @@ def _market_of(file: CommitteeFile) -> Market:
 
 
 def agreed_on(
-    committee: str, questions: Questions, party_names: Sequence[NodeId], degree: int
+    committee: str,
+    questions: Questions,
+    party_names: Sequence[NodeId],
+    degree: int,
+    degree_min: int | None = None,
 ) -> dict[str, "Agreed"]:
     """Return what is agreed on for each question."""
     found = {}
     for question, file in questions.items():
         name = scoped(committee, question)
-        terms = Terms(name.encode(), tuple(party_names), degree)
+        terms = Terms(name.encode(), tuple(party_names), degree, degree_min)
         found[question] = Agreed(name, file, terms, question)
     return found
 

@@ -53,7 +53,15 @@ from veilgrid.mpc.session.coordinator import (
     RoundCoordinator,
     RoundReport,
 )
-from veilgrid.mpc.session.messages import Call, Close, Present, RoundVerdict, Sent, faults
+from veilgrid.mpc.session.messages import (
+    Call,
+    Close,
+    Present,
+    RoundVerdict,
+    Sent,
+    faults,
+    has_expired,
+)
 from veilgrid.mpc.session.run_local import Timing
 from veilgrid.signature import Signs, verify
 from veilgrid.source import messages as wire
@@ -191,10 +199,12 @@ class CommitteeCoordinator:
                 return [Decide(Failed(time_s, reason, is_final=False))]
             before = [Decide(Failed(self._time_s, "too few parties are there"))]
         self._time_s = time_s
-        if self._budget.is_spent(time_s):
+        last_number = max((called.call.number for called in self._former), default=0)
+        number = max(last_number + 1, self._budget.first_number(time_s))
+        if not self._budget.allows(time_s, number):
             self._caller = None
             return [*before, Decide(Failed(time_s, "the privacy budget of the day is spent"))]
-        self._failures = [one for one in self._failures if not self._is_settled(one)]
+        self._failures = [one for one in self._failures if not self._is_settled(one, number)]
         timing = self._timing
         self._caller = RoundCoordinator(
             self.me,
@@ -208,6 +218,7 @@ class CommitteeCoordinator:
             ],
             resend_ns=timing.patience_ns,
             patience_ns=timing.verdicts_ns,
+            first_number=lambda: self._budget.first_number(self._time_s),
         )
         return [*before, *self._translated(self._caller.handle(TimerFired(START)))]
 
@@ -217,16 +228,30 @@ class CommitteeCoordinator:
         left_s = file.every_s - time_s % file.every_s
         return self._caller is None and left_s > ROUND_WINDOWS * file.window_s
 
-    def _is_settled(self, report: RoundReport) -> bool:
-        """Return whether everybody who was silent in a round is back, and nobody had cheated."""
+    def _is_settled(self, report: RoundReport, number: int) -> bool:
+        """Return whether a failed round no longer affects who computes round ``number``."""
+        if self._agreed.terms.uses_triples and report.number == self._former[-1].call.number:
+            return False  # The next round tries another triple.
         if report.exclusion is None:
             return True
         faulty, cheated = faults(report.exclusion)
-        return not cheated and all(self._present.get(one, -1) >= report.number for one in faulty)
+        are_back = all(self._present.get(party, -1) >= report.number for party in faulty)
+        return not cheated and (are_back or has_expired(report.number, number))
 
     def _learn(self, report: RoundReport) -> None:
-        if report.exclusion is not None:
+        # A party can also spoil a round by not admitting sources, so that too few readings count.
+        is_spoilt = report.kind == "refused" and self._lacks_receipts(report)
+        if is_spoilt or report.kind not in ("finished", "refused"):
             self._failures.append(msgspec.structs.replace(report, task=_TRIED))
+
+    def _lacks_receipts(self, report: RoundReport) -> bool:
+        """Return whether a source is not admitted by all parties of a round."""
+        parties = self._agreed.terms.parties
+        members = tuple(parties.index(NodeId(name)) + 1 for name in report.members)
+        return any(
+            together == members and len(receipts) < len(members)
+            for (together, _), receipts in self._admitted.items()
+        )
 
     def _translated(self, effects: Sequence[Effect]) -> list[Effect]:
         """Return a caller's effects, and what follows from them for sources and log."""
@@ -259,16 +284,14 @@ class CommitteeCoordinator:
     def _called(self, call: Call) -> list[Effect]:
         terms = self._agreed.terms
         session = terms.session(call.number, call.members, call.degree)
-        last = self._rounds.get(call.number - 1)
+        last = next(reversed(self._rounds.values()), None)
         round_ = _Round(call, session, self._time_s, last.session if last else b"")
         if self._held is not None:
             self._held.begin(session, tuple(call.members), self._time_s)
         kept = [*self._rounds.items(), (call.number, round_)]
         self._rounds = dict(kept[-_ROUNDS_KEPT:])
-        charged = self._budget.charge(call.number, self._time_s)
         moment = RoundTime(call.number, self._time_s, self._last)
-        moments = [Send(name, moment) for name in terms.parties]
-        return [*map(Persist, charged), *moments]
+        return [Send(name, moment) for name in terms.parties]
 
     def _concluded(self, report: RoundReport) -> list[Effect]:
         if report.kind in ("finished", "refused"):

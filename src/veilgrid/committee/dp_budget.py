@@ -1,11 +1,12 @@
-"""The privacy budget of a standing committee: every party counts rounds by itself [figures 7.5].
+"""The differential-privacy budget of a standing committee [figures 7.5].
 
-Noise is planned for so many rounds a day. A round counts as soon as a party enters it, whatever
-comes of it, and is on its disk before the party says anything. So neither the coordinator nor a
-restart gives anybody one round more.
+Noise is calibrated for a fixed number of releases a day. Each day has exactly that many round
+numbers, and a party enters a number at most once. Every number is therefore charged, whichever
+parties compute it and whatever its outcome, and neither the coordinator nor a restart can add one.
 """
 
 from collections.abc import Iterable
+from typing import Final
 
 import msgspec
 
@@ -13,50 +14,55 @@ from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
 from veilgrid.analytics.query import Query
 from veilgrid.committee.queries import DAY_S
 
+NUMBERS_PER_DAY: Final = 1_000_000
+"""Round ``k`` of day ``d``, counted from 1970, has the number ``d * NUMBERS_PER_DAY + k``."""
+
 
 class Charged(msgspec.Struct, frozen=True, tag=True):
-    """Journal: a round that costs privacy of this day, counted from 1970."""
+    """A journal record of earlier versions: a round that was charged to this day."""
 
     number: int
     day: int
 
 
 class DayBudget:
-    """How many rounds of each day are left.
+    """The round numbers that each day allows.
 
     Parameters
     ----------
     computation
-        Without noise there is nothing to count.
+        The query. Without noise there is no budget, and any number is allowed.
     records
-        Of the journal.
+        The journal. Rounds that an earlier version charged still count on the day of the upgrade.
     """
 
     def __init__(self, computation: Query, records: Iterable[object]) -> None:
         self._releases = (
             computation.releases if isinstance(computation, NoisyAggregateQuery) else None
         )
-        self._numbers: dict[int, set[int]] = {}
-        for record in records:
-            if isinstance(record, Charged):
-                self._numbers.setdefault(record.day, set()).add(record.number)
+        self._charged = {record for record in records if isinstance(record, Charged)}
 
-    def is_spent(self, time_s: int, number: int = 0) -> bool:
-        """Return whether the day of an interval allows no further round than those it had."""
-        used = self._numbers.get(time_s // DAY_S, set())
-        return self._releases is not None and number not in used and len(used) >= self._releases
+    def first_number(self, time_s: int) -> int:
+        """Return the lowest round number of the day that contains ``time_s``."""
+        return 1 if self._releases is None else time_s // DAY_S * NUMBERS_PER_DAY + 1
 
-    def charge(self, number: int, time_s: int) -> list[Charged]:
-        """Count a round; return what has to be durable before anything is said in it."""
-        day = time_s // DAY_S
-        if self._releases is None or number in self._numbers.get(day, set()):
-            return []
-        self._numbers.setdefault(day, set()).add(number)
-        return [Charged(number, day)]
+    def allows(self, time_s: int, number: int) -> bool:
+        """Return whether a round for the interval that ends at ``time_s`` may have this number."""
+        if self._releases is None:
+            return True
+        spent = sum(record.day == time_s // DAY_S for record in self._charged)
+        return 0 <= number - self.first_number(time_s) < self._releases - spent
+
+    def allows_members(self, member_count: int, party_count: int, degree: int) -> bool:
+        """Return whether any two rounds of this size share an honest party.
+
+        Otherwise two groups of parties could each release a result under the same number.
+        """
+        return self._releases is None or 2 * member_count > party_count + degree
 
 
 def present_days(records: Iterable[object]) -> list[Charged]:
-    """Return the records that still count: of the last day and the one before."""
-    charged = [one for one in records if isinstance(one, Charged)]
-    last = max((one.day for one in charged), default=0)
-    return [one for one in charged if one.day >= last - 1]
+    """Return the records that still count: those of the last day and the one before."""
+    charged = [record for record in records if isinstance(record, Charged)]
+    last = max((record.day for record in charged), default=0)
+    return [record for record in charged if record.day >= last - 1]

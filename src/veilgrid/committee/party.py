@@ -135,7 +135,7 @@ class CommitteeParty:
             case Received(_, message) if isinstance(message, _COMMITTEE):
                 return []
             case Received(sender, Call() as call) if sender == self._coordinator:
-                if refused := self._refusal(call.number):
+                if refused := self._refusal(call.number, len(call.members)):
                     return [Decide(Failed(self._time_s(call.number), refused, is_final=False))]
                 self._together = tuple(call.members), call.degree
                 self._round_s = self._time_s(call.number)
@@ -148,10 +148,9 @@ class CommitteeParty:
         for effect in self._member.handle(event):
             effects.append(effect)
             match effect:
-                case Persist(Entered(number) as entered):
+                case Persist(Entered() as entered):
                     self._standings = self._memory.standings
-                    charged = self._budget.charge(number, self._time_s(number))
-                    effects += [*map(Persist, charged), self._entry(entered)]
+                    effects.append(self._entry(entered))
                 case Decide(Outcome() as outcome):
                     effects += self._found(outcome)
         return effects
@@ -224,7 +223,7 @@ class CommitteeParty:
 
     # -- rounds -----------------------------------------------------------------------------------
 
-    def _refusal(self, number: int) -> str:
+    def _refusal(self, number: int, member_count: int) -> str:
         """Return why a round is not entered: its interval is not the present one, or costs more."""
         moment = self._moments.get(number)
         if moment is None:
@@ -238,8 +237,11 @@ class CommitteeParty:
             return f"round {number} is for an interval that ended {-ahead_s} s ago"
         if ahead_s % self._agreed.file.every_s and not self._agreed.file.on_request:
             return f"round {number} is for no interval, and nobody may ask for one between them"
-        if self._budget.is_spent(time_s, number):
+        if not self._budget.allows(time_s, number):
             return "the privacy budget of the day is spent"
+        terms = self._agreed.terms
+        if not self._budget.allows_members(member_count, len(terms.parties), terms.degree):
+            return f"{member_count} parties are too few to account for the privacy budget"
         return self._memory.take(moment.last) if self._agreed.file.learns else ""
 
     def _time_s(self, number: int) -> int:

@@ -106,6 +106,9 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         Who orders what validators record: their own replicas, or a CometBFT beside each.
     degree
         Of the parties' shares: so many of them together learn nothing.
+    degree_min
+        Allows a committee that has lost parties to go on at a lower degree, down to this one.
+        Without it the degree is never lowered.
     run
         Of the same day; raised by everybody to plan it anew.
     attested
@@ -122,6 +125,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     scheme: str = "masked"
     ledger: Ledger = "embedded"
     degree: int | None = None
+    degree_min: int | None = None
     run: int = 1
     attested: bool = False
     patience_s: float = PATIENCE_S
@@ -517,6 +521,10 @@ def _broken_degree(deployment: DeploymentFile, parties: int, where: str) -> Iter
     if deployment.degree is not None and not 1 <= deployment.degree <= most:
         problem = f"is {deployment.degree} with {parties} parties"
         yield Finding(f"{where}, key degree", problem, f"1 … {advice}")
+    degree, lowest = deployment.degree or most, deployment.degree_min
+    if lowest is not None and (deployment.scheme != COMMITTEE or not 1 <= lowest <= degree):
+        remedy = f"only a committee can lower its degree, to a value from 1 to {degree}"
+        yield Finding(f"{where}, key degree_min", f"is {lowest}", remedy)
 
 
 def _broken_processes(deployment: DeploymentFile, where: str) -> Iterator[Finding]:

@@ -80,7 +80,9 @@ def agreed_of(settings: Settings) -> dict[str, Agreed]:
     check_committee(file, str(path))
     party_names = [NodeId(name) for name in names_of(settings, "party")]
     degree = deployment.degree or (len(party_names) - 1) // 2
-    return agreed_on(deployment.name, questions_of(file), party_names, degree)
+    return agreed_on(
+        deployment.name, questions_of(file), party_names, degree, deployment.degree_min
+    )
 
 
 def timing_of(settings: Settings, agreed: Agreed) -> Timing:

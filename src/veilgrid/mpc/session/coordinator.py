@@ -23,6 +23,7 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
+from veilgrid.mpc.session import elimination
 from veilgrid.mpc.session.messages import (
     Call,
     Close,
@@ -32,6 +33,7 @@ from veilgrid.mpc.session.messages import (
     Sent,
     Terms,
     faults,
+    has_expired,
     is_signed,
     refusal,
     signed_call,
@@ -47,6 +49,7 @@ needs tens of seconds to start and load its kernels again."""
 
 _AGAIN: Final = "again"
 _WAIT: Final = "wait for a member"
+_ABORTS: Final = ("cheated", "silent", "left")
 
 Submissions = Callable[[Call, bytes], Sequence[Any]]
 """Make the messages of all clients of a gateway for one round, given its session."""
@@ -164,6 +167,8 @@ class RoundCoordinator:
     patience_ns
         How long to wait for verdicts: longer than a member waits. Members may take as long to
         come back, or ``RETURN_NS`` if that is longer.
+    first_number
+        Returns the lowest number that the next round may have.
     """
 
     def __init__(
@@ -179,6 +184,7 @@ class RoundCoordinator:
         records: Sequence[Called | Concluded | Present] = (),
         resend_ns: int = 2_000_000_000,
         patience_ns: int = 90_000_000_000,
+        first_number: Callable[[], int] = lambda: 1,
     ) -> None:
         self.me, self.terms, self._task_count = me, terms, task_count
         self._signer, self._keys = signer, dict(verify_keys)
@@ -196,9 +202,13 @@ class RoundCoordinator:
         self._verdicts: dict[int, RoundVerdict] = {}
         self._left = 0
         self._is_over = False
+        self._first_number = first_number
+        self._spare, self._failed_spares = elimination.FIRST_SPARE, tuple[int, ...]()
         for record in records:
             if isinstance(record, Called):
                 self._number, self._former = record.call.number, record.call
+                spares = set(range(1, len(terms.parties) + 1)) - set(record.call.members)
+                self._spare = max(spares, default=self._spare)
             elif isinstance(record, Present):
                 self._is_back(record.party_index, record.last)
             else:
@@ -237,19 +247,25 @@ class RoundCoordinator:
             return self._stop("the function refused its input")
         if len(tried) >= ATTEMPT_MAX:
             return self._stop(f"no result in {ATTEMPT_MAX} rounds")
-        out = {*self._absent, *self._cheaters}
-        members = [
-            party_index
-            for party_index in range(1, len(self.terms.parties) + 1)
-            if party_index not in out
-        ]
+        number = max(self._number + 1, self._first_number())
+        members = self._members(number)
         if not self.terms.is_possible(len(members)):
             self._left = self._return_count
             return self._on_wait() if self._absent else self._stop(self._too_few(len(members)))
-        return self._called(task, members)
+        return self._called(number, task, members)
 
-    def _called(self, task: int, members: list[int]) -> list[Effect]:
-        self._number += 1
+    def _members(self, number: int) -> list[int]:
+        """Return the parties that compute the round with this number."""
+        if self.terms.uses_triples:
+            return list(elimination.triple_without(min(self._cheaters, default=self._spare)))
+        self._absent = {
+            party: since for party, since in self._absent.items() if not has_expired(since, number)
+        }
+        out = {*self._absent, *self._cheaters}
+        return [party for party in range(1, len(self.terms.parties) + 1) if party not in out]
+
+    def _called(self, number: int, task: int, members: list[int]) -> list[Effect]:
+        self._number = number
         self._left = self._patience_count
         terms, degree = self.terms, self.terms.degree_of(len(members))
         reasons = [one for one in self._exclusions if faults(one)[0] - set(members)]
@@ -343,7 +359,9 @@ class RoundCoordinator:
         exclusion = Exclusion(call.number, call.members, call.degree, given)  # type: ignore[union-attr]
         faulty, cheated = faults(exclusion)
         is_whole = set(self._verdicts) | faulty >= set(call.members)  # type: ignore[union-attr]
-        if not is_last and not is_whole:
+        # Once two of a triple have aborted there can be no result, and no proof is needed.
+        is_lost = self.terms.uses_triples and sum(one.kind in _ABORTS for one in given) > 1
+        if not (is_last or is_whole or is_lost):
             return []
         if not faulty:
             return self._reported("unclear", b"", set(), None)
@@ -369,6 +387,8 @@ class RoundCoordinator:
 
     def _learn(self, report: RoundReport) -> None:
         self.rounds.append(report)
+        if self.terms.uses_triples and report.number == self._number:
+            self._choose_triple(report)
         if report.exclusion is None:
             return
         faulty, cheated = faults(report.exclusion)
@@ -377,6 +397,15 @@ class RoundCoordinator:
         for party_index in faulty - cheated:
             if self._present.get(party_index, -1) < report.number:
                 self._absent[party_index] = report.number
+
+    def _choose_triple(self, report: RoundReport) -> None:
+        """Keep the triple that gave a result; after any other outcome, try another one."""
+        if report.kind == "finished":
+            self._failed_spares = ()
+            return
+        faulty = [self.terms.parties.index(NodeId(name)) + 1 for name in report.culprits]
+        self._failed_spares = elimination.after_failure(self._failed_spares, self._spare)
+        self._spare = elimination.next_spare(self._failed_spares, min(faulty, default=None))
 
     def _stop(self, reason: str) -> list[Effect]:
         if self._is_over:

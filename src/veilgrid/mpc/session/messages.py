@@ -13,12 +13,14 @@ import msgspec
 
 from veilgrid.machine import NodeId
 from veilgrid.mpc.messages import Message as Inner
-from veilgrid.mpc.session import threshold
+from veilgrid.mpc.session import elimination, threshold
 from veilgrid.signature import Signs, verify
 
 CALL_DOMAIN: Final = "mpc/1/call"
 VERDICT_DOMAIN: Final = "mpc/1/verdict"
 MEMBERS_MIN: Final = 3
+SILENCE_ROUNDS: Final = 32
+"""A proof that a party was silent justifies leaving it out of this many following rounds."""
 _AS_STORED: Final = {"party_index": "seat"}
 
 
@@ -159,7 +161,7 @@ class Terms:
     degree
         With all of them.
     degree_min
-        No round runs at a lower one.
+        The lowest degree at which a round may run. By default the degree is never lowered.
     is_linear
         The function multiplies nothing and inputs are not validated, so that degrees of up to
         two thirds are possible.
@@ -168,7 +170,7 @@ class Terms:
     committee: bytes
     parties: tuple[NodeId, ...]
     degree: int
-    degree_min: int = 1
+    degree_min: int | None = None
     is_linear: bool = False
 
     def degree_of(self, count: int) -> int:
@@ -180,7 +182,12 @@ class Terms:
 
     def is_possible(self, count: int) -> bool:
         """Return whether a round may run with ``count`` members."""
-        return count >= MEMBERS_MIN and self.degree_of(count) >= self.degree_min
+        return count >= MEMBERS_MIN and self.degree_of(count) >= (self.degree_min or self.degree)
+
+    @property
+    def uses_triples(self) -> bool:
+        """Whether every round runs on three of four parties [mpc 12]."""
+        return elimination.is_used(len(self.parties), self.degree)
 
     def session(self, number: int, members: Sequence[int], degree: int) -> bytes:
         """Return the session of a round: nothing said in it counts in another."""
@@ -255,6 +262,11 @@ def faults(exclusion: Exclusion) -> tuple[set[int], set[int]]:
     return faulty, cheated
 
 
+def has_expired(silent_in: int, number: int) -> bool:
+    """Return whether silence in one round no longer excludes a party from round ``number``."""
+    return number - silent_in > SILENCE_ROUNDS
+
+
 def is_genuine(exclusion: Exclusion, terms: Terms, keys: Mapping[NodeId, bytes]) -> bool:
     """Return whether every verdict is of this round, of a member of it, and signed."""
     indices = [verdict.party_index for verdict in exclusion.verdicts]
@@ -294,9 +306,10 @@ def refusal(
         if not is_genuine(exclusion, terms, keys):
             return "a reason for leaving somebody out does not stand", set()
         faulty, cheated = faults(exclusion)
-        out |= faulty
+        out |= cheated if has_expired(exclusion.number, call.number) else faulty
         proven |= cheated
-    if not everyone - members <= out:
+    # Any three of four parties keep the promise of degree 1, so the choice needs no proof.
+    if not terms.uses_triples and not everyone - members <= out:
         return "somebody is left out without a reason", set()
     if proven & members:
         return "somebody who cheated takes part", set()

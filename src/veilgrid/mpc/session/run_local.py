@@ -139,7 +139,7 @@ class SecureResult:
 
     @property
     def degree(self) -> int | None:
-        """Return the degree of the round that gave the result: lower if parties were left out."""
+        """Return the degree of the round that gave the result."""
         return self.rounds[-1].degree if self.rounds else None
 
     @property
@@ -174,8 +174,8 @@ def secure_round(
 ) -> SecureResult:
     """Let every client send its input in shares and the parties run one program.
 
-    A party that fails is named, and another round runs without it if enough are left
-    [mpc 11.4].
+    If a round fails, another one runs without a party that was proved faulty, provided that the
+    degree stays the same [mpc 11.4]. Four parties try each triple in turn [mpc 12].
 
     Parameters
     ----------
@@ -272,7 +272,7 @@ def _result(results: Sequence[ProcessResult], seconds: float, mode: str) -> Secu
 
 def _terms(committee: Committee) -> Terms:
     is_linear = 2 * committee.degree >= committee.count
-    return Terms(committee.session, committee.names, committee.degree, 1, is_linear)
+    return Terms(committee.session, committee.names, committee.degree, is_linear=is_linear)
 
 
 def _sender(master: bytes, client: str) -> Signer:
