@@ -109,14 +109,14 @@ def short(monkeypatch: pytest.MonkeyPatch) -> None:
         settings = ExchangeSettings(iteration_count_max=3)
         return plan_exchange(day, limits, settings, start=start, progress=progress)
 
-    monkeypatch.setitem(SCHEMES, "exchange", exchange)
+    monkeypatch.setitem(SCHEMES, "exchange", replace(SCHEMES["exchange"], solve=exchange))
     few = NeighbourSettings(iteration_count_max=3)
     shortened = partial(plan_neighbour, settings=few)
 
     def neighbour(day, limits, _start, progress):
         return shortened(day, limits, progress=progress)
 
-    monkeypatch.setitem(SCHEMES, "neighbour", neighbour)
+    monkeypatch.setitem(SCHEMES, "neighbour", replace(SCHEMES["neighbour"], solve=neighbour))
 
 
 @pytest.mark.parametrize("scheme", sorted([*COORDINATED, "sealed"]))

@@ -10,8 +10,9 @@ from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
 from veilgrid.errors import InputError
 from veilgrid.grid.ac_power_flow import electrical_check
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.plan.pipeline import REPLAN_COUNT_MAX, plan_day
-from veilgrid.plan.schemes import EXPOSED, SCHEMES
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.replanning import REPLAN_COUNT_MAX
+from veilgrid.plan.schemes import SCHEMES
 from veilgrid.report.summary import summary_of
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
@@ -209,7 +210,7 @@ def test_each_scheme_is_checked_and_settled(scheme: str) -> None:
     assert plan.certificate.is_accepted
     assert plan.cost is not None
     assert plan.cost <= plan.cost_alone * (1.0 + 1e-6)
-    assert scheme in EXPOSED
+    assert SCHEMES[scheme].exposed
 
 
 def test_masks_come_from_the_randomness_that_is_given() -> None:

@@ -87,6 +87,11 @@ class ElectricalCheck:
         One for each bus or branch beyond its limit, naming its worst interval.
     mismatch_pu
         See :class:`AcState`.
+    power_flow
+        ``balanced``, or ``three-phase`` if each phase was checked; the extremes are then those of
+        the phases.
+    note
+        What the check assumed or had to leave out, as a sentence; usually empty.
     """
 
     passed: bool
@@ -95,6 +100,8 @@ class ElectricalCheck:
     loading_max: float | None
     findings: tuple[Finding, ...]
     mismatch_pu: float
+    power_flow: str = "balanced"
+    note: str = ""
 
 
 def ac_flow(

@@ -36,6 +36,11 @@ class Day:
         """Number of intervals."""
         return self.horizon.interval_count
 
+    @property
+    def has_phases(self) -> bool:
+        """Whether any load or device is connected to a single phase."""
+        return any(site.has_phases for site in self.sites)
+
     def demands(self, setpoints: list[Floats]) -> tuple[Floats, Floats]:
         """Net demands of all sites' set-points, two arrays (bus, interval), per-unit."""
         pairs = list(zip(self.sites, setpoints, strict=True))

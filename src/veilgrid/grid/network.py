@@ -55,7 +55,8 @@ class Branch:
 
     Impedances and charging are per-unit of the child's nominal voltage; ``rating_mva`` may be
     infinite. ``ratio`` is the parent's voltage over the child's at no load, both per-unit of their
-    nominal voltages: 1 but for a transformer off its nominal ratio.
+    nominal voltages: 1 but for a transformer off its nominal ratio. ``zero_sequence_pu`` is the
+    impedance that unbalanced currents meet; only the three-phase power flow uses it.
     """
 
     parent: BusId
@@ -65,6 +66,7 @@ class Branch:
     rating_mva: float = math.inf
     charging_pu: float = 0.0
     ratio: float = 1.0
+    zero_sequence_pu: complex | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,6 +1,5 @@
 """A planned day with all its checks."""
 
-import importlib
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -135,8 +134,10 @@ class DayPlan:
         InputError
             The report has no such picture, or this day gives it nothing to show.
         """
-        # Reports are made of plans: what draws stands above this module and is looked up by name.
-        return importlib.import_module("veilgrid.report.plots.plotly_figure").drawn(self, picture)
+        # The one upward import, declared in pyproject.toml. The plots do not import this module.
+        from veilgrid.report.plots.plotly_figure import plan_figure
+
+        return plan_figure(self.day, self.tables(), self.scheme, picture)
 
 
 def plan_cost(scheme: str, day: Day, outcome: Coordination) -> float:

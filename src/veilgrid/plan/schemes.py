@@ -1,7 +1,9 @@
-"""The table of schemes: how each coordinates a day, and who sees what."""
+"""One record for each scheme: how it coordinates a day, and who sees what."""
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple
 
 from veilgrid.coordination.baselines import alone, central
 from veilgrid.coordination.loop import plan_exchange
@@ -11,6 +13,7 @@ from veilgrid.coordination.outcome import (
     Interrupted,
     ProgressSink,
 )
+from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
@@ -18,43 +21,91 @@ from veilgrid.masked.in_memory import MaskedSettings
 from veilgrid.masked.scheme import plan_masked
 from veilgrid.masked.variants.masked_consensus import PUBLISHED, plan_masked_published
 from veilgrid.masked.variants.plain_ledger import LedgerRun, plan_neighbour_ledger
+from veilgrid.plan.integer_choices import Choosing
 from veilgrid.sealed.scheme import Incarnation, plan_sealed
 from veilgrid.secret import Randomness, SystemRandomness
+from veilgrid.tables.reader import meant
 
-EXPOSED = {
-    "alone": "nothing: nobody plans together",
-    "central": "the operator sees every bid, device and load",
-    "exchange": "the coordinator sees each site's net demand and cost in every iteration",
-    "neighbour": "parents see sums over what hangs below them, of a leaf its own net demand; "
-    "all see prices and binding limits",
-    "ledger": "everybody who reads the ledger sees every bid, device, load and schedule",
-    "neighbour-ledger": "everybody who reads the ledger sees every bid and every iterate",
-    "masked": "workers and validators see masked problems, from which schedules, forecasts and "
-    "battery sizes can be read (veilgrid audit); the coordinator sees net demands",
-    "sealed": "each site sees its own prices; all parties see which limits bind, which way the "
-    "exchange goes, total cost and gap; a site's data only if two of the three parties collude",
-}
-"""Who sees what under each scheme [model 4]."""
+Solver = Callable[..., Coordination]
+"""Coordinates the convex part of a day. Its arguments are day, limits, start and progress."""
 
-_EXPOSED_OTHERWISE = {
-    ("masked", "neighbour"): "workers and validators see masked problems, from which schedules, "
-    "forecasts and battery sizes can be read (veilgrid audit); parents see their children's net "
-    "demands; all see prices and binding limits",
-    ("masked", "published"): "workers and validators see masked problems, from which schedules, "
-    "forecasts, battery sizes, flows and voltages can be read; neighbours see the copies of the "
-    "edge they share",
-    ("neighbour", "published"): "neighbours see the copies of the edge they share, flows and "
-    "voltage, in every iteration",
-}
+
+class Variant(NamedTuple):
+    """Another way to coordinate a scheme, with what it exposes."""
+
+    solve: Solver
+    exposed: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Scheme:
+    """Everything that differs between schemes. Calling a scheme calls its solver.
+
+    Attributes
+    ----------
+    exposed
+        Who sees what [model 4].
+    coordination
+        The iteration that it runs; ``None`` if it solves one problem for all.
+    variants
+        Other coordinations, by name; ``published`` is consensus ADMM [coordination 11.2].
+    choosing
+        When sites make their integer decisions.
+    is_randomised
+        Whether it draws keys, masks or shares; its solver then also takes ``randomness``.
+    is_joint
+        Whether sites plan together. Otherwise the network's limits play no part.
+    uses_mpc
+        Whether a committee runs it on secret shares. Its solver then checks the balanced power flow
+        and narrows limits itself, can resume a run, and takes the sites' stand-alone plans.
+    """
+
+    name: str
+    solve: Solver
+    exposed: str
+    coordination: str | None = None
+    variants: Mapping[str, Variant] = field(default_factory=dict)
+    choosing: Choosing = Choosing.AFTERWARDS
+    is_randomised: bool = False
+    is_joint: bool = True
+    uses_mpc: bool = False
+
+    @property
+    def is_replanned(self) -> bool:
+        """Whether the pipeline plans again after a plan fails the AC power flow."""
+        return self.is_joint and not self.uses_mpc
+
+    def __call__(self, *arguments: Any, **options: Any) -> Coordination:
+        """Coordinate a day; see :data:`Solver`."""
+        return self.solve(*arguments, **options)
+
+
+def scheme_named(name: str, coordination: str | None = None) -> Scheme:
+    """Return a scheme, or the variant of it that has another coordination.
+
+    Raises
+    ------
+    InputError
+        There is no such scheme or variant.
+    """
+    if name not in SCHEMES:
+        advice = meant(name, SCHEMES) or f"one of {', '.join(SCHEMES)}"
+        raise InputError([Finding("scheme", f"is {name!r}, no scheme is called so", advice)])
+    scheme = SCHEMES[name]
+    if coordination is None:
+        return scheme
+    if coordination not in scheme.variants:
+        others = ", ".join(scheme.variants)
+        advice = f"one of {others}, or leave it out" if others else "leave it out"
+        problem = f"is {coordination!r}, {name} is not coordinated in this way"
+        raise InputError([Finding("coordination", problem, advice)])
+    return replace(scheme, coordination=coordination, **scheme.variants[coordination]._asdict())
 
 
 def exposed(scheme: str, coordination: str | None = None) -> str:
-    """Say who sees what under a scheme, coordinated its own way unless told otherwise."""
-    return _EXPOSED_OTHERWISE.get((scheme, coordination or ""), EXPOSED[scheme])
-
-
-Scheme = Callable[..., Coordination]
-"""Takes day, limits, start, progress; those in :data:`DRAWING` also ``randomness``."""
+    """Return who sees what under a scheme or one of its variants."""
+    own = SCHEMES[scheme]
+    return own.variants.get(coordination or "", own).exposed
 
 
 def _central(
@@ -172,23 +223,92 @@ def _sealed(
     )
 
 
+_MASKED_PROBLEMS = "workers and validators see masked problems, from which schedules, forecasts"
+
 SCHEMES: dict[str, Scheme] = {
-    "alone": _alone,
-    "central": _central,
-    "ledger": _ledger,
-    "neighbour": _neighbour,
-    "neighbour-ledger": _neighbour_ledger,
-    "exchange": _exchange,
-    "masked": _masked,
-    "sealed": _sealed,
+    scheme.name: scheme
+    for scheme in (
+        Scheme(
+            name="alone",
+            solve=_alone,
+            exposed="nothing: nobody plans together",
+            choosing=Choosing.ALONE,
+            is_joint=False,
+        ),
+        Scheme(
+            name="central",
+            solve=_central,
+            exposed="the operator sees every bid, device and load",
+            choosing=Choosing.TOGETHER,
+        ),
+        Scheme(
+            name="ledger",
+            solve=_ledger,
+            exposed="everybody who reads the ledger sees every bid, device, load and schedule",
+            choosing=Choosing.BEFORE,
+            is_randomised=True,
+        ),
+        Scheme(
+            name="neighbour",
+            solve=_neighbour,
+            exposed="parents see sums over what hangs below them, of a leaf its own net demand; "
+            "all see prices and binding limits",
+            coordination="neighbour",
+            variants={
+                "published": Variant(
+                    _neighbour_published,
+                    "neighbours see the copies of the edge they share, flows and voltage, in every "
+                    "iteration",
+                )
+            },
+        ),
+        Scheme(
+            name="neighbour-ledger",
+            solve=_neighbour_ledger,
+            exposed="everybody who reads the ledger sees every bid and every iterate",
+            coordination="neighbour",
+            choosing=Choosing.BEFORE,
+            is_randomised=True,
+        ),
+        Scheme(
+            name="exchange",
+            solve=_exchange,
+            exposed="the coordinator sees each site's net demand and cost in every iteration",
+            coordination="exchange",
+        ),
+        Scheme(
+            name="masked",
+            solve=_masked,
+            exposed=f"{_MASKED_PROBLEMS} and battery sizes can be read (veilgrid audit); the "
+            "coordinator sees net demands",
+            coordination="exchange",
+            variants={
+                "neighbour": Variant(
+                    _masked_neighbour,
+                    f"{_MASKED_PROBLEMS} and battery sizes can be read (veilgrid audit); parents "
+                    "see their children's net demands; all see prices and binding limits",
+                ),
+                "published": Variant(
+                    _masked_published,
+                    f"{_MASKED_PROBLEMS}, battery sizes, flows and voltages can be read; "
+                    "neighbours see the copies of the edge they share",
+                ),
+            },
+            is_randomised=True,
+        ),
+        Scheme(
+            name="sealed",
+            solve=_sealed,
+            exposed="each site sees its own prices; all parties see which limits bind, which way "
+            "the exchange goes, total cost and gap; a site's data only if two of the three parties "
+            "collude",
+            coordination="exchange",
+            choosing=Choosing.BIDDING,
+            is_randomised=True,
+            uses_mpc=True,
+        ),
+    )
 }
 
-COORDINATIONS: dict[tuple[str, str], Scheme] = {
-    ("masked", "neighbour"): _masked_neighbour,
-    ("masked", "published"): _masked_published,
-    ("neighbour", "published"): _neighbour_published,
-}
-"""Schemes coordinated in other ways too; ``published`` = edge by edge [coordination 11.2]."""
-
-DRAWING = frozenset({"ledger", "masked", "neighbour-ledger", "sealed"})
-"""Schemes that draw keys, masks or shares."""
+COORDINATIONS = tuple((name, way) for name, scheme in SCHEMES.items() for way in scheme.variants)
+"""The variants of all schemes, as pairs of scheme and coordination."""

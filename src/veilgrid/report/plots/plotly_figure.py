@@ -2,20 +2,22 @@
 
 import base64
 import re
+from collections.abc import Mapping
 from functools import cache
 from typing import Any
 
 import numpy as np
+import pandas as pd
 import plotly.graph_objects as go
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.plan.day_plan import DayPlan
+from veilgrid.grid.day import Day
 from veilgrid.plan.tables import Tables
 from veilgrid.report.page import asset, run_pictures
 from veilgrid.report.plots.style import MISSING, View
 
 
-def drawn(plan: DayPlan, name: str) -> go.Figure:
+def plan_figure(day: Day, tables: Mapping[str, pd.DataFrame], scheme: str, name: str) -> go.Figure:
     """Draw one picture of a plan in the report's light colours.
 
     Raises
@@ -23,7 +25,7 @@ def drawn(plan: DayPlan, name: str) -> go.Figure:
     InputError
         There is no such picture of this plan.
     """
-    view = View.of(plan.day, Tables(**plan.tables()), plan.scheme)
+    view = View.of(day, Tables(**tables), scheme)
     pictures = {picture.name: picture for picture in run_pictures(view)}
     if name not in pictures:
         known = f"one of {', '.join(pictures)}" if pictures else "there is no plan to draw"

@@ -1,0 +1,152 @@
+"""Operating envelopes that bring a plan within the limits of each phase.
+
+Coordination uses a balanced network model, in which a limit of one phase cannot be stated. Such a
+limit is therefore linearised at the rejected plan and divided among the sites: each gets one row
+an interval on its own devices, and these rows add up to the limit. Where the limit is exceeded,
+the sites that cause it give way in proportion to their contribution. Where there is room, each
+site gets a part of it in proportion to what it could use.
+"""
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from typing import Final, Literal, NamedTuple
+
+import numpy as np
+from scipy import sparse
+
+from veilgrid.grid.ac_power_flow import LIMIT_TOLERANCE_PU, Complexes
+from veilgrid.grid.day import Day
+from veilgrid.grid.network import Floats, Network
+from veilgrid.grid.phase_flow import PhaseState, phase_loading, sequence_impedances
+from veilgrid.grid.site import PHASES
+
+MARGIN: Final = 1e-4
+"""Distance kept from a limit: per-unit of voltage, or a fraction of a rating."""
+
+ROOM_SHARE: Final = 0.9
+"""The part of the room that is handed out; the rest covers the error of the linearisation."""
+
+LIMITS_PER_KIND: Final = 4
+"""How many buses or branches are added for each phase and direction after a rejected plan."""
+
+_ROTATION: Final = np.exp(-2j * np.pi * np.arange(3) / 3.0)
+
+
+class PhaseLimit(NamedTuple):
+    """A limit on the voltage of a bus or on the flow that feeds it, on one phase.
+
+    ``sign`` is 1 for a limit that demand approaches and -1 for one that generation approaches.
+    """
+
+    quantity: Literal["voltage", "flow"]
+    bus: int
+    phase: int
+    sign: int
+
+
+def exceeded_limits(network: Network, state: PhaseState) -> Iterator[PhaseLimit]:
+    """Yield the limits that a power flow exceeds most."""
+    loading = phase_loading(network, state)
+    for sign, limits in zip((1, -1), network.voltage_limits_pu, strict=True):
+        overload = np.where(sign * state.power.real >= 0.0, loading - 1.0, 0.0)
+        for phase in range(3):
+            for bus in _peaks(network, overload[:, phase]):
+                yield PhaseLimit("flow", bus, phase, sign)
+            if limits is not None:
+                excess = sign * (limits[:, np.newaxis] - state.magnitude[:, phase])
+                for bus in _peaks(network, excess):
+                    yield PhaseLimit("voltage", bus, phase, sign)
+
+
+def _peaks(network: Network, excess: Floats) -> list[int]:
+    """Return the buses whose excess (bus, interval) is above that of their neighbours."""
+    worst, fed = np.nan_to_num(excess).max(axis=1), network.tree.order[1:]
+    parent, is_peak = network.tree.parent[fed], worst > LIMIT_TOLERANCE_PU
+    is_worse = worst[fed] > worst[parent] + 1e-9
+    is_peak[parent[is_worse]] = is_peak[fed[~is_worse]] = False
+    peaks = np.flatnonzero(is_peak)
+    return list(peaks[np.argsort(-worst[peaks], kind="stable")][:LIMITS_PER_KIND].tolist())
+
+
+def with_envelopes(
+    day: Day,
+    setpoints: list[Floats],
+    state: PhaseState,
+    limits: Collection[PhaseLimit],
+    *,
+    divides_room: bool = True,
+) -> Day | None:
+    """Return the day with each site's share of some limits; ``None`` if one is out of reach.
+
+    Parameters
+    ----------
+    day
+        To which the rows are added.
+    setpoints, state
+        The rejected plan and its three-phase power flow.
+    limits
+        What the envelopes have to keep.
+    divides_room
+        Whether intervals that keep a limit are bounded too. Otherwise load may move there and
+        exceed it in the next plan, but no site is short of room that another does not use.
+    """
+    sites, members = list(day.sites), list(day.flexible)
+    if not members:
+        return None
+    for limit in sorted(limits):
+        weights, room = _linearised(day.network, state, limit)
+        effects = []
+        for bus in members:
+            site = day.sites[bus]
+            own = weights[bus] @ site.phase_shares[1]
+            effect = site.inject_p @ sparse.diags(own.real) + site.inject_q @ sparse.diags(own.imag)
+            effects.append(sparse.csr_matrix(-effect))
+        pairs = list(zip(members, effects, strict=True))
+        now = np.array([effect @ setpoints[bus] for bus, effect in pairs])
+        low, high = np.array([day.sites[bus].range_of(own) for bus, own in pairs]).swapaxes(0, 1)
+        bounds = _divided(room, now, low, high)
+        if bounds is None:
+            return None
+        bounds = bounds if divides_room else np.where(room < 0.0, bounds, high)
+        what = f"limit on the {limit.quantity} of phase {PHASES[limit.phase]}"
+        for (bus, effect), bound, most in zip(pairs, bounds, high, strict=True):
+            scale = float(np.abs(effect.data).max(initial=0.0))
+            if scale > 0.0 and (bound < most).any():
+                rows = effect / scale, -np.inf, bound / scale
+                sites[bus] = sites[bus].with_rows("network", what, *rows)
+    return replace(day, sites=tuple(sites))
+
+
+def _linearised(network: Network, state: PhaseState, limit: PhaseLimit) -> tuple[Complexes, Floats]:
+    """Return ``weights`` (bus, phase) and ``room`` (interval,) of a limit.
+
+    The limit holds while changes of net demand keep ``Re(weights) dP + Im(weights) dQ <= room``.
+    """
+    tree, (quantity, bus, phase, sign) = network.tree, limit
+    if quantity == "flow":
+        power, rating = state.power[bus, phase], (1.0 - MARGIN) * tree.rating_pu[bus] / 3.0
+        room = np.sqrt(np.maximum(rating**2 - power.imag**2, 0.0)) - sign * power.real
+        weights = np.outer(tree.subtree[bus].toarray(), np.eye(3)[phase])
+        return sign * weights.astype(np.complex128), room
+    on_path = tree.path[bus].toarray().ravel()
+    positive, zero = (tree.path @ (on_path * own) for own in sequence_impedances(network))
+    # Three times the mutual impedance of the shared path, and three times its self-impedance.
+    impedance = np.outer(zero - positive, np.ones(3)) + np.outer(3.0 * positive, np.eye(3)[phase])
+    voltage, bounds = state.magnitude[bus, phase], network.voltage_limits_pu[sign < 0]
+    distance = sign * (voltage - (0.0 if bounds is None else bounds[bus])) - MARGIN
+    room = distance * voltage / tree.base_pu[bus] ** 2
+    return sign * impedance * _ROTATION / _ROTATION[phase], room
+
+
+def _divided(room: Floats, now: Floats, low: Floats, high: Floats) -> Floats | None:
+    """Divide the room (interval,) into bounds (site, interval) on the effect of each site."""
+
+    def shares(amount: Floats, capacity: Floats) -> Floats:
+        total = capacity.sum(axis=0)
+        return np.asarray(capacity * np.clip(amount / np.where(total > 0.0, total, 1.0), 0.0, 1.0))
+
+    if not (-room <= (now - low).sum(axis=0)).all():
+        return None
+    own = shares(-room, np.maximum(now - np.maximum(low, 0.0), 0.0))
+    support = shares(-room - own.sum(axis=0), now - own - low)
+    return np.asarray(now - own - support + shares(ROOM_SHARE * room, high - now))

@@ -1,0 +1,155 @@
+"""Coordinate a day, check it by AC power flow, and tighten its limits until the plan passes."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from veilgrid.coordination.baselines import alone
+from veilgrid.coordination.outcome import RefusedPlan, RunStatus
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.ac_power_flow import electrical_check
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.loss_margins import corrected, margin_pu, rating_share
+from veilgrid.grid.network import Floats, Network
+from veilgrid.grid.phase_envelopes import PhaseLimit, exceeded_limits, with_envelopes
+from veilgrid.grid.phase_flow import PhaseState, planned_phases, with_phase_check
+from veilgrid.plan.day_plan import DayPlan, Replan
+from veilgrid.plan.integer_choices import coordinated
+from veilgrid.plan.schemes import Scheme, Solver
+
+REPLAN_COUNT_MAX = 6
+"""How often limits are tightened before a plan that fails the AC power flow is given up."""
+
+BALANCED_ONLY = (
+    "The committee checked only the balanced power flow. The phases were checked afterwards, from "
+    "all sites' data, and no limit was tightened for them."
+)
+
+
+class Attempt(NamedTuple):
+    """The problem of one coordination run.
+
+    Attributes
+    ----------
+    day
+        With the sites' operating envelopes, if phases needed any.
+    alone
+        The set-points of each site by itself on that day.
+    start
+        The warm start.
+    phase_limits
+        The limits that the envelopes keep.
+    """
+
+    day: Day
+    limits: Limits
+    alone: Sequence[Floats]
+    start: object = None
+    phase_limits: frozenset[PhaseLimit] = frozenset()
+
+
+def plan_until_sound(scheme: Scheme, solve: Solver, blank: DayPlan, attempt: Attempt) -> DayPlan:
+    """Return ``blank`` with the last plan, its AC check and the plans that were rejected before.
+
+    ``solve`` takes day, limits and start. ``ac_check`` says whether the last plan passes.
+    """
+    replans: list[Replan] = []
+    rejected = None
+    while True:
+        day, limits = attempt.day, attempt.limits
+        outcome = coordinated(
+            lambda within, begin: solve(within, limits, begin),  # noqa: B023
+            day,
+            limits,
+            attempt.start,
+            scheme.choosing,
+            attempt.alone,
+        )
+        replans += [_rejected_by_scheme(day.network, refused) for refused in outcome.refused]
+        limits = outcome.limits or limits
+        plan = replace(blank, day=day, outcome=outcome, limits=limits, replans=tuple(replans))
+        if not outcome.setpoints:
+            # Envelopes are only one way to divide a limit, so they prove no day infeasible.
+            return rejected if rejected is not None and attempt.phase_limits else plan
+        phases = planned_phases(day, outcome.setpoints)
+        balanced = electrical_check(day.network, *day.demands(outcome.setpoints))
+        check = with_phase_check(balanced, day, phases)
+        if scheme.uses_mpc and phases is not None:
+            check = replace(check, note=f"{BALANCED_ONLY} {check.note}".strip())
+        rejected = plan = replace(plan, ac_check=check)
+        can_replan = scheme.is_replanned and outcome.status is RunStatus.CONVERGED
+        if check.passed or not can_replan or len(replans) == REPLAN_COUNT_MAX:
+            return plan
+        tighter = _tightened(blank.day, attempt, plan, phases, is_balanced_sound=balanced.passed)
+        if tighter is None:
+            return plan
+        replans.append(
+            Replan(
+                margin_pu=plan.margin_pu,
+                rating_share=rating_share(day.network, limits),
+                cost=day.cost(outcome.setpoints),
+                iteration_count=outcome.iteration_count,
+                findings=check.findings,
+            )
+        )
+        attempt = tighter
+
+
+def _tightened(
+    original: Day,
+    attempt: Attempt,
+    plan: DayPlan,
+    phases: PhaseState | None,
+    *,
+    is_balanced_sound: bool,
+) -> Attempt | None:
+    """Return the problem to solve after a rejected plan; ``None`` if nothing can be tightened."""
+    setpoints, network = plan.outcome.setpoints, original.network
+    narrower = None
+    if not is_balanced_sound:
+        limits = corrected(network, plan.limits, *original.demands(setpoints))
+        attempt = narrower = attempt._replace(limits=limits, start=plan.outcome.warm)
+    exceeded = set() if phases is None else set(exceeded_limits(network, phases))
+    if phases is None or not exceeded:
+        return narrower
+    kept = attempt.phase_limits | exceeded
+    for day, divides_room in ((original, True), (attempt.day, False)):
+        bounded = with_envelopes(day, setpoints, phases, kept, divides_room=divides_room)
+        fallback = None if bounded is None else _feasible_alone(bounded)
+        if bounded is not None and fallback is not None:
+            return Attempt(bounded, attempt.limits, fallback, None, kept)
+    return narrower
+
+
+def _feasible_alone(day: Day) -> list[Floats] | None:
+    """Return each site's own plan; ``None`` if a site cannot keep its rules."""
+    try:
+        outcome = alone(day)
+    except InputError:
+        return None
+    return outcome.setpoints if outcome.status is RunStatus.CONVERGED else None
+
+
+def _rejected_by_scheme(network: Network, refused: RefusedPlan) -> Replan:
+    """Describe a plan that a scheme rejected itself, each bus or branch by its worst interval."""
+    names, worst = [str(bus.name) for bus in network.buses], dict[tuple[str, int], Finding]()
+    low, high = network.voltage_limits_pu
+    for kind, limits in (("low", low), ("high", high), ("over", None)):
+        for bus, interval, missed in sorted(refused.places[kind], key=lambda entry: -abs(entry[2])):
+            if limits is None:
+                here = f"branch {names[network.tree.parent[bus]]}->{names[bus]}"
+                problem = "loaded beyond its rating by AC power flow"
+            else:
+                what = "min" if kind == "low" else "max"
+                here = f"bus {names[bus]}"
+                problem = f"beyond voltage_{what}_pu {limits[bus]:g} by AC power flow"
+            problem += f"; losses move its square by {abs(missed):.4f}"
+            worst.setdefault((kind, bus), Finding(f"{here}, interval {interval}", problem))
+    return Replan(
+        margin_pu=margin_pu(network, refused.limits),
+        rating_share=rating_share(network, refused.limits),
+        cost=refused.cost,
+        iteration_count=refused.iteration_count,
+        findings=tuple(worst.values()),
+    )
