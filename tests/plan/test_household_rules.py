@@ -1,0 +1,46 @@
+"""Each household rule against an independent mixed-integer program, on days with negative prices.
+
+``VEILGRID_HOUSEHOLD_DAYS=100`` runs a hundred days for each rule in place of two.
+"""
+
+import os
+
+import pytest
+
+from tests.support.household_oracle import RULES, Household, Program, random_household
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.schemes import SCHEMES
+from veilgrid.secret import SeededRandomness
+
+DAY_COUNT = int(os.environ.get("VEILGRID_HOUSEHOLD_DAYS", "2"))
+TOLERANCE = 1e-3
+"""In EUR, for days that cost a few."""
+
+
+def planned_cost(household: Household, scheme: str) -> float:
+    """Plan a day, and check that the oracle allows the plan's powers and prices them alike."""
+    plan = plan_day(household.scenario(), scheme, randomness=SeededRandomness(1))
+    assert plan.is_as_wanted
+    devices = plan.tables()["devices"].groupby("device")["p_mw"]
+    replayed = Program(household).least_cost({name: 1e3 * own.to_numpy() for name, own in devices})
+    assert replayed is not None, "the plan breaks a rule"
+    assert plan.cost == pytest.approx(replayed, abs=1e-2)
+    return plan.cost
+
+
+@pytest.mark.parametrize("scheme", ["central", "exchange"])
+@pytest.mark.parametrize("rule", RULES)
+def test_a_rule_gives_the_optimum_of_the_oracle(rule: str, scheme: str) -> None:
+    for seed in range(DAY_COUNT):
+        household = random_household([rule], seed)
+        optimum = Program(household).least_cost()
+        assert planned_cost(household, scheme) == pytest.approx(optimum, abs=TOLERANCE), seed
+
+
+@pytest.mark.parametrize("scheme", sorted(SCHEMES))
+def test_every_scheme_keeps_the_rules_together(scheme: str) -> None:
+    rules = [rule for rule in RULES if rule not in ("daily windows", "limits by interval")]
+    household = random_household(rules, 0)
+    household.tables["import_max_kw"] = {"home": [7.0, 9.0] * 4}
+    optimum = Program(household).least_cost()
+    assert planned_cost(household, scheme) == pytest.approx(optimum, abs=TOLERANCE)
