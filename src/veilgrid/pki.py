@@ -8,6 +8,7 @@ process that is given an ed25519 key for signatures has its public half in a sec
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import ssl
@@ -279,6 +280,15 @@ class Authority:
             raise SetupError(f"the signing request of {node} does not hold; have it made anew")
         return self._certified(key, node, role, verify_key, valid_days)
 
+    def renew(
+        self, certificate: bytes, node: str, role: str, *, verify_key: bytes, valid_days: float
+    ) -> bytes:
+        """Return a new certificate in PEM for the public key of an old one, expired or not."""
+        from cryptography import x509
+
+        key = x509.load_pem_x509_certificate(certificate).public_key()
+        return self._certified(key, node, role, verify_key, valid_days)
+
     def _certified(
         self, public_key: Any, node: str, role: str, verify_key: bytes, valid_days: float
     ) -> bytes:
@@ -334,6 +344,37 @@ def is_pair(certificate: bytes, key: Path) -> bool:
         return x509.load_pem_x509_certificate(certificate).public_key() == own
     except (OSError, ValueError, TypeError):
         return False
+
+
+def has_same_key(certificate: bytes, other: bytes) -> bool:
+    """Return whether two certificates in PEM are for the same public key."""
+    from cryptography import x509
+
+    try:
+        first, second = (x509.load_pem_x509_certificate(pem) for pem in (certificate, other))
+    except ValueError:
+        return False
+    return first.public_key() == second.public_key()
+
+
+def validity_of(certificate: bytes) -> tuple[float, float]:
+    """Return when a certificate in PEM expires, in seconds since 1970, and its lifetime in days."""
+    from cryptography import x509
+
+    parsed = x509.load_pem_x509_certificate(certificate)
+    expires_s = parsed.not_valid_after_utc.timestamp()
+    days = (expires_s - parsed.not_valid_before_utc.timestamp()) / 86_400 - 1  # It is backdated.
+    return expires_s, days if days > 0 else VALID_DAYS
+
+
+def write_mounted(path: Path, content: bytes) -> None:
+    """Replace a public file, or overwrite it in place if it is mounted into a container."""
+    try:
+        write_public(path, content)
+    except OSError as error:
+        if error.errno not in (errno.EBUSY, errno.EACCES, errno.EROFS):
+            raise
+        path.write_bytes(content)
 
 
 def write_private(path: Path, octets: bytes) -> None:

@@ -37,6 +37,8 @@ def test_a_day_has_its_true_length_and_values_keep_their_clock_times(
 def test_a_fixed_register_keeps_prices_at_their_clock_times_and_warns(tmp_path: Path) -> None:
     options = ("--scheme", "sealed", "--closes", "12:00", "--zone", "Europe/Berlin")
     veilgrid("init", tmp_path / "grid", "--scenario", "six-bus", *options)
+    directory = tmp_path / "grid" / "deployment.toml"
+    directory.write_text(directory.read_text().replace("bulletin_port", "# bulletin_port"))
     turn = Turn(0.0, "2026-10-25")
     expected = open_scenario("six-bus").day().buy[[0, 1, 2, *range(2, 23)]]
     for node in ("party-1", "site-1"):

@@ -130,7 +130,7 @@ def test_certificates_are_renewed_without_the_keys(hosts: dict[str, Path]) -> No
 
 def test_services_are_written_for_the_processes_of_the_host(hosts: dict[str, Path]) -> None:
     unit = (hosts["coop"] / "veilgrid.service").read_text()
-    assert f"up {hosts['coop']}" in unit
+    assert f'up "{hosts["coop"]}"' in unit
     compose = (hosts["coop"] / "compose.yaml").read_text()
     assert re.findall(r"^  (\S+):$", compose, re.MULTILINE) == ["coop-party", "coop-site"]
     assert compose.count('"--health"]') == 2

@@ -6,6 +6,7 @@ there (device, energy_mwh) says what batteries and heat stores hold when the pla
 others it is what the last plan leaves them.
 """
 
+import hashlib
 import json
 import logging
 import shutil
@@ -15,6 +16,10 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+import numpy as np
+
+from veilgrid.deploy.daily.bulletin import DayInputs
 from veilgrid.deploy.daily.calendar import horizon_on, scenario_on, source_intervals
 from veilgrid.deploy.gate_closure import Turn, day_before
 from veilgrid.deploy.member_data import open_member_data
@@ -26,7 +31,7 @@ from veilgrid.deploy.telemetry import (
     read_states,
     table_in,
 )
-from veilgrid.errors import InputError, SetupError
+from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.plan.carry_over import begun_with
 from veilgrid.scenario.for_date import tables_among
@@ -35,14 +40,17 @@ from veilgrid.tables.reader import Notes
 
 ENERGY: Final = "energy.csv"
 _PLANS, _DATA, _MEASURED = "plans", "data", "measured.json"
+_STAMP: Final = ".inputs"
 _DAY_MINUTES: Final = 1440
 _RECENT_S: Final = 3600.0
 """What a device reported longer before a gate closes is not what it holds then."""
 _log = logging.getLogger("veilgrid.node")
 
 
-def at_gate_closure(settings: Settings, turn: Turn) -> Settings:
+def at_gate_closure(settings: Settings, turn: Turn, inputs: DayInputs | None = None) -> Settings:
     """Return the settings of a turn, with the data as they are now; once, also after a restart.
+
+    ``inputs`` are those of the operator's bulletin; they replace the horizon and the tariff.
 
     Raises
     ------
@@ -56,9 +64,12 @@ def at_gate_closure(settings: Settings, turn: Turn) -> Settings:
     if is_sealed and settings.me.role != "site":
         return taken
     target = settings.state_folder / _DATA / turn.slug
+    stamp = b"" if inputs is None else hashlib.sha256(msgspec.msgpack.encode(inputs)).digest()
+    if stamp and (target / _STAMP).is_file() and (target / _STAMP).read_bytes() != stamp:
+        shutil.rmtree(target)  # The operator failed before the register was closed.
     if not target.is_dir():
         base = settings.data_folder if is_sealed else Path(settings.scenario)
-        scenario, measured = _bid(settings, base, turn)
+        scenario, measured = _bid(settings, base, turn, inputs)
         for remark in scenario.remarks:
             _log.info("%s: %s", turn.name, remark)
         try:
@@ -67,6 +78,8 @@ def at_gate_closure(settings: Settings, turn: Turn) -> Settings:
             try:
                 scenario.write(part)
                 (part / _MEASURED).write_text(json.dumps(measured), encoding="utf-8")
+                if stamp:
+                    (part / _STAMP).write_bytes(stamp)
                 part.replace(target)
             finally:
                 shutil.rmtree(part, ignore_errors=True)
@@ -121,18 +134,18 @@ def _held(settings: Settings, turn: Turn) -> dict[str, float]:
     }
 
 
-def _bid(settings: Settings, base: Path, turn: Turn) -> tuple[Scenario, dict[str, float]]:
+def _bid(
+    settings: Settings, base: Path, turn: Turn, inputs: DayInputs | None
+) -> tuple[Scenario, dict[str, float]]:
     """Return the day as its owner's files and devices have it, and what was measured, MWh."""
-    own, zone = base / turn.day, settings.deployment.zone
+    own = base / turn.day
     files = {path.name: path.read_bytes() for path in own.glob("[!.~]*") if path.is_file()}
     typical = open_member_data(base)
-    has_register = bool(settings.deployment.register)
-    horizon = horizon_on(typical.horizon, turn.day, zone, keep_length=has_register)
-    scenario = scenario_on(typical, horizon, files)
-    if has_register and "tariff.csv" not in tables_among(files):
-        horizons = register_horizons(settings, turn, horizon.interval_count)
-        index = source_intervals(*horizons) if horizons else slice(None)
-        scenario = replace(scenario, buy=typical.buy[index], sell=typical.sell[index])
+    scenario = (
+        _on_day(settings, typical, turn, files)
+        if inputs is None
+        else _under(inputs, typical, files)
+    )
     reports, notes = read_reports(reports_folder(settings)), Notes()
     written = read_states(table_in(own, ENERGY, notes), notes)
     if notes.findings:
@@ -147,12 +160,41 @@ def _bid(settings: Settings, base: Path, turn: Turn) -> tuple[Scenario, dict[str
     return scenario, {name: one.energy_mwh for name, one in (written | recent).items()}
 
 
+def _on_day(settings: Settings, typical: Scenario, turn: Turn, files: dict[str, bytes]) -> Scenario:
+    """Return the day without a bulletin; a fixed register also fixes its length."""
+    has_register = bool(settings.deployment.register)
+    zone = settings.deployment.zone
+    horizon = horizon_on(typical.horizon, turn.day, zone, keep_length=has_register)
+    scenario = scenario_on(typical, horizon, files)
+    if not has_register or "tariff.csv" in tables_among(files):
+        return scenario
+    horizons = register_horizons(settings, turn, horizon.interval_count)
+    index = source_intervals(*horizons) if horizons else slice(None)
+    return replace(scenario, buy=typical.buy[index], sell=typical.sell[index])
+
+
+def _under(inputs: DayInputs, typical: Scenario, files: dict[str, bytes]) -> Scenario:
+    """Return the day with the operator's horizon and tariff."""
+    here, there = (
+        f"intervals of {horizon.interval_minutes} minutes from {horizon.local_time(0):%H:%M}"
+        for horizon in (typical.horizon, inputs.horizon)
+    )
+    if here != there:
+        raise InputError([Finding("scenario.toml", f"has {here}", f"the community plans {there}")])
+    scenario = scenario_on(typical, inputs.horizon, files)
+    remarks = scenario.remarks
+    if "tariff.csv" in tables_among(files):
+        remarks += (Finding("tariff.csv", "is ignored, because the operator publishes the prices"),)
+    buy, sell = np.array(inputs.buy), np.array(inputs.sell)
+    return replace(scenario, name=inputs.name, buy=buy, sell=sell, remarks=remarks)
+
+
 def register_horizons(settings: Settings, turn: Turn, count: int) -> tuple[Horizon, Horizon] | None:
     """Return the horizon of a fixed register on an ordinary day and on the day of a turn.
 
     Parties know only the number of intervals, so everybody takes them for one day from midnight.
     """
-    if _DAY_MINUTES % count:
+    if _DAY_MINUTES % count or settings.deployment.bulletin_port:
         return None
     minutes = _DAY_MINUTES // count
     typical = Horizon(start="2000-01-01T00:00Z", interval_minutes=minutes, interval_count=count)

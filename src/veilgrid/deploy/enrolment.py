@@ -182,8 +182,11 @@ def pack(folder: Path) -> list[Path]:
     """Write one bundle for each organisation that has asked; return where they lie."""
     written = []
     (folder / BUNDLES).mkdir(mode=0o700, exist_ok=True)
+    members = {one.node for one in read_deployment(folder / DEPLOYMENT).process}
     for request in requests_in(folder):
-        nodes = [one.entry.node for one in request.processes]
+        nodes = [one.entry.node for one in request.processes if one.entry.node in members]
+        if not nodes:
+            continue
         names = [DEPLOYMENT, POLICY, REGISTER, QUESTION]
         sources: dict[str, Path] = {}
         for node in nodes:

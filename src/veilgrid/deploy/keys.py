@@ -11,6 +11,7 @@ from veilgrid.deploy.settings import (
     DEPLOYMENT,
     DeploymentFile,
     ProcessEntry,
+    node_files,
     read_deployment,
     read_settings,
 )
@@ -78,7 +79,7 @@ class KeyFolder:
         if not (folder / DEPLOYMENT).is_file():
             advice = "`veilgrid init` makes such a folder"
             raise InputError([Finding(str(folder), f"holds no {DEPLOYMENT}", advice)])
-        files = sorted((folder / "nodes").glob("*.toml"))
+        files = node_files(folder)
         settings = read_settings(files[0]) if files else None
         is_sealed = settings is not None and settings.file.sealed
         return cls(folder, settings.provider() if settings and is_sealed else None)

@@ -3,17 +3,26 @@
 import hashlib
 import json
 import re
+import shutil
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from veilgrid.deploy.member_data import write_template
-from veilgrid.deploy.settings import DEPLOYMENT, DeploymentFile, read_deployment
+from veilgrid.deploy.settings import (
+    BULLETIN_PORT,
+    DEPLOYMENT,
+    INPUTS,
+    DeploymentFile,
+    read_deployment,
+)
 from veilgrid.errors import Finding, InputError, SetupError
-from veilgrid.pki import write_public
+from veilgrid.pki import write_private, write_public
 
 REGISTER: Final = "register.day"
+PUBLIC: Final = "public"
+"""The operator's scenario folder without any device or load: network, horizon and tariff."""
 QUESTION: Final = "committee.toml"
 """The register of a committee: what it computes, of which sources."""
 
@@ -31,12 +40,15 @@ class NextDay:
     register, data_of
         Of a sealed day, as in :class:`~veilgrid.deploy.scaffold.DeploymentPlan`; else empty and
         None.
+    inputs
+        Text of a new ``inputs.toml``, which turns the daily inputs on; empty changes nothing.
     """
 
     scenario: str
     buses: tuple[str, ...]
     register: bytes = b""
     data_of: Callable[[tuple[str, ...]], Mapping[str, bytes]] | None = None
+    inputs: str = ""
 
 
 def take_up(folder: Path, day: NextDay) -> DeploymentFile:
@@ -63,8 +75,17 @@ def take_up(folder: Path, day: NextDay) -> DeploymentFile:
     if day.register:
         digest = hashlib.sha256(day.register).hexdigest()
         keys |= {"register": _text(REGISTER), "register_sha256": _text(digest)}
+    operator = next((one for one in before.process if one.role == "operator"), None)
+    if day.inputs and not before.bulletin_port:
+        if not (day.register and before.closes and operator and operator.port):
+            raise InputError([Finding("--prices", "needs a sealed deployment with --closes")])
+        keys["bulletin_port"] = str(operator.port + BULLETIN_PORT)
+    if day.inputs and (folder / INPUTS).exists():
+        raise InputError([Finding("--prices", f"{folder / INPUTS} exists already", "edit it")])
     try:
         if day.register and day.data_of is not None:
+            if day.inputs or before.bulletin_port:
+                write_public_scenario(folder, day.data_of(()), day.inputs)
             for one in before.process:
                 if one.buses:
                     write_template(folder, one.node, day.data_of(one.buses))
@@ -74,6 +95,17 @@ def take_up(folder: Path, day: NextDay) -> DeploymentFile:
     except OSError as error:
         raise SetupError(f"{folder} cannot be written: {error.strerror or error}") from error
     return read_deployment(path)
+
+
+def write_public_scenario(folder: Path, files: Mapping[str, bytes], inputs: str) -> None:
+    """Write what the operator needs for the daily inputs; an empty ``inputs`` keeps that file."""
+    shutil.rmtree(folder / PUBLIC, ignore_errors=True)
+    (folder / PUBLIC).mkdir()
+    for name, content in files.items():
+        write_public(folder / PUBLIC / name, content)
+    if inputs:
+        write_private(folder / INPUTS, inputs.encode())
+        (folder / "inputs").mkdir(mode=0o700, exist_ok=True)
 
 
 def _strangers(before: DeploymentFile, day: NextDay, where: str) -> Iterator[Finding]:

@@ -21,9 +21,10 @@ from veilgrid.deploy.attestation import HERE
 from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, pack, read_request
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import DATA, write_template
-from veilgrid.deploy.next_day import REGISTER
+from veilgrid.deploy.next_day import REGISTER, write_public_scenario
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
+    BULLETIN_PORT,
     DEPLOYMENT,
     FORMAT,
     POLICY,
@@ -73,6 +74,8 @@ class DeploymentPlan:
         With a register: the scenario files that the owner of these buses needs, by name.
     requests
         Of organisations that made keys of their own; their processes come on top of ``counts``.
+    inputs
+        Text of ``inputs.toml``; empty if every day is planned with the same register.
     closes, zone, ledger
         See :class:`~veilgrid.deploy.settings.DeploymentFile`.
     """
@@ -91,6 +94,7 @@ class DeploymentPlan:
     register: bytes = b""
     data_of: Callable[[tuple[str, ...]], Mapping[str, bytes]] | None = None
     requests: tuple[Path, ...] = ()
+    inputs: str = ""
     closes: str = ""
     zone: str = "UTC"
     ledger: Ledger = "embedded"
@@ -220,6 +224,7 @@ def _check(plan: DeploymentPlan, requests: Sequence[SigningRequest]) -> None:
     if not totals["party"] and not totals["validator"]:
         findings.append(Finding("processes", "neither parties nor validators", "take 3 parties"))
     listening = sum(count for role, count in plan.counts.items() if role != "site")
+    listening = max(listening, BULLETIN_PORT if plan.inputs else 0)
     if not 1024 <= plan.base_port <= PORT_MAX - listening:
         allowed = f"1024 … {PORT_MAX - listening}"
         findings.append(Finding("--base-port", f"is {plan.base_port}, must be in {allowed}"))
@@ -287,7 +292,11 @@ def _fill(
             write_template(folder, one.node, plan.data_of(one.buses))
     if plan.register:
         write_public(folder / REGISTER, plan.register)
-    write_private(folder / ".gitignore", b"keys/\nauthority*/\nsites/\nstate/\nbundles/\nplans/\n")
+    if plan.inputs and plan.data_of is not None:
+        write_public_scenario(folder, plan.data_of(()), plan.inputs)
+    write_private(
+        folder / ".gitignore", b"inputs*\nkeys/\nauthority*/\nsites/\nstate/\nbundles/\nplans/\n"
+    )
     write_new(folder / "README.md", _readme(plan, processes))
     write_services(folder, own, home)
     if requests:
@@ -340,6 +349,8 @@ def _deployment_text(plan: DeploymentPlan, processes: Sequence[ProcessEntry]) ->
     if plan.closes:
         lines.append(f"closes = {_text(plan.closes)}  # each day's gate, for the next day")
         lines.append(f"zone = {_text(plan.zone)}")
+    if plan.inputs:
+        lines.append(f"bulletin_port = {plan.base_port + BULLETIN_PORT}  # daily inputs, renewals")
     if parties:
         lines.append(f"degree = {(parties - 1) // 2}  # so many parties together learn nothing")
     return "\n".join(lines) + "\n\n" + "\n".join(entry_text(one) for one in processes)
@@ -425,7 +436,7 @@ Scenario: {plan.scenario}. {local}
 - `nodes/NODE.toml`: what one process needs; goes to its host.
 - `keys/`: keys and certificates. Each host gets only the files of its own processes, `NODE.*`, and
   `software.root` where the directory says `attested = true`.
-- `authority/`: signs certificates. **Take `authority/ca.key` off the hosts** and keep it offline.
+- `authority/`: signs and renews certificates. It belongs on the operator's host only.
 - `attestation.toml`: by what evidence of other processes is judged.
 - `state/`: journals (encrypted) and audit logs; made when processes start.
 {_about_data(plan)}
@@ -438,8 +449,8 @@ Scenario: {plan.scenario}. {local}
    they wait for each other, plan the day and go on serving. `kill -9` one and start it again.
    Services for systemd and Compose: `veilgrid.service`, `compose.yaml`.
 4. `veilgrid init . --next-day --scenario SCENARIO` writes the next day; copy, start again.
-5. Certificates end after {plan.valid_days:g} days. `veilgrid key rotate .` makes new ones; send the
-   processes SIGHUP, and they take them up while they run.
+5. Certificates end after {plan.valid_days:g} days and renew themselves while
+   `authority/ca.key` is here. `veilgrid key rotate .` makes new keys.
 
 The authority here is for development and small deployments: whoever has its key can join as
 anybody. Attestation by software, if the policy accepts it, is **not hardware** and proves nothing

@@ -1,74 +1,111 @@
-"""Files by which a host's processes start by themselves: a systemd unit and a Compose file."""
+"""A systemd unit and a Compose file that start the processes of one host."""
 
 import json
+import shlex
 import shutil
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from veilgrid.deploy.settings import COMMITTEE, DEPLOYMENT, POLICY, Settings, read_settings
 from veilgrid.pki import write_public
 
 UNIT: Final = "veilgrid.service"
 COMPOSE: Final = "compose.yaml"
+_HARDENING: Final = """\
+UMask=0077
+NoNewPrivileges=true
+CapabilityBoundingSet=
+ProtectSystem=strict
+ProtectHome=read-only
+PrivateTmp=true
+PrivateDevices=true
+ProtectClock=true
+ProtectControlGroups=true
+ProtectHostname=true
+ProtectKernelLogs=true
+ProtectKernelModules=true
+ProtectKernelTunables=true
+ProtectProc=invisible
+LockPersonality=true
+RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
+RestrictNamespaces=true
+RestrictRealtime=true
+RestrictSUIDSGID=true
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+SystemCallErrorNumber=EPERM"""
 
 
 def write_services(folder: Path, nodes: Sequence[str], home: Path) -> None:
-    """Write both for the processes of one host.
+    """Write both files for the processes of one host.
 
     Parameters
     ----------
     folder
-        Where to write them.
+        The deployment folder, which holds the files of these processes.
     nodes
-        Whose keys are on this host.
+        The processes whose keys are on this host.
     home
-        Where the folder will lie when they start.
+        Where the folder will be when they start.
     """
     write_public(folder / UNIT, _unit(home).encode())
-    write_public(folder / COMPOSE, _compose(nodes).encode())
+    write_public(folder / COMPOSE, _compose(folder.resolve(), nodes).encode())
 
 
 def _unit(home: Path) -> str:
-    command = shutil.which("veilgrid") or f"{sys.executable} -m veilgrid"
-    return f"""# sudo cp {home}/{UNIT} /etc/systemd/system/ && sudo systemctl enable --now veilgrid
+    program = shutil.which("veilgrid")
+    command = " ".join(map(_quoted, [program] if program else [sys.executable, "-m", "veilgrid"]))
+    shell = shlex.quote(str(home)).replace("\n", " ")
+    return f"""# sudo useradd --system veilgrid && sudo chown -R veilgrid: {shell}
+# sudo cp {shell}/{UNIT} /etc/systemd/system/ && sudo systemctl enable --now veilgrid
 [Unit]
-Description=veilgrid, all processes of {home.name} on this host
+Description=veilgrid, all processes of one deployment on this host
 Wants=network-online.target time-sync.target
 After=network-online.target time-sync.target
+StartLimitIntervalSec=0
 
 [Service]
-WorkingDirectory={home}
-ExecStart={command} up {home}
+User=veilgrid
+ExecStart={command} up {_quoted(str(home)).replace("$", "$$")}
 ExecReload=/bin/kill -HUP $MAINPID
 Restart=on-failure
 RestartSec=10
-# 2: the files are wrong. Nothing gets better by starting again.
-RestartPreventExitStatus=2
+# A restart does not help if the plan is unusable (1), files are invalid (2) or the day aborted (5).
+RestartPreventExitStatus=1 2 5
+KillMode=mixed
 TimeoutStopSec=30
-NoNewPrivileges=true
-ProtectSystem=full
+ReadWritePaths={_quoted(str(home))}
+CacheDirectory=veilgrid
+Environment=NUMBA_CACHE_DIR=%C/veilgrid XDG_CACHE_HOME=%C/veilgrid
+{_HARDENING}
 
 [Install]
 WantedBy=multi-user.target
 """
 
 
-def _compose(nodes: Sequence[str]) -> str:
-    """Return one service a process; the image is any in which veilgrid is installed."""
-    lines = [
-        "# VEILGRID_IMAGE names an image in which veilgrid is installed.",
-        "services:",
-    ]
+def _quoted(word: str) -> str:
+    """Quote one word of a unit file, in which % introduces a specifier."""
+    return json.dumps(word, ensure_ascii=False).replace("%", "%%")
+
+
+def _compose(folder: Path, nodes: Sequence[str]) -> str:
+    """Return one service for each process; the image is any in which veilgrid is installed."""
+    lines = ["# VEILGRID_IMAGE names an image in which veilgrid is installed.", "services:"]
     for node in nodes:
         config = f"/grid/nodes/{node}.toml"
+        mounts = _mounts(folder, read_settings(folder / "nodes" / f"{node}.toml"))
         lines += [
             f"  {node.replace('.', '-').lower()}:",
             "    image: ${VEILGRID_IMAGE:-veilgrid}",
             f"    command: {json.dumps(['veilgrid', 'node', config])}",
-            "    volumes: ['.:/grid']",
+            "    volumes:",
+            *(f"      - {json.dumps(mount)}" for mount in mounts),
             "    network_mode: host",
-            "    restart: on-failure",
+            "    restart: unless-stopped",
+            "    security_opt: ['no-new-privileges:true']",
             "    stop_grace_period: 30s",
             "    healthcheck:",
             f"      test: {json.dumps(['CMD', 'veilgrid', 'node', config, '--health'])}",
@@ -76,3 +113,24 @@ def _compose(nodes: Sequence[str]) -> str:
             "      timeout: 30s",
         ]
     return "\n".join(lines) + "\n"
+
+
+def _mounts(folder: Path, settings: Settings) -> list[str]:
+    """Return the volumes of one process: the public files, and only its own keys and data."""
+    node, deployment = settings.me.node, settings.deployment
+    results = "figures" if deployment.scheme == COMMITTEE else "plans"
+    writable = [f"keys/{node}.pem", f"state/{node}", results]
+    readable = [f"nodes/{node}.toml", POLICY, deployment.register]
+    readable += [f"keys/{node}.{kind}" for kind in ("key", "ca.pem", "seed", "journal-key")]
+    readable += ["keys/software.root"] if settings.file.software_root else []
+    readable += [f"sites/{node}", f"sites/{node}.offered"]
+    readable += [] if deployment.register else [deployment.scenario]
+    if settings.me.role == "operator" and deployment.bulletin_port:
+        writable.append(DEPLOYMENT)
+        readable += ["authority", "public", "inputs.toml", "inputs"]
+    else:
+        readable.append(DEPLOYMENT)
+    present = [name for name in readable if name and (folder / name).exists()]
+    return [f"./{name}:/grid/{name}" for name in writable] + [
+        f"./{name}:/grid/{name}:ro" for name in present
+    ]

@@ -44,8 +44,11 @@ Ledger = Literal["embedded", "cometbft"]
 LEDGERS: Final[tuple[Ledger, ...]] = ("embedded", "cometbft")
 ENGINE_PORT: Final = 500
 """So far above the port of a validator is that of its CometBFT."""
+BULLETIN_PORT: Final = 250
+"""Default offset of the bulletin port from the operator's own port."""
 FORMAT: Final = 1
 DEPLOYMENT: Final = "deployment.toml"
+INPUTS: Final = "inputs.toml"
 POLICY: Final = "attestation.toml"
 VALIDATORS_MIN: Final = 4
 PARTIES_MIN: Final = 3
@@ -102,6 +105,9 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         this one; empty: every process reads the whole scenario.
     register_sha256
         Of that file, hexadecimal.
+    bulletin_port
+        Port on the operator's host that distributes each day's inputs and renews certificates; 0
+        if every day is planned with the same register.
     ledger
         Who orders what validators record: their own replicas, or a CometBFT beside each.
     degree
@@ -135,6 +141,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     deviation_price: float = 0.0
     register: str = ""
     register_sha256: str = ""
+    bulletin_port: int = 0
     process: tuple[ProcessEntry, ...]
 
 
@@ -451,6 +458,19 @@ def read_settings(path: Path) -> Settings:
     return Settings(path=path, me=mine[0], deployment=deployment, deployment_path=where, file=file)
 
 
+def node_files(folder: Path) -> list[Path]:
+    """Return the process files in a deployment folder, without those of former members."""
+    deployment = read_deployment(folder / DEPLOYMENT)
+    members = {one.node for one in deployment.process}
+    files = sorted((folder / "nodes").glob("*.toml"))
+    return [path for path in files if path.stem in members or not deployment.bulletin_port]
+
+
+def parties_needed(deployment: DeploymentFile) -> int:
+    """Return how many parties must be connected before a sealed day starts."""
+    return sum(one.role == "party" for one in deployment.process)
+
+
 def count_findings(counts: dict[str, int], where: str) -> Iterator[Finding]:
     """Yield what is wrong with how many processes of each role there are."""
     validators, parties = counts.get("validator", 0), counts.get("party", 0)
@@ -508,6 +528,10 @@ def _broken(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
     if deployment.ledger == "cometbft":
         yield from engine_findings(deployment.process, f"{where}, key ledger")
     yield from gate_closure.findings(deployment, where)
+    can_publish = deployment.closes and deployment.register and counts.get("operator")
+    if deployment.bulletin_port and not (can_publish and 0 < deployment.bulletin_port < 65_536):
+        problem = "must be a port, and needs closes, a register and an operator"
+        yield Finding(f"{where}, key bulletin_port", problem)
     if not 1 <= deployment.patience_s <= 3600:
         problem = f"is {deployment.patience_s:g}"
         yield Finding(f"{where}, key patience_s", problem, "1 … 3600 seconds")

@@ -10,6 +10,7 @@ from click.core import ParameterSource
 
 from veilgrid.cli.warnings import tell
 from veilgrid.deploy import scaffold
+from veilgrid.deploy.daily.sources import inputs_text
 from veilgrid.deploy.enrolment import BUNDLE, BUNDLES, pack, read_request, requests_in
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import DATA, kept_notices
@@ -28,6 +29,12 @@ from veilgrid.pki import VALID_DAYS
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 
+_PARTIES = 4
+_MASKED_WARNING = (
+    "warning: the default scheme, masked, does not keep schedules private (docs/privacy.md). "
+    "Use --scheme sealed --parties 4 for that, or --scheme masked to confirm."
+)
+
 
 @click.command()
 @click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
@@ -35,7 +42,7 @@ from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 @click.option("--name", help="Of the deployment. Default: the folder's name.")
 @click.option("--sites", default=3, help="Processes that share the sites. Default: 3.")
 @click.option("--scheme", type=click.Choice(SCHEMES), help="Default: masked, or as below.")
-@click.option("--parties", type=int, help="Of a sealed day: 3 to 7. Default: 3 if sealed.")
+@click.option("--parties", type=int, help="Number of MPC parties, 3 to 7; 4 are recommended.")
 @click.option("--validators", type=int, help="Of the ledger: 3f + 1. Default: 4 if masked.")
 @click.option(
     "--ledger",
@@ -63,6 +70,7 @@ from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 )
 @click.option("--closes", default="", help="Plan every day: bids are taken then, as 12:00.")
 @click.option("--zone", default="UTC", help="Whose time that is, as Europe/Berlin. Default: UTC.")
+@click.option("--prices", default="", help="File or URL with each day's prices; needs --closes.")
 @click.option("--next-day", is_flag=True, help="DIR is there: write another day into it.")
 @click.option("--seed", type=int, help="Accepted by every verb; keys are never repeatable.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -87,6 +95,7 @@ def init(
     requests: tuple[Path, ...],
     closes: str,
     zone: str,
+    prices: str,
     next_day: bool,
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
@@ -98,15 +107,15 @@ def init(
 
       veilgrid init my-grid --sites 4 --validators 4 --workers 2 --scenario six-bus
 
-      veilgrid init my-grid --scheme sealed --parties 3
+      veilgrid init my-grid --scheme sealed --parties 4
 
       veilgrid init my-grid --scheme sealed --request coop.request --closes 12:00
 
       veilgrid init my-grid --next-day --scenario tomorrow
     """
     if next_day:
-        return _next_day(context, folder, scenario, as_json)
-    scheme = scheme or ("sealed" if validators == 0 or requests else "masked")
+        return _next_day(context, folder, scenario, prices, as_json)
+    scheme = scheme or _default_scheme(needs_sealed=bool(validators == 0 or requests or prices))
     asked = [one.entry for path in requests for one in read_request(path).processes]
     if seal and software_root is None and production:
         problem = "a root beside the keys that it seals protects nothing"
@@ -120,9 +129,15 @@ def init(
         sites = min(1, left)
     if ledger == "cometbft" and validators is None:
         validators = 4
+    if parties is None and sum(one.role == "party" for one in asked) == _PARTIES - 1:
+        parties = _PARTIES
     counts = _counts(scheme == "masked", sites, parties, validators, workers)
     for role in ("operator", "party", "validator", "worker"):
         counts[role] = max(counts[role] - len([one for one in asked if one.role == role]), 0)
+    has_bulletin = bool(closes and scheme == "sealed" and counts["operator"])
+    if prices and not has_bulletin:
+        problem = "needs --closes, the scheme sealed, and the operator on this host"
+        raise InputError([Finding("--prices", problem)])
     plan = scaffold.DeploymentPlan(
         name=name or folder.absolute().name,
         scenario=_reference(scenario, folder),
@@ -138,11 +153,19 @@ def init(
         register=_register(found) if scheme == "sealed" else b"",
         data_of=lambda buses: found.own_part(buses).files(),
         requests=requests,
+        inputs=inputs_text(prices) if has_bulletin else "",
         closes=closes,
         zone=zone,
         ledger=ledger,
     )
     processes = scaffold.create(folder, plan)
+    party_count = sum(one.role == "party" for one in processes)
+    if requests and counts["party"] > (party_count - 1) // 2:
+        click.echo(
+            f"warning: this host runs {counts['party']} of {party_count} parties, enough to "
+            "reconstruct every bid. Ask more organisations to join with --role party.",
+            err=True,
+        )
     if as_json:
         click.echo(json.dumps(_summary(folder, plan, processes) | {"remarks": remarks}))
     else:
@@ -152,9 +175,11 @@ def init(
     return 0
 
 
-def _next_day(context: click.Context, folder: Path, scenario: str, as_json: bool) -> int:
+def _next_day(
+    context: click.Context, folder: Path, scenario: str, prices: str, as_json: bool
+) -> int:
     """Write another day into the folder; keys, processes and addresses stay."""
-    kept = ("folder", "scenario", "next_day", "seed", "as_json")
+    kept = ("folder", "scenario", "next_day", "prices", "seed", "as_json")
     findings = [
         Finding(f"--{name.replace('_', '-')}", "is for a new deployment", "leave it out")
         for name in context.params
@@ -173,6 +198,7 @@ def _next_day(context: click.Context, folder: Path, scenario: str, as_json: bool
         buses=tuple(str(site.name) for site in found.day().sites),
         register=_register(found) if is_sealed else b"",
         data_of=(lambda buses: found.own_part(buses).files()) if is_sealed else None,
+        inputs=inputs_text(prices) if prices else "",
     )
     after = take_up(folder, day)
     bundles = pack(folder) if requests_in(folder) else []
@@ -192,6 +218,13 @@ def _next_day(context: click.Context, folder: Path, scenario: str, as_json: bool
     if not after.closes:
         click.echo("then end the processes and start them again")
     return 0
+
+
+def _default_scheme(*, needs_sealed: bool) -> str:
+    if needs_sealed:
+        return "sealed"
+    click.echo(_MASKED_WARNING, err=True)
+    return "masked"
 
 
 def _register(found: Scenario) -> bytes:
@@ -264,6 +297,11 @@ def _show(folder: Path, plan: scaffold.DeploymentPlan, processes: list[ProcessEn
     click.echo(f"certificates are valid for {plan.valid_days:g} days")
     if plan.is_software_accepted:
         click.echo("attestation: software is accepted; it is not hardware and proves nothing")
+    if plan.scheme == "sealed" and roles["party"] < _PARTIES:
+        click.echo(
+            f"{_PARTIES} parties, each run by another organisation, are recommended: with "
+            f"{roles['party']}, one failed party stops the day"
+        )
     if plan.ledger == "cometbft":
         click.echo(f"each validator starts a CometBFT, which listens {ENGINE_PORT} above its port")
     for request in plan.requests:

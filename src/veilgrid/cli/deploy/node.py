@@ -10,6 +10,7 @@ from typing import TextIO
 
 import click
 
+from veilgrid.deploy.maintenance import maintained, try_renewal
 from veilgrid.deploy.settings import COMMITTEE, Settings, read_settings
 from veilgrid.errors import Finding, InputError, SetupError
 
@@ -54,6 +55,7 @@ def node(
     if health:
         return _health(settings.file.status, as_json)
     _log_to(sys.stderr if as_json else sys.stdout, settings.me.node)
+    try_renewal(settings)
     if settings.deployment.scheme == COMMITTEE:
         return _stand(settings, wait_s, out, has_end=once or as_json or rehearse > 0)
     if rehearse and not settings.deployment.closes:
@@ -69,6 +71,7 @@ def node(
     options = Options(wait_s=wait_s, linger_s=linger_s, stays=not ends, out=out)
     board = Board(settings.me.node, settings.me.role)
     with contextlib.ExitStack() as held:
+        held.enter_context(maintained(settings, lambda s: board.update(certificate_expires_s=s)))
         if settings.file.status:
             try:
                 held.enter_context(StatusServer(board, settings.file.status))
@@ -100,6 +103,7 @@ def _stand(settings: Settings, wait_s: float, out: Path | None, *, has_end: bool
         _log.warning("%s", remark)
     board = Board(settings.me.node, settings.me.role)
     with contextlib.ExitStack() as held:
+        held.enter_context(maintained(settings, lambda s: board.update(certificate_expires_s=s)))
         if settings.file.status:
             held.enter_context(StatusServer(board, settings.file.status))
         return CommitteeProcess(settings, board, wait_s, out).run()
@@ -143,4 +147,8 @@ def _health(address: str, as_json: bool) -> int:
         click.echo(f"{told['node']}: {told['state']}{day}")
         for reason in told["missing"].values():
             click.echo(f"  - {reason}")
+        for site, reason in told.get("left_out", {}).items():
+            click.echo(f"  - site {site} is left out: {reason}")
+        for warning in told.get("warnings", ()):
+            click.echo(f"  - warning: {warning}")
     return 0 if is_well else 1

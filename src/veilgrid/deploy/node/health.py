@@ -45,6 +45,12 @@ class ProcessStatus:
         End of the interval of its last figure.
     round_s
         Of its coordinator, by question and part: how long the last round took.
+    warnings
+        About the inputs of the current day, such as estimated prices.
+    left_out
+        Sites that follow their fallback in the current plan, each with the reason.
+    certificate_expires_s : seconds since 1970
+        When the certificate of this process expires.
     """
 
     node: str
@@ -61,6 +67,8 @@ class ProcessStatus:
     figure_s: float = 0.0
     round_s: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
     warnings: tuple[str, ...] = ()
+    left_out: Mapping[str, str] = field(default_factory=dict)
+    certificate_expires_s: float = 0.0
 
     @property
     def is_healthy(self) -> bool:
@@ -73,12 +81,14 @@ class Board:
 
     def __init__(self, node: str, role: str) -> None:
         self.status = ProcessStatus(node=node, role=role)
+        self._lock = threading.Lock()
         self.metrics = Metrics()
         self.lines: deque[bytes] = deque(maxlen=FIGURES_MAX)
 
     def update(self, **changes: Any) -> None:
         """Replace parts of the status."""
-        self.status = replace(self.status, **changes)
+        with self._lock:
+            self.status = replace(self.status, **changes)
 
     def ended(self, *, is_planned: bool) -> None:
         """Count a day that is over."""
@@ -112,6 +122,7 @@ class Board:
         for peer in now.missing:
             missing.add_metric([peer], 1.0)
         yield missing
+        yield from _day_metrics(now)
         ahead = "Seconds by which a peer's clock was ahead"
         clocks = GaugeMetricFamily("veilgrid_peer_clock_ahead_seconds", ahead, labels=["peer"])
         for peer, seconds in now.clocks_ahead_s.items():
@@ -146,6 +157,23 @@ class Board:
         for what, count in asdict(self.metrics).items():
             links.add_metric([what], count)
         yield links
+
+
+def _day_metrics(status: ProcessStatus) -> Iterator[Any]:
+    from prometheus_client.core import GaugeMetricFamily
+
+    sites = GaugeMetricFamily(
+        "veilgrid_site_left_out", "1 for a site without a plan", labels=["site"]
+    )
+    for site in status.left_out:
+        sites.add_metric([site], 1.0)
+    yield sites
+    yield GaugeMetricFamily("veilgrid_warnings", "Warnings about the day", len(status.warnings))
+    yield GaugeMetricFamily(
+        "veilgrid_certificate_expiry_timestamp_seconds",
+        "When the certificate of this process expires",
+        status.certificate_expires_s,
+    )
 
 
 class PlainHandler(BaseHTTPRequestHandler):

@@ -3,7 +3,7 @@
 import math
 from collections.abc import Mapping
 from dataclasses import replace
-from datetime import time
+from datetime import datetime, time, timedelta
 from typing import Any, Final
 
 import numpy as np
@@ -21,7 +21,7 @@ _STORED: Final = ("stored energy", "stored heat")
 def with_past(settings: Settings, day: Day, base_mva: float) -> Day:
     """Fix what this process's own sites have done up to the turn; whole days stay as they are.
 
-    Without an earlier plan of the day everything is planned as if it began.
+    A site without an earlier plan of the day is taken to have followed its fallback so far.
     """
     turn = settings.turn
     if turn is None or not turn.since or settings.me.role != "site":
@@ -29,9 +29,14 @@ def with_past(settings: Settings, day: Day, base_mva: float) -> Day:
     kept = {site["site"]: site["kept"] for site in last_plan(settings, turn.day, turn)}
     measured = measured_in(settings.data_folder)
     count = begun(day.horizon, turn.since)
+
+    def so_far(site: Site) -> Mapping[str, Any]:
+        fallback = {"x": site.uncontrolled, "load_p": site.load_p, "load_q": site.load_q}
+        return kept.get(str(site.name), fallback)  # type: ignore[no-any-return]
+
     sites = tuple(
-        fixed(site, kept[str(site.name)], count, measured, base_mva)
-        if str(site.name) in kept and str(site.name) in settings.me.buses
+        fixed(site, so_far(site), count, measured, base_mva)
+        if str(site.name) in settings.me.buses
         else site
         for site in day.sites
     )
@@ -40,9 +45,11 @@ def with_past(settings: Settings, day: Day, base_mva: float) -> Day:
 
 def begun(horizon: Horizon, since: str) -> int:
     """Return how many intervals have begun before a local time of day; those are past."""
-    start, now = (time.fromisoformat(text) for text in (horizon.start[11:16], since))
-    minutes = (now.hour - start.hour) * 60 + now.minute - start.minute
-    return min(math.ceil(minutes % 1440 / 60 / horizon.hours - 1e-9), horizon.interval_count)
+    start = horizon.local_time(0)
+    now = datetime.combine(start.date(), time.fromisoformat(since), horizon.zone)
+    now += timedelta(days=now.time() < start.time())
+    hours = (now.timestamp() - start.timestamp()) / 3600
+    return min(math.ceil(hours / horizon.hours - 1e-9), horizon.interval_count)
 
 
 def fixed(

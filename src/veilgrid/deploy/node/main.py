@@ -1,5 +1,6 @@
 """What an owner starts: one process, for one day or day after day [deploy 3]."""
 
+import contextlib
 import itertools
 import json
 import logging
@@ -12,6 +13,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from veilgrid.deploy.daily.member import fetch_bulletin
+from veilgrid.deploy.daily.operator import BulletinService, Pause
+from veilgrid.deploy.daily.store import announced_deployment, settings_under
+from veilgrid.deploy.daily.transport import serving
 from veilgrid.deploy.day_files import at_gate_closure, keep_plan, tariff_warnings
 from veilgrid.deploy.gate_closure import Turn, following, present
 from veilgrid.deploy.local.masked import result_told
@@ -21,7 +26,14 @@ from veilgrid.deploy.node.role import Work
 from veilgrid.deploy.node.role_wiring import work_of
 from veilgrid.deploy.node.serve import Manners, serve
 from veilgrid.deploy.settings import Settings
-from veilgrid.errors import InputError, RunAborted, SetupError, TransportError, VeilgridError
+from veilgrid.errors import (
+    InputError,
+    RunAborted,
+    SetupError,
+    TransportError,
+    Unreachable,
+    VeilgridError,
+)
 from veilgrid.masked.messages import DayResult, StepEnded
 from veilgrid.pki import write_private
 from veilgrid.runtime.driver import EXIT_BUG, run_guarded
@@ -60,16 +72,17 @@ class OneDay:
 
     Attributes
     ----------
+    left_out
+        Site processes that the bulletin leaves out, each with the reason.
     found
         What is printed as JSON.
-    code
-        Exit code.
     """
 
     settings: Settings
     options: Options
     board: Board
     until_s: float = math.inf
+    left_out: dict[str, str] = field(default_factory=dict)
     found: dict[str, Any] = field(default_factory=dict)
     is_stopped: bool = False
     _last: Any = None
@@ -92,6 +105,10 @@ class OneDay:
                 linger_s=self.options.linger_s,
                 stays=self.options.stays,
                 until_s=self.until_s,
+                grace_s=math.inf
+                if self.settings.turn is None
+                else self.settings.deployment.patience_s,
+                left_out=frozenset(self.left_out),
                 tell=lambda text, is_bad: _log.log(30 if is_bad else 20, "%s", text),
                 on_outcome=lambda outcome: self._on_outcome(work, outcome),
                 board=self.board,
@@ -120,14 +137,27 @@ class OneDay:
         elif part.is_end(outcome):
             self._last = outcome
             _tell_end(outcome)
+            self._report_exclusions(work, outcome)
             self._write(work, is_ended=True)
+
+    def _report_exclusions(self, work: Work, outcome: Any) -> None:
+        """Add the sites that the protocol excluded to those that were left out beforehand."""
+        if isinstance(outcome, DayResult):
+            excluded = dict.fromkeys(outcome.excluded, "the ledger excluded it as silent or faulty")
+        else:
+            reasons = getattr(outcome, "public", {}).get("excluded", {})
+            excluded = {work.buses[int(bus)]: reason for bus, reason in reasons.items()}
+        before = _by_site(self.settings, self.left_out)
+        for site in sorted(excluded.keys() - before.keys()):
+            _log.warning("site %s is left out and follows its fallback: %s", site, excluded[site])
+        self.board.update(left_out=excluded | before)
 
     def _write(self, work: Work, *, is_ended: bool) -> None:
         """Write the plan as soon as it is agreed on, and again if the end has added to it."""
         sites = work.plan() if is_ended else []
         told = [{key: value for key, value in one.items() if key != "kept"} for one in sites]
         self.found = _found(self.settings, work.part.day, self._last, told)
-        self.found["warnings"] = list(self.board.status.warnings)
+        self.found |= _notices(self.board)
         octets = json.dumps(self.found, indent=1).encode() + b"\n"
         if not is_ended or octets == self._written:
             return
@@ -171,12 +201,19 @@ class EveryDay:
         self._rehearsals = rehearsals
         self._stopped = threading.Event()
         self._complaint = ""
+        self._service = BulletinService(read)
         self.found: dict[str, Any] = {}
 
     def run(self) -> int:
         """Return the exit code: 0 after a stop, or if all rehearsed days were planned."""
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: self._stopped.set())
+        settings = self._read()
+        is_publisher = settings.deployment.bulletin_port and settings.me.role == "operator"
+        with serving(settings, self._service.respond) if is_publisher else contextlib.nullcontext():
+            return self._run_turns()
+
+    def _run_turns(self) -> int:
         turn, worst = present(self._read().deployment, time.time()), 0
         for planned in itertools.count(1):
             run = self._read().deployment.run
@@ -229,6 +266,7 @@ class EveryDay:
                 code, is_final = self._tried(turn, end_s)
             except RunAborted as error:
                 _log.error("%s: %s", turn.name, error)
+                self._board.update(warnings=(*self._board.status.warnings, str(error)))
                 return error.exit_code
             except VeilgridError as error:
                 _log.error("%s: %s", turn.name, error)
@@ -243,23 +281,86 @@ class EveryDay:
 
     def _tried(self, turn: Turn, end_s: float) -> tuple[int, bool]:
         """Plan a turn once; return the exit code, and whether trying again is of no use."""
-        settings = at_gate_closure(self._read(), turn)
-        warnings = tuple(tariff_warnings(self._read(), turn))
+        settings, left_out = self._read(), dict[str, str]()
+        out, inputs = self._folder(settings) / turn.slug, None
+        self._board.update(day=turn.name, state="waiting", left_out={}, warnings=())
+        if settings.deployment.bulletin_port:
+            pause = self._pause_until(end_s)
+            if settings.me.role == "operator":
+                bulletin = self._service.open(turn, pause, retries=not self._rehearsals)
+            else:
+                bulletin = fetch_bulletin(settings, turn, pause)
+            inputs, left_out = bulletin.inputs, dict(bulletin.left_out)
+            if all(
+                one.node != settings.node for one in announced_deployment(settings, inputs).process
+            ):
+                left_out[settings.me.node] = "it was not a member at gate closure"
+            else:
+                settings = settings_under(settings, turn, bulletin)
+        warnings = tuple(tariff_warnings(settings, turn)) if inputs is None else inputs.warnings
+        self._board.update(warnings=warnings, left_out=_by_site(settings, left_out), missing={})
         for warning in warnings:
-            _log.warning("%s", warning)
-        self._board.update(warnings=warnings)
+            _log.warning("%s: %s", turn.name, warning)
+        for node, reason in left_out.items():
+            _log.warning("%s: %s is left out and follows its fallback: %s", turn.name, node, reason)
+        if settings.me.node in left_out:
+            self._board.ended(is_planned=False)
+            self._write_absence(turn, left_out[settings.me.node])
+            return 1, True
+        settings = at_gate_closure(settings, turn, inputs)
         options = Options(
             wait_s=self._options.wait_s if self._rehearsals else max(end_s - time.time(), 1.0),
             linger_s=self._options.linger_s,
             stays=not self._rehearsals,
-            out=self._folder(settings) / turn.slug,
+            out=out,
         )
-        day = OneDay(settings, options, self._board, until_s=end_s)
+        day = OneDay(settings, options, self._board, until_s=end_s, left_out=left_out)
         code = day.run()
         self.found = day.found
         if day.is_stopped:
             self._stopped.set()
         return code, code not in (SetupError.exit_code, TransportError.exit_code)
+
+    def _pause_until(self, end_s: float) -> Pause:
+        """Return a function that waits for the bulletin and shows for whom, until a deadline."""
+        if self._rehearsals:
+            end_s = time.time() + self._options.wait_s
+        logged: set[str] = set()
+
+        def pause(seconds: float, waiting_for: dict[str, str]) -> None:
+            missing = {name: f"{name}: {reason}" for name, reason in waiting_for.items()}
+            self._board.update(missing=missing)
+            if fresh := [reason for reason in missing.values() if reason not in logged]:
+                logged.update(fresh)
+                _log.warning("waiting for the day's inputs: %s", "; ".join(fresh))
+            if self._stopped.wait(seconds) or time.time() >= end_s:
+                raise Unreachable(f"there is no bulletin yet. {'; '.join(missing.values())}")
+
+        return pause
+
+    def _write_absence(self, turn: Turn, reason: str) -> None:
+        """Write why this process has no plan where its plan would have been."""
+        settings = self._read()
+        head = {"node": settings.me.node, "role": settings.me.role, "day": turn.name}
+        self.found = {**head, "status": "left_out", "reason": reason, "sites": []} | _notices(
+            self._board
+        )
+        path = self._folder(settings) / turn.slug / f"{settings.node}.json"
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            write_private(path, json.dumps(self.found, indent=1).encode() + b"\n")
+        except OSError as error:
+            _log.error("%s cannot be written (%s)", path, error.strerror)
+
+
+def _by_site(settings: Settings, left_out: dict[str, str]) -> dict[str, str]:
+    """Return the reason for each bus of the processes that are left out."""
+    entries = [one for one in settings.deployment.process if one.node in left_out]
+    return {bus: f"{one.node}: {left_out[one.node]}" for one in entries for bus in one.buses}
+
+
+def _notices(board: Board) -> dict[str, Any]:
+    return {"warnings": list(board.status.warnings), "left_out": dict(board.status.left_out)}
 
 
 def _hours(turn: Turn) -> str:

@@ -29,12 +29,15 @@ class Work:
         Of a process of sites: what each of its own sites does, pays and costs; else empty.
     files
         What else it leaves, by the end of the name; else empty.
+    buses
+        Names of all buses in the network's order, for the sites that a sealed day excludes.
     """
 
     part: Part
     plan: Callable[[], list[dict[str, Any]]] = list
     files: Callable[[], dict[str, bytes]] = dict
     machines: list[Machine] = field(default_factory=list)
+    buses: Sequence[str] = ()
 
 
 def check(

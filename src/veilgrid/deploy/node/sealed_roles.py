@@ -25,7 +25,7 @@ from veilgrid.deploy.node.role import (
 from veilgrid.deploy.node.role import agreement_in as ledger_agreement_in
 from veilgrid.deploy.node.sealed_inputs import Known, known_of
 from veilgrid.deploy.node.serve import Part
-from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.settings import Settings, parties_needed
 from veilgrid.ledger.day.client import LedgerAgreement
 from veilgrid.ledger.day.messages import ClientRecord
 from veilgrid.ledger.day.replica import DayReplica
@@ -132,14 +132,16 @@ def sealed(settings: Settings) -> Work:
         records=_records(is_site=is_site, is_recorded=ledger is not None),
         build=build,
         peers=SEALED_ROLES,
-        quorum=("party", len(agreement.parties)),
-        needed=frozenset({"party", "site"}),
+        quorum=("party", parties_needed(settings.deployment)),
+        needed=frozenset(),
         is_end=is_end,
         is_stop=_is_stop,
         is_over=lambda records: ledger is None and any(is_end(record) for record in records),
     )
 
-    return Work(part, plan=(lambda: _site_plans(known, ended[-1])) if is_site else list)
+    return Work(
+        part, plan=(lambda: _site_plans(known, ended[-1])) if is_site else list, buses=known.buses
+    )
 
 
 def _site_plans(known: Known, outcome: SiteOutcome) -> list[dict[str, Any]]:
@@ -269,7 +271,7 @@ def _operator(
         return [{"site": known.buses[bus], "payment": paid} for bus, paid in payments.items()]
 
     last = Collected if ledger is None else Recorded
-    quorum = ("party", len(agreement.parties))
+    quorum = ("party", parties_needed(settings.deployment))
     part = Part(
         day=day_of(settings, known.day),
         messages=WIRE,
@@ -277,12 +279,12 @@ def _operator(
         build=build,
         peers=SEALED_ROLES,
         quorum=quorum if ledger is None else ("validator", ledger.genesis.quorum),
-        needed=frozenset({"party", "site"}),
+        needed=frozenset(() if ledger is None else ("party",)),
         is_end=lambda outcome: isinstance(outcome, last),
         is_stop=_is_stop,
         is_over=lambda records: any(isinstance(one, last) for one in records),
     )
-    return Work(part, plan=plan)
+    return Work(part, plan=plan, buses=known.buses)
 
 
 def _validator(settings: Settings, known: Known, agreement: Agreement) -> Work:
@@ -309,9 +311,11 @@ def _validator(settings: Settings, known: Known, agreement: Agreement) -> Work:
         build=build,
         peers=SEALED_ROLES,
         quorum=("validator", ledger.genesis.quorum),
-        needed=frozenset({"party", "site"}),
+        needed=frozenset({"party"}),
         is_end=is_end,
         is_stop=_is_stop,
     )
     part = ordered(part, settings, ledger)
-    return Work(part, files=lambda: {"ledger.json": exports[-1]} if exports else {})
+    return Work(
+        part, files=lambda: {"ledger.json": exports[-1]} if exports else {}, buses=known.buses
+    )

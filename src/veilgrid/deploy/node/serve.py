@@ -97,6 +97,10 @@ class Manners:
         Whether it serves them until it is stopped, if the day had a result.
     until_s : seconds since 1970
         When the next day begins: whatever runs ends then.
+    grace_s
+        How long it waits for the remaining peers once those that the day needs are connected.
+    left_out
+        Processes that do not take part in this day.
     tell
         Called with a line for its owner, and whether it is a warning.
     on_outcome
@@ -112,6 +116,8 @@ class Manners:
     on_outcome: Callable[[Any], None]
     board: Board
     until_s: float = math.inf
+    grace_s: float = math.inf
+    left_out: frozenset[str] = frozenset()
 
 
 @dataclass(slots=True)
@@ -298,7 +304,7 @@ async def _meet(
     settings: Settings, part: Part, manners: Manners, member: NodeProcess, *, is_over: bool
 ) -> None:
     """Listen, and wait for the peers: all of them at first, for enough of them later."""
-    peers = settings.peers(part.peers)
+    peers = tuple(one for one in settings.peers(part.peers) if one.node not in manners.left_out)
     if settings.me.port is not None:
         port = member.listen(settings.listen_host, settings.me.port)
         manners.tell(f"{settings.node} listens on {settings.listen_host} port {port}", False)
@@ -314,17 +320,19 @@ async def _meet(
     def has_quorum() -> bool:
         return len(able - set(member.missing)) >= needed
 
+    must = {peer.node for peer in peers if peer.role in part.needed and not is_resumed}
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + manners.wait_s
+    deadline, grace_end = loop.time() + manners.wait_s, math.inf
     while missing := sorted(member.missing):
         if is_resumed and has_quorum():
             return
-        if loop.time() >= deadline:
+        is_ready = has_quorum() and not must & set(missing)
+        grace_end = min(grace_end, loop.time() + manners.grace_s) if is_ready else math.inf
+        if loop.time() >= min(deadline, grace_end):
             break
         await asyncio.sleep(_LOOK_S)
     if not missing:
         return
-    must = {peer.node for peer in peers if peer.role in part.needed and not is_resumed}
     if not has_quorum() or must & set(missing):
         reasons = "; ".join(reasons_of(settings, member).values())
         raise Unreachable(f"no connection to {', '.join(missing)}: {reasons}")
@@ -383,6 +391,7 @@ class PeerWatch:
         self._told: dict[str, str] = {}
         self._clocks: set[str] = set()
         self._refused: set[str] = set()
+        self._expires_s = manners.board.status.certificate_expires_s
 
     async def run(self) -> None:
         """Look twice a second until cancelled."""
@@ -404,6 +413,9 @@ class PeerWatch:
                 self._clocks.add(node)
                 where = "ahead of" if ahead > 0 else "behind"
                 tell(f"the clock of {node} is {abs(ahead):.0f} s {where} this host's", True)
+        if board.status.certificate_expires_s != self._expires_s:
+            self._expires_s = board.status.certificate_expires_s
+            self._member.rotate()
         self._look_at_evidence()
         if self._progress.is_ended:
             board.update(missing={})

@@ -9,8 +9,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from veilgrid.deploy.maintenance import try_renewal
 from veilgrid.deploy.preflight import check_files
-from veilgrid.deploy.settings import COMMITTEE, DEPLOYMENT, read_deployment, read_settings
+from veilgrid.deploy.settings import (
+    COMMITTEE,
+    DEPLOYMENT,
+    node_files,
+    read_deployment,
+    read_settings,
+)
 from veilgrid.errors import Finding, InputError, SetupError, TransportError
 
 _AGAIN_S: Final = 5.0
@@ -46,7 +53,7 @@ def nodes_here(folder: Path) -> list[Path]:
     InputError
         There are none.
     """
-    files = sorted((folder / "nodes").glob("*.toml"))
+    files = node_files(folder)
     found = []
     for path in files:
         settings = read_settings(path)
@@ -118,7 +125,9 @@ def _check(files: Sequence[Path]) -> None:
     problems = []
     for path in files:
         try:
-            check_files(read_settings(path), time.time())
+            settings = read_settings(path)
+            try_renewal(settings)
+            check_files(settings, time.time())
         except SetupError as error:
             problems.append(str(error))
     if problems:

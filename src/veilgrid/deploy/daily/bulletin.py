@@ -1,0 +1,124 @@
+"""The bulletin: the signed messages with which the operator opens each planning run [deploy 5].
+
+1. The operator publishes the :class:`DayInputs`: horizon, prices, limit and membership.
+2. Each site process answers with a :class:`Declaration` of its devices' public structure.
+3. The operator builds the register from those who answered and publishes the :class:`Bulletin`.
+"""
+
+from typing import Final, Literal, TypeVar
+
+import msgspec
+
+from veilgrid.grid.horizon import Horizon
+from veilgrid.signature import Signer, verify
+
+_DOMAIN: Final = "bulletin/1"
+T = TypeVar("T", bound=msgspec.Struct)
+
+
+class DayInputs(msgspec.Struct, frozen=True, kw_only=True):
+    """The public inputs of one planning run.
+
+    Attributes
+    ----------
+    turn, name
+        Slug of the planning run, and name of the scenario.
+    directory
+        Text of the membership file at gate closure.
+    buy, sell : (interval,), currency/MWh
+    limit_mw : (interval,)
+        Limit on the exchange at the substation; inf where there is none.
+    estimated
+        For ``buy`` and ``sell``, the intervals whose price is an estimate.
+    """
+
+    turn: str
+    name: str
+    directory: str
+    horizon: Horizon
+    buy: tuple[float, ...]
+    sell: tuple[float, ...]
+    limit_mw: tuple[float, ...]
+    estimated: dict[str, tuple[int, ...]]
+    warnings: tuple[str, ...]
+
+
+class DeclaredSite(msgspec.Struct, frozen=True, kw_only=True):
+    """The public structure of one site's problem.
+
+    Attributes
+    ----------
+    range_mw
+        Range of its flexible power, rounded up to a power of two; 0 if it has no flexibility.
+    sizes, arrays
+        The fields of its :class:`~veilgrid.coordination.public.sparsity.Shape`.
+    """
+
+    name: str
+    range_mw: float
+    sizes: dict[str, int]
+    arrays: dict[str, list[int]]
+
+
+class Declaration(msgspec.Struct, frozen=True):
+    """The sites of one process; none if its files are invalid. The details stay in its own log."""
+
+    sites: tuple[DeclaredSite, ...]
+
+
+class Bulletin(msgspec.Struct, frozen=True, kw_only=True):
+    """The register of one planning run, and the reason for each process that is left out."""
+
+    inputs: DayInputs
+    register: bytes
+    left_out: dict[str, str]
+
+
+class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A process asks for a run's bulletin, for a renewed certificate, or to leave."""
+
+    kind: Literal["day", "renew", "leave"]
+    turn: str = ""
+    declaration: Declaration | None = None
+    certificate: bytes = b""
+
+
+class Response(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The operator's answer; it is empty while a run has not been opened."""
+
+    inputs: DayInputs | None = None
+    bulletin: Bulletin | None = None
+    certificate: bytes = b""
+    error: str = ""
+
+
+class Signed(msgspec.Struct, frozen=True):
+    """An encoded message with the name and the signature of its sender."""
+
+    sender: str
+    payload: bytes
+    signature: bytes
+
+
+def sign_message(message: Request | Response, sender: str, signer: Signer) -> bytes:
+    """Encode and sign a message."""
+    payload = msgspec.msgpack.encode(message)
+    return msgspec.msgpack.encode(Signed(sender, payload, signer.sign(_DOMAIN, payload)))
+
+
+def verify_message(data: bytes, kind: type[T], keys: dict[str, str]) -> tuple[str, T]:
+    """Return the sender and the message; ``keys`` are hexadecimal verification keys by name.
+
+    Raises
+    ------
+    ValueError
+        The message is malformed, or not signed by one of the keys.
+    """
+    try:
+        signed = msgspec.msgpack.decode(data, type=Signed)
+        key = bytes.fromhex(keys.get(signed.sender, ""))
+        if not verify(key, _DOMAIN, signed.payload, signed.signature):
+            raise ValueError(f"the signature is not that of a member named {signed.sender[:64]!r}")
+        return signed.sender, msgspec.msgpack.decode(signed.payload, type=kind)
+    except msgspec.DecodeError as error:
+        raise ValueError(f"the message is malformed ({error})") from None

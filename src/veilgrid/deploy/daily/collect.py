@@ -1,0 +1,122 @@
+"""Collect the inputs of a planning run, and estimate the prices that are missing."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+
+from veilgrid.deploy.daily.bulletin import DayInputs
+from veilgrid.deploy.daily.calendar import horizon_on, moved, source_intervals
+from veilgrid.deploy.daily.sources import InputsFile, Quantity, Source, read_source
+from veilgrid.deploy.gate_closure import Turn
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.scenario import Scenario
+
+_PRICES: Final[tuple[Quantity, ...]] = ("buy", "sell")
+_IMPLAUSIBLE: Final = 50.0
+
+
+class InputCollector:
+    """Reads the sources of one planning run.
+
+    Parameters
+    ----------
+    folder
+        Paths in ``config`` are relative to it.
+    typical
+        The public part of the scenario: network, horizon and typical tariff.
+    history
+        Inputs of earlier runs, oldest first.
+
+    Attributes
+    ----------
+    can_improve
+        Whether a source was incomplete at the last attempt, so that another one is worthwhile.
+    """
+
+    def __init__(
+        self, config: InputsFile, folder: Path, typical: Scenario, history: Sequence[DayInputs]
+    ) -> None:
+        self._config, self._folder, self._typical, self._history = config, folder, typical, history
+        self._warnings: list[str] = []
+        self.can_improve = False
+
+    def collect(self, turn: Turn, zone: str, directory: str) -> DayInputs:
+        """Read every source once; whatever is missing is estimated and named in a warning."""
+        horizon = horizon_on(self._typical.horizon, turn.day, zone)
+        self._warnings, self.can_improve = [], False
+        prices = {name: self._price(name, horizon) for name in _PRICES}
+        limit_mw = self._limit(horizon)
+        return DayInputs(
+            turn=turn.slug,
+            name=self._typical.name,
+            directory=directory,
+            horizon=horizon,
+            buy=tuple(prices["buy"][0].tolist()),
+            sell=tuple(prices["sell"][0].tolist()),
+            limit_mw=tuple(limit_mw.tolist()),
+            estimated={name: gaps for name, (_, gaps) in prices.items()},
+            warnings=tuple(self._warnings),
+        )
+
+    def _price(self, name: Quantity, horizon: Horizon) -> tuple[Floats, tuple[int, ...]]:
+        source: Source = getattr(self._config, name)
+        typical: Floats = getattr(moved(self._typical, horizon), name)
+        if source.fixed and not source.source:
+            return typical, ()
+        values, reason = np.full(horizon.interval_count, np.nan), "inputs.toml names no source"
+        if source.source:
+            try:
+                values = read_source(source, name, self._folder, self._typical, horizon)
+                reason = "the source does not cover them"
+            except ValueError as error:
+                reason = str(error)
+        for earlier in reversed(self._history):  # Feeds drop the hours that have passed.
+            if earlier.horizon == horizon:
+                known = np.array(getattr(earlier, name))
+                known[list(earlier.estimated[name])] = np.nan
+                values = np.where(np.isnan(values), known, values)
+        gaps = np.isnan(values)
+        if gaps.any():
+            self.can_improve |= bool(source.source)
+            estimate, origin = self._estimate(name, horizon, typical)
+            values = np.where(gaps, estimate, values)
+            self._warnings.append(
+                f"{gaps.sum()} of {len(gaps)} {name} prices of {horizon.start[:10]} are estimated "
+                f"from {origin}: {reason}"
+            )
+        size, usual = float(np.abs(values).mean()), float(np.abs(typical).mean())
+        if size and usual and not 1 / _IMPLAUSIBLE < size / usual < _IMPLAUSIBLE:
+            problem = f"the {name} prices are {size / usual:.3g} times the typical ones"
+            self._warnings.append(f"{problem}; check their unit")
+        return np.round(values, 9), tuple(np.flatnonzero(gaps).tolist())
+
+    def _estimate(self, name: Quantity, horizon: Horizon, typical: Floats) -> tuple[Floats, str]:
+        """Return the prices of the latest complete day at the same clock times, and its date."""
+        for earlier in reversed(self._history):
+            if not earlier.estimated[name]:
+                index = source_intervals(earlier.horizon, horizon)
+                return np.array(getattr(earlier, name))[index], earlier.horizon.start[:10]
+        return typical, "the typical day"
+
+    def _limit(self, horizon: Horizon) -> Floats:
+        source, unlimited = self._config.limit, np.full(horizon.interval_count, np.inf)
+        if not source.source:
+            return unlimited
+        network = self._typical.network
+        if sum(branch.parent == network.slack_bus for branch in network.branches) != 1:
+            problem = "the network limit is ignored: it needs a single branch at the substation"
+            self._warnings.append(problem)
+            return unlimited
+        try:
+            return read_source(source, "limit", self._folder, self._typical, horizon)
+        except ValueError as error:
+            self.can_improve = True
+            last = self._history[-1] if self._history else None
+            used = f"that of {last.horizon.start[:10]}" if last else "only the network's rating"
+            self._warnings.append(f"the network limit is unknown, so {used} applies: {error}")
+            if last is None:
+                return unlimited
+            return np.array(last.limit_mw)[source_intervals(last.horizon, horizon)]

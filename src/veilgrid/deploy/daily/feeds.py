@@ -1,0 +1,200 @@
+"""Parse published prices and limits: evcc, Home Assistant, ENTSO-E and Energy-Charts."""
+
+import json
+import math
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from itertools import pairwise
+from typing import Any, Final, NamedTuple
+from xml.etree import ElementTree as ET
+
+import numpy as np
+import pandas as pd
+
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+
+_HOME_ASSISTANT: Final = ("raw_today", "raw_tomorrow", "prices_today", "prices_tomorrow")
+_POINTS_MAX: Final = 100_000
+_PER_MWH: Final = {"wh": 1e6, "kwh": 1e3, "mwh": 1.0}
+_MW: Final = {"w": 1e-6, "kw": 1e-3, "mw": 1.0}
+_SYMBOLS: Final = {"€": ("EUR",), "£": ("GBP",), "$": ("USD", "CAD", "AUD", "NZD")}
+_CENTS: Final = ("c", "ct", "cent", "cents", "p", "öre", "øre")
+
+
+class Rate(NamedTuple):
+    """A value that holds between two times, in seconds since 1970."""
+
+    start_s: float
+    end_s: float
+    value: float
+
+
+@dataclass(frozen=True, slots=True)
+class Feed:
+    """Rates in order of precedence, and the unit that their source declares, if any."""
+
+    rates: Sequence[Rate]
+    unit: str = ""
+
+
+def parse_feed(body: bytes) -> Feed:
+    """Parse a response, whose format is recognised from its structure.
+
+    Raises
+    ------
+    ValueError
+        The response has none of the formats; the message says why.
+    """
+    try:
+        if body.lstrip(b"\xef\xbb\xbf \t\r\n").startswith(b"<"):
+            return _entsoe(body)
+        document = json.loads(body)
+        if isinstance(document, dict) and "unix_seconds" in document:
+            return _energy_charts(document)
+        if isinstance(document, dict) and "attributes" in document:
+            return _home_assistant(document["attributes"])
+        return _evcc(document)
+    except (KeyError, TypeError, AttributeError, RecursionError, ET.ParseError) as error:
+        formats = "evcc, Home Assistant, ENTSO-E or Energy-Charts"
+        raise ValueError(f"the response is not in the format of {formats} ({error!r})") from None
+
+
+def interval_values(rates: Sequence[Rate], horizon: Horizon, *, lowest: bool = False) -> Floats:
+    """Return the mean (or the lowest) value in each interval; NaN where a minute is not covered."""
+    minutes_s = horizon.local_time(0).timestamp() + 60.0 * np.arange(horizon.minutes) + 30.0
+    values = np.full(horizon.minutes, np.nan)
+    for start_s, end_s, value in reversed(rates):
+        values[slice(*np.searchsorted(minutes_s, (start_s, end_s)))] = value
+    by_interval = values.reshape(horizon.interval_count, horizon.interval_minutes)
+    return np.asarray(by_interval.min(axis=1) if lowest else by_interval.mean(axis=1))
+
+
+def price_factor(unit: str, currency: str) -> float:
+    """Return the factor that converts prices in a unit such as ``ct/kWh`` to currency/MWh."""
+    money, _, energy = unit.replace(" ", "").rpartition("/")
+    if energy.lower() not in _PER_MWH:
+        raise ValueError(f'the price unit {unit!r} is unknown; set unit = "{currency}/kWh"')
+    if money.lower() in _CENTS:
+        return _PER_MWH[energy.lower()] / 100.0
+    if money and currency.upper() not in _SYMBOLS.get(money, (money.upper(),)):
+        raise ValueError(f"the prices are in {money}, but the community uses {currency}")
+    return _PER_MWH[energy.lower()]
+
+
+def power_factor(unit: str) -> float:
+    """Return the factor that converts a limit in W, kW or MW to MW."""
+    if unit.lower() not in _MW:
+        raise ValueError(f'the power unit {unit!r} is unknown; set unit = "kW"')
+    return _MW[unit.lower()]
+
+
+def timestamp(text: str) -> float:
+    """Return the seconds since 1970 of an ISO 8601 time, which must have an offset."""
+    time = datetime.fromisoformat(text)
+    if time.tzinfo is None:
+        raise ValueError(f"the time {text!r} has no UTC offset")
+    return time.timestamp()
+
+
+def duration_s(text: str) -> float:
+    """Return the seconds of an ISO 8601 duration; ``P9999Y`` stands for no end."""
+    if text.startswith("P9999Y"):
+        return math.inf
+    short = re.sub(r"^P(0Y)?(0M)?", "P", text)
+    if re.match(r"P[^T]*[YM]", short) or not short.startswith("P"):
+        raise ValueError(f"the duration {text!r} has no fixed length")
+    return float(pd.Timedelta(short).total_seconds())
+
+
+def finite(value: Any) -> float:
+    """Return a number, or NaN for a value that the source has left empty."""
+    if value is None:
+        return math.nan
+    if isinstance(value, bool) or not math.isfinite(float(value)):
+        raise ValueError(f"{value!r} is not a number")
+    return float(value)
+
+
+def _evcc(document: Any) -> Feed:
+    if isinstance(document, dict):
+        document = document.get("result", document)["rates"]
+    return Feed([_rate(entry) for entry in document], "/kWh")
+
+
+def _rate(entry: Any) -> Rate:
+    value = entry["value"] if "value" in entry else entry["price"]
+    return Rate(timestamp(entry["start"]), timestamp(entry["end"]), finite(value))
+
+
+def _home_assistant(attributes: Any) -> Feed:
+    if not any(key in attributes for key in _HOME_ASSISTANT):
+        raise ValueError(f"the state has none of the attributes {', '.join(_HOME_ASSISTANT)}")
+    raw = [_rate(entry) for key in _HOME_ASSISTANT[:2] for entry in attributes.get(key) or ()]
+    points = [entry for key in _HOME_ASSISTANT[2:] for entry in attributes.get(key) or ()]
+    times, prices = [timestamp(p["time"]) for p in points], [p["price"] for p in points]
+    unit = attributes.get("unit_of_measurement", "")
+    return Feed([*raw, *_steps(times, prices)], unit)
+
+
+def _energy_charts(document: Any) -> Feed:
+    rates = _steps([finite(time) for time in document["unix_seconds"]], document["price"])
+    return Feed(rates, document.get("unit", "EUR/MWh"))
+
+
+def _steps(times: Sequence[float], values: Sequence[Any]) -> list[Rate]:
+    """Return rates from start times; each is as long as its shorter gap, so holes stay holes."""
+    gaps = [3600.0, *(later - earlier for earlier, later in pairwise(times)), 3600.0]
+    if min(gaps) <= 0 or len(times) != len(values):
+        raise ValueError("the times do not ascend, or there is not one value for each")
+    return [
+        Rate(time, time + min(gaps[index], gaps[index + 1], 3600.0), finite(values[index]))
+        for index, time in enumerate(times)
+    ]
+
+
+def _entsoe(body: bytes) -> Feed:
+    """Parse a publication document; the first auction and the finest resolution take precedence."""
+    if b"<!DOCTYPE" in body or b"\0" in body:
+        raise ValueError("the response is a web page or has a DTD; expected ENTSO-E XML in UTF-8")
+    root = ET.fromstring(body)  # noqa: S314 - without a DTD there are no entities
+    ranked, units = [], set()
+    for series in root.iterfind("{*}TimeSeries"):
+        if series.findtext("{*}contract_MarketAgreement.type", "A01") != "A01":
+            continue  # An intraday auction.
+        money, energy = (
+            series.findtext(f"{{*}}{name}_Unit.name") for name in ("currency", "price_Measure")
+        )
+        units.add(f"{money or ''}/{energy or 'MWh'}")
+        auction = int(
+            series.findtext("{*}classificationSequence_AttributeInstanceComponent.position", "1")
+        )
+        for period in series.iterfind("{*}Period"):
+            rates = _period(period, repeats=series.findtext("{*}curveType") == "A03")
+            ranked += [(auction, rate.end_s - rate.start_s, rate) for rate in rates]
+    if len(units) != 1:
+        reason = root.findtext("{*}Reason/{*}text") or "no day-ahead prices in one currency"
+        raise ValueError(f"ENTSO-E reports: {reason[:200]}")
+    return Feed([rate for *_, rate in sorted(ranked)], units.pop())
+
+
+def _period(period: ET.Element, *, repeats: bool) -> Iterator[Rate]:
+    """Yield the rates of a period; with curve type A03 an omitted point repeats the last one."""
+    start_s, end_s = (
+        timestamp(period.findtext(f"{{*}}timeInterval/{{*}}{name}", ""))
+        for name in ("start", "end")
+    )
+    step_s = duration_s(period.findtext("{*}resolution", ""))
+    if not step_s > 0 or (end_s - start_s) / step_s > _POINTS_MAX:
+        raise ValueError("a period has too many points")
+    prices = {
+        int(point.findtext("{*}position", "")): finite(point.findtext("{*}price.amount"))
+        for point in period.iterfind("{*}Point")
+    }
+    price = math.nan
+    for index in range(round((end_s - start_s) / step_s)):
+        price = prices.get(index + 1, price if repeats else math.nan)
+        if not math.isnan(price):
+            yield Rate(start_s + index * step_s, start_s + (index + 1) * step_s, price)

@@ -1,0 +1,88 @@
+"""The members' side of the bulletin: fetch the inputs, declare devices, get the register."""
+
+import logging
+import time
+from dataclasses import replace
+from typing import Final
+
+import msgspec
+
+from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs, Declaration, Request
+from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.daily.operator import Pause
+from veilgrid.deploy.daily.register import declare
+from veilgrid.deploy.daily.store import (
+    announced_deployment,
+    earlier_turns,
+    load_record,
+    save_record,
+)
+from veilgrid.deploy.daily.transport import call_operator
+from veilgrid.deploy.day_files import at_gate_closure
+from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.settings import Settings
+from veilgrid.errors import InputError, SetupError, Unreachable
+from veilgrid.scenario.folders import open_scenario
+
+_UNREACHABLE: Final = "the operator is unreachable"
+_POLL_S: Final = 1.0
+_OPERATOR_TIMEOUTS: Final = 10
+"""After this many timeouts without the operator, the previous bulletin is used again."""
+_log = logging.getLogger("veilgrid.node")
+
+
+def fetch_bulletin(settings: Settings, turn: Turn, pause: Pause) -> Bulletin:
+    """Return the bulletin of a run, after declaring this process's sites if it has any."""
+    bulletin = load_record(settings, turn.slug, Bulletin)
+    operator = next(one.node for one in settings.deployment.process if one.role == "operator")
+    timeout_s = _OPERATOR_TIMEOUTS * settings.deployment.patience_s
+    declaration, complaint, heard_s = None, "", time.monotonic()
+    while bulletin is None:
+        try:
+            request = Request(kind="day", turn=turn.slug, declaration=declaration)
+            response = call_operator(settings, request)
+        except Unreachable as error:
+            if time.monotonic() - heard_s > timeout_s and (bulletin := _reused(settings, turn)):
+                break
+            pause(_POLL_S, {operator: str(error)})
+            continue
+        heard_s, inputs = time.monotonic(), response.inputs
+        if response.bulletin is not None and response.bulletin.inputs.turn == turn.slug:
+            bulletin = response.bulletin
+            break
+        if inputs and settings.me.role == "site" and not (declaration and declaration.sites):
+            try:
+                declaration = _declaration(settings, turn, inputs)
+            except (InputError, SetupError) as error:
+                declaration = Declaration(())
+                if str(error) != complaint:
+                    complaint = str(error)
+                    _log.error("%s: %s", turn.name, error)
+        pause(_POLL_S, {operator: response.error} if response.error else {})
+    save_record(settings, turn.slug, bulletin)
+    return bulletin
+
+
+def _declaration(settings: Settings, turn: Turn, inputs: DayInputs) -> Declaration:
+    entries = {one.node: one for one in announced_deployment(settings, inputs).process}
+    me = entries.get(settings.me.node, settings.me)
+    closed = at_gate_closure(replace(settings, me=me), turn, inputs)
+    return declare(open_scenario(closed.data_folder), me.buses)
+
+
+def _reused(settings: Settings, turn: Turn) -> Bulletin | None:
+    """Return the latest bulletin that fits the length of this day, moved to its date."""
+    for slug in reversed(earlier_turns(settings, turn)):
+        last = load_record(settings, slug, Bulletin)
+        if last is None:
+            continue
+        horizon = horizon_on(last.inputs.horizon, turn.day, settings.deployment.zone)
+        if horizon.interval_count == last.inputs.horizon.interval_count:
+            warning = f"{_UNREACHABLE}; the prices, limit and members of an earlier day apply"
+            kept = (text for text in last.inputs.warnings if not text.startswith(_UNREACHABLE))
+            warnings = (*kept, warning)
+            inputs = msgspec.structs.replace(
+                last.inputs, turn=turn.slug, horizon=horizon, warnings=warnings
+            )
+            return msgspec.structs.replace(last, inputs=inputs)
+    return None

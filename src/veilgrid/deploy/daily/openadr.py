@@ -1,0 +1,135 @@
+"""A minimal OpenADR 3 client (VEN) that polls the events of one program."""
+
+import json
+import math
+import ssl
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from veilgrid.deploy.daily.feeds import Rate, duration_s, finite, timestamp
+from veilgrid.deploy.http_client import fetch
+
+_PAGE: Final = 50
+_OBJECTS_MAX: Final = 10_000
+_REPEATS_MAX: Final = 10_000
+
+
+class Ven:
+    """A client of the server (VTN) at ``url``; it raises TransportError if a request fails."""
+
+    def __init__(self, url: str, context: ssl.SSLContext, token: str = "") -> None:
+        self._url, self._context, self._token = url.rstrip("/"), context, token
+
+    def authenticate(self, client_id: str, secret: str, token_url: str = "") -> None:
+        """Obtain a token with the OAuth 2 client credentials flow."""
+        form = {"grant_type": "client_credentials", "client_id": client_id, "client_secret": secret}
+        body = fetch(
+            token_url or f"{self._url}/auth/token",
+            self._context,
+            headers={"Content-Type": "application/x-www-form-urlencoded"},
+            body=urlencode(form).encode(),
+        )
+        self._token = json.loads(body)["access_token"]
+
+    def events(self, program_name: str, targets: Sequence[str]) -> list[Any]:
+        """Return a program's events that are untargeted or name a target, by priority.
+
+        Raises
+        ------
+        ValueError
+            The name does not identify one program; it may be empty if there is only one.
+        """
+        programs = self._search("programs", targets)
+        chosen = [one for one in programs if program_name in ("", one["programName"])]
+        if len(chosen) != 1:
+            names = ", ".join(one["programName"] for one in programs) or "none"
+            raise ValueError(f"set program to one of the server's programs: {names}")
+        events = [
+            event | {"payloadDescriptors": _descriptors(event) + _descriptors(chosen[0])}
+            for event in self._search("events", targets, programID=chosen[0]["id"])
+            if _is_addressed(event, targets)
+        ]
+        events.sort(key=lambda event: event.get("modificationDateTime", ""), reverse=True)
+        return sorted(events, key=_priority)
+
+    def _search(self, path: str, targets: Sequence[str], **query: str) -> list[Any]:
+        """Return all pages of the untargeted objects, and of those that name a target."""
+        headers = {"Authorization": f"Bearer {self._token}"} if self._token else {}
+        objects: dict[str, Any] = {}
+        for selection in [{}, *({"targets": target} for target in targets)]:
+            for skip in range(0, _OBJECTS_MAX, _PAGE):
+                parameters = urlencode({**query, **selection, "skip": skip, "limit": _PAGE})
+                url = f"{self._url}/{path}?{parameters}"
+                page = json.loads(fetch(url, self._context, headers=headers))
+                objects |= {one["id"]: one for one in page}
+                if len(page) < _PAGE:
+                    break
+            else:
+                raise ValueError(f"the server lists more than {_OBJECTS_MAX} {path}")
+        return list(objects.values())
+
+
+def event_rates(event: Any, payload_type: str, until_s: float) -> tuple[list[Rate], str]:
+    """Return an event's rates of one payload type, and their unit.
+
+    An event with a ``duration`` ends then, and repeats its intervals if they are shorter.
+    """
+    rates, first_s, last_s = [], math.inf, -math.inf
+    for start_s, length_s, payloads in _intervals(event):
+        first_s, last_s = min(first_s, start_s), max(last_s, start_s + length_s)
+        for values in (one["values"] for one in payloads if one["type"] == payload_type):
+            edges = [
+                start_s,
+                *(start_s + length_s * (k + 1) / len(values) for k in range(len(values))),
+            ]
+            rates += [Rate(*edges[k : k + 2], finite(value)) for k, value in enumerate(values)]  # type: ignore[call-arg]
+    if rates and event.get("duration") and last_s > first_s:
+        end_s, cycle_s = first_s + duration_s(event["duration"]), last_s - first_s
+        count = math.ceil((min(end_s, until_s) - first_s) / cycle_s)
+        shifts = [k * cycle_s for k in range(max(count - _REPEATS_MAX, 1), count)]
+        rates = [
+            Rate(start_s + shift, min(stop_s + shift, end_s), value)
+            for shift in (0.0, *shifts)
+            for start_s, stop_s, value in rates
+        ]
+    descriptor: Any = next((d for d in _descriptors(event) if d["payloadType"] == payload_type), {})
+    unit = descriptor.get("units") or ""
+    is_price = unit and payload_type.endswith("PRICE")
+    return rates, f"{descriptor.get('currency') or ''}/{unit}" if is_price else unit
+
+
+def _intervals(event: Any) -> Iterator[tuple[float, float, Any]]:
+    """Yield start, length and payloads; an interval without a start follows the one before."""
+    default = event.get("intervalPeriod") or {}
+    next_s = math.nan
+    if start := default.get("start"):
+        next_s = timestamp(event["createdDateTime"] if _is_now(start) else start)
+    for interval in event.get("intervals") or ():
+        period = interval.get("intervalPeriod") or {}
+        if period.get("start") and not _is_now(period["start"]):
+            next_s = timestamp(period["start"])
+        length = period.get("duration") or default.get("duration")
+        if math.isnan(next_s) or not length:
+            raise ValueError(f"event {event['id']} has an interval without a start or a duration")
+        yield next_s, duration_s(length), interval["payloads"]
+        next_s += duration_s(length)
+
+
+def _is_now(start: str) -> bool:
+    return start.startswith("0001-01-01")
+
+
+def _priority(event: Any) -> float:
+    return math.inf if event.get("priority") is None else float(event["priority"])
+
+
+def _descriptors(holder: Any) -> list[Any]:
+    return list(holder.get("payloadDescriptors") or ())
+
+
+def _is_addressed(event: Any, own: Collection[str]) -> bool:
+    """Return whether an event is for us; targets are strings in 3.1 and value maps in 3.0."""
+    targets = event.get("targets") or ()
+    names = [name for one in targets for name in ([one] if isinstance(one, str) else one["values"])]
+    return not names or any(name in own for name in names)

@@ -1,0 +1,172 @@
+"""The operator's side of the bulletin: publish inputs, collect declarations, close the register."""
+
+import logging
+import re
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from veilgrid.deploy.daily.bulletin import (
+    Bulletin,
+    DayInputs,
+    Declaration,
+    Request,
+    Response,
+    sign_message,
+    verify_message,
+)
+from veilgrid.deploy.daily.collect import InputCollector
+from veilgrid.deploy.daily.register import build_register, shape_of
+from veilgrid.deploy.daily.sources import InputsFile, read_inputs_file
+from veilgrid.deploy.daily.store import (
+    announced_deployment,
+    earlier_turns,
+    load_record,
+    save_record,
+)
+from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.maintenance import renewed_certificate
+from veilgrid.deploy.membership import remove_member
+from veilgrid.deploy.next_day import PUBLIC
+from veilgrid.deploy.settings import INPUTS, ProcessEntry, Settings, parties_needed
+from veilgrid.errors import ConfigError, VeilgridError
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed.register_file import Registered
+
+Pause = Callable[[float, dict[str, str]], None]
+"""Wait some seconds for the named processes; raises when the run has to be given up."""
+_SLUG: Final = re.compile(r"\d{4}-\d\d-\d\d(-\d{4})?")
+_RETRY_S: Final = 60.0
+_POLL_S: Final = 0.2
+_log = logging.getLogger("veilgrid.node")
+
+
+class BulletinService:
+    """Opens each planning run and answers the other processes.
+
+    Parameters
+    ----------
+    read
+        Returns the current settings, so that a change of membership counts without a restart.
+    """
+
+    def __init__(self, read: Callable[[], Settings]) -> None:
+        self._read, self._lock = read, threading.Lock()
+        self._turn = ""
+        self._callers: dict[str, Declaration | None] = {}
+
+    def respond(self, data: bytes) -> bytes:
+        """Return the signed response to a signed request; any thread may call this."""
+        settings = self._read()
+        entries = {one.node: one for one in settings.deployment.process}
+        try:
+            keys = {node: entry.verify_key for node, entry in entries.items()}
+            sender, request = verify_message(data, Request, keys)
+            with self._lock:
+                response = self._handle(settings, entries[sender], request)
+        except (ValueError, OSError, VeilgridError) as error:
+            response = Response(error=str(error))
+        return sign_message(response, settings.me.node, settings.signer())
+
+    def _handle(self, settings: Settings, sender: ProcessEntry, request: Request) -> Response:
+        if request.kind == "renew":
+            return Response(certificate=renewed_certificate(settings, sender, request.certificate))
+        if request.kind == "leave":
+            remove_member(settings.deployment_path.parent, sender.node)
+            _log.warning("%s leaves the community at the next gate closure", sender.node)
+            return Response()
+        if not _SLUG.fullmatch(request.turn):
+            return Response(error="the request names no planning run")
+        if request.turn == self._turn:
+            self._callers[sender.node] = request.declaration
+        return Response(
+            inputs=load_record(settings, request.turn, DayInputs),
+            bulletin=load_record(settings, request.turn, Bulletin),
+        )
+
+    def open(self, turn: Turn, pause: Pause, *, retries: bool = True) -> Bulletin:
+        """Return the bulletin of a run, making it first if this has not been done yet."""
+        settings = self._read()
+        if (bulletin := load_record(settings, turn.slug, Bulletin)) is not None:
+            return bulletin
+        with self._lock:
+            self._turn, self._callers = turn.slug, {}
+        inputs = load_record(settings, turn.slug, DayInputs)
+        if inputs is None:
+            inputs = _collect(settings, turn, pause, retries=retries)
+            save_record(settings, turn.slug, inputs)
+        declarations, left_out = self._gather(settings, inputs, pause)
+        base = Registered.read(settings.register_octets(), str(settings.register_path))
+        sites = [site for declaration in declarations for site in declaration.sites]
+        typical = open_scenario(settings.deployment_path.parent / PUBLIC)
+        register = build_register(typical, base, inputs, sites).octets()
+        bulletin = Bulletin(inputs=inputs, register=register, left_out=left_out)
+        save_record(settings, turn.slug, bulletin)
+        return bulletin
+
+    def _gather(
+        self, settings: Settings, inputs: DayInputs, pause: Pause
+    ) -> tuple[list[Declaration], dict[str, str]]:
+        """Wait for the declarations; the timeout starts once a plan is possible at all."""
+        deployment = announced_deployment(settings, inputs)
+        sites = [one for one in deployment.process if one.role == "site"]
+        parties = {one.node for one in deployment.process if one.role == "party"}
+        deadline = None
+        while True:
+            with self._lock:
+                callers = dict(self._callers)
+            problems = {
+                site.node: problem
+                for site in sites
+                if (problem := _problem(site, callers.get(site.node), inputs))
+            }
+            valid = [d for site in sites if site.node not in problems and (d := callers[site.node])]
+            is_flexible = any(site.range_mw for one in valid for site in one.sites)
+            has_parties = len(parties & callers.keys()) >= parties_needed(deployment)
+            if is_flexible and has_parties and deadline is None:
+                deadline = time.monotonic() + deployment.patience_s
+            if is_flexible and (not problems or time.monotonic() >= (deadline or float("inf"))):
+                return valid, problems
+            absent = dict.fromkeys(sorted(parties - callers.keys()), "it has not called")
+            pause(_POLL_S, problems | absent or {"sites": "none has a flexible device"})
+
+
+def _problem(site: ProcessEntry, declaration: Declaration | None, inputs: DayInputs) -> str:
+    """Return why a site process cannot take part; empty if it can."""
+    if declaration is None:
+        return "it has not reported since gate closure"
+    if not declaration.sites:
+        return "its data files are invalid; its own log has the details"
+    if sorted(one.name for one in declaration.sites) != sorted(site.buses):
+        return "it declared other buses than its own"
+    try:
+        for one in declaration.sites:
+            shape_of(one, inputs.horizon.interval_count)
+    except ValueError as error:
+        return str(error)
+    return ""
+
+
+def _collect(settings: Settings, turn: Turn, pause: Pause, *, retries: bool) -> DayInputs:
+    """Read the sources until they are complete or the time for retries is over."""
+    folder = settings.deployment_path.parent
+    directory = settings.deployment_path.read_text(encoding="utf-8")
+    typical = open_scenario(folder / PUBLIC)
+    stored = (load_record(settings, slug, DayInputs) for slug in earlier_turns(settings, turn))
+    history = [inputs for inputs in stored if inputs is not None]
+    began_s = time.time()
+    while True:
+        try:
+            config, problems = read_inputs_file(folder / INPUTS), []
+        except ConfigError as error:
+            _log.error("%s", error)
+            config, problems = InputsFile(), [f"the operator's {INPUTS} is invalid and ignored"]
+        collector = InputCollector(config, folder, typical, history)
+        inputs = collector.collect(turn, settings.deployment.zone, directory)
+        left_s = began_s + 60.0 * config.retry_minutes - time.time()
+        if not (collector.can_improve and retries and not turn.since and left_s > 0):
+            return msgspec.structs.replace(inputs, warnings=(*problems, *inputs.warnings))
+        pause(min(_RETRY_S, left_s), {INPUTS: f"retrying, else {'; '.join(inputs.warnings)}"})

@@ -1,0 +1,135 @@
+"""Build the register of a planning run from the public inputs and the members' declarations."""
+
+import math
+from collections.abc import Collection, Sequence
+from dataclasses import fields, replace
+from typing import Any, Final
+
+import numpy as np
+from scipy import sparse
+
+from veilgrid.coordination.public.public_day import PublicDay
+from veilgrid.coordination.public.sparsity import Shape
+from veilgrid.deploy.daily.bulletin import DayInputs, Declaration, DeclaredSite
+from veilgrid.deploy.daily.calendar import moved
+from veilgrid.grid.devices import Generator
+from veilgrid.grid.lindistflow import Correction, Limits
+from veilgrid.grid.network import BusId, Floats, Network
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.register_file import Registered
+
+_RANGE_MW: Final = (2.0**-14, 2.0**10)
+_PER_INTERVAL_MAX: Final = 1000
+"""Bound on the variables and rows of one site in each interval."""
+
+
+def declare(scenario: Scenario, buses: Collection[str]) -> Declaration:
+    """Return what the register needs to know about a member's sites."""
+    sites = []
+    for site in scenario.day().sites:
+        if str(site.name) not in buses:
+            continue
+        shape = Shape.of(site)
+        values = {field.name: getattr(shape, field.name) for field in fields(shape)}
+        arrays = {name: one for name, one in values.items() if isinstance(one, np.ndarray)}
+        arrays["inject_p"] = np.concatenate(shape.active_entries)
+        span = float(np.max(abs(site.inject_p) @ (site.upper - site.lower), initial=0.0))
+        span_mw = float(np.clip(span * scenario.network.base_mva, *_RANGE_MW))
+        sites.append(
+            DeclaredSite(
+                name=shape.name,
+                range_mw=2.0 ** math.ceil(math.log2(span_mw)) if site.is_flexible else 0.0,
+                sizes={name: one for name, one in values.items() if isinstance(one, int)},
+                arrays={name: one.astype(np.int64).tolist() for name, one in arrays.items()},
+            )
+        )
+    return Declaration(tuple(sites))
+
+
+def shape_of(site: DeclaredSite, interval_count: int) -> Shape:
+    """Return the shape that a member has declared.
+
+    Raises
+    ------
+    ValueError
+        It is inconsistent, and would make the parties fail.
+    """
+    try:
+        arrays: dict[str, Any] = {
+            name: np.array(values, dtype=bool if name.startswith(("is_", "has_")) else np.int64)
+            for name, values in site.arrays.items()
+        }
+        intervals, columns, signs = arrays.pop("inject_p").reshape(3, -1)
+        rows, variables = site.sizes["row_count"], site.sizes["variable_count"]
+        bounds = {"rows": rows, "reactive_rows": interval_count}
+        bounds |= dict.fromkeys(("columns", "reactive_columns", "curved"), variables)
+        is_valid = (
+            site.sizes["interval_count"] == interval_count
+            and 0
+            <= min(rows, variables)
+            <= max(rows, variables)
+            <= _PER_INTERVAL_MAX * interval_count
+            and (not site.range_mw or (variables and _RANGE_MW[0] <= site.range_mw <= _RANGE_MW[1]))
+            and all(((arrays[name] >= 0) & (arrays[name] < n)).all() for name, n in bounds.items())
+            and all(len(arrays[name]) == rows for name in ("is_equality", "has_lower", "has_upper"))
+            and all(
+                len(arrays[f"{p}rows"]) == len(arrays[f"{p}columns"]) for p in ("", "reactive_")
+            )
+        )
+        if is_valid:
+            entries = signs.astype(float), (intervals, columns)
+            inject_p = sparse.csr_matrix(entries, shape=(interval_count, variables))
+            if (np.abs(inject_p.data) == 1.0).all():
+                arrays.update(site.sizes)
+                return Shape(name=site.name, inject_p=inject_p, **arrays)
+    except (KeyError, TypeError, OverflowError) as error:
+        raise ValueError(f"the declaration of {site.name} is malformed") from error
+    raise ValueError(f"the declaration of {site.name} is inconsistent")
+
+
+def build_register(
+    typical: Scenario, base: Registered, inputs: DayInputs, sites: Sequence[DeclaredSite]
+) -> Registered:
+    """Return the register of a run; a bus without a declaration has no devices in it.
+
+    ADMM penalties depend only on each site's range of power, so a generator with that range stands
+    in for the site's devices, which the operator does not know.
+    """
+    stand_ins = tuple(
+        Generator(name=site.name, bus=BusId(site.name), p_max_mw=site.range_mw)
+        for site in sites
+        if site.range_mw
+    )
+    network, narrower = _limited(typical.network, np.array(inputs.limit_mw))
+    day = replace(
+        moved(typical, inputs.horizon),
+        network=network,
+        devices=stand_ins,
+        buy=np.array(inputs.buy),
+        sell=np.array(inputs.sell),
+    ).day()
+    limits = Limits.of(network).by_interval(day.interval_count)
+    if narrower.any():
+        low, high, rating = limits.correction or np.zeros((3, *narrower.shape))
+        limits = replace(limits, correction=Correction(low, high, rating + narrower))
+    public = PublicDay.of(day, limits)
+    declared = {site.name: shape_of(site, day.interval_count) for site in sites}
+    shapes = tuple(declared.get(shape.name, shape) for shape in public.shapes)
+    public = replace(public, shapes=shapes, turnover_min=base.public.turnover_min)
+    return Registered(inputs.name, network.base_mva, public)
+
+
+def _limited(network: Network, limit_mw: Floats) -> tuple[Network, Floats]:
+    """Return the network, and what the limit takes off its ratings, (bus, interval), per-unit."""
+    narrower = np.zeros((len(network.buses), len(limit_mw)))
+    if np.isinf(limit_mw).all():
+        return network, narrower
+    (feeder,) = (branch for branch in network.branches if branch.parent == network.slack_bus)
+    rating = feeder.rating_mva
+    if math.isinf(rating):
+        rating = 100.0 * (float(limit_mw[np.isfinite(limit_mw)].max()) or network.base_mva)
+    bus = [one.name for one in network.buses].index(feeder.child)
+    narrower[bus] = np.maximum(rating - limit_mw, 0.0) / network.base_mva
+    rated = replace(feeder, rating_mva=rating)
+    branches = tuple(rated if branch is feeder else branch for branch in network.branches)
+    return replace(network, branches=branches), narrower

@@ -1,0 +1,180 @@
+"""``inputs.toml``: where the operator gets each day's prices and network limit."""
+
+import json
+from collections.abc import Iterator
+from datetime import UTC
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+import numpy as np
+
+from veilgrid.config import load
+from veilgrid.deploy.daily.calendar import scenario_on
+from veilgrid.deploy.daily.feeds import (
+    Rate,
+    interval_values,
+    parse_feed,
+    power_factor,
+    price_factor,
+)
+from veilgrid.deploy.daily.openadr import Ven, event_rates
+from veilgrid.deploy.devices.meter_inputs import first_line
+from veilgrid.deploy.http_client import fetch, tls_context
+from veilgrid.errors import ConfigError, Finding, VeilgridError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.scenario import Scenario
+
+Quantity = Literal["buy", "sell", "limit"]
+_WEB: Final = ("http://", "https://")
+_TABLES: Final = (".csv", ".xlsx")
+_PAYLOADS: Final = {
+    "buy": ("PRICE",),
+    "sell": ("EXPORT_PRICE",),
+    "limit": ("IMPORT_CAPACITY_LIMIT", "EXPORT_CAPACITY_LIMIT"),
+}
+
+
+class Source(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The source of one quantity; docs/operator.md describes the keys."""
+
+    source: str = ""
+    fixed: bool = False
+    openadr: bool = False
+    unit: str = ""
+    factor: float = 1.0
+    surcharge_per_kwh: float = 0.0
+    token_file: str = ""
+    authority: str = ""
+    client_id: str = ""
+    client_secret_file: str = ""
+    token_url: str = ""
+    program: str = ""
+    targets: tuple[str, ...] = ()
+
+
+class InputsFile(msgspec.Struct, frozen=True, kw_only=True):
+    """``inputs.toml``; missing prices are requested again for ``retry_minutes``."""
+
+    retry_minutes: float = 30.0
+    buy: Source = Source()
+    sell: Source = Source(fixed=True)
+    limit: Source = Source()
+
+
+def inputs_text(prices: str) -> str:
+    """Return a new ``inputs.toml`` that takes the purchase price from a file or URL."""
+    if prices and not prices.startswith(_WEB):
+        prices = str(Path(prices).absolute())
+    return f"""# Where each day's prices and network limit come from; see docs/operator.md.
+retry_minutes = 30
+
+[buy]
+source = {json.dumps(prices, ensure_ascii=False)}  # a file or URL; for a fixed tariff: fixed = true
+factor = 1.0  # price = factor * published price + surcharge_per_kwh
+surcharge_per_kwh = 0.0
+
+[sell]
+fixed = true  # the scenario's feed-in tariff; or a source, as above
+"""
+
+
+def read_inputs_file(path: Path) -> InputsFile:
+    """Read ``inputs.toml``.
+
+    Raises
+    ------
+    ConfigError
+        The file is missing or invalid.
+    """
+    try:
+        return load(path.read_text(encoding="utf-8"), InputsFile, str(path))
+    except (OSError, UnicodeDecodeError) as error:
+        raise ConfigError([Finding(str(path), f"cannot be read ({error})")]) from None
+
+
+def read_source(
+    source: Source, quantity: Quantity, folder: Path, typical: Scenario, horizon: Horizon
+) -> Floats:
+    """Return a quantity by interval: currency/MWh with NaN for gaps, or MW with inf for no limit.
+
+    Raises
+    ------
+    ValueError
+        The source gives nothing. The message holds no URL, because every member may see it.
+    """
+    try:
+        parts = list(_read(source, quantity, folder, typical, horizon))
+    except VeilgridError as error:
+        raise ValueError(f"the source {error}") from None
+    except OSError as error:
+        raise ValueError(f"the file cannot be read ({error.strerror})") from None
+    except (KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
+        raise ValueError(f"the response has an unexpected structure ({error!r})") from None
+    values: Floats = np.asarray(np.min(parts, axis=0)) * source.factor
+    if quantity == "limit" and (values < 0.0).any():
+        raise ValueError("a limit is negative")
+    return values if quantity == "limit" else values + 1e3 * source.surcharge_per_kwh
+
+
+def _read(
+    source: Source, quantity: Quantity, folder: Path, typical: Scenario, horizon: Horizon
+) -> Iterator[Floats]:
+    is_limit = quantity == "limit"
+
+    def converted(rates: list[Rate], declared: str) -> list[Rate]:
+        if not rates:
+            return []
+        unit = source.unit or declared
+        factor = power_factor(unit) if is_limit else price_factor(unit, typical.currency)
+        return [rate._replace(value=factor * rate.value) for rate in rates]
+
+    def by_interval(rates: list[Rate]) -> Floats:
+        unlimited = [Rate(-np.inf, np.inf, np.inf)] if is_limit else []
+        known = [rate for rate in rates if not np.isnan(rate.value)]
+        return interval_values([*known, *unlimited], horizon, lowest=is_limit)
+
+    token = first_line(folder / source.token_file) if source.token_file else ""
+    address = _filled(source.source, horizon, token)
+    context = tls_context(folder / source.authority if source.authority else None)
+    if source.openadr:
+        ven = Ven(address, context, token)
+        if source.client_id:
+            secret = first_line(folder / source.client_secret_file)
+            ven.authenticate(source.client_id, secret, source.token_url)
+        events = ven.events(source.program, source.targets)
+        end_s = horizon.local_time(horizon.interval_count).timestamp()
+        for kind in _PAYLOADS[quantity]:
+            parts = [converted(*event_rates(event, kind, end_s)) for event in events]
+            yield by_interval([rate for part in parts for rate in part])
+        return
+    if address.startswith(_WEB):
+        is_bearer = token and "{token}" not in source.source
+        body = fetch(
+            address, context, headers={"Authorization": f"Bearer {token}"} if is_bearer else {}
+        )
+    else:
+        body = (folder / address).read_bytes()
+    if address.endswith(_TABLES) and not is_limit:
+        dated = scenario_on(typical, horizon, {f"tariff{Path(address).suffix}": body})
+        yield dated.buy if quantity == "buy" else dated.sell
+    else:
+        feed = parse_feed(body)
+        yield by_interval(converted(list(feed.rates), feed.unit))
+
+
+def _filled(address: str, horizon: Horizon, token: str) -> str:
+    """Replace the placeholders of an address."""
+    start, end = (horizon.local_time(at).astimezone(UTC) for at in (0, horizon.interval_count))
+    values = {
+        "date": horizon.start[:10],
+        "start": f"{start:%Y-%m-%dT%H:%MZ}",
+        "end": f"{end:%Y-%m-%dT%H:%MZ}",
+        "period_start": f"{start:%Y%m%d%H%M}",
+        "period_end": f"{end:%Y%m%d%H%M}",
+        "token": token,
+    }
+    for name, value in values.items():
+        address = address.replace(f"{{{name}}}", value)
+    return address

@@ -1,0 +1,100 @@
+"""The inputs and bulletins that a process keeps, so that a restart continues the same run."""
+
+import hashlib
+import json
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+
+from veilgrid.config import load
+from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs
+from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.next_day import REGISTER, with_keys
+from veilgrid.deploy.settings import DEPLOYMENT, DeploymentFile, Settings, read_deployment
+from veilgrid.errors import SetupError
+from veilgrid.pki import write_private
+
+BULLETINS: Final = "bulletins"
+_HISTORY: Final = 200
+T = TypeVar("T", DayInputs, Bulletin)
+
+
+def load_record(settings: Settings, turn: str, kind: type[T]) -> T | None:
+    """Return the stored inputs or bulletin of a run, given by its slug."""
+    path = _path(settings, turn, kind)
+    try:
+        return msgspec.msgpack.decode(path.read_bytes(), type=kind)
+    except FileNotFoundError:
+        return None
+    except (OSError, msgspec.DecodeError) as error:
+        raise SetupError(f"{path} cannot be read ({error}); remove it") from None
+
+
+def save_record(settings: Settings, turn: str, record: DayInputs | Bulletin) -> None:
+    """Store the inputs or the bulletin of a run."""
+    _write(_path(settings, turn, type(record)), msgspec.msgpack.encode(record))
+
+
+def earlier_turns(settings: Settings, turn: Turn) -> list[str]:
+    """Return the slugs of the most recent runs before a turn, oldest first."""
+    names = sorted(path.name for path in (settings.state_folder / BULLETINS).glob("*"))
+    return [name for name in names if name < turn.slug][-_HISTORY:]
+
+
+def announced_deployment(settings: Settings, inputs: DayInputs) -> DeploymentFile:
+    """Return the membership of a run; the operator may have changed only the site processes.
+
+    Raises
+    ------
+    SetupError
+        The parties, the threshold or something else on which privacy depends has changed.
+    """
+
+    def trusted(deployment: DeploymentFile) -> tuple[object, ...]:
+        keys = [(p.node, p.role, p.verify_key) for p in deployment.process if p.role != "site"]
+        return keys, deployment.scheme, deployment.degree, deployment.attested, deployment.ledger
+
+    announced = load(inputs.directory, DeploymentFile, f"the operator's {DEPLOYMENT}")
+    if trusted(announced) != trusted(settings.deployment):
+        raise SetupError(
+            f"the operator announces other parties or rules than {settings.deployment_path}; "
+            "if you agree with them, take in a new bundle with `veilgrid join`"
+        )
+    return announced
+
+
+def settings_under(settings: Settings, turn: Turn, bulletin: Bulletin) -> Settings:
+    """Return the settings of a run, with the bulletin's membership and register.
+
+    The session name is a digest of the membership file, which names the register's digest. So
+    processes to which the operator has sent different bulletins do not talk to each other.
+    """
+    announced_deployment(settings, bulletin.inputs)
+    path = settings.state_folder / BULLETINS / turn.slug / DEPLOYMENT
+    keys = {
+        "register": json.dumps(REGISTER),
+        "register_sha256": json.dumps(hashlib.sha256(bulletin.register).hexdigest()),
+        "run": str(settings.deployment.run),
+    }
+    digest = hashlib.sha256(msgspec.msgpack.encode(bulletin)).hexdigest()
+    text = f"# bulletin {digest}\n{with_keys(bulletin.inputs.directory, keys)}"
+    _write(path.with_name(REGISTER), bulletin.register)
+    _write(path, text.encode())
+    deployment = read_deployment(path)
+    me = next(one for one in deployment.process if one.node == settings.me.node)
+    return replace(settings, me=me, deployment=deployment, deployment_path=path, turn=turn)
+
+
+def _path(settings: Settings, turn: str, kind: type) -> Path:
+    name = "inputs.msgpack" if kind is DayInputs else "bulletin.msgpack"
+    return settings.state_folder / BULLETINS / turn / name
+
+
+def _write(path: Path, content: bytes) -> None:
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        write_private(path, content)
+    except OSError as error:
+        raise SetupError(f"{path} cannot be written ({error.strerror})") from None

@@ -1,0 +1,104 @@
+"""One signed request and one signed response over TLS, between a process and the operator.
+
+The client shows no certificate, because its own may have expired; its signature identifies it.
+"""
+
+import contextlib
+import socket
+import socketserver
+import threading
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from veilgrid.deploy.daily.bulletin import Request, Response, sign_message, verify_message
+from veilgrid.deploy.http_client import connection_problem
+from veilgrid.deploy.settings import Settings
+from veilgrid.errors import SetupError, Unreachable, VeilgridError
+from veilgrid.pki import identity_of, trusting
+
+_TIMEOUT_S: Final = 20.0
+_REQUEST_MAX: Final = 16 << 20
+_RESPONSE_MAX: Final = 256 << 20
+_CLIENTS_MAX: Final = 256
+
+
+def call_operator(settings: Settings, request: Request) -> Response:
+    """Send a request to the operator's bulletin service and verify the response.
+
+    Raises
+    ------
+    Unreachable
+        There is no valid response.
+    """
+    operator = next(one for one in settings.deployment.process if one.role == "operator")
+    address = operator.host, settings.deployment.bulletin_port
+    where = f"the operator at {address[0]}:{address[1]}"
+    try:
+        context = trusting(settings.credentials.authority.read_text(encoding="ascii"))
+        with (
+            socket.create_connection(address, _TIMEOUT_S) as plain,
+            context.wrap_socket(plain) as link,
+        ):
+            if identity_of(link.getpeercert()).node != operator.node:
+                raise Unreachable(f"{where} has the certificate of another process")
+            _send(link, sign_message(request, settings.me.node, settings.signer()))
+            data = _receive(link, _RESPONSE_MAX)
+        return verify_message(data, Response, {operator.node: operator.verify_key})[1]
+    except (OSError, ValueError) as error:
+        raise Unreachable(f"{where} {connection_problem(error)}") from None
+
+
+@contextlib.contextmanager
+def serving(settings: Settings, respond: Callable[[bytes], bytes]) -> Iterator[None]:
+    """Answer requests on the bulletin port from background threads.
+
+    Raises
+    ------
+    SetupError
+        The port cannot be opened.
+    """
+    slots = threading.Semaphore(_CLIENTS_MAX)
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            if not slots.acquire(blocking=False):
+                return
+            self.request.settimeout(_TIMEOUT_S)
+            with contextlib.suppress(OSError, VeilgridError), contextlib.ExitStack() as stack:
+                stack.callback(slots.release)
+                context = settings.credentials.open_context()  # Read anew: it may be renewed.
+                link = stack.enter_context(context.wrap_socket(self.request, server_side=True))
+                _send(link, respond(_receive(link, _REQUEST_MAX)))
+
+    class Server(socketserver.ThreadingTCPServer):
+        address_family = socket.AF_INET6 if ":" in settings.listen_host else socket.AF_INET
+        allow_reuse_address = daemon_threads = True
+        request_queue_size = _CLIENTS_MAX
+
+    address = settings.listen_host, settings.deployment.bulletin_port
+    try:
+        server = Server(address, Handler)
+    except OSError as error:
+        problem = f"cannot listen on {address[0]}:{address[1]} ({error.strerror})"
+        raise SetupError(f"{problem}; it is the bulletin_port of deployment.toml") from None
+    thread = threading.Thread(target=server.serve_forever, args=(0.1,), daemon=True)
+    with server:
+        thread.start()
+        try:
+            yield
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+def _send(link: socket.socket, data: bytes) -> None:
+    link.sendall(len(data).to_bytes(4) + data)
+
+
+def _receive(link: socket.socket, length_max: int) -> bytes:
+    with link.makefile("rb") as stream:
+        length = int.from_bytes(stream.read(4))
+        data = stream.read(length) if length <= length_max else b""
+    if not data or len(data) != length:
+        raise ConnectionError("the message is truncated or too long")
+    return data

@@ -1,0 +1,191 @@
+"""Daily inputs, absent members, changes of membership and renewals, over the real service."""
+
+import json
+import time
+from collections.abc import Iterator
+from datetime import datetime
+from pathlib import Path
+
+import msgspec
+import numpy as np
+import pytest
+
+from tests.support.community import Community, veilgrid
+from veilgrid.cli.deploy.member import member as member_commands
+from veilgrid.deploy.daily import member, operator
+from veilgrid.deploy.daily.bulletin import Request, Response, sign_message, verify_message
+from veilgrid.deploy.daily.register import declare, shape_of
+from veilgrid.deploy.daily.store import settings_under
+from veilgrid.deploy.daily.transport import serving
+from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.maintenance import renew_certificate
+from veilgrid.deploy.node.role import session_of
+from veilgrid.deploy.preflight import check_files
+from veilgrid.errors import InputError, SetupError
+from veilgrid.grid.lindistflow import flows
+from veilgrid.pki import Authority, validity_of
+from veilgrid.runtime.audit_log import fresh_signer
+from veilgrid.scenario.folders import open_scenario
+
+SITES = ("site-1", "anna-site", "ben-site")
+LONG, NEXT = Turn(0.0, "2026-10-25"), Turn(1.0, "2026-10-26")
+
+
+@pytest.fixture
+def community(tmp_path: Path) -> Iterator[Community]:
+    made = Community(tmp_path)
+    with serving(made.settings("operator"), made.service.respond):
+        yield made
+
+
+def publish(community: Community, start: str, prices: list[float]) -> None:
+    first = datetime.fromisoformat(start).timestamp()
+    document = {"unix_seconds": [first + 3600 * k for k in range(len(prices))], "price": prices}
+    (community.home / f"prices-{start[:10]}.json").write_text(json.dumps(document))
+
+
+def test_prices_reach_everybody_on_a_day_of_25_hours_and_are_estimated_the_day_after(
+    community: Community,
+) -> None:
+    """Negative prices give every site meter variables, so the register must follow them."""
+    prices = [-20.0, *np.arange(201.0, 225.0).tolist()]
+    publish(community, "2026-10-25T00:00+02:00", prices)
+    bulletin = community.open(LONG, SITES)
+    assert (bulletin.inputs.warnings, bulletin.left_out) == ((), {})
+    sessions = set()
+    for node in ("operator", "party-2", *SITES):
+        known = community.known(node, LONG, bulletin)
+        assert known.public.register.buy / known.registered.base_mva == pytest.approx(prices)
+        sessions.add(session_of(settings_under(community.settings(node), LONG, bulletin), "day"))
+    assert len(sessions) == 1
+    publish(community, "2026-10-26T00:00+01:00", [300.0, 301.0])
+    inputs = community.open(NEXT, SITES).inputs
+    assert inputs.buy == (300.0, 301.0, 202.0, *prices[4:])
+    assert "22 of 24 buy prices of 2026-10-26 are estimated from 2026-10-25" in inputs.warnings[0]
+
+
+def test_late_prices_are_waited_for(community: Community, monkeypatch: pytest.MonkeyPatch) -> None:
+    collect = operator.InputCollector.collect
+
+    def late(*arguments: object) -> object:
+        inputs = collect(*arguments)  # type: ignore[arg-type]
+        publish(community, "2026-10-26T00:00+01:00", [250.0] * 24)
+        return inputs
+
+    monkeypatch.setattr(operator.InputCollector, "collect", late)
+    inputs = community.open(NEXT, SITES, retries=True).inputs
+    assert (inputs.buy, inputs.warnings) == ((250.0,) * 24, ())
+
+
+def test_absent_and_faulty_members_are_left_out_and_return_in_the_next_replan(
+    community: Community,
+) -> None:
+    devices = community.home / "anna" / "sites" / "anna-site" / "devices.csv"
+    valid = devices.read_text()
+    devices.write_text("device,kind\nsecret-name,nonsense\n")
+    bulletin = community.open(NEXT, ("site-1", "anna-site"))
+    assert "files are invalid" in bulletin.left_out["anna-site"]
+    assert "has not reported" in bulletin.left_out["ben-site"]
+    assert b"secret-name" not in msgspec.msgpack.encode(bulletin)
+    known = community.known("site-1", NEXT, bulletin)
+    assert {known.buses[bus] for bus in known.public.flexible} == {"home-3", "home-4", "home-5"}
+    devices.write_text(valid)
+    replan = Turn(2.0, NEXT.day, "06:00")
+    bulletin = community.open(replan, SITES)
+    assert bulletin.left_out == {}
+    (site,) = community.known("ben-site", replan, bulletin).sites.values()
+    assert site.lower[:6] == pytest.approx(site.upper[:6]), "the past is fixed"
+
+
+def test_members_join_leave_and_add_devices_without_other_members_doing_anything(
+    community: Community,
+) -> None:
+    home = community.home
+    veilgrid("join", home / "cleo", "--bus", "home-2")
+    veilgrid("add", community.dso, home / "cleo" / "cleo.request", group=member_commands)
+    veilgrid("join", home / "cleo", community.dso / "bundles" / "cleo.bundle")
+    with pytest.raises(InputError, match="is not vacant"):
+        veilgrid("add", community.dso, home / "cleo" / "cleo.request", group=member_commands)
+    (home / "cleo" / "sites" / "cleo-site" / "devices.csv").write_text(
+        "device,bus,kind,charge_max_kw,discharge_max_kw,energy_max_kwh\nnew,home-2,battery,3,3,5\n"
+    )
+    veilgrid("leave", home / "ben", group=member_commands)
+    bulletin = community.open(NEXT, ("site-1", "anna-site", "cleo-site"))
+    assert bulletin.left_out == {}
+    for node in ("site-1", "anna-site", "cleo-site"):
+        known = community.known(node, NEXT, bulletin)
+    flexible = {known.buses[bus] for bus in known.public.flexible}
+    assert flexible == {"home-1", "home-2", "home-3", "home-4", "home-5"}
+    assert (home / "ben" / "sites" / "ben-site" / "devices.csv").is_file()
+    veilgrid("key", "rotate", community.dso)
+
+
+def test_a_limit_narrows_the_feeder_in_its_intervals(community: Community) -> None:
+    rate = {"start": "2026-10-26T18:00+01:00", "end": "2026-10-26T19:30+01:00", "value": 5}
+    (community.dso / "limit.json").write_text(json.dumps([rate]))
+    with (community.dso / "inputs.toml").open("a") as file:
+        file.write('[limit]\nsource = "limit.json"\nunit = "kW"\n')
+    known = community.known("party-1", NEXT, community.open(NEXT, SITES))
+    limits, demand = known.public.register.limits, np.zeros((len(known.buses), 24))
+    for power_kw, exceeded in ((4.95, []), (5.01, [18, 19]), (-5.01, [18, 19])):
+        demand[known.buses.index("home-1")] = power_kw / 1e3 / known.registered.base_mva
+        excess = limits.excess(flows(limits.tree, demand, 0.0 * demand))
+        assert np.flatnonzero(excess.max(axis=0) > 0.0).tolist() == exceeded
+
+
+def test_without_the_operator_the_last_bulletin_is_used_with_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    community, later = Community(tmp_path), Turn(2.0, "2026-10-27")
+    with serving(community.settings("operator"), community.service.respond):
+        community.open(NEXT, SITES)
+    monkeypatch.setattr(member, "_OPERATOR_TIMEOUTS", 0)
+    party, site = (
+        member.fetch_bulletin(community.settings(node), later, lambda *_: None)
+        for node in ("party-1", "anna-site")
+    )
+    assert party == site
+    assert "the operator is unreachable" in site.inputs.warnings[-1]
+    assert community.known("anna-site", later, site).sites
+
+
+def test_strangers_are_rejected_and_the_operator_cannot_replace_a_party(
+    community: Community,
+) -> None:
+    keys = {one.node: one.verify_key for one in community.settings("operator").deployment.process}
+    forged = sign_message(Request(kind="leave"), "anna-site", fresh_signer())
+    _, response = verify_message(community.service.respond(forged), Response, keys)
+    assert "signature" in response.error
+    bulletin = community.open(NEXT, SITES)
+    directory = bulletin.inputs.directory.replace(keys["party-2"], "ab" * 32)
+    inputs = msgspec.structs.replace(bulletin.inputs, directory=directory)
+    with pytest.raises(SetupError, match="other parties"):
+        community.known("anna-site", NEXT, msgspec.structs.replace(bulletin, inputs=inputs))
+
+
+@pytest.mark.parametrize(
+    "change", [{"columns": [10**6]}, {"inject_p": [0, 0, 2]}, {"inject_p": [99, 0, 1]}, {"x": []}]
+)
+def test_an_inconsistent_declaration_is_rejected(change: dict[str, list[int]]) -> None:
+    (site,) = declare(open_scenario("six-bus"), ["village"]).sites
+    assert shape_of(site, 24).variable_count
+    with pytest.raises(ValueError, match=r"declaration|exceeds"):
+        shape_of(msgspec.structs.replace(site, arrays=site.arrays | change), 24)
+
+
+@pytest.mark.parametrize("node", ["anna-site", "party-1"])
+def test_an_expired_certificate_is_renewed(community: Community, node: str) -> None:
+    """The party's host has the authority's key; the member has to ask the operator."""
+    settings, now_s = community.settings(node), time.time()
+    assert not renew_certificate(settings, now_s)
+    path, key = settings.credentials.certificate, bytes.fromhex(settings.me.verify_key)
+    authority = Authority.load(community.dso / "authority")
+    path.write_bytes(
+        authority.renew(path.read_bytes(), node, settings.me.role, verify_key=key, valid_days=-0.5)
+    )
+    with pytest.raises(SetupError, match="expired"):
+        check_files(settings, now_s)
+    assert renew_certificate(settings, now_s)
+    assert check_files(settings, now_s) == []
+    assert validity_of(path.read_bytes())[1] == pytest.approx(30)
+    settings.credentials.client_context()

@@ -1,0 +1,240 @@
+"""Price feeds and the OpenADR 3 client against a server on loopback.
+
+Set VEILGRID_OPENADR_SPEC to the specification's openadr3.yaml to check both sides against it.
+"""
+
+import json
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qsl, urlsplit
+
+import numpy as np
+import pytest
+
+from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.daily.sources import Source, read_source
+from veilgrid.deploy.node.health import PlainHandler, ThreadServer
+from veilgrid.scenario.folders import open_scenario
+
+TYPICAL = open_scenario("six-bus")
+HORIZON = horizon_on(TYPICAL.horizon, "2026-03-29", "Europe/Berlin")
+TIMES = [HORIZON.local_time(hour) for hour in range(24)]
+PRICES = [100.0 + hour // 2 for hour in range(23)]
+CURRENCY = TYPICAL.currency
+
+
+class Server:
+    """Serves `pages` by path, lists in pages as OpenADR does, and records what it exchanges."""
+
+    def __init__(self) -> None:
+        self.pages: dict[str, Any] = {}
+        self.exchanges: list[tuple[str, str, dict[str, str], str, Any]] = []
+        self.url = ""
+
+    def respond(self, request: PlainHandler) -> None:
+        url = urlsplit(request.path)
+        form = request.rfile.read(int(request.headers.get("Content-Length", 0))).decode()
+        query, page = dict(parse_qsl(form or url.query)), self.pages.get(url.path)
+        if "skip" in query:
+            page = page[int(query["skip"]) :][: int(query["limit"])]
+        token = request.headers.get("Authorization", "")
+        self.exchanges.append((request.command.lower(), url.path, query, token, page))
+        body = page if isinstance(page, str) else json.dumps(page)
+        request.answer(404 if page is None else 200, "application/json", body.encode())
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    mock = Server()
+
+    class Handler(PlainHandler):
+        def do_GET(self) -> None:  # noqa: N802
+            mock.respond(self)
+
+        do_POST = do_GET  # noqa: N815
+
+    with ThreadServer(Handler, "127.0.0.1:0", "") as running:
+        mock.url = f"http://{running.address}"
+        yield mock
+
+
+def rates(scale: float) -> list[dict[str, Any]]:
+    return [
+        {"start": TIMES[k].isoformat(), "end": TIMES[k + 1].isoformat(), "value": price / scale}
+        for k, price in enumerate(PRICES)
+    ]
+
+
+def entsoe_series(auction: int, offset: float) -> str:
+    points = "".join(
+        f"<Point><position>{4 * hour + 1}</position>"
+        f"<price.amount>{PRICES[hour] + offset}</price.amount></Point>"
+        for hour in range(0, 23, 2)
+    )
+    sequence = "classificationSequence_AttributeInstanceComponent.position"
+    return (
+        f"<TimeSeries><currency_Unit.name>{CURRENCY}</currency_Unit.name>"
+        f"<price_Measure_Unit.name>MWH</price_Measure_Unit.name><{sequence}>{auction}</{sequence}>"
+        "<curveType>A03</curveType><Period><timeInterval><start>2026-03-28T23:00Z</start>"
+        "<end>2026-03-29T22:00Z</end></timeInterval><resolution>PT15M</resolution>"
+        f"{points}</Period></TimeSeries>"
+    )
+
+
+FORMS = {
+    "evcc": {"rates": rates(1000)},
+    "evcc-wrapped": {"result": {"rates": rates(1000)}},
+    "nordpool": {
+        "attributes": {"unit_of_measurement": "c/kWh", "raw_today": [], "raw_tomorrow": rates(10)}
+    },
+    "home-assistant": {
+        "attributes": {
+            "unit_of_measurement": f"{CURRENCY}/kWh",
+            "prices_tomorrow": [{"time": r["start"], "price": r["value"]} for r in rates(1000)],
+        }
+    },
+    "energy-charts": {
+        "unix_seconds": [TIMES[0].timestamp() + 900 * k for k in range(92)],
+        "price": [price + step for price in PRICES for step in (-3, -1, 1, 3)],
+        "unit": f"{CURRENCY} / MWh",
+    },
+    "entsoe": '<Publication_MarketDocument xmlns="urn:iec62325.351:tc57wg16:451-3">'
+    f"{entsoe_series(2, -9)}{entsoe_series(1, 0)}</Publication_MarketDocument>",
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_every_form_gives_the_same_23_prices(server: Server, form: str, tmp_path: Path) -> None:
+    server.pages["/prices"] = FORMS[form]
+    (tmp_path / "token").write_text("secret\n")
+    url = f"{server.url}/prices?from={{period_start}}&to={{end}}"
+    source = Source(source=url, token_file="token", factor=2.0, surcharge_per_kwh=0.1)  # noqa: S106
+    prices = read_source(source, "buy", tmp_path, TYPICAL, HORIZON)
+    assert prices == pytest.approx(2 * np.array(PRICES) + 100)
+    query = {"from": "202603282300", "to": "2026-03-29T22:00Z"}
+    assert server.exchanges[-1][2:4] == (query, "Bearer secret")
+
+
+def test_a_table_is_a_source_and_old_prices_are_gaps(tmp_path: Path) -> None:
+    rows = "".join(
+        f"{time.isoformat()},{price},1\n" for time, price in zip(TIMES, PRICES, strict=False)
+    )
+    (tmp_path / "2026-03-29.csv").write_text(f"time,buy,sell\n{rows}")
+    table = read_source(Source(source="{date}.csv"), "buy", tmp_path, TYPICAL, HORIZON)
+    assert table == pytest.approx(PRICES)
+    (tmp_path / "old.json").write_text(json.dumps(rates(1000)))
+    later = horizon_on(TYPICAL.horizon, "2026-03-30", "Europe/Berlin")
+    assert np.isnan(read_source(Source(source="old.json"), "buy", tmp_path, TYPICAL, later)).all()
+    with pytest.raises(ValueError, match="2026-03"):
+        read_source(Source(source="2026-03-29.csv"), "buy", tmp_path, TYPICAL, later)
+
+
+@pytest.mark.parametrize(
+    ("page", "problem"),
+    [
+        (None, "answers 404"),
+        ("<!DOCTYPE html><html/>", "web page"),
+        ({"unix_seconds": [0], "price": [1], "unit": "XXX/MWh"}, "are in XXX"),
+        ([{"start": "2026-03-29T00:00", "end": "2026-03-29T01:00", "value": 1}], "no UTC offset"),
+        ({"attributes": {"raw_today": rates(1)}}, "unit '' is unknown"),
+        ({"other": 1}, "not in the format"),
+        ("<A><Reason><text>No matching data</text></Reason></A>", "No matching data"),
+    ],
+)
+def test_a_bad_response_is_explained_without_the_url(
+    server: Server, page: Any, problem: str, tmp_path: Path
+) -> None:
+    server.pages["/bad"] = page
+    with pytest.raises(ValueError, match=problem) as caught:
+        read_source(
+            Source(source=f"{server.url}/bad?key=secret"), "buy", tmp_path, TYPICAL, HORIZON
+        )
+    assert "secret" not in str(caught.value)
+
+
+def stored(kind: str, name: str, **fields: Any) -> dict[str, Any]:
+    stamp = "2026-03-28T12:00:00Z"
+    times = {"createdDateTime": stamp, "modificationDateTime": stamp}
+    return {"id": name, "objectType": kind, **times, **fields}
+
+
+def event(name: str, kind: str, hour: int, values: list[float], **more: Any) -> dict[str, Any]:
+    period = {"start": TIMES[hour].isoformat(), "duration": "PT1H"}
+    intervals = [
+        {"id": index, "payloads": [{"type": kind, "values": [value]}]}
+        for index, value in enumerate(values)
+    ]
+    return stored("EVENT", name, programID="p1", intervalPeriod=period, intervals=intervals, **more)
+
+
+def poll_openadr(server: Server, folder: Path) -> tuple[Any, Any]:
+    descriptors = [
+        {"objectType": "EVENT_PAYLOAD_DESCRIPTOR", "payloadType": kind, **unit}
+        for kind, unit in (
+            ("PRICE", {"units": "KWH", "currency": CURRENCY}),
+            ("IMPORT_CAPACITY_LIMIT", {"units": "KW"}),
+        )
+    ]
+    server.exchanges.clear()
+    server.pages["/auth/token"] = {"access_token": "granted", "token_type": "Bearer"}
+    server.pages["/programs"] = [
+        stored("PROGRAM", "p0", programName="other"),
+        stored("PROGRAM", "p1", programName="street", payloadDescriptors=descriptors),
+    ]
+    server.pages["/events"] = [
+        *(event(f"e{k}", "PRICE", 5, [9.0], targets=["elsewhere"], priority=0) for k in range(50)),
+        event("repeating", "PRICE", 0, [0.1, 0.2], duration="P9999Y"),
+        event("peak", "PRICE", 18, [0.5], priority=1),
+        event("limit", "IMPORT_CAPACITY_LIMIT", 17, [30, 20], targets=["feeder-7"]),
+    ]
+    (folder / "secret").write_text("s3cret\n")
+    source = Source(
+        source=server.url,
+        openadr=True,
+        client_id="ven",
+        client_secret_file="secret",  # noqa: S106
+        program="street",
+        targets=("feeder-7",),
+    )
+    buy, limit = (read_source(source, name, folder, TYPICAL, HORIZON) for name in ("buy", "limit"))
+    return buy, limit
+
+
+def test_openadr_events_are_paged_filtered_and_ranked(server: Server, tmp_path: Path) -> None:
+    prices, limits = poll_openadr(server, tmp_path)
+    assert prices == pytest.approx([500 if k == 18 else 100 + 100 * (k % 2) for k in range(23)])
+    assert limits == pytest.approx([{17: 0.03, 18: 0.02}.get(k, np.inf) for k in range(23)])
+    assert {token for method, *_, token, _ in server.exchanges if method == "get"} == {
+        "Bearer granted"
+    }
+
+
+def test_the_openadr_exchange_conforms_to_the_specification(server: Server, tmp_path: Path) -> None:
+    path = os.environ.get("VEILGRID_OPENADR_SPEC")
+    if not path:
+        pytest.skip("VEILGRID_OPENADR_SPEC does not name the specification's openadr3.yaml (3.1)")
+    yaml, jsonschema = pytest.importorskip("yaml"), pytest.importorskip("jsonschema")
+    spec = yaml.safe_load(Path(path).read_text())
+
+    def validate(value: Any, schema: Any) -> None:
+        jsonschema.Draft4Validator({"allOf": [schema], "components": spec["components"]}).validate(
+            value
+        )
+
+    poll_openadr(server, tmp_path)
+    assert {route for _, route, *_ in server.exchanges} == {"/auth/token", "/programs", "/events"}
+    for method, route, query, _, page in server.exchanges:
+        operation = spec["paths"][route][method]
+        validate(page, operation["responses"]["200"]["content"]["application/json"]["schema"])
+        if method == "post":
+            form = operation["requestBody"]["content"]["application/x-www-form-urlencoded"]
+            validate(query, form["schema"])
+            continue
+        schemas = {one["name"]: one["schema"] for one in operation["parameters"]}
+        for name, text in query.items():
+            parse = {"integer": int, "array": lambda item: [item]}.get(
+                schemas[name].get("type"), str
+            )
+            validate(parse(text), schemas[name])
