@@ -1,0 +1,1 @@
+"""Replay forecasting, planning, control and billing on recorded data."""

@@ -1,0 +1,107 @@
+"""The two yardsticks of a backtest: every site alone, and the optimum with perfect foresight."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from veilgrid.backtesting.flows import FlowRecord
+from veilgrid.backtesting.operation import operate_alone
+from veilgrid.backtesting.planning import site_models, site_terms, without_network_limits
+from veilgrid.coordination.baselines import central
+from veilgrid.errors import InputError
+from veilgrid.forecast.rolling import cut, has_window, horizon_end, relax_unreachable
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.loss_margins import with_whole_ratings
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.scenario import Scenario
+
+WINDOW_DAYS: Final = 7
+"""The yardsticks advance by so many days at a time, which bounds their memory."""
+
+OVERLAP_HOURS: Final = 48
+"""How far the optimisation with perfect foresight looks beyond each window."""
+
+
+@dataclass(frozen=True)
+class Period:
+    """The days of a backtest.
+
+    Attributes
+    ----------
+    sessions
+        The recorded scenario, with its windows expanded to sessions.
+    bounds
+        The first interval of each day, and the end of the last day.
+    members
+        Indices of the buses that have a load or a device.
+    """
+
+    sessions: Scenario
+    bounds: tuple[int, ...]
+    members: tuple[int, ...]
+
+    def record(self, scenario: Scenario) -> FlowRecord:
+        """Return an empty record for the period."""
+        return FlowRecord(scenario, self.bounds[0], self.bounds[-1])
+
+    def windows(self, days: int) -> Iterator[tuple[int, int]]:
+        """Yield the start and the end of consecutive groups of days."""
+        for index in range(0, len(self.bounds) - 1, days):
+            yield self.bounds[index], self.bounds[min(index + days, len(self.bounds) - 1)]
+
+    def horizon(
+        self, start: int, end: int, look_ahead_hours: float, record: FlowRecord
+    ) -> Scenario:
+        """Cut a horizon that continues a record. Final energies apply at the end of the period."""
+        stop = min(horizon_end(self.sessions, end, look_ahead_hours), self.bounds[-1])
+        part = cut(self.sessions, start, stop, record.state_mwh, record.peak_mw)
+        if stop == self.bounds[-1]:
+            return part
+        devices: list[Any] = list(part.devices)
+        for index, device in enumerate(devices):
+            if getattr(device, "energy_final_min_mwh", 0.0) and not has_window(device):
+                devices[index] = replace(device, energy_final_min_mwh=0.0)
+        return replace(part, devices=tuple(devices))
+
+
+def run_alone(period: Period, record: FlowRecord, advance: Callable[[int], None]) -> None:
+    """Record the period with batteries that follow their own meter and no other control."""
+    for start, end in period.windows(WINDOW_DAYS):
+        part = period.horizon(start, end, 0, record)
+        day = part.day()
+        models, terms = site_models(part, day, period.members), site_terms(part, day)
+        setpoints = {bus: operate_alone(models[bus], terms[bus], end - start) for bus in models}
+        record.add(part, start, models, setpoints)
+        advance(end - start)
+
+
+def run_perfect(period: Period, record: FlowRecord, advance: Callable[[int], None]) -> list[int]:
+    """Record the optimum for the real data; return the windows in which a limit had to be dropped.
+
+    On/off decisions are relaxed, so with them the result is a lower bound on the cost.
+    """
+    unlimited = []
+    for start, end in period.windows(WINDOW_DAYS):
+        part = relax_unreachable(period.horizon(start, end, OVERLAP_HOURS, record))[0]
+        day = part.day()
+        solution = _optimum(day)
+        if not solution:
+            unlimited.append(start)
+            solution = _optimum(without_network_limits(day))
+        if not solution:
+            day = replace(part, contracts=()).day()
+            solution = _optimum(without_network_limits(day)) or day.uncontrolled
+        models = site_models(part, day, period.members)
+        setpoints = {bus: models[bus].by_group(solution[bus])[:, : end - start] for bus in models}
+        record.add(part, start, models, setpoints)
+        advance(end - start)
+    return unlimited
+
+
+def _optimum(day: Day) -> list[Floats]:
+    """Return the optimal set-points, or an empty list if the limits cannot be met."""
+    try:
+        return central(day, with_whole_ratings(Limits.of(day.network, margin_pu=0.0))).setpoints
+    except InputError:
+        return []

@@ -1,0 +1,71 @@
+"""The record of what sites and devices did during a period, and the state that it leaves."""
+
+from collections.abc import Mapping
+
+import numpy as np
+
+from veilgrid.control.model import SiteModel
+from veilgrid.forecast.rolling import device_name
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.scenario import Scenario
+
+
+class FlowRecord:
+    """Collects set-points, a few days at a time.
+
+    Attributes
+    ----------
+    net_p_mw, net_q_mvar : (bus, interval)
+        Net demand at each meter.
+    device_cost : (bus, interval), currency
+    p_mw, q_mvar, energy_mwh : (device, interval)
+        Injections, and the energy stored after each interval (NaN if the device stores none).
+    state_mwh, peak_mw
+        The state after the last recorded interval, for :func:`~veilgrid.forecast.rolling.cut`.
+    """
+
+    def __init__(self, scenario: Scenario, start: int, stop: int) -> None:
+        self.start = start
+        self.devices = {device.name: row for row, device in enumerate(scenario.devices)}
+        buses = (len(scenario.network.buses), stop - start)
+        self.net_p_mw, self.net_q_mvar, self.device_cost = (np.zeros(buses) for _ in range(3))
+        self.p_mw, self.q_mvar = (np.zeros((len(self.devices), stop - start)) for _ in range(2))
+        self.energy_mwh = np.full(self.p_mw.shape, np.nan)
+        self.state_mwh: dict[str, float] = {}
+        self.peak_mw: dict[str, float] = {}
+
+    def add(
+        self,
+        part: Scenario,
+        start: int,
+        models: Mapping[int, SiteModel],
+        setpoints: Mapping[int, Floats],
+    ) -> None:
+        """Record each site's set-points, (group, interval), for the first intervals of ``part``."""
+        base, hours = part.network.base_mva, part.horizon.hours
+        devices = {device.name: device for device in part.devices}
+        for bus, own in setpoints.items():
+            model, count = models[bus], own.shape[1]
+            at = slice(start - self.start, start - self.start + count)
+            active, reactive = model.net_demand(own)
+            self.net_p_mw[bus, at], self.net_q_mvar[bus, at] = base * active, base * reactive
+            self.device_cost[bus, at] = model.device_cost(own)
+            name = str(part.network.buses[bus].name)
+            self.peak_mw[name] = max(self.peak_mw.get(name, 0.0), base * float(active.max()))
+            for group, span in enumerate(model.spans):
+                row, values = self.devices[device_name(span.device)], base * own[group]
+                drawn = model.demand_p[group, :count] * values
+                self.p_mw[row, at] -= drawn
+                self.q_mvar[row, at] -= model.demand_q[group, :count] * values
+                device = devices[span.device]
+                if span.group == "energy":
+                    first, last = (
+                        getattr(device, "window_start", 0),
+                        getattr(device, "window_end", 0),
+                    )
+                    present = slice(first or 0, last or count)
+                    self.energy_mwh[row, at][present] = values[present]
+                    self.state_mwh[span.device] = float(values[-1])
+                elif hasattr(device, "energy_required_mwh"):
+                    delivered = getattr(device, "charge_efficiency", 1.0) * hours * drawn.sum()
+                    self.state_mwh[span.device] = self.state_mwh.get(span.device, 0.0) + delivered

@@ -1,0 +1,103 @@
+"""Run the real-time controllers of all sites through the intervals of a day."""
+
+from collections import deque
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+import numpy as np
+
+from veilgrid.control.model import SiteModel
+from veilgrid.control.policy import Policy, SiteTerms
+from veilgrid.control.realtime import (
+    Offer,
+    SiteState,
+    advance,
+    clearing_position,
+    follow,
+    make_offer,
+    self_consume,
+)
+from veilgrid.control.sums import Aggregator
+from veilgrid.grid.network import Floats
+
+
+class Operation(NamedTuple):
+    """Each site's mean set-points, (group, interval), and the demand left unserved, per-unit."""
+
+    setpoints: dict[int, Floats]
+    unserved: float
+
+
+def operate(
+    policies: Mapping[int, Policy],
+    measured: Mapping[int, SiteModel],
+    count: int,
+    aggregator: Aggregator | None,
+    *,
+    steps: int = 1,
+    delay: int = 0,
+    silent: Collection[int] = (),
+) -> Operation:
+    """Control all sites for ``count`` intervals.
+
+    Parameters
+    ----------
+    policies, measured
+        By bus index.
+    count
+        Number of intervals.
+    aggregator
+        Computes the live sums. With None, each site optimises for its own meter.
+    steps
+        Control steps in each interval.
+    delay
+        Number of control steps by which the sums are late.
+    silent
+        Sites that neither send offers nor receive sums.
+    """
+    states = {bus: SiteState(model.initial_energy) for bus, model in measured.items()}
+    means = {bus: np.zeros((len(model.spans), count)) for bus, model in measured.items()}
+    in_transit: deque[tuple[Floats | None, dict[int, Offer]]] = deque([(None, {})] * delay)
+    unserved = 0.0
+    for t, step in np.ndindex(count, steps):
+        remaining = 1.0 - step / steps
+        offers = {
+            bus: make_offer(policies[bus], model, t, states[bus], remaining)
+            for bus, model in measured.items()
+            if bus not in silent
+        }
+        demands = {bus: offer.demands for bus, offer in offers.items()}
+        in_transit.append((aggregator.total(demands) if aggregator else None, offers))
+        community, summed = in_transit.popleft()
+        for bus, model in measured.items():
+            policy, state = policies[bus], states[bus]
+            sums = community if aggregator or bus not in summed else summed[bus].demands
+            if sums is None or bus not in summed:
+                setpoints = self_consume(model, t, state, policy.terms, policy, remaining)
+            else:
+                setpoints = follow(
+                    *(policy, model, t, state, offers[bus], clearing_position(sums)),
+                    summed=summed[bus],
+                    remaining=remaining,
+                )
+            states[bus], missing = advance(model, t, state, setpoints, 1.0 / steps)
+            unserved += missing
+            means[bus][:, t] += setpoints / steps
+            _note_energy(model, states[bus], means[bus][:, t])
+    return Operation(means, unserved)
+
+
+def operate_alone(model: SiteModel, terms: SiteTerms, count: int) -> Floats:
+    """Return a site's set-points when its batteries follow its meter and nothing is planned."""
+    state, setpoints = SiteState(model.initial_energy), np.zeros((len(model.spans), count))
+    for t in range(count if model.spans else 0):
+        setpoints[:, t] = self_consume(model, t, state, terms)
+        state = advance(model, t, state, setpoints[:, t])[0]
+        _note_energy(model, state, setpoints[:, t])
+    return setpoints
+
+
+def _note_energy(model: SiteModel, state: SiteState, setpoints: Floats) -> None:
+    for store, energy in zip(model.stores, state.energy, strict=True):
+        if store.energy is not None:
+            setpoints[store.energy] = energy

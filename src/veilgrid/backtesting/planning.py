@@ -1,0 +1,219 @@
+"""The day-ahead step for all sites: plan, exchange sums, and derive each site's policy."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.control.envelope import (
+    Envelope,
+    Margins,
+    combine_errors,
+    error_contribution,
+    narrow,
+    path_positions,
+    safety_factor,
+    site_envelope,
+    site_paths,
+)
+from veilgrid.control.model import SiteModel, site_model
+from veilgrid.control.policy import Policy, SiteTerms, day_ahead_contribution, make_policy
+from veilgrid.control.sums import Aggregator
+from veilgrid.coordination.outcome import Coordination, RunStatus
+from veilgrid.errors import InputError, RunAborted
+from veilgrid.forecast.outlook import Outlook
+from veilgrid.grid.contract import charges_of
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Floats
+from veilgrid.plan.integer_choices import Choosing, coordinated
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.schemes import SCHEMES
+from veilgrid.scenario.scenario import Scenario
+
+DEFAULT_SCHEME: Final = "exchange"
+
+BINDING_VOLTAGE, BINDING_RATING = 0.003, 0.02
+"""A limit binds in a plan if less than this is left: squared per-unit, and share of a rating."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class DayAhead:
+    """The result of the day-ahead step, by bus index.
+
+    Attributes
+    ----------
+    envelopes
+        Empty unless a risk is stated and the network has limits.
+    problems
+        Short descriptions of the fallbacks that were necessary.
+    """
+
+    policies: Mapping[int, Policy]
+    envelopes: Mapping[int, Envelope] = field(default_factory=dict)
+    problems: tuple[str, ...] = ()
+
+
+def site_models(scenario: Scenario, day: Day, members: tuple[int, ...]) -> dict[int, SiteModel]:
+    """Return the control model of each member."""
+    base = scenario.network.base_mva
+    return {bus: site_model(day.sites[bus], scenario.devices, base) for bus in members}
+
+
+def site_terms(scenario: Scenario, day: Day) -> list[SiteTerms]:
+    """Return the prices and the connection limits of each bus."""
+    names = [str(site.name) for site in day.sites]
+    return [
+        SiteTerms.of(day.buy, day.sell, charges, day.horizon.hours, day.network.base_mva)
+        for charges in charges_of(scenario.contracts, names, scenario.buy, scenario.sell)
+    ]
+
+
+def prepare_day(
+    outlook: Outlook,
+    members: tuple[int, ...],
+    scheme: str,
+    aggregator: Aggregator,
+    risk: float | None,
+    history_days: int,
+) -> DayAhead:
+    """Plan on the forecasts and give each member its policy and its envelope."""
+    scenario = outlook.scenario
+    day = scenario.day()
+    models, limits = site_models(scenario, day, members), Limits.of(day.network)
+    factor = 0.0 if risk is None else safety_factor(risk, history_days)
+    margins = None
+    if risk is not None and not limits.are_absent:
+        margins = _margins(outlook, models, limits, aggregator, factor)
+    setpoints, problems = _plan(scenario, day, scheme, margins)
+    plans = {bus: models[bus].by_group(setpoints[bus]) for bus in members}
+    errors, hours = outlook.net_errors, day.horizon.hours
+    envelopes: dict[int, Envelope] = {}
+    if margins is not None:
+        paths = {bus: site_paths(models[bus], plans[bus], errors[bus], factor) for bus in members}
+        positions = path_positions(narrow(limits, margins[1]), paths, aggregator)
+        if positions is not None:
+            envelopes = {bus: site_envelope(paths[bus], positions) for bus in members}
+            problems += ["no envelope was safe in some intervals"] * bool(np.min(positions) < 0.0)
+    held = envelopes or _hold_binding_plan(day, limits, setpoints, members)
+    own = {
+        bus: day_ahead_contribution(models[bus], plans[bus], errors[bus], hours) for bus in members
+    }
+    sums = None if scheme == "alone" else aggregator.total(own)
+    policies = {}
+    for bus, terms in enumerate(site_terms(scenario, day)):
+        if bus in models:
+            limited = _within(terms, held[bus]) if bus in held else terms
+            total = own[bus] if sums is None else sums
+            policies[bus] = make_policy(models[bus], plans[bus], errors[bus], total, limited, hours)
+    return DayAhead(policies=policies, envelopes=envelopes, problems=tuple(problems))
+
+
+def _within(terms: SiteTerms, envelope: Envelope) -> SiteTerms:
+    """Add an envelope to a site's limits; those of its connection take precedence."""
+    lower, upper = (np.clip(limit, terms.lower, terms.upper) for limit in envelope)
+    return replace(terms, lower=lower, upper=upper)
+
+
+def _margins(
+    outlook: Outlook,
+    models: Mapping[int, SiteModel],
+    limits: Limits,
+    aggregator: Aggregator,
+    factor: float,
+) -> tuple[Margins, Margins] | None:
+    """Return the margins for all forecast errors, and for those that no site can control."""
+    horizon = outlook.scenario.horizon
+    block, count = max(60 // horizon.interval_minutes, 1), horizon.interval_count
+    firm = outlook.load_errors.copy()
+    for bus, model in models.items():
+        available = model.upper[model.renewable].sum(axis=0)
+        must_run = model.lower[model.renewable].sum(axis=0)
+        share = np.divide(must_run, available, out=np.zeros(count), where=available > 0.0)
+        firm[bus] -= share * outlook.generation_errors[bus]
+    margins = []
+    for active in (outlook.net_errors, firm):
+        reactive = outlook.reactive_errors
+        inputs = {bus: error_contribution(active[bus], reactive[bus], block) for bus in models}
+        margins.append(combine_errors(limits, inputs, aggregator, factor, block, count))
+    whole, uncontrollable = margins
+    return None if whole is None or uncontrollable is None else (whole, uncontrollable)
+
+
+def _plan(
+    scenario: Scenario, day: Day, scheme: str, margins: tuple[Margins, Margins] | None
+) -> tuple[list[Floats], list[str]]:
+    """Plan with the widest margins that are feasible; the last resort is no plan at all."""
+    attempts: list[tuple[Day, Margins | None, str]] = [(day, None, "")]
+    if margins is not None:
+        attempts = [
+            (day, margins[0], ""),
+            (day, margins[1], "the plan had room only for the margin of the load errors"),
+            (day, None, "the plan had no room for any margin"),
+        ]
+    if not Limits.of(day.network).are_absent:
+        attempts.append((without_network_limits(day), None, "no plan met the network limits"))
+    for attempt, margin, problem in attempts:
+        try:
+            outcome = _coordinate(attempt, scheme, margin)
+        except InputError as error:
+            if any(finding.where == scenario.name for finding in error.findings):
+                raise  # The scenario is too large for the scheme.
+            break
+        if outcome.status is RunStatus.ABORTED:
+            raise RunAborted(f"the plan from {day.horizon.start} was aborted")
+        if outcome.setpoints and outcome.status is not RunStatus.INFEASIBLE:
+            is_converged = outcome.status is RunStatus.CONVERGED
+            problems = [problem, "" if is_converged else "the plan did not converge"]
+            return outcome.setpoints, list(filter(None, problems))
+    return day.uncontrolled, ["the forecasts allowed no plan, so devices were controlled without"]
+
+
+def without_network_limits(day: Day) -> Day:
+    """Return the day on the same network without voltage limits and ratings."""
+    network = replace(
+        day.network,
+        buses=tuple(
+            replace(bus, voltage_min_pu=None, voltage_max_pu=None) for bus in day.network.buses
+        ),
+        branches=tuple(replace(branch, rating_mva=np.inf) for branch in day.network.branches),
+        voltage_min_pu=None,
+        voltage_max_pu=None,
+    )
+    return replace(day, network=network)
+
+
+def _coordinate(day: Day, scheme: str, margins: Margins | None) -> Coordination:
+    solve, limits = SCHEMES[scheme], Limits.of(day.network)
+    if scheme == DEFAULT_SCHEME and limits.are_absent:
+        # Without limits there is nothing to check, and the settlement of the plan is not used.
+        def run(part: Day, start: object) -> Coordination:
+            return solve(part, limits, start, None)
+
+        return coordinated(run, day, limits, None, Choosing.AFTERWARDS, day.uncontrolled)
+    if margins is None:
+        return plan_day(day, scheme).outcome
+
+    def drive(part: Day, given: Limits, *arguments: Any, **options: Any) -> Coordination:
+        return solve(part, narrow(given, margins), *arguments, **options)
+
+    return plan_day(day, scheme, drive=drive).outcome
+
+
+def _hold_binding_plan(
+    day: Day, limits: Limits, setpoints: list[Floats], members: tuple[int, ...]
+) -> dict[int, Envelope]:
+    """Without a stated risk, limit each site to its plan where the plan is at a network limit."""
+    if limits.are_absent:
+        return {}
+    planned = day.demands(setpoints)[0]
+    lower, upper = np.full(planned.shape, -np.inf), np.full(planned.shape, np.inf)
+    excess = limits.excess(day.flows(setpoints))
+    tolerance = np.resize(BINDING_RATING * np.nan_to_num(limits.tree.rating_pu), len(excess))
+    tolerance[: 2 * len(planned)] = BINDING_VOLTAGE
+    for row in np.flatnonzero((excess > -tolerance[:, np.newaxis]).any(axis=1)):
+        weights, is_binding = limits.row(int(row))[0][:, np.newaxis], excess[row] > -tolerance[row]
+        upper = np.where(is_binding & (weights > 0.0), planned, upper)
+        lower = np.where(is_binding & (weights < 0.0), planned, lower)
+    return {bus: Envelope(lower[bus], upper[bus]) for bus in members}

@@ -1,0 +1,198 @@
+"""The result of a backtest."""
+
+from dataclasses import dataclass, field
+from datetime import date
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.backtesting.flows import FlowRecord
+from veilgrid.errors import Finding
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.scenario import Scenario
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+
+@dataclass(frozen=True, kw_only=True)
+class SiteResult:
+    """A member's costs over the period, in currency.
+
+    Attributes
+    ----------
+    cost
+        Its bill and its device costs, after compensation.
+    compensation
+        What it receives from the other members; negative if it pays.
+    forecast_error_kw
+        Mean absolute error of the day-ahead forecast of its load minus its generation.
+    """
+
+    site: str
+    cost: float
+    cost_alone: float
+    compensation: float
+    forecast_error_kw: float
+
+    @property
+    def saving(self) -> float:
+        """Its cost alone minus its cost in the community."""
+        return self.cost_alone - self.cost
+
+
+@dataclass(frozen=True, kw_only=True)
+class NetworkResult:
+    """The AC power flow of the real flows; arrays have shape (interval,).
+
+    Attributes
+    ----------
+    is_violated
+        Whether a voltage limit or a rating is broken, or no power flow exists.
+    voltage_min_pu, voltage_max_pu, loading_max
+        The extremes over all buses and branches; NaN without a power flow.
+    """
+
+    is_violated: NDArray[np.bool_] = field(repr=False)
+    voltage_min_pu: Floats = field(repr=False)
+    voltage_max_pu: Floats = field(repr=False)
+    loading_max: Floats = field(repr=False)
+    losses_kwh: float
+
+    @property
+    def intervals(self) -> int:
+        """Number of intervals in violation."""
+        return int(self.is_violated.sum())
+
+    @property
+    def share(self) -> float:
+        """Fraction of the intervals in violation."""
+        return float(self.is_violated.mean())
+
+    def summary(self) -> dict[str, float]:
+        """Return the two figures as a JSON object."""
+        return {"intervals": self.intervals, "share": self.share}
+
+
+@dataclass(frozen=True, kw_only=True)
+class ForecastQuality:
+    """The day-ahead forecast of the community's load minus generation, (interval,), in kW.
+
+    ``low_kw`` and ``high_kw`` are its 10 % and 90 % quantiles; ``persistence_kw`` is the reading of
+    24 hours earlier.
+    """
+
+    actual_kw: Floats = field(repr=False)
+    mean_kw: Floats = field(repr=False)
+    low_kw: Floats = field(repr=False)
+    high_kw: Floats = field(repr=False)
+    persistence_kw: Floats = field(repr=False)
+
+    def summary(self) -> dict[str, float]:
+        """Return the mean absolute errors, the bias and the coverage of the 80 % interval."""
+        error = self.mean_kw - self.actual_kw
+        is_covered = (self.low_kw - 1e-9 <= self.actual_kw) & (
+            self.actual_kw <= self.high_kw + 1e-9
+        )
+        return {
+            "mae_kw": float(np.abs(error).mean()),
+            "bias_kw": float(error.mean()),
+            "mae_persistence_kw": float(np.nanmean(np.abs(self.persistence_kw - self.actual_kw))),
+            "coverage_80": float(is_covered.mean()),
+        }
+
+
+@dataclass(frozen=True, kw_only=True)
+class Backtest:
+    """What a community would have paid, had it forecast, planned and controlled each day.
+
+    Attributes
+    ----------
+    period
+        The scenario of the backtested days.
+    costs, costs_alone, costs_perfect : (interval,), currency
+        All members together: as controlled, each on its own, and with perfect foresight.
+    violations, violations_alone
+        The AC power flows of the first two.
+    cost_without_risk, violations_without_risk
+        The same backtest without margins and envelopes; None unless ``risk`` is set.
+    envelopes_mw : (lower or upper, bus, interval)
+        Bounds on each site's net demand; None without envelopes.
+    """
+
+    period: Scenario = field(repr=False)
+    first_day: date
+    last_day: date
+    scheme: str
+    risk: float | None
+    sites: tuple[SiteResult, ...] = field(repr=False)
+    flows: FlowRecord = field(repr=False)
+    costs: Floats = field(repr=False)
+    costs_alone: Floats = field(repr=False)
+    costs_perfect: Floats = field(repr=False)
+    forecast: ForecastQuality = field(repr=False)
+    violations: NetworkResult = field(repr=False)
+    violations_alone: NetworkResult = field(repr=False)
+    cost_without_risk: float | None = None
+    violations_without_risk: NetworkResult | None = field(default=None, repr=False)
+    envelopes_mw: Floats | None = field(default=None, repr=False)
+    warnings: tuple[Finding, ...] = field(default=(), repr=False)
+
+    @property
+    def cost(self) -> float:
+        """The bill for the metered flows plus device costs."""
+        return float(self.costs.sum())
+
+    @property
+    def cost_alone(self) -> float:
+        """The same with each battery following its own meter and no sharing."""
+        return float(self.costs_alone.sum())
+
+    @property
+    def cost_perfect(self) -> float:
+        """The optimum with perfect foresight."""
+        return float(self.costs_perfect.sum())
+
+    @property
+    def saving_share(self) -> float | None:
+        """The achieved share of the possible saving; None if no saving is possible."""
+        possible = self.cost_alone - self.cost_perfect
+        is_possible = possible > 1e-6 * max(abs(self.cost_alone), 1e-6)
+        return (self.cost_alone - self.cost) / possible if is_possible else None
+
+    def summary(self) -> dict[str, Any]:
+        """Return the JSON object of ``veilgrid backtest --json``."""
+        without = None
+        if self.cost_without_risk is not None and self.violations_without_risk is not None:
+            violations = self.violations_without_risk.summary()
+            without = {"cost": self.cost_without_risk, "violations": violations}
+        return {
+            "scenario": self.period.name,
+            "from": self.first_day.isoformat(),
+            "to": self.last_day.isoformat(),
+            "scheme": self.scheme,
+            "risk": self.risk,
+            "currency": self.period.currency,
+            "cost": self.cost,
+            "cost_alone": self.cost_alone,
+            "cost_perfect": self.cost_perfect,
+            "saving_share": self.saving_share,
+            "sites": [vars(site) | {"saving": site.saving} for site in self.sites],
+            "violations": self.violations.summary(),
+            "violations_alone": self.violations_alone.summary(),
+            "without_risk": without,
+            "margin_cost": None if without is None else self.cost - without["cost"],  # type: ignore[operator]
+            "losses_kwh": self.violations.losses_kwh,
+            "forecast": self.forecast.summary(),
+            "warnings": [
+                {"where": warning.where, "problem": warning.problem, "advice": warning.advice}
+                for warning in self.warnings
+            ],
+        }
+
+    def tables(self) -> "dict[str, pd.DataFrame]":
+        """Return ``devices``, ``meters``, ``intervals`` and ``members`` as pandas tables, in kW."""
+        from veilgrid.backtesting.tables import result_tables
+
+        return result_tables(self)

@@ -1,0 +1,130 @@
+"""``veilgrid backtest``: replay recorded days with forecasts, real-time control and bills."""
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import click
+from rich.console import Console
+from rich.progress import Progress, TaskID
+from rich.table import Table
+from rich.text import Text
+
+from veilgrid.backtesting import replay
+from veilgrid.backtesting.planning import DEFAULT_SCHEME
+from veilgrid.backtesting.result import Backtest
+from veilgrid.cli.warnings import tell
+from veilgrid.control.sums import MIN_GROUP_SIZE
+from veilgrid.plan.schemes import SCHEMES
+from veilgrid.report.backtest_page import check_folder, facts, headline, write_backtest
+from veilgrid.report.plots.style import fixed
+
+BUNDLED_STREET = "street"
+MEMBERS_SHOWN = 20
+
+
+@click.command()
+@click.argument("scenario", default=BUNDLED_STREET)
+@click.option(
+    "--from",
+    "first_day",
+    metavar="DATE",
+    help="First day, e.g. 2016-08-15. Earlier days are history. Default: after two weeks.",
+)
+@click.option("--to", "last_day", metavar="DATE", help="Last day, included. Default: the last one.")
+@click.option(
+    "--scheme",
+    type=click.Choice(list(SCHEMES)),
+    default=DEFAULT_SCHEME,
+    show_default=True,
+    help="Scheme of the day-ahead plan; sealed also computes all sums on secret shares.",
+)
+@click.option(
+    "--risk",
+    type=float,
+    help="Accepted share of intervals that break a network limit, e.g. 0.01; enables planning "
+    "margins and operating envelopes.",
+)
+@click.option(
+    "--community-price",
+    type=float,
+    help="Price of shared energy per kWh. Default: the mean of buy and sell.",
+)
+@click.option(
+    "--forecasts",
+    type=click.Path(path_type=Path),
+    help="Folder of external forecasts, named like the measured tables (available_kw.csv).",
+)
+@click.option(
+    "--estimate-prices",
+    is_flag=True,
+    help="Plan as if the prices after midnight were not published yet.",
+)
+@click.option(
+    "--min-group-size",
+    type=int,
+    default=MIN_GROUP_SIZE,
+    show_default=True,
+    help="Smallest number of sites whose sum may be revealed.",
+)
+@click.option(
+    "--out", type=click.Path(path_type=Path), help="Folder for the report and the tables."
+)
+@click.option("--seed", type=int, help="Accepted by every command; no result here is random.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def backtest(scenario: str, out: Path | None, as_json: bool, **options: Any) -> None:
+    """Replay the recorded days of SCENARIO without knowledge of the future.
+
+    Each day is forecast from the past, planned, controlled in real time against the readings,
+    checked by AC power flow and billed. The default SCENARIO is the bundled street.
+    """
+    del options["seed"]
+    if out is not None:
+        check_folder(out)
+    with _progress_bars() as progress:
+        result = replay.backtest(scenario, progress=progress, **options)
+    tell(result.warnings)
+    report = None if out is None else write_backtest(out, result)
+    if as_json:
+        click.echo(json.dumps(result.summary() | {"report": report and str(report)}))
+        return
+    _show(result)
+    click.echo(f"report: {report}" if report else "Add --out DIR for the report and the tables.")
+
+
+@contextmanager
+def _progress_bars() -> Iterator[replay.Progress]:
+    """Show a bar for each stage on a terminal, and a line for each quarter of it elsewhere."""
+    console = Console(stderr=True)
+    tasks: dict[str, TaskID] = {}
+    quarters: dict[str, int] = {}
+    with Progress(console=console, transient=True, disable=not console.is_terminal) as bars:
+
+        def update(stage: str, fraction: float) -> None:
+            if stage not in tasks:
+                tasks[stage] = bars.add_task(stage, total=1.0)
+            bars.update(tasks[stage], completed=fraction)
+            if not console.is_terminal and int(4 * fraction) > quarters.get(stage, 0):
+                quarters[stage] = int(4 * fraction)
+                click.echo(f"{stage}: {fraction:.0%}", err=True)
+
+        yield update
+
+
+def _show(result: Backtest) -> None:
+    console = Console(highlight=False, markup=False)
+    console.print(f"{result.period.name}, {result.first_day} to {result.last_day}: {result.scheme}")
+    console.print(f"{headline(result)}.", style="bold")
+    figures = Table(box=None, show_header=False)
+    for fact in facts(result):
+        figures.add_row(fact.label, Text(fact.value), Text(fact.detail, style="dim"))
+    members = Table("member", box=None)
+    for title in ("cost", "alone", "saving"):
+        members.add_column(title, justify="right")
+    for site in result.sites[:MEMBERS_SHOWN]:
+        members.add_row(Text(site.site), *map(fixed, (site.cost, site.cost_alone, site.saving)))
+    console.print(figures, "", members)
+    if len(result.sites) > MEMBERS_SHOWN:
+        console.print(f"and {len(result.sites) - MEMBERS_SHOWN} more members")

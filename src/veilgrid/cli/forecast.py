@@ -1,0 +1,61 @@
+"""``veilgrid forecast``: write the forecast tables of a day from the meter history."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import click
+
+from veilgrid.cli.warnings import tell
+from veilgrid.forecast.export import QUANTILE_FILE, forecast_day
+from veilgrid.scenario.folders import save_files
+
+
+@click.command()
+@click.argument("scenario")
+@click.option(
+    "--day",
+    metavar="DATE",
+    help="Day to forecast; only earlier readings are used. Default: the day after the readings.",
+)
+@click.option(
+    "--hours", type=float, help="Length of the horizon. Default: until noon of the next day."
+)
+@click.option(
+    "--forecasts",
+    type=click.Path(path_type=Path),
+    help="Folder of external forecasts, named like the measured tables (available_kw.csv).",
+)
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    help="New folder for the tables. Default: the scenario's name and the date.",
+)
+@click.option("--seed", type=int, help="Accepted by every command; no result here is random.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def forecast(scenario: str, out: Path | None, as_json: bool, **options: Any) -> None:
+    """Forecast loads and generation from the meter history in SCENARIO.
+
+    The result is a scenario folder that veilgrid run can plan, and a table of quantiles.
+    """
+    del options["seed"]
+    result = forecast_day(scenario, **options)
+    expected = result.outlook.scenario
+    files = result.files()
+    quantiles = files.pop(QUANTILE_FILE)
+    folder = save_files(files, out or Path(Path(expected.name).name))
+    (folder / QUANTILE_FILE).parent.mkdir()
+    (folder / QUANTILE_FILE).write_bytes(quantiles)
+    warnings, horizon = tell(result.warnings), expected.horizon
+    if as_json:
+        answer = {
+            "scenario": str(folder),
+            "quantiles": str(folder / QUANTILE_FILE),
+            "start": horizon.start,
+            "interval_count": horizon.interval_count,
+            "warnings": warnings,
+        }
+        click.echo(json.dumps(answer))
+        return
+    click.echo(f"Forecast of {horizon.minutes / 60:g} hours from {horizon.start}: {folder}")
+    click.echo(f"next: veilgrid run {folder}", err=True)

@@ -1,0 +1,1 @@
+"""Real-time control of a site from community sums, within an operating envelope."""

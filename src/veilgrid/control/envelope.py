@@ -1,0 +1,194 @@
+"""Network limits at a stated risk: planning margins and operating envelopes.
+
+*Margins.* The sites' error samples are combined into errors of each voltage and branch flow, sample
+by sample, so that correlated errors add up. A limit is narrowed by a Student-t quantile of their
+root mean square. The plan keeps the margin of all errors.
+
+*Envelopes.* Each site describes a path of growing import and one of growing export, which pass
+through its plan. All sites advance along their paths by the same amount, as far as the network
+allows. Voltages and flows are monotone in each site's net demand, so the network is safe for every
+combination within the envelopes. The envelopes keep a reserve for the errors that no controller can
+absorb: those of the loads and of generation that cannot be curtailed.
+"""
+
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple
+
+import numpy as np
+from scipy.special import stdtrit
+
+from veilgrid.control.model import SiteModel
+from veilgrid.control.sums import Aggregator, Contributions
+from veilgrid.grid.lindistflow import INNER_RADIUS, Correction, Limits
+from veilgrid.grid.network import Floats
+
+IMPORT, EXPORT = 0, 1
+"""Indices of the two directions."""
+
+LOSS_ALLOWANCE: Final = 1.5
+"""LinDistFlow overstates a squared voltage by about the square of its drop; so many are kept."""
+
+DROP_WITHOUT_LIMIT: Final = 0.1
+"""The relative voltage drop that is assumed for losses where no lower voltage limit exists."""
+
+_SIDE_COSINE_MIN: Final = 0.3
+"""Sides of a rating polygon that face mostly reactive power are left to the plan."""
+
+
+class Envelope(NamedTuple):
+    """Bounds on a site's net demand, (interval,), per-unit.
+
+    ``upper`` is the import limit and ``-lower`` the export limit. A negative limit means that the
+    network relies on the site to consume or to feed in at least that much.
+    """
+
+    lower: Floats
+    upper: Floats
+
+
+@dataclass(frozen=True)
+class Margins:
+    """What is kept from each limit: (bus, interval) arrays in squared per-unit and per-unit."""
+
+    voltage: Floats = field(repr=False)
+    rating: Floats = field(repr=False)
+
+
+def safety_factor(risk: float, day_count: int) -> float:
+    """Return the two-sided prediction factor for the root mean square of ``day_count`` errors."""
+    widening = np.sqrt((day_count + 1.0) / (day_count - 1.0))
+    return float(stdtrit(day_count - 1, 1.0 - risk / 2.0) * widening)
+
+
+def error_contribution(active: Floats, reactive: Floats, block: int) -> Floats:
+    """Pool a site's error samples (sample, interval) into blocks: (2, block, pooled sample)."""
+    count = active.shape[1]
+    index = np.minimum(np.arange(-(-count // block) * block), count - 1)
+    pooled = np.array([active, reactive])[:, :, index].transpose(0, 2, 1)
+    return np.asarray(pooled.reshape(2, len(index) // block, -1))
+
+
+def combine_errors(
+    limits: Limits,
+    errors: Contributions,
+    aggregator: Aggregator,
+    factor: float,
+    block: int,
+    interval_count: int,
+) -> Margins | None:
+    """Combine each site's :func:`error_contribution` into margins; None if too few contribute."""
+    count, rated = len(limits.tree), limits.rated
+    voltage = np.stack([limits.shared_resistance, limits.shared_reactance], axis=2)
+    below = limits.tree.subtree[rated].toarray()[..., np.newaxis]
+    deviation = aggregator.deviation(
+        errors, np.concatenate([voltage, below * [1, 0], below * [0, 1]])
+    )
+    if deviation is None:
+        return None
+    margin = factor * np.repeat(deviation, block, axis=1)[:, :interval_count]
+    rating = np.zeros((count, interval_count))
+    rating[rated] = np.hypot(*np.split(margin[count:], 2))
+    return Margins(margin[:count], rating)
+
+
+def narrow(limits: Limits, margins: Margins) -> Limits:
+    """Return the limits with the margins taken off."""
+    added = (margins.voltage, margins.voltage, margins.rating)
+    before = limits.correction or Correction(*(0.0 * part for part in added))
+    correction = Correction(*(old + new for old, new in zip(before, added, strict=True)))
+    return replace(limits, correction=correction)
+
+
+def site_paths(model: SiteModel, plan: Floats, errors: Floats, factor: float) -> Floats:
+    """Return a site's two paths, (direction, active or reactive, knot, interval), per-unit.
+
+    The knots are: no flow in this direction; the plan; the plan plus the forecast error that the
+    site's devices could pass on; everything that the site can plausibly do. ``errors`` (sample,
+    interval) are those of its net demand.
+    """
+    planned, reactive = model.net_demand(plan)
+    spread = factor * np.sqrt(np.mean(errors**2, axis=0))
+    ends = np.array([model.demand_p * (model.lower - plan), model.demand_p * (model.upper - plan)])
+    more, less = ends.max(axis=0).sum(axis=0), -ends.min(axis=0).sum(axis=0)
+    curtailed, can_act = model.curtailment(plan), more + less > 0.0
+    stores = [group for store in model.stores for group in store.groups]
+    storage_room = -ends.min(axis=0)[stores].sum(axis=0)
+    has_generation = model.upper[model.renewable].sum(axis=0) > 0.0
+    # Sites that do not generate need export room only to stop charging when the sun fails.
+    charging = np.minimum(np.maximum(planned - model.baseline, 0.0), storage_room)
+    export_need = np.where(has_generation, curtailed + spread, charging)
+    import_need = np.where(can_act, spread, 0.0)
+    importing = [np.minimum(planned, 0.0), planned, planned + import_need, planned + spread + more]
+    exporting = [np.maximum(planned, 0.0), planned, planned - export_need, planned - spread - less]
+    active = np.array([importing, exporting])
+    available = model.upper[model.renewable]
+    follows = -(model.demand_q[model.renewable] * available).sum(axis=0)
+    ratio = np.divide(follows, available.sum(axis=0), out=0.0 * follows, where=has_generation)
+    reactives = np.broadcast_to(reactive, active.shape).copy()
+    reactives[EXPORT] += ratio * (active[EXPORT] - planned)
+    return np.stack([active, reactives], axis=1)
+
+
+def path_positions(
+    limits: Limits, paths: Contributions, aggregator: Aggregator
+) -> tuple[Floats, Floats] | None:
+    """Return how far the :func:`site_paths` may be used for import and export, each (interval,).
+
+    ``limits`` already hold the reserve. A position below zero means that no safe envelope exists.
+    """
+    interval_count = next(iter(paths.values())).shape[-1]
+    positions = []
+    for direction in (IMPORT, EXPORT):
+        weights, bounds = _directed_rows(limits, direction, interval_count)
+        inputs = {bus: path[direction] for bus, path in paths.items()}
+        if not len(bounds):
+            positions.append(np.full(interval_count, np.inf))
+        elif (position := aggregator.furthest(inputs, weights, bounds)) is None:
+            return None
+        else:
+            positions.append(position)
+    return positions[IMPORT], positions[EXPORT]
+
+
+def site_envelope(paths: Floats, positions: tuple[Floats, Floats]) -> Envelope:
+    """Return a site's envelope from its own :func:`site_paths` and the public positions."""
+    limits = []
+    for path, position, sign in zip(paths[:, 0], positions, (1.0, -1.0), strict=True):
+        clipped, at = np.clip(position, 0.0, len(path) - 1.0), np.arange(len(position))
+        knot = np.minimum(clipped.astype(np.int64), len(path) - 2)
+        limit = path[knot, at] + (clipped - knot) * (path[knot + 1, at] - path[knot, at])
+        limits.append(np.where(np.isinf(position), sign * np.inf, limit))
+    # A path that stops short of the plan takes the other limit with it.
+    upper, lower = limits
+    is_export_tighter = positions[EXPORT] < positions[IMPORT]
+    return Envelope(
+        np.where(is_export_tighter, lower, np.minimum(lower, upper)),
+        np.where(is_export_tighter, np.maximum(lower, upper), upper),
+    )
+
+
+def _directed_rows(limits: Limits, direction: int, interval_count: int) -> tuple[Floats, Floats]:
+    """Return the limits that growing import or export can break, as weights and bounds.
+
+    Losses lower voltages and add to import, so only the import rows need an allowance for them.
+    """
+    tree, count = limits.tree, len(limits.tree)
+    slack, sign = tree.slack_voltage_pu, 1.0 if direction == IMPORT else -1.0
+    lowest = (1.0 - DROP_WITHOUT_LIMIT) * slack
+    if limits.squared_min is not None:
+        lowest = min(float(np.sqrt(limits.squared_min)), slack)
+    numbers, allowances = [], []
+    if (limits.squared_min, limits.squared_max)[direction] is not None:
+        numbers += [direction * count + bus for bus in range(count) if bus != tree.root]
+        allowances += [LOSS_ALLOWANCE * (slack - lowest) ** 2] * len(numbers)
+    for side in np.flatnonzero(sign * np.cos(limits.angles) > _SIDE_COSINE_MIN):
+        numbers += ((2 + side) * count + limits.rated).tolist()
+        allowances += (tree.rating_pu[limits.rated] * (1.0 - lowest / slack)).tolist()
+    weights, bounds = np.zeros((len(numbers), count, 2)), np.zeros((len(numbers), interval_count))
+    for row, (number, allowance) in enumerate(zip(numbers, allowances, strict=True)):
+        weights[row, :, 0], weights[row, :, 1], bound = limits.row(number)
+        bounds[row] = bound - (allowance if direction == IMPORT else 0.0)
+        if limits.correction is not None:
+            kind, bus = divmod(number, count)
+            bounds[row] -= limits.correction[min(kind, 2)][bus] * (INNER_RADIUS if kind > 1 else 1)
+    return weights, bounds

@@ -1,0 +1,325 @@
+"""A site's constraint model, rearranged so that it can be controlled one interval at a time.
+
+The planning model (:class:`~veilgrid.grid.site.Site`) has one group of variables for each quantity
+of a device. This module sorts its rows by their structure, not by the kind of device:
+
+* A chain of rows through an ``energy`` variable is a *store* (a battery, a thermal store).
+* A single row that sums one variable over a window is a store as well (a charging session).
+* A row within one interval is a *coupling row* (an inverter rating, a shared charger).
+* A device with any other row keeps its planned set-points, which are known to be feasible.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from veilgrid.grid.devices import Device
+from veilgrid.grid.network import Floats, Integers
+from veilgrid.grid.site import Site, Span
+
+RENEWABLE: Final = ("pv", "wind")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Store:
+    """The dynamics ``e_t = keep e_(t-1) + source + charge_gain x_c - discharge_gain x_d``.
+
+    Arrays have shape (interval,). Energies are per-unit of power times hours.
+
+    Attributes
+    ----------
+    charge, discharge, energy
+        Group numbers; ``discharge`` and ``energy`` are None if the device has no such variable.
+    lower, upper
+        Bounds on the energy after each interval.
+    initial
+        The energy before the first interval.
+    """
+
+    device: str
+    kind: str
+    charge: int
+    discharge: int | None
+    energy: int | None
+    initial: float
+    has_window: bool = False
+    keep: Floats = field(repr=False)
+    source: Floats = field(repr=False)
+    charge_gain: Floats = field(repr=False)
+    discharge_gain: Floats = field(repr=False)
+    lower: Floats = field(repr=False)
+    upper: Floats = field(repr=False)
+
+    @property
+    def groups(self) -> list[int]:
+        """The group numbers of the store's powers."""
+        return [self.charge] if self.discharge is None else [self.charge, self.discharge]
+
+
+class Gate(NamedTuple):
+    """A row ``weights[t] @ x <= bound[t]`` that applies only while a group is above zero."""
+
+    group: int
+    weights: Floats
+    bound: Floats
+
+
+@dataclass(frozen=True, kw_only=True)
+class SiteModel:
+    """The devices and the load of one site, per-unit.
+
+    Attributes
+    ----------
+    spans
+        The device and the quantity of each group.
+    lower, upper, least, linear, quadratic : (group, interval)
+        As in :class:`~veilgrid.grid.site.Site`.
+    demand_p, demand_q : (group, interval)
+        Net demand caused by one unit of each variable.
+    uncontrolled : (group, interval)
+        What the devices do without any control.
+    rows : (interval, row, group); bounds : (interval, row)
+        The coupling rows, as ``rows[t] @ x <= bounds[t]``.
+    stateless
+        Groups of active power that no row links to another interval, such as generation.
+    """
+
+    spans: tuple[Span, ...]
+    load_p: Floats = field(repr=False)
+    load_q: Floats = field(repr=False)
+    lower: Floats = field(repr=False)
+    upper: Floats = field(repr=False)
+    least: Floats = field(repr=False)
+    linear: Floats = field(repr=False)
+    quadratic: Floats = field(repr=False)
+    demand_p: Floats = field(repr=False)
+    demand_q: Floats = field(repr=False)
+    uncontrolled: Floats = field(repr=False)
+    rows: Floats = field(repr=False)
+    bounds: Floats = field(repr=False)
+    stores: tuple[Store, ...]
+    stateless: tuple[int, ...]
+    gates: tuple[Gate, ...] = field(repr=False)
+
+    @cached_property
+    def renewable(self) -> list[int]:
+        """The groups whose upper bound is set by the weather."""
+        return [group for group in self.stateless if self.spans[group].kind in RENEWABLE]
+
+    @cached_property
+    def baseline(self) -> Floats:
+        """The load minus the available renewable generation, (interval,)."""
+        return np.asarray(self.load_p - self.upper[self.renewable].sum(axis=0))
+
+    @cached_property
+    def reactive(self) -> list[int]:
+        """The groups that set reactive power only."""
+        is_reactive = self.demand_q.any(axis=1) & ~self.demand_p.any(axis=1)
+        return list(np.flatnonzero(is_reactive).tolist())
+
+    @property
+    def initial_energy(self) -> Floats:
+        """The energy in each store before the first interval, (store,)."""
+        return np.array([store.initial for store in self.stores])
+
+    def by_group(self, setpoints: Floats) -> Floats:
+        """Reshape a plan's set-points of this site to (group, interval)."""
+        return setpoints[: self.lower.size].reshape(self.lower.shape)
+
+    def net_demand(self, setpoints: Floats) -> tuple[Floats, Floats]:
+        """Return the active and reactive net demand of set-points (group, first intervals)."""
+        count = setpoints.shape[1]
+        return (
+            self.load_p[:count] + (self.demand_p[:, :count] * setpoints).sum(axis=0),
+            self.load_q[:count] + (self.demand_q[:, :count] * setpoints).sum(axis=0),
+        )
+
+    def curtailment(self, setpoints: Floats) -> Floats:
+        """Return the renewable generation that set-points leave unused, (interval,)."""
+        return np.asarray((self.upper - setpoints)[self.renewable].sum(axis=0))
+
+    def device_cost(self, setpoints: Floats) -> Floats:
+        """Return the devices' own cost of set-points (group, first intervals) in each interval."""
+        count = setpoints.shape[1]
+        unit_cost = self.linear[:, :count] + 0.5 * self.quadratic[:, :count] * setpoints
+        return np.asarray((unit_cost * setpoints).sum(axis=0))
+
+
+class _Entries(NamedTuple):
+    """Non-zero coefficients of a site's rows."""
+
+    row: Integers
+    group: Integers
+    interval: Integers
+    value: Floats
+
+    def where(self, mask: np.ndarray) -> "_Entries":
+        return _Entries(self.row[mask], self.group[mask], self.interval[mask], self.value[mask])
+
+
+def site_model(site: Site, devices: Iterable[Device], base_mva: float) -> SiteModel:
+    """Rearrange a site for control; the variables and rows of its contract are left out.
+
+    ``devices`` include those that the site was built from.
+    """
+    by_name = {device.name: device for device in devices}
+    count, spans = site.interval_count, site.spans
+    index = np.array([span.start for span in spans], np.int64)[:, np.newaxis] + np.arange(count)
+    least = site.least[index] if len(site.least) else np.zeros(index.shape)
+    demand_p, demand_q = (
+        -np.bincount(matrix.indices, matrix.data, len(site.linear))[index].astype(np.float64)
+        for matrix in (site.inject_p, site.inject_q)
+    )
+    entries = _device_entries(site, index.size)
+    is_energy = np.array([span.group == "energy" for span in spans], bool)
+    last = np.full(len(site.row_lower), -1)
+    np.maximum.at(last, entries.row, entries.interval)
+    is_linking = is_energy[entries.group] | (entries.interval < last[entries.row])
+    is_linked = np.isin(entries.row, entries.row[is_linking])
+    linked, coupling = entries.where(is_linked), entries.where(~is_linked)
+    stores, stateless = [], []
+    for device in dict.fromkeys(span.device for span in spans):
+        groups = [group for group, span in enumerate(spans) if span.device == device]
+        own = linked.where(np.isin(linked.row, linked.row[np.isin(linked.group, groups)]))
+        if not len(own.row):
+            stateless += [group for group in groups if demand_p[group].any()]
+            continue
+        if not np.isin(own.group, groups).all():
+            continue
+        is_own = np.isin(coupling.group, groups)
+        shares_rows = np.isin(coupling.row[~is_own], coupling.row[is_own]).any()
+        has_window = getattr(by_name[device], "window_end", None) is not None
+        if has_window and (shares_rows or least[groups].any()):
+            continue  # Only the plan guarantees that it meets its deadline.
+        if is_energy[groups].any():
+            initial = getattr(by_name[device], "energy_initial_mwh", 0.0) / base_mva
+            store = _chain_store(site, own, last, demand_p, initial)
+        else:
+            store = _window_store(site, own, demand_p)
+        stores += [] if store is None else [replace(store, has_window=has_window)]
+    rows, bounds = _coupling_rows(site, coupling, last)
+    return SiteModel(
+        spans=spans,
+        load_p=site.load_p,
+        load_q=site.load_q,
+        lower=site.lower[index],
+        upper=site.upper[index],
+        least=least,
+        linear=site.linear[index],
+        quadratic=site.quadratic[index],
+        demand_p=demand_p,
+        demand_q=demand_q,
+        uncontrolled=site.uncontrolled[index],
+        rows=rows,
+        bounds=bounds,
+        stores=tuple(stores),
+        stateless=tuple(stateless),
+        gates=_gates(site, index),
+    )
+
+
+def _gates(site: Site, index: Integers) -> tuple[Gate, ...]:
+    gates = []
+    for variable, row, bound in site.conditions:
+        rows = site.matrix[row : row + site.interval_count]
+        weights = np.asarray(rows.sum(axis=0)).ravel()[index].T
+        gates.append(Gate(variable // site.interval_count, weights, bound))
+    return tuple(gates)
+
+
+def _device_entries(site: Site, width: int) -> _Entries:
+    """Return the coefficients of the rows that involve only the first ``width`` variables."""
+    matrix = site.matrix
+    column = np.repeat(np.arange(matrix.shape[1]), np.diff(matrix.indptr))
+    row = matrix.indices.astype(np.int64)
+    entries = _Entries(row, *np.divmod(column, site.interval_count), matrix.data)
+    return entries.where(~np.isin(row, row[column >= width]))
+
+
+def _chain_store(
+    site: Site, own: _Entries, last: Integers, demand: Floats, initial: float
+) -> Store | None:
+    """Recognise one balance equation for each interval; return None for any other structure."""
+    count, rows = site.interval_count, np.unique(own.row)
+    groups = np.unique(own.group).tolist()
+    energies = [group for group in groups if site.spans[group].group == "energy"]
+    charges = [group for group in groups if demand[group].max() > 0.0]
+    discharges = [group for group in groups if demand[group].min() < 0.0]
+    lag = last[own.row] - own.interval
+    is_chain = (
+        np.array_equal(last[rows], np.arange(count))
+        and np.array_equal(site.row_lower[rows], site.row_upper[rows])
+        and len(energies) == len(charges) == len(groups) - len(discharges) - 1 == 1
+        and len(discharges) <= 1
+        and bool((lag <= (own.group == energies[0])).all())
+    )
+    if not is_chain:
+        return None
+
+    def coefficients(group: int, delay: int = 0) -> Floats:
+        chosen = own.where((own.group == group) & (lag == delay))
+        return np.bincount(chosen.interval + delay, chosen.value, count).astype(np.float64)
+
+    scale, span = coefficients(energies[0]), site.spans[energies[0]]
+    keep, source = -coefficients(energies[0], 1) / scale, site.row_lower[rows] / scale
+    keep[0] = keep[1] if count > 1 else 1.0
+    source[0] -= keep[0] * initial
+    return Store(
+        device=span.device,
+        kind=span.kind,
+        charge=charges[0],
+        discharge=discharges[0] if discharges else None,
+        energy=energies[0],
+        initial=initial,
+        keep=keep,
+        source=source,
+        charge_gain=-coefficients(charges[0]) / scale,
+        discharge_gain=coefficients(discharges[0]) / scale if discharges else np.ones(count),
+        lower=site.lower[span.start : span.start + count],
+        upper=site.upper[span.start : span.start + count],
+    )
+
+
+def _window_store(site: Site, own: _Entries, demand: Floats) -> Store | None:
+    """Recognise one row that bounds the energy of one consuming variable."""
+    row, group, count = int(own.row[0]), int(own.group[0]), site.interval_count
+    is_window = (own.row == row).all() and (own.group == group).all() and (own.value > 0.0).all()
+    if not is_window or demand[group].max() <= 0.0 or not np.isfinite(site.row_upper[row]):
+        return None
+    gain, lower = np.ones(count), np.zeros(count)
+    gain[own.interval], lower[-1] = own.value, site.row_lower[row]
+    return Store(
+        device=site.spans[group].device,
+        kind=site.spans[group].kind,
+        charge=group,
+        discharge=None,
+        energy=None,
+        initial=0.0,
+        keep=np.ones(count),
+        source=np.zeros(count),
+        charge_gain=gain,
+        discharge_gain=np.ones(count),
+        lower=lower,
+        upper=np.full(count, site.row_upper[row]),
+    )
+
+
+def _coupling_rows(site: Site, entries: _Entries, last: Integers) -> tuple[Floats, Floats]:
+    """Arrange rows by interval, each finite side as a row ``a x <= b``."""
+    count, groups = site.interval_count, len(site.spans)
+    numbers, position = np.unique(entries.row, return_inverse=True)
+    dense = np.zeros((len(numbers), groups))
+    dense[position, entries.group] = entries.value
+    limit = np.concatenate([site.row_upper[numbers], -site.row_lower[numbers]])
+    interval, dense = np.tile(last[numbers], 2), np.concatenate([dense, -dense])
+    kept = np.flatnonzero(np.isfinite(limit))
+    kept = kept[np.argsort(interval[kept], kind="stable")]
+    interval = interval[kept]
+    rank = np.arange(len(kept)) - np.searchsorted(interval, interval)
+    depth = int(rank.max(initial=-1)) + 1
+    rows, bounds = np.zeros((count, depth, groups)), np.zeros((count, depth))
+    rows[interval, rank], bounds[interval, rank] = dense[kept], limit[kept]
+    return rows, bounds

@@ -1,0 +1,363 @@
+"""Real-time control of one site from its own state, its own policy and a few community sums.
+
+1. Each site computes an :class:`Offer`: the net demand that it wants at each of a few public price
+   steps between ``buy`` and ``sell`` (:func:`make_offer`).
+2. The committee adds the offers up. The sums are the community's net demand at each step, and their
+   differences are its headroom.
+3. Each site finds the position between the steps at which the sum is zero, or the end of the range
+   if there is none, and runs its devices at its own offer for that position (:func:`follow`).
+
+An offer depends on the site's load, generation and stored energy, but not on the present power of
+its devices. The loop therefore has no fast feedback path, and a late sum only makes the response
+late. Without a sum, a site falls back to :func:`self_consume`.
+
+All functions read only interval ``t`` of the ``measured`` model.
+"""
+
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from veilgrid.control.model import SiteModel, Store
+from veilgrid.control.policy import Policy, SiteTerms, StoreValue
+from veilgrid.grid.network import Floats
+
+PRICE_STEPS: Final = 4
+"""Number of prices from ``buy`` down to the value of surplus generation."""
+
+SUM_COUNT: Final = 2 * PRICE_STEPS
+"""Length of an offer: the price steps, a point between each two of them, and ``sell``."""
+
+_TIE: Final = 1e-6
+"""Relative price difference that breaks ties in favour of acting now."""
+
+_TOLERANCE: Final = 1e-12
+_FRACTIONS: Final = np.linspace(0.0, 1.0, PRICE_STEPS)
+_EMERGENCY_PRICES: Final = np.array([1e6, 3.0, 1.5, 0.5, 0.25, -_TIE, -4.0 * _TIE, -1.0, -1e6])
+"""Multiples of the price level that order the devices when a limit of the site binds."""
+
+
+class SiteState(NamedTuple):
+    """The energy in each store, (store,), and the highest import so far, both per-unit."""
+
+    energy: Floats
+    peak: float = 0.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class Offer:
+    """What a site can do now. Only ``demands`` is sent, as secret shares.
+
+    Attributes
+    ----------
+    demands : (SUM_COUNT,), per-unit
+        The net demand at each price step, in increasing order.
+    baseline : per-unit
+        The load minus the available renewable generation.
+    setpoints : (group, point); totals : (point,)
+        The site's merit order: its set-points for increasing net demands.
+    """
+
+    demands: Floats
+    baseline: float
+    setpoints: Floats = field(repr=False)
+    totals: Floats = field(repr=False)
+
+
+def make_offer(
+    policy: Policy, measured: SiteModel, t: int, state: SiteState, remaining: float = 1.0
+) -> Offer:
+    """Compute a site's offer for interval ``t``.
+
+    Parameters
+    ----------
+    policy
+        From the latest plan.
+    measured
+        The site's model with the present load, available generation and heat demand in interval t.
+    t
+        Interval of the plan.
+    state
+        The present state.
+    remaining : in (0, 1]
+        The fraction of the interval that is still to come.
+    """
+    terms = policy.terms
+    buy, sell = float(terms.buy[t]), float(terms.sell[t])
+    import_price, export_price = float(terms.import_price[t]), float(terms.export_price[t])
+    level = max(abs(buy), abs(sell)) or 1.0
+    tie = _TIE * level
+    high, low = buy + tie, min(max(sell, 0.0), buy) - tie
+    steps = np.append(high + (low - high) * _FRACTIONS, min(sell - tie, low))
+    wanted = [steps + import_price, steps - export_price]
+    if terms.peak_price > 0.0:
+        wanted.append(wanted[0] + terms.peak_price)
+    prices = np.unique(np.concatenate([*wanted, level * _EMERGENCY_PRICES]))
+    setpoints = _merit_order(policy, measured, t, state, prices[::-1], tie, remaining)
+    totals = measured.load_p[t] + measured.demand_p[:, t] @ setpoints
+    places = 2 * (len(prices) - 1 - np.searchsorted(prices, wanted))
+    importing, exporting = np.maximum(totals[places[0]], 0.0), np.minimum(totals[places[1]], 0.0)
+    if terms.peak_price > 0.0:
+        paid = max(policy.planned_peak, state.peak)
+        importing = np.maximum(np.minimum(importing, paid), totals[places[2]])
+    at_steps = np.where(importing > -exporting, importing, exporting)
+    # Between two steps, stores stop discharging before any starts to charge. A site with fees
+    # passes through self-consumption instead.
+    between = 0.0 if import_price + export_price > 0.0 else totals[places[0, :-2] + 1]
+    demands = np.empty(SUM_COUNT)
+    demands[::2], demands[-1] = at_steps[:-1], at_steps[-1]
+    demands[1:-1:2] = np.minimum(np.maximum(between, at_steps[:-2]), at_steps[1:-1])
+    order = np.argsort(totals, kind="stable")
+    demands = np.minimum(np.maximum(demands, terms.lower[t]), terms.upper[t])
+    demands = np.minimum(np.maximum(demands, totals[order[0]]), totals[order[-1]])
+    return Offer(
+        demands=np.maximum.accumulate(demands),
+        baseline=float(measured.baseline[t]),
+        setpoints=setpoints[:, order],
+        totals=totals[order],
+    )
+
+
+def clearing_position(sums: Floats) -> float:
+    """Return where the summed offers cross zero, between 0 (``buy``) and ``SUM_COUNT - 1``."""
+    above = int(np.searchsorted(sums, 0.0))
+    if above in (0, len(sums)):
+        return float(max(above - 1, 0))
+    return float(above - sums[above] / (sums[above] - sums[above - 1]))
+
+
+def follow(
+    policy: Policy,
+    measured: SiteModel,
+    t: int,
+    state: SiteState,
+    offer: Offer,
+    position: float,
+    *,
+    summed: Offer | None = None,
+    remaining: float = 1.0,
+) -> Floats:
+    """Return the set-points, (group,), for a :func:`clearing_position`.
+
+    ``offer`` is the site's present offer. If the sums are late, ``summed`` is the earlier offer
+    that went into them. The devices then deliver the power that was cleared for that offer, as far
+    as the present offer allows.
+    """
+    cleared = summed or offer
+    demand = np.interp(position, np.arange(SUM_COUNT), cleared.demands)
+    demand = min(
+        max(demand + offer.baseline - cleared.baseline, offer.demands[0]), offer.demands[-1]
+    )
+    totals = offer.totals
+    above = min(max(int(np.searchsorted(totals, demand)), 1), len(totals) - 1)
+    width = totals[above] - totals[above - 1]
+    weight = min(max((demand - totals[above - 1]) / width, 0.0), 1.0) if width > 0.0 else 0.0
+    setpoints = (1.0 - weight) * offer.setpoints[:, above - 1] + weight * offer.setpoints[:, above]
+    return _realisable(measured, t, state, setpoints, policy.terms, remaining)
+
+
+def self_consume(
+    measured: SiteModel,
+    t: int,
+    state: SiteState,
+    terms: SiteTerms,
+    policy: Policy | None = None,
+    remaining: float = 1.0,
+) -> Floats:
+    """Return the set-points, (group,), with which batteries follow the site's own meter.
+
+    Other devices keep the plan, or run uncontrolled if there is no policy. The limits in ``terms``
+    are enforced as far as the devices allow.
+    """
+    values = None if policy is None else policy.values
+    lower, upper = _variable_bounds(measured, t, state, values, remaining)
+    setpoints = (measured.uncontrolled if policy is None else policy.plan)[:, t].copy()
+    setpoints[measured.renewable] = upper[measured.renewable]
+    batteries = [
+        store for store in measured.stores if store.kind == "battery" and not store.has_window
+    ]
+    for store in batteries:
+        setpoints[store.groups] = 0.0
+    setpoints = np.minimum(np.maximum(setpoints, lower), upper)
+    demand, load = measured.demand_p[:, t], measured.load_p[t]
+    for store in batteries:
+        for group in store.groups:
+            balancing = setpoints[group] - (load + demand @ setpoints) / demand[group]
+            setpoints[group] = min(max(balancing, lower[group]), upper[group])
+    rows, bounds = measured.rows[t], measured.bounds[t]
+    if terms.lower[t] > -np.inf or terms.upper[t] < np.inf:
+        rows = np.vstack([demand, -demand, rows])
+        bounds = np.concatenate([[terms.upper[t] - load, load - terms.lower[t]], bounds])
+    _enforce_rows(measured, rows, bounds, setpoints[:, np.newaxis], lower, upper)
+    return _realisable(measured, t, state, setpoints, terms, remaining)
+
+
+def advance(
+    measured: SiteModel, t: int, state: SiteState, setpoints: Floats, fraction: float = 1.0
+) -> tuple[SiteState, float]:
+    """Simulate a fraction of interval ``t``; return the new state and the demand left unserved.
+
+    A deployment reads the state from its devices instead. Demand remains unserved only if a store
+    runs empty at full power, such as an undersized heat pump on a cold day.
+    """
+    energy = np.array(
+        [
+            _next_energy(store, t, before, setpoints, fraction)
+            for store, before in zip(measured.stores, state.energy, strict=True)
+        ]
+    )
+    net = float(measured.load_p[t] + measured.demand_p[:, t] @ setpoints)
+    stored = np.maximum(energy, 0.0)
+    return SiteState(stored, max(state.peak, net)), float((stored - energy).sum())
+
+
+def _idle_energy(store: Store, t: int, energy: float, fraction: float) -> float:
+    if store.keep[t] == 0.0 and fraction < 1.0:  # A car has arrived; its energy is measured.
+        return energy
+    return float(store.keep[t] ** fraction * energy + fraction * store.source[t])
+
+
+def _next_energy(store: Store, t: int, energy: float, setpoints: Floats, fraction: float) -> float:
+    change = store.charge_gain[t] * setpoints[store.charge]
+    if store.discharge is not None:
+        change -= store.discharge_gain[t] * setpoints[store.discharge]
+    return float(_idle_energy(store, t, energy, fraction) + fraction * change)
+
+
+def _variable_bounds(
+    model: SiteModel,
+    t: int,
+    state: SiteState,
+    values: tuple[StoreValue, ...] | None,
+    remaining: float,
+) -> tuple[Floats, Floats]:
+    """Narrow the bounds of the powers so that every store ends the interval at a viable level."""
+    lower, upper = model.lower[:, t].copy(), model.upper[:, t].copy()
+    for number, store in enumerate(model.stores):
+        idle = _idle_energy(store, t, state.energy[number], remaining)
+        if values is None:
+            floor, ceiling = store.lower[t], store.upper[t]
+        else:
+            floor, ceiling = values[number].levels[t, 0], values[number].levels[t, -1]
+        gains = (remaining * store.charge_gain[t], -remaining * store.discharge_gain[t])
+        for group, gain in zip(store.groups, gains, strict=False):
+            least, most = sorted(((floor - idle) / gain, (ceiling - idle) / gain))
+            upper[group] = max(min(upper[group], most), lower[group])
+            lower[group] = min(max(lower[group], least), upper[group])
+    return lower, upper
+
+
+def _merit_order(
+    policy: Policy,
+    model: SiteModel,
+    t: int,
+    state: SiteState,
+    prices: Floats,
+    tie: float,
+    remaining: float,
+) -> Floats:
+    """Return the best set-points at each of some falling prices, and at a point between each two.
+
+    The result has shape (group, 2 prices - 1).
+    """
+    lower, upper = _variable_bounds(model, t, state, policy.values, remaining)
+    linear, quadratic = model.linear[:, t], np.maximum(model.quadratic[:, t], 1e-3 * tie)
+    best = np.repeat(policy.plan[:, t, np.newaxis], len(prices), axis=1)
+    for group in model.stateless:
+        gain = 2.0 * tie - linear[group] - prices * model.demand_p[group, t]
+        best[group] = gain / quadratic[group] if model.quadratic[group, t] else np.sign(gain) * 1e12
+    column = prices[:, np.newaxis]
+    for store, value, energy in zip(model.stores, policy.values, state.energy, strict=True):
+        room = (value.levels[t] - _idle_energy(store, t, energy, remaining)) / remaining
+        marginal, group, gain = value.marginal[t], store.charge, store.charge_gain[t]
+        worthwhile = (marginal * gain - linear[group] - column) / quadratic[group]
+        best[group] = np.minimum(room[1:] / gain, worthwhile).max(axis=1)
+        if store.discharge is not None:
+            group, gain = store.discharge, store.discharge_gain[t]
+            worthwhile = (column - linear[group] - marginal * gain) / quadratic[group]
+            best[group] = np.minimum(room[:-1] / -gain, worthwhile).max(axis=1)
+    best = np.minimum(np.maximum(best, lower[:, np.newaxis]), upper[:, np.newaxis])
+    _net_out(model, best)
+    _enforce_rows(model, model.rows[t], model.bounds[t], best, lower, upper)
+    points = np.repeat(best, 2, axis=1)[:, :-1]
+    for store in model.stores:
+        if store.discharge is not None:
+            points[store.discharge, 1::2] = best[store.discharge, 1:]
+    _enforce_rows(model, model.rows[t], model.bounds[t], points, lower, upper)
+    _enforce_gates(model, t, points)
+    return points
+
+
+def _net_out(model: SiteModel, setpoints: Floats) -> None:
+    """Cancel simultaneous charging and discharging in place."""
+    for store in model.stores:
+        if store.discharge is not None:
+            both = np.minimum(setpoints[store.charge], setpoints[store.discharge])
+            setpoints[store.charge] -= both
+            setpoints[store.discharge] -= both
+
+
+def _enforce_gates(model: SiteModel, t: int, setpoints: Floats) -> None:
+    """Reduce in place the powers that are allowed only within a bound, such as a grid rule."""
+    for group, weights, bound in model.gates:
+        excess = np.maximum(weights[t] @ setpoints - bound[t], 0.0)
+        setpoints[group] = np.maximum(setpoints[group] - excess / weights[t, group], 0.0)
+
+
+def _enforce_rows(
+    model: SiteModel, rows: Floats, bounds: Floats, points: Floats, lower: Floats, upper: Floats
+) -> None:
+    """Move set-points (group, point) in place until they meet ``rows @ x <= bounds``.
+
+    Reactive power gives way first, then the stores reduce their power, then they reverse it, and
+    generation changes last.
+    """
+    if not len(bounds) or (rows @ points <= bounds[:, np.newaxis] + _TOLERANCE).all():
+        return
+    powers = [group for store in model.stores for group in store.groups]
+    moves = [(group, 0.0) for group in model.reactive]
+    for groups in (powers, model.stateless):
+        moves += [(group, limit[group]) for limit in (lower, upper) for group in groups]
+    for group, limit in moves * 2:
+        excess = rows @ points - bounds[:, np.newaxis]
+        if (excess <= _TOLERANCE).all():
+            break
+        way = limit - points[group]
+        effect = rows[:, group, np.newaxis] * way
+        needed = np.divide(excess, -effect, out=np.zeros_like(effect), where=effect < -_TOLERANCE)
+        # A move may not break a row that holds, unless generation can repair that row afterwards.
+        is_blocking = (effect > _TOLERANCE) & (excess <= _TOLERANCE)
+        allowed = np.divide(-excess, effect, out=np.ones_like(effect), where=is_blocking)
+        step = np.minimum(needed.max(axis=0), allowed.min(axis=0))
+        points[group] += np.clip(step, 0.0, 1.0) * way
+        _net_out(model, points)
+
+
+def _realisable(
+    model: SiteModel,
+    t: int,
+    state: SiteState,
+    setpoints: Floats,
+    terms: SiteTerms,
+    remaining: float,
+) -> Floats:
+    """Round powers that are below a device's minimum to off or to that minimum."""
+    _net_out(model, setpoints)
+    least = model.least[:, t]
+
+    def violation(option: Floats) -> tuple[float, float]:
+        own = float((model.rows[t] @ option - model.bounds[t]).max(initial=0.0))
+        for store, energy in zip(model.stores, state.energy, strict=True):
+            after = _next_energy(store, t, energy, option, remaining)
+            own += max(store.lower[t] - after, after - store.upper[t], 0.0)
+        net = model.load_p[t] + model.demand_p[:, t] @ option
+        return round(own, 10), round(max(terms.lower[t] - net, net - terms.upper[t], 0.0), 10)
+
+    for group in np.flatnonzero((setpoints > 0.0) & (setpoints < least)):
+        off, on = setpoints.copy(), setpoints.copy()
+        off[group], on[group] = 0.0, least[group]
+        options = (off, on) if 2.0 * setpoints[group] < least[group] else (on, off)
+        setpoints = min(options, key=violation)
+    _enforce_gates(model, t, setpoints)
+    return setpoints

@@ -1,0 +1,1 @@
+"""Forecasts of load, generation and prices, and planning horizons that extend beyond midnight."""

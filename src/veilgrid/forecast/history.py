@@ -1,0 +1,170 @@
+"""Open the recorded days of a scenario, find dates in them, and check that the history suffices."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import date, timedelta
+from pathlib import Path
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.errors import Finding, InputError, ScenarioError
+from veilgrid.forecast.outlook import SeriesKey, measured_series, with_series
+from veilgrid.forecast.profiles import HISTORY_DAYS, MINUTES_PER_DAY
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.discovery import may_be_input
+from veilgrid.scenario.folders import bundled_scenarios, open_scenario
+from veilgrid.scenario.recording import Recording, read_forecast_tables, read_recording
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.tables.reader import several
+
+SHORT_HISTORY_DAYS = 7
+"""A history of fewer days gets a warning."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class History:
+    """The recorded days of a scenario.
+
+    Attributes
+    ----------
+    scenario
+        Its measured series hold NaN in gaps.
+    external
+        Forecasts from other sources along the same time axis.
+    """
+
+    scenario: Scenario
+    external: Mapping[SeriesKey, Floats] = field(default_factory=dict, repr=False)
+
+    @property
+    def first_day(self) -> date:
+        """The date on which the tables begin."""
+        return self.scenario.horizon.local_time(0).date()
+
+    @property
+    def last_day(self) -> date:
+        """The last whole day before the readings end."""
+        is_complete = ~np.isnan(list(measured_series(self.scenario).values())).any(axis=0)
+        end = int(np.flatnonzero(is_complete).max(initial=-1)) + 1
+        horizon = self.scenario.horizon
+        days = (horizon.local_time(end).date() - self.first_day).days
+        return self.first_day + timedelta(days - 1 - (horizon.days_later(0, days) > end))
+
+    def start_of(self, day: date) -> int:
+        """Return the first interval of a day, which begins at the scenario's time of day."""
+        return self.scenario.horizon.days_later(0, (day - self.first_day).days)
+
+    def check_history(self, day: date, least_days: int, option: str) -> list[Finding]:
+        """Return warnings about the history before a day.
+
+        Raises
+        ------
+        InputError
+            If a series has readings of fewer than ``least_days`` days in the two weeks before.
+        """
+        horizon, start = self.scenario.horizon, self.start_of(day)
+        per_day, days = MINUTES_PER_DAY // horizon.interval_minutes, (day - self.first_day).days
+        if days < least_days:
+            problem = (
+                f"is {day}, but the tables begin on {self.first_day} and forecasts need a history "
+                f"of at least {least_days} day{'s' * (least_days > 1)}"
+            )
+            earliest = self.first_day + timedelta(least_days)
+            advice = f"choose {earliest} or later, or add earlier days to the tables"
+            raise InputError([Finding(option, problem, advice)])
+        first, errors, warnings = max(start - HISTORY_DAYS * per_day, 0), [], []
+        for where, is_missing in self.gaps(first, start).items():
+            problem = f"has no readings on {dates_of(horizon, first, is_missing)}"
+            if (~is_missing).sum() < (least_days - 0.5) * per_day:
+                advice = f"add readings of the {HISTORY_DAYS} days before {day}, or change {option}"
+                errors.append(Finding(where, f"{problem}, which leaves too little history", advice))
+            warnings.append(Finding(where, f"{problem}; forecasts use the other days"))
+        if errors:
+            raise InputError(errors)
+        if days < SHORT_HISTORY_DAYS:
+            problem = f"leaves only {days} day{'s' * (days > 1)} of history, so forecasts are poor"
+            warnings.append(Finding(option, problem, f"they use up to {HISTORY_DAYS} days"))
+        return warnings
+
+    def gaps(self, start: int, stop: int) -> dict[str, NDArray[np.bool_]]:
+        """Return, for each table with gaps, the intervals in which one of its columns has none."""
+        columns: dict[str, list[str]] = {}
+        masks: dict[str, NDArray[np.bool_]] = {}
+        for (table, column), values in measured_series(self.scenario).items():
+            is_missing = np.ones(stop - start, bool)
+            is_missing[: len(values[start:stop])] = np.isnan(values[start:stop])
+            if is_missing.any():
+                name = table.rpartition("_")[0]
+                columns.setdefault(name, []).append(column)
+                masks[name] = masks.get(name, is_missing) | is_missing
+        if "load_q" in masks and np.array_equal(masks["load_q"], masks.get("load_p", ())):
+            del masks["load_q"]
+        return {f"table {name}, column {several(columns[name])}": masks[name] for name in masks}
+
+
+def dates_of(horizon: Horizon, start: int, mask: NDArray[np.bool_]) -> str:
+    """Name the dates of the marked intervals from ``start`` on."""
+    days = sorted({horizon.local_time(start + int(at)).date() for at in np.flatnonzero(mask)})
+    if len(days) > 2 and (days[-1] - days[0]).days == len(days) - 1:
+        return f"{days[0]} to {days[-1]}"
+    return several(map(str, days))
+
+
+def parse_date(value: str | date, option: str) -> date:
+    """Read a date in ISO form.
+
+    Raises
+    ------
+    InputError
+        If it is none.
+    """
+    try:
+        return date.fromisoformat(value if isinstance(value, str) else value.isoformat()[:10])
+    except ValueError:
+        problem = f"is {value!r}, which is not a date"
+        raise InputError([Finding(option, problem, "write it as 2016-08-15")]) from None
+
+
+def open_history(
+    source: str | Path | Scenario, forecasts: str | Path | None = None, days_ahead: int = 0
+) -> History:
+    """Read all days of a scenario folder, workbook or bundled scenario.
+
+    ``forecasts`` is a folder of external forecasts. Prices are read for up to ``days_ahead`` days
+    after the last reading.
+
+    Raises
+    ------
+    ScenarioError
+        With every broken rule.
+    """
+    if isinstance(source, Scenario):
+        recording = Recording(scenario=source)
+    else:
+        path = Path(source) if Path(source).exists() else bundled_scenarios().get(str(source))
+        files = _read_files(path) if path else {}
+        if not (files and path and (path.is_dir() or path.suffix.lower() == ".xlsx")):
+            open_scenario(source)  # This reports what is wrong with the path.
+        recording = read_recording(files, days_ahead)
+    external = {}
+    if forecasts is not None:
+        external = read_forecast_tables(_read_files(Path(forecasts)), recording.scenario)
+    series = measured_series(recording.scenario)
+    gaps = {key: mask for key, mask in recording.gaps.items() if key in series}
+    for (table, bus), mask in list(gaps.items()):
+        if table == "load_p_mw":  # A reactive load may be derived from the active one.
+            gaps["load_q_mvar", bus] = mask | gaps.get(("load_q_mvar", bus), mask)
+    marked = {key: np.where(mask, np.nan, series[key]) for key, mask in gaps.items()}
+    return History(scenario=with_series(recording.scenario, marked), external=external)
+
+
+def _read_files(path: Path) -> dict[str, bytes]:
+    try:
+        files = sorted(path.iterdir()) if path.is_dir() else [path]
+        tables = [file for file in files if may_be_input(file.name)]
+        return {file.name: file.read_bytes() for file in tables if not file.is_dir()}
+    except OSError as error:
+        problem = f"cannot be read: {error.strerror or error}"
+        raise ScenarioError([Finding(str(error.filename or path), problem)]) from error

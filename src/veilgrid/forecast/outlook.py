@@ -1,0 +1,155 @@
+"""Replace the measured series of a scenario by forecasts that use only its past.
+
+Each series is forecast from its own history, so a member gets the same result from
+``scenario.own_part(...)`` as a backtest gets from the whole scenario.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.forecast.profiles import (
+    HISTORY_DAYS,
+    MINUTES_PER_DAY,
+    Calendar,
+    Forecast,
+    estimate_prices,
+    forecast_series,
+)
+from veilgrid.forecast.rolling import cut
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.scenario import Scenario
+
+SeriesKey = tuple[str, str]
+"""The table and the column of a measured series, such as ``("load_p_mw", "home-1")``."""
+
+DEVICE_SERIES: Final = ("available_mw", "heat_mw")
+LOAD_SERIES: Final = ("load_p_mw", "load_q_mvar")
+_PRICES: Final = ("buy", "sell", "import_fee", "export_fee")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Outlook:
+    """A planning horizon with forecasts, and samples of each site's forecast error.
+
+    Attributes
+    ----------
+    scenario
+        Holds the expected values.
+    series
+        The forecast of each measured series, in MW or Mvar.
+    load_errors, reactive_errors, generation_errors : (bus, sample, interval), per-unit
+        Errors of the active load, the reactive load and the available generation.
+    """
+
+    scenario: Scenario
+    series: Mapping[SeriesKey, Forecast] = field(repr=False)
+    load_errors: Floats = field(repr=False)
+    reactive_errors: Floats = field(repr=False)
+    generation_errors: Floats = field(repr=False)
+
+    @property
+    def net_errors(self) -> Floats:
+        """Errors of the net demand, (bus, sample, interval), per-unit."""
+        return self.load_errors - self.generation_errors
+
+
+def measured_series(scenario: Scenario) -> dict[SeriesKey, Floats]:
+    """Return every series that is not known in advance."""
+    series = {
+        (table, str(bus.name)): row
+        for table in LOAD_SERIES
+        for bus, row in zip(scenario.network.buses, getattr(scenario, table), strict=True)
+    }
+    for device in scenario.devices:
+        for table in DEVICE_SERIES:
+            if hasattr(device, table):
+                series[table, device.name] = getattr(device, table)
+    return series
+
+
+def with_series(scenario: Scenario, series: Mapping[SeriesKey, Floats]) -> Scenario:
+    """Return the scenario with some of its measured series replaced."""
+    series = {**measured_series(scenario), **series}
+    names = [str(bus.name) for bus in scenario.network.buses]
+    active, reactive = (np.array([series[table, name] for name in names]) for table in LOAD_SERIES)
+    devices: list[Any] = list(scenario.devices)
+    for index, device in enumerate(devices):
+        own = {
+            table: series[table, device.name] for table in DEVICE_SERIES if hasattr(device, table)
+        }
+        devices[index] = replace(device, **own) if own else device
+    return replace(scenario, load_p_mw=active, load_q_mvar=reactive, devices=tuple(devices))
+
+
+def forecast_scenario(
+    recorded: Scenario,
+    start: int,
+    stop: int,
+    *,
+    horizon: Scenario | None = None,
+    external: Mapping[SeriesKey, Floats] | None = None,
+    prices_until: int | None = None,
+) -> Outlook:
+    """Forecast the intervals ``start`` to ``stop - 1`` from the readings before ``start``.
+
+    Parameters
+    ----------
+    recorded
+        Holds the history, with NaN in gaps. Its time axis reaches at least to ``stop``, but no
+        measured value from ``start`` on is read.
+    start, stop
+        Interval numbers.
+    horizon
+        The result of :func:`~veilgrid.forecast.rolling.cut` with the present device states; by
+        default the devices begin as ``recorded`` says.
+    external
+        Forecasts from other sources along the whole time axis, NaN where there is none.
+    prices_until
+        The first interval whose prices are not published yet; later prices are estimated.
+    """
+    per_day = MINUTES_PER_DAY // recorded.horizon.interval_minutes
+    first = max(start - HISTORY_DAYS * per_day, 0)
+    calendar, external = Calendar.of(recorded.horizon, first, stop), external or {}
+    series = {
+        key: forecast_series(
+            values[first:start],
+            calendar,
+            follows_clock=key[0] != "available_mw",
+            external=external[key][first:stop] if key in external else None,
+        )
+        for key, values in measured_series(recorded).items()
+    }
+    means = {key: forecast.mean for key, forecast in series.items()}
+    scenario = with_series(horizon or cut(recorded, start, stop), means)
+    if prices_until is not None and prices_until < stop:
+        since = max(min(start, prices_until) - HISTORY_DAYS * per_day, 0)
+        clock = Calendar.of(recorded.horizon, since, stop)
+
+        def estimated(source: Any, target: Any) -> Any:
+            prices = {
+                name: estimate_prices(known[since:prices_until], clock)[start - since :]
+                for name in _PRICES
+                if (known := getattr(source, name, None)) is not None
+            }
+            return replace(target, **prices)
+
+        contracts = tuple(map(estimated, recorded.contracts, scenario.contracts))
+        scenario = replace(estimated(recorded, scenario), contracts=contracts)
+    names, base = [str(bus.name) for bus in recorded.network.buses], recorded.network.base_mva
+    active, reactive = (
+        np.array([series[table, name].errors for name in names]) for table in LOAD_SERIES
+    )
+    generation = np.zeros_like(active)
+    for device in scenario.devices:
+        if ("available_mw", device.name) in series:
+            generation[names.index(device.bus)] += series["available_mw", device.name].errors
+    return Outlook(
+        scenario=scenario,
+        series=series,
+        load_errors=active / base,
+        reactive_errors=reactive / base,
+        generation_errors=generation / base,
+    )

@@ -1,0 +1,161 @@
+"""Forecast one time series from the same time of day on recent days.
+
+The forecast is a weighted mean of those days. Their deviations from it are kept as error samples,
+one for each past day. All sites number the samples alike (yesterday first), so a sum of samples
+over sites preserves the correlation between them, such as a cloudy day that all PV plants share.
+"""
+
+from dataclasses import dataclass, field
+from typing import Final
+
+import numpy as np
+from numpy.typing import ArrayLike, NDArray
+
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats, Integers
+
+HISTORY_DAYS: Final = 14
+"""Number of past days that a forecast uses, and the number of its error samples."""
+
+HALF_LIFE_DAYS: Final = 10.0
+"""A day counts half as much as one that is this many days more recent."""
+
+OTHER_DAY_TYPE: Final = 0.4
+"""Weight of a weekend day in the load forecast of a working day, and vice versa."""
+
+MINUTES_PER_DAY: Final = 1440
+
+
+@dataclass(frozen=True)
+class Calendar:
+    """The local clock along the history and the horizon that follows it.
+
+    Attributes
+    ----------
+    per_day
+        Number of intervals in 24 hours.
+    offset : (interval,)
+        UTC offset of the local clock, in intervals.
+    is_weekend : (interval,)
+    """
+
+    per_day: int
+    offset: Integers = field(repr=False)
+    is_weekend: NDArray[np.bool_] = field(repr=False)
+
+    @classmethod
+    def of(cls, horizon: Horizon, start: int, stop: int) -> "Calendar":
+        """Return the calendar of the intervals ``start`` to ``stop - 1`` of a time axis."""
+        times = [horizon.local_time(interval) for interval in range(start, stop)]
+        seconds = [shift.total_seconds() if (shift := time.utcoffset()) else 0 for time in times]
+        return cls(
+            MINUTES_PER_DAY // horizon.interval_minutes,
+            np.rint(np.array(seconds) / (60 * horizon.interval_minutes)).astype(np.int64),
+            np.array([time.weekday() >= 5 for time in times]),
+        )
+
+
+@dataclass(frozen=True)
+class Forecast:
+    """The expected value of a series and samples of its error.
+
+    Attributes
+    ----------
+    mean : (interval,)
+        NaN only if the history holds no reading at all.
+    errors : (HISTORY_DAYS, interval)
+        Possible values minus ``mean``. A short history repeats its days.
+    """
+
+    mean: Floats
+    errors: Floats
+
+    def quantiles(self, levels: ArrayLike) -> Floats:
+        """Return quantiles, (level, interval), for probabilities between 0 and 1."""
+        probabilities = np.asarray(levels, dtype=np.float64)
+        return np.asarray(self.mean + np.quantile(self.errors, probabilities, 0, method="weibull"))
+
+
+def forecast_series(
+    history: Floats,
+    calendar: Calendar,
+    *,
+    follows_clock: bool = True,
+    external: Floats | None = None,
+) -> Forecast:
+    """Forecast the intervals of ``calendar`` that follow the history.
+
+    Parameters
+    ----------
+    history : (past interval,)
+        Readings up to the start of the forecast; NaN marks a gap.
+    calendar
+        Covers the history and the intervals to forecast.
+    follows_clock
+        True for loads, which follow daylight saving time and weekends; False for the weather.
+    external : (past and future interval,)
+        A forecast from another source, NaN where there is none. It replaces the mean. Where it
+        also covers a past day, its error on that day replaces the error sample.
+    """
+    known, future = len(history), np.arange(len(history), len(calendar.offset))
+    past = _same_time_on_past_days(known, calendar, follows_clock)
+    samples = _take(history, past)
+    weights = 0.5 ** (np.arange(HISTORY_DAYS)[:, np.newaxis] / HALF_LIFE_DAYS) * ~np.isnan(samples)
+    if follows_clock:
+        is_similar = calendar.is_weekend[np.maximum(past, 0)] == calendar.is_weekend[future]
+        weights = weights * np.where(is_similar, 1.0, OTHER_DAY_TYPE)
+    total = weights.sum(axis=0)
+    if not total.any():
+        mean = np.full(len(future), np.nan)
+    else:  # A time of day without any reading is interpolated between its neighbours.
+        weighted = (weights * np.nan_to_num(samples)).sum(axis=0)
+        mean = np.interp(future, future[total > 0], weighted[total > 0] / total[total > 0])
+    errors = samples - mean
+    if external is not None:
+        is_given = ~np.isnan(external[known:])
+        own_errors = samples - _take(external[:known], past)
+        is_scored = is_given & ((~np.isnan(own_errors)).sum(axis=0) >= 2)
+        errors = np.where(is_scored, own_errors, errors)
+        mean = np.where(is_given, external[known:], mean)
+    return Forecast(mean, _fill_missing_samples(errors))
+
+
+def estimate_prices(published: Floats, calendar: Calendar) -> Floats:
+    """Extend published prices to the end of ``calendar``.
+
+    An interval gets the price at the same local time on the latest published day of the same type
+    (working day or weekend), or on the latest day if there is none. This is exact for time-of-use
+    tariffs.
+    """
+    known = len(published)
+    past = _same_time_on_past_days(known, calendar, follows_clock=True)
+    is_similar = calendar.is_weekend[np.maximum(past, 0)] == calendar.is_weekend[known:]
+    day = np.argmax((past >= 0) * (1 + is_similar), axis=0)
+    source = past[day, np.arange(past.shape[1])]
+    return np.concatenate([published, published[np.where(source < 0, known - 1, source)]])
+
+
+def _same_time_on_past_days(known: int, calendar: Calendar, follows_clock: bool) -> Integers:
+    """Return history indices, (day, future interval); negative before the history begins."""
+    future = np.arange(known, len(calendar.offset))
+    days_back = (future - known) // calendar.per_day + 1 + np.arange(HISTORY_DAYS)[:, np.newaxis]
+    past = future - days_back * calendar.per_day
+    if follows_clock:
+        past = past + calendar.offset[future] - calendar.offset[np.maximum(past, 0)]
+    return np.asarray(np.where(past >= known, past - calendar.per_day, past))
+
+
+def _take(values: Floats, indices: Integers) -> Floats:
+    """Look values up; a negative index gives NaN."""
+    return np.asarray(np.append(values, np.nan)[np.maximum(indices, -1)])
+
+
+def _fill_missing_samples(errors: Floats) -> Floats:
+    """Replace missing samples by cycling through the existing ones of the same interval."""
+    is_missing = np.isnan(errors)
+    if not is_missing.any():
+        return errors
+    existing = np.take_along_axis(errors, np.argsort(is_missing, axis=0, kind="stable"), axis=0)
+    count = np.maximum((~is_missing).sum(axis=0), 1)
+    repeated = np.take_along_axis(existing, np.arange(len(errors))[:, np.newaxis] % count, axis=0)
+    return np.nan_to_num(np.where(is_missing, repeated, errors))

@@ -1,0 +1,239 @@
+"""The HTML report of a backtest and its folder of results."""
+
+import json
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.backtesting.result import Backtest
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.network import Floats
+from veilgrid.report.page import _page
+from veilgrid.report.plots.style import Picture, axis, fixed, layout, level, names_axis, plain, safe
+from veilgrid.report.results import REPORT, _built_aside, check_target
+from veilgrid.report.text import Fact
+from veilgrid.tables.cells import escape_formula
+
+SUMMARY: Final = "backtest.json"
+OWN_FILES: Final = (SUMMARY, REPORT, "devices.csv", "meters.csv", "intervals.csv", "members.csv")
+FORECAST_DAYS: Final = 7
+"""The chart of the forecast shows so many days at the end of the period."""
+
+
+def check_folder(path: Path) -> None:
+    """Raise an error unless the path is free, empty or holds only an earlier backtest."""
+    entries = sorted(entry.name for entry in path.iterdir()) if path.is_dir() else []
+    if not entries:
+        check_target(path)
+    elif foreign := [name for name in entries if name not in OWN_FILES or SUMMARY not in entries]:
+        problem = f"holds files that a backtest did not write: {', '.join(foreign[:4])}"
+        raise InputError([Finding(str(path), problem, "name a new or an empty folder")])
+
+
+def write_backtest(path: Path, result: Backtest) -> Path:
+    """Write the folder of results completely or not at all; return the path of the report."""
+    path = Path(path).resolve()
+    check_folder(path)
+    with _built_aside(path) as folder:
+        for name, table in result.tables().items():
+            for column in {"device", "bus", "site"} & set(table.columns):
+                table[column] = table[column].map(
+                    {x: escape_formula(x) for x in set(table[column])}
+                )
+            table.to_csv(folder / f"{name}.csv", index=False, lineterminator="\n")
+        summary = json.dumps(result.summary(), indent=2, ensure_ascii=False, allow_nan=False)
+        (folder / SUMMARY).write_text(summary + "\n", encoding="utf-8")
+        (folder / REPORT).write_text(render_backtest(result), encoding="utf-8")
+    return path / REPORT
+
+
+def headline(result: Backtest) -> str:
+    """Return the result in one sentence."""
+    saving, days = result.cost_alone - result.cost, (result.last_day - result.first_day).days + 1
+    text = (
+        f"The community {'saves' if saving >= 0.0 else 'loses'} {_money(result, abs(saving))} "
+        f"in {days} day{'s' * (days > 1)}"
+    )
+    if saving < 0.0 or result.saving_share is None:
+        return text
+    return f"{text}, {100 * result.saving_share:.1f} % of what perfect foresight would save"
+
+
+def facts(result: Backtest) -> list[Fact]:
+    """Return the main figures, for the report and the terminal."""
+    forecast, network = result.forecast.summary(), result.violations
+    gains = sum(site.saving > 0.0 for site in result.sites)
+    items = [
+        Fact("Cost", _money(result, result.cost), "metered flows and device costs"),
+        Fact("Alone", _money(result, result.cost_alone), "batteries follow their own meter"),
+        Fact("Perfect foresight", _money(result, result.cost_perfect), "within network limits"),
+        Fact("Better off than alone", f"{gains} of {len(result.sites)} members"),
+        Fact(
+            "Forecast error",
+            f"{forecast['mae_kw']:,.1f} kW",
+            f"mean absolute; repeating yesterday gives {forecast['mae_persistence_kw']:,.1f} kW",
+        ),
+    ]
+    if Limits.of(result.period.network).are_absent and not network.intervals:
+        return items
+    value = f"{network.intervals:,} intervals ({100 * network.share:.2f} %)"
+    detail = f"by AC power flow; {result.violations_alone.intervals:,} alone"
+    verdict = "bad" if network.share > (result.risk or 0.0) else "good"
+    items.append(Fact("Limit violations", value, detail, verdict))
+    if result.cost_without_risk is not None and result.violations_without_risk is not None:
+        share = 100 * result.violations_without_risk.share
+        detail = (
+            f"without --risk: {_money(result, result.cost_without_risk)}, {share:.2f} % violated"
+        )
+        cost = _money(result, result.cost - result.cost_without_risk)
+        items.append(Fact("Cost of the margins", cost, detail))
+    return items
+
+
+def render_backtest(result: Backtest) -> str:
+    """Render the report as one self-contained page."""
+    period = result.period
+    pictures = [_cumulative_saving(result), _member_savings(result), _forecast(result)]
+    return _page(
+        "backtest.html.j2",
+        pictures + _network(result),
+        title=f"{period.name}: backtest",
+        over=f"{period.name} · {result.first_day} to {result.last_day} · scheme {result.scheme}"
+        + ("" if result.risk is None else f" · risk {result.risk:g}"),
+        headline=headline(result),
+        facts=facts(result),
+        warnings=[str(warning) for warning in result.warnings],
+        sites=sorted(result.sites, key=lambda site: -site.saving),
+        currency=period.currency,
+    )
+
+
+def _money(result: Backtest, amount: float) -> str:
+    return f"{fixed(amount)} {result.period.currency}"
+
+
+def _days(result: Backtest) -> tuple[list[int], list[str]]:
+    """Return the first interval and the local start of each day."""
+    horizon, count = result.period.horizon, (result.last_day - result.first_day).days + 1
+    starts = [horizon.days_later(0, day) for day in range(count + 1)]
+    return starts[:-1], [horizon.local_time(at).isoformat()[:16] for at in starts]
+
+
+def _line(x: Sequence[str], y: Floats, name: str, colour: str, **more: Any) -> dict[str, Any]:
+    line = {"color": colour, "width": 2, **more.pop("line", {})}
+    return {
+        "type": "scatter",
+        "mode": "lines",
+        "x": x,
+        "y": plain(y),
+        "name": name,
+        "line": line,
+    } | more
+
+
+def _picture(name: str, title: str, caption: str, data: list[Any], **more: Any) -> Picture:
+    figure = {"data": data, "layout": layout(**{"xaxis": axis("", type="date"), **more})}
+    return Picture(name=name, title=title, caption=caption, figure=figure)
+
+
+def _cumulative_saving(result: Backtest) -> Picture:
+    starts, days = _days(result)
+
+    def saved(costs: Floats) -> Floats:
+        return np.append(0.0, np.add.reduceat(result.costs_alone - costs, starts).cumsum())
+
+    data = [
+        _line(
+            days, saved(result.costs_perfect), "perfect foresight", "@line2", line={"dash": "dot"}
+        ),
+        _line(days, saved(result.costs), "community", "@plan"),
+        _line(days, saved(result.costs_alone), "alone", "@uncontrolled"),
+    ]
+    caption = "Each day was planned and controlled without any knowledge of later readings."
+    unit = axis(f"saving ({safe(result.period.currency)})")
+    return _picture("saving", "Cumulative saving", caption, data, yaxis=unit)
+
+
+def _member_savings(result: Backtest) -> Picture:
+    sites = sorted(result.sites, key=lambda site: -site.saving)
+    bars = {
+        "type": "bar",
+        "x": list(range(len(sites))),
+        "y": plain(np.array([site.saving for site in sites])),
+        "customdata": [safe(site.site) for site in sites],
+        "marker": {"color": ["@gain" if site.saving >= 0.0 else "@loss" for site in sites]},
+        "hovertemplate": "%{customdata}: %{y:,.2f}<extra></extra>",
+    }
+    return _picture(
+        "members",
+        "Saving of each member",
+        "Shared energy is allocated pro rata; compensation is included.",
+        [bars],
+        hovermode="closest",
+        xaxis=names_axis("member", [site.site for site in sites]),
+        yaxis=axis(f"saving ({safe(result.period.currency)})"),
+    )
+
+
+def _forecast(result: Backtest) -> Picture:
+    forecast, horizon = result.forecast, result.period.horizon
+    first = _days(result)[0][-FORECAST_DAYS:][0]
+    shown = np.arange(first, horizon.interval_count, max(15 // horizon.interval_minutes, 1))
+    times = [horizon.local_time(int(at)).isoformat()[:16] for at in shown]
+    band: dict[str, Any] = {"fill": "tonexty", "fillcolor": "@plan/0.2", "line": {"width": 0}}
+    data = [
+        _line(times, forecast.low_kw[shown], "10 %", "@plan", line={"width": 0}, showlegend=False),
+        _line(times, forecast.high_kw[shown], "10 to 90 % quantile", "@plan", **band),
+        _line(times, forecast.mean_kw[shown], "forecast", "@plan"),
+        _line(times, forecast.actual_kw[shown], "measured", "@ink", line={"width": 1.2}),
+    ]
+    caption = (
+        "The community's load minus its available generation on the last days. Over the whole "
+        f"period, {100 * forecast.summary()['coverage_80']:.0f} % of the readings lie in the band."
+    )
+    return _picture("forecast", "Day-ahead forecast", caption, data, yaxis=axis("net load (kW)"))
+
+
+def _network(result: Backtest) -> list[Picture]:
+    """Plot the daily extremes of voltage and loading, where the network limits them."""
+    starts, days = _days(result)
+    runs = [
+        ("community", "@plan", result.violations),
+        ("alone", "@uncontrolled", result.violations_alone),
+    ]
+    if result.violations_without_risk is not None:
+        runs.append(("without --risk", "@line1", result.violations_without_risk))
+    network, pictures = result.period.network, []
+    marked: dict[str, Any] = {"mode": "lines+markers"}
+    if len(Limits.of(network).rated):
+        data = [
+            _line(
+                days[:-1], 100 * np.fmax.reduceat(run.loading_max, starts), name, colour, **marked
+            )
+            for name, colour, run in runs
+        ]
+        caption = "The most loaded line or transformer, by AC power flow of the real flows."
+        more = {"yaxis": axis("loading (%)"), "shapes": [level(100.0)]}
+        pictures.append(_picture("loading", "Highest loading of each day", caption, data, **more))
+    is_fed = network.tree.parent >= 0
+    limits = [
+        level(float(np.median(own[is_fed]))) for own in network.voltage_limits_pu if own is not None
+    ]
+    if limits:
+        data = [
+            _line(days[:-1], values, name, colour, showlegend=bool(side), **marked)
+            for name, colour, run in runs
+            for side, values in enumerate(
+                (
+                    np.fmin.reduceat(run.voltage_min_pu, starts),
+                    np.fmax.reduceat(run.voltage_max_pu, starts),
+                )
+            )
+        ]
+        caption = "The dashed lines are the limits of a typical bus."
+        more = {"yaxis": axis("voltage (pu)"), "shapes": limits}
+        pictures.append(_picture("voltage", "Voltage range of each day", caption, data, **more))
+    return pictures

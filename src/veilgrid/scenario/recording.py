@@ -1,0 +1,246 @@
+"""Read all days of a scenario's tables, and note the gaps in the measured series.
+
+The tables are read twice by the usual reader: once to find their extent, and once over that extent.
+"""
+
+import math
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.errors import Finding, ScenarioError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.discovery import File, found_files
+from veilgrid.scenario.downloads.series import Column
+from veilgrid.scenario.downloads.sources import TARIFF, Source
+from veilgrid.scenario.load import _begin, _read_tables
+from veilgrid.scenario.partial import PartialScenario
+from veilgrid.scenario.resample import ROW_COLUMNS
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.scenario.timestamps import daily, parse_times
+from veilgrid.tables.reader import Notes, Table, told_once
+
+MEASURED_FILES: Final = {
+    "load_p_mw.csv": "MW",
+    "load_q_mvar.csv": "Mvar",
+    "available_mw.csv": "MW",
+    "heat_mw.csv": "MW",
+}
+"""The tables that hold measurements, with the unit in which they are handed out."""
+
+_DAY: Final = 1440
+_INTERVAL_COUNT_MAX: Final = 1_000_000
+_NO_READING: Final = re.compile(r"|[-–]+|nan|n/?[ae]|null|none|unknown|unavailable", re.IGNORECASE)
+_SUPERSEDED: Final = re.compile("holds only once|which count as 0|lie outside the horizon")
+"""Warnings of the reader that do not apply to a recording."""
+
+Gaps = dict[tuple[str, str], NDArray[np.bool_]]
+"""By table (``load_p_mw``) and column, which intervals have no reading."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Recording:
+    """A scenario over all days of its tables, in which missing readings are zero."""
+
+    scenario: Scenario
+    gaps: Gaps = field(default_factory=dict, repr=False)
+
+
+class _Extent(NamedTuple):
+    """The time that a table covers, in minutes from the start of the scenario."""
+
+    begin: float
+    end: float
+    is_dated: bool
+
+
+@dataclass
+class _ExtentProbe(PartialScenario):
+    """A reader that notes the extent of each table and reads no values."""
+
+    extents: dict[str, _Extent] = field(default_factory=dict)
+
+    def by_interval(self, file: str, *arguments: Any, **options: Any) -> None:
+        if self.horizon is None or file not in (*MEASURED_FILES, TARIFF):
+            return
+        unplaced = replace(PartialScenario(**_fields(self)), horizon=None, notes=Notes())
+        table = unplaced.by_interval(file, *arguments, **options)
+        parts = [part.table for columns in unplaced.parts.values() for part in columns]
+        tables = {id(own.rows): own for own in [*parts, *([table] if table else [])]}
+        extents = [extent for own in tables.values() if (extent := _extent(own, self.horizon))]
+        if extents:
+            begins, ends, are_dated = zip(*extents, strict=True)
+            self.extents[file] = _Extent(min(begins), max(ends), all(are_dated))
+
+
+@dataclass
+class _GapReader(PartialScenario):
+    """A reader that takes missing rows and empty cells of measured series as gaps."""
+
+    gaps: Gaps = field(default_factory=dict)
+
+    def _sources_of(self, file: str) -> Iterator[tuple[Source, File]]:
+        for source, own in super()._sources_of(file):
+            is_lenient = file in MEASURED_FILES and not source.missing
+            yield replace(source, missing="zero") if is_lenient else source, own
+
+    def values(
+        self,
+        table: Table,
+        columns: Sequence[str],
+        rule: Callable[[float], str] = lambda value: "",  # noqa: ARG005 - no rule by default
+    ) -> Floats | None:
+        for file in MEASURED_FILES:
+            has_own_rule = any(source.missing for source in self.sources.get(file, ()))
+            if file in self.files and self.files[file].name == table.file and not has_own_rule:
+                for name in columns:
+                    plain = Column(table, self.places.get(table.file), name)
+                    masks = map(_mark_gaps, self.parts.get((table.file, name), [plain]))
+                    if found := [mask for mask in masks if mask.any()]:
+                        key = (file.removesuffix(".csv"), name)
+                        self.gaps.setdefault(key, np.logical_or.reduce(found))
+        return super().values(table, columns, rule)
+
+
+def read_recording(files: Mapping[str, bytes], days_ahead: int = 0) -> Recording:
+    """Read a scenario from the first to the last row of its measured tables.
+
+    Prices are read for up to ``days_ahead`` further days, as far as the tariff has them.
+
+    Raises
+    ------
+    ScenarioError
+        With every broken rule. Missing rows and empty cells of measured series are not errors.
+    """
+    probe = _ExtentProbe(**_fields(_begin(files, best_effort=True)))
+    _read_tables(probe)
+    reader = _GapReader(**_fields(_begin(files, best_effort=True)))
+    if reader.horizon is not None:
+        is_counted = "interval_count" in reader.settings
+        reader.horizon = _whole_horizon(reader.horizon, probe.extents, days_ahead, is_counted)
+    parts = _read_tables(reader)
+    if parts is None:
+        raise ScenarioError(told_once(reader.notes.findings))
+    remarks = [one for one in reader.notes.remarks if not _SUPERSEDED.search(one.problem)]
+    scenario = Scenario(**parts, remarks=tuple(told_once(remarks)))
+    return Recording(scenario=scenario, gaps=reader.gaps)
+
+
+def read_forecast_tables(
+    files: Mapping[str, bytes], scenario: Scenario
+) -> dict[tuple[str, str], Floats]:
+    """Read external forecasts, which are named like the measured tables.
+
+    The result is by table and column, along the scenario's time axis, with NaN where a table has no
+    value.
+
+    Raises
+    ------
+    ScenarioError
+        If there is no such table, or a table breaks a rule.
+    """
+    notes = Notes()
+    reader = _GapReader(found_files(files, tuple(MEASURED_FILES), notes), notes)
+    reader.horizon = scenario.horizon
+    if not reader.files:
+        advice = "name the tables like the measured ones, such as available_kw.csv"
+        notes.fault("--forecasts", "the folder holds no table of forecasts", advice)
+    series = {}
+    for file in reader.files:
+        key = file.removesuffix(".csv")
+        names = [device.name for device in scenario.devices if hasattr(device, key)]
+        names += [str(bus.name) for bus in scenario.network.buses if hasattr(scenario, key)]
+        table = reader.by_interval(file, names, MEASURED_FILES[file], needed=names)
+        if table is None:
+            continue
+        for column in table.header:
+            if column not in (*names, *ROW_COLUMNS):
+                notes.fault(
+                    table.at(table.head, column), f"is not a column of {key} in the scenario"
+                )
+        present, is_signed = [name for name in names if name in table.header], "_q_" in file
+        values = reader.values(
+            table,
+            present,
+            lambda value: "" if value >= 0.0 or is_signed else "is negative",  # noqa: B023
+        )
+        for name, row in zip(present, () if values is None else values, strict=False):
+            series[key, name] = np.where(reader.gaps.get((key, name), False), np.nan, row)
+    if notes.findings:
+        raise ScenarioError(told_once(notes.findings))
+    return series
+
+
+def _fields(reading: PartialScenario) -> dict[str, Any]:
+    """Return the fields that every reader has, with fresh records of placed rows."""
+    own = {name: getattr(reading, name) for name in PartialScenario.__dataclass_fields__}
+    return own | {"parts": {}, "places": {}}
+
+
+def _extent(table: Table, horizon: Horizon) -> _Extent | None:
+    """Return the time that a table covers; None if its rows hold on every day."""
+    columns = [name for name in ROW_COLUMNS if name in table.header]
+    if not columns or len(table.rows) < 2:
+        return None
+    if columns == ["interval"] and (table.numbers("interval") < 1e9).any():
+        return _Extent(0.0, len(table.rows) * horizon.interval_minutes, is_dated=False)
+    columns = [name for name in columns if name != "interval"] or columns
+    columns = columns[:2] if columns[0] == "date" else columns[:1]
+    texts = [" ".join(row.cells[name] for name in columns) for row in table.rows]
+    times = parse_times(texts, horizon)[0]
+    times = np.unique(times[np.isfinite(times)])
+    if len(times) < 2 or daily(texts, horizon) is not None:
+        return None
+    steps, counts = np.unique(np.diff(times), return_counts=True)
+    length = float(steps[counts.argmax()])
+    are_ends = columns[-1] == "end" or (times[0] % _DAY == length and times[-1] % _DAY == 0.0)
+    return _Extent(times[0] - are_ends * length, times[-1] + (not are_ends) * length, is_dated=True)
+
+
+def _whole_horizon(
+    horizon: Horizon, extents: Mapping[str, _Extent], days_ahead: int, is_counted: bool
+) -> Horizon:
+    """Return the time axis of all measured rows that have prices."""
+    step = horizon.interval_minutes
+    if _DAY % step:
+        problem = f"is {step}, but forecasts need intervals that divide a day"
+        raise ScenarioError([Finding("scenario.toml key interval_minutes", problem)])
+    measured = [extent for file, extent in extents.items() if file != TARIFF]
+    is_dated, tariff = all(extent.is_dated for extent in extents.values()), extents.get(TARIFF)
+    if not measured or (is_counted and not is_dated):
+        return horizon
+    end, first = max(extent.end for extent in measured), 0
+    if is_dated:  # An hour of slack allows for a change of the clocks.
+        days = math.floor((min(extent.begin for extent in measured) + 60) / _DAY)
+        priced = end + days_ahead * _DAY
+        if tariff is not None:
+            days = max(days, math.ceil((tariff.begin - 60) / _DAY))
+            priced = min(priced, tariff.end)
+        # The reader estimates the prices of a last day that has none.
+        end = max(end, priced) if priced > end - _DAY else priced
+        first = horizon.days_later(0, days)
+    count = int(end // step) - first
+    if not 0 < count <= _INTERVAL_COUNT_MAX:
+        problem = f"the readings and the prices have {max(count, 0):,} intervals in common"
+        advice = f"check the dates of the tables; 1 to {_INTERVAL_COUNT_MAX:,} can be read"
+        raise ScenarioError([Finding("the tables", problem, advice)])
+    return replace(horizon, start=horizon.local_time(first).isoformat(), interval_count=count)
+
+
+def _mark_gaps(column: Column) -> NDArray[np.bool_]:
+    """Return the intervals without a reading, and let the cells without one read as zero."""
+    table, where = column.table, column.placed
+    if where is None:
+        return np.zeros(0, bool)
+    is_empty = np.isnan(table.numbers(column.name))
+    texts = {table.rows[at].cells[column.name] for at in np.flatnonzero(is_empty)}
+    if blanks := {text: "0" for text in texts if _NO_READING.fullmatch(text)}:
+        table.rows[0].cells.respell(column.name, blanks)
+    if where.overlap is None:
+        return np.asarray(is_empty[where.rows].any(axis=1))
+    return np.asarray(where.overlap @ ~is_empty[where.rows] < where.minutes - 1e-6)
