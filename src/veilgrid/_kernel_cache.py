@@ -36,6 +36,6 @@ def own_folder() -> Path:
         return Path(tempfile.gettempdir()) / "veilgrid-kernels"
     folder = Path(tempfile.gettempdir()) / f"veilgrid-kernels-{os.getuid()}"
     folder.mkdir(mode=0o700, exist_ok=True)
-    found = folder.lstat()
-    is_own = found.st_uid == os.getuid() and not found.st_mode & 0o022 and folder.is_dir()
+    status = folder.lstat()
+    is_own = status.st_uid == os.getuid() and not status.st_mode & 0o022 and folder.is_dir()
     return folder if is_own and not folder.is_symlink() else Path(tempfile.mkdtemp())

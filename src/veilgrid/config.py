@@ -30,15 +30,15 @@ def load(text: str, kind: type[T], name: str = "settings") -> T:
         Every unknown or missing key and every value that does not fit, in nested tables, too.
     """
     try:
-        found: dict[str, Any] = tomllib.loads(text)
+        table: dict[str, Any] = tomllib.loads(text)
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         problem = f"is not valid TOML: {error}"
         raise ConfigError([Finding(name, problem, "strings need double quotes")]) from None
-    findings = list(_findings(found, kind, name))
+    findings = list(_findings(table, kind, name))
     if findings:
         raise ConfigError(findings)
     try:
-        return msgspec.convert(found, kind)
+        return msgspec.convert(table, kind)
     except msgspec.ValidationError as error:
         raise ConfigError([Finding(name, str(error))]) from None
 
@@ -59,9 +59,9 @@ def _findings(table: dict[str, Any], kind: type[msgspec.Struct], where: str) -> 
         if inner is not None and isinstance(value, dict):
             yield from _findings(value, inner, here)
         elif many is not None and isinstance(value, list):
-            for number, one in enumerate(value, 1):
-                if isinstance(one, dict):
-                    yield from _findings(one, many, f"{here}, entry {number}")
+            for number, entry in enumerate(value, 1):
+                if isinstance(entry, dict):
+                    yield from _findings(entry, many, f"{here}, entry {number}")
                 else:
                     yield Finding(f"{here}, entry {number}", "is not a table")
         else:

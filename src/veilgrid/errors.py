@@ -1,12 +1,12 @@
-"""Four kinds of failure, four mechanisms.
+"""The exception hierarchy, and how each of the four kinds of failure is reported.
 
-1. *Outcome* (infeasible, not converged, rejected): a value, never an exception.
-2. *Fault of a peer* (late, forged, dishonest): ignored, or an accusation that is decided on.
-3. *Bug*: :func:`invariant` raises :class:`InvariantError`; the process ends with exit code 70.
-4. *Environment and input*: the tree below.
+1. An *outcome* (infeasible, not converged, rejected) is a return value, never an exception.
+2. A *peer's fault* (late, forged, dishonest) is ignored or becomes an accusation.
+3. A *bug* makes :func:`invariant` raise :class:`InvariantError`, and the exit code is 70.
+4. A problem with the *environment or input* raises one of the exceptions below.
 
     VeilgridError                exit code
-    |- InputError(findings)      2   every broken rule at once
+    |- InputError(findings)      2   all validation errors at once
     |  |- ConfigError
     |  `- ScenarioError
     |- SetupError                3   solver missing, port taken, key unreadable
@@ -16,7 +16,7 @@
     |  |  `- OtherRun
     |  `- FrameTooLarge
     |- JournalCorrupt            4
-    |- SolverFailed              1   a back-end broke
+    |- SolverFailed              1   a solver failed
     `- RunAborted                5   a protocol ended without result
 """
 

@@ -98,5 +98,5 @@ class Machine(Protocol):
     """A participant of a protocol."""
 
     def handle(self, event: Event) -> list[Effect]:
-        """Advance by one event. Never raises because of what a peer sent."""
+        """Handle one event. No message from a peer may cause an exception."""
         ...

@@ -37,18 +37,18 @@ class Secret(Generic[T]):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Secret):
             return NotImplemented
-        return hmac.compare_digest(_octets(self._value), _octets(other._value))
+        return hmac.compare_digest(_to_bytes(self._value), _to_bytes(other._value))
 
     __hash__ = None  # type: ignore[assignment]
 
 
-def _octets(value: Any) -> bytes:
+def _to_bytes(value: Any) -> bytes:
     if isinstance(value, bytes):
         return value
     numpy = sys.modules.get("numpy")  # Who holds an array has loaded it; others need not.
     if numpy is not None and isinstance(value, numpy.ndarray):
-        octets: bytes = value.tobytes()
-        return str(value.dtype).encode() + str(value.shape).encode() + octets
+        data: bytes = value.tobytes()
+        return str(value.dtype).encode() + str(value.shape).encode() + data
     return repr(value).encode()
 
 
@@ -58,7 +58,7 @@ class Randomness(Protocol):
     is_deterministic: bool
 
     def octets(self, count: int) -> bytes:
-        """Return ``count`` random octets."""
+        """Return ``count`` random bytes."""
         ...
 
 
@@ -68,7 +68,7 @@ class SystemRandomness:
     is_deterministic = False
 
     def octets(self, count: int) -> bytes:
-        """Return ``count`` octets that nobody can predict."""
+        """Return ``count`` unpredictable bytes."""
         return secrets.token_bytes(count)
 
 
@@ -83,5 +83,5 @@ class SeededRandomness:
         self._generator = np.random.Generator(np.random.PCG64(seed))
 
     def octets(self, count: int) -> bytes:
-        """Return the next ``count`` octets of the seed's stream."""
+        """Return the next ``count`` bytes of the seed's stream."""
         return self._generator.bytes(count)

@@ -35,7 +35,7 @@ class Signs(Protocol):
 
 
 def canonical(domain: str, payload: bytes) -> bytes:
-    """Return the octets that are signed for ``payload`` in ``domain``."""
+    """Return the bytes that are signed for ``payload`` in ``domain``."""
     return _head(domain) + hashlib.sha256(payload).digest()
 
 
@@ -51,7 +51,7 @@ class Signer:
 
     Parameters
     ----------
-    seed : 32 octets
+    seed : 32 bytes
         The private key.
     """
 
@@ -60,12 +60,10 @@ class Signer:
     def __init__(self, seed: Secret[bytes]) -> None:
         from nacl.signing import SigningKey
 
-        octets = seed.reveal_to("signature key")
-        if len(octets) != KEY_LENGTH:
-            raise SetupError(
-                f"a signature key must be {KEY_LENGTH} bytes long, found {len(octets)}"
-            )
-        key = SigningKey(octets)
+        data = seed.reveal_to("signature key")
+        if len(data) != KEY_LENGTH:
+            raise SetupError(f"a signature key must be {KEY_LENGTH} bytes long, found {len(data)}")
+        key = SigningKey(data)
         self._key = Secret(key)
         self.verify_key: bytes = bytes(key.verify_key)
 
@@ -75,7 +73,7 @@ class Signer:
         return Secret(self._key.reveal_to("key file").encode())
 
     def sign(self, domain: str, payload: bytes) -> bytes:
-        """Return the signature of ``payload`` in ``domain``, 64 octets."""
+        """Return the signature of ``payload`` in ``domain``, 64 bytes."""
         key = self._key.reveal_to("signing")
         signed = key.sign(canonical(domain, payload))
         _remember(signed, self.verify_key)
@@ -90,7 +88,7 @@ def verify(verify_key: bytes, domain: str, payload: bytes, signature: bytes) -> 
 
 
 def _opens(signed: bytes, verify_key: bytes) -> bool:
-    """Check signed octets, unless they are known to be right."""
+    """Check signed bytes, unless they are known to be right."""
     if verify_key + signed in _right:
         return True
     import nacl.bindings

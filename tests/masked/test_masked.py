@@ -34,13 +34,13 @@ from veilgrid.masked.task import (
     Vote,
     WorkerSolution,
     assign,
-    claimed,
     refusal,
     replace_signature,
+    sign_solution,
     with_linear,
 )
-from veilgrid.masked.validator import GAP_ACCEPTED, judge_kernel, recomputed_rent
-from veilgrid.masked.variants.plain_ledger import LedgerRun, plan_refusal, signed_plan
+from veilgrid.masked.validator import GAP_ACCEPTED, judge_kernel, recompute_rent
+from veilgrid.masked.variants.plain_ledger import LedgerRun, plan_refusal, sign_plan
 from veilgrid.masked.worker import problem_of
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import SolveSettings, solve
@@ -310,9 +310,9 @@ def test_validators_recompute_prices_at_the_distance_kept_from_limits() -> None:
     price = loop.result.price_p, loop.result.price_q
     target = loop.result.target_p, loop.result.target_q
     assert report.inner > 0.0
-    assert recomputed_rent(public, price, target, report.inner) == pytest.approx(report.rent)
+    assert recompute_rent(public, price, target, report.inner) == pytest.approx(report.rent)
     for other in (INNER_MAX, 2.0 * INNER_MAX, -report.inner, np.nan):
-        assert recomputed_rent(public, price, target, other) is None
+        assert recompute_rent(public, price, target, other) is None
 
 
 def test_declared_costs_loosen_the_gap_no_further_than_validators_accept() -> None:
@@ -373,7 +373,7 @@ class Court:
 
     def signed(self, place: int, y, force) -> WorkerSolution:
         solution = quantised(y, force, "")
-        return claimed(self.tasks[place], solution, "worker-0", self.honest.signer)
+        return sign_solution(self.tasks[place], solution, "worker-0", self.honest.signer)
 
 
 @pytest.fixture(scope="module")
@@ -406,7 +406,7 @@ def wrong_claim(court: Court, draw: np.random.Generator, kind: str, place: int) 
         old = then.answers[place]
         if draw.uniform() < 0.5:
             task = assign(then.problems[place], f"site-{place}", then.iteration, "near", "worker-0")
-            return claimed(task, old, "worker-0", court.honest.signer)
+            return sign_solution(task, old, "worker-0", court.honest.signer)
         return court.signed(place, old.values, old.multipliers * 1e-9)
     if kind == "unsigned":
         flipped = bytearray(right.claim.signature)
@@ -415,7 +415,7 @@ def wrong_claim(court: Court, draw: np.random.Generator, kind: str, place: int) 
         return WorkerSolution(replace_signature(right.claim, signature), right.solution)
     if kind == "of another worker":
         if draw.uniform() < 0.5:
-            return claimed(court.tasks[place], right.solution, "worker-1", court.thief.signer)
+            return sign_solution(court.tasks[place], right.solution, "worker-1", court.thief.signer)
         claim = msgspec.structs.replace(right.claim, signature=b"")
         forged = court.thief.signer.sign(CLAIM_DOMAIN, claim.signed)
         return WorkerSolution(replace_signature(claim, forged), right.solution)
@@ -423,7 +423,7 @@ def wrong_claim(court: Court, draw: np.random.Generator, kind: str, place: int) 
     stolen = court.right[other].solution
     if draw.uniform() < 0.5:
         return court.right[other]
-    return claimed(court.tasks[place], stolen, "worker-0", court.honest.signer)
+    return sign_solution(court.tasks[place], stolen, "worker-0", court.honest.signer)
 
 
 KINDS = ("infeasible", "suboptimal", "stale", "unsigned", "of another worker", "of another site")
@@ -483,7 +483,7 @@ def test_a_problem_other_than_the_assigned_one_is_refused(court: Court) -> None:
     problem = court.problems[0]
     easier = with_linear(problem, problem.linear * 0.5)
     solution = DenseSolver(easier).solve(easier.linear)
-    submission = claimed(court.tasks[0], solution, "worker-0", court.honest.signer)
+    submission = sign_solution(court.tasks[0], solution, "worker-0", court.honest.signer)
     found = refusal(court.tasks[0], easier, submission, court.honest.signer.verify_key)
     assert found is Refusal.OTHER_TASK
 
@@ -511,7 +511,7 @@ def test_a_plan_on_the_plain_ledger_has_to_pass_its_certificate() -> None:
     best = central(day, limits)
     signer = Signer(Secret(b"\x05" * 32))
     key = signer.verify_key
-    plan = signed_plan(day, best, "worker-0", signer)
+    plan = sign_plan(day, best, "worker-0", signer)
     assert plan_refusal(day, limits, plan, "worker-0", key) == ""
     assert "assigned" in plan_refusal(day, limits, plan, "worker-1", key)
     unsigned = msgspec.structs.replace(plan, signature=bytes(64))
@@ -521,9 +521,9 @@ def test_a_plan_on_the_plain_ledger_has_to_pass_its_certificate() -> None:
     )
     assert "other bids" in plan_refusal(other, limits, plan, "worker-0", key)
     worse = replace(best, setpoints=list(day.uncontrolled))
-    lazy = signed_plan(day, worse, "worker-0", signer)
+    lazy = sign_plan(day, worse, "worker-0", signer)
     assert "gap" in plan_refusal(day, limits, lazy, "worker-0", key)
-    short = signed_plan(day, replace(best, setpoints=best.setpoints[:-1]), "worker-0", signer)
+    short = sign_plan(day, replace(best, setpoints=best.setpoints[:-1]), "worker-0", signer)
     assert "shape" in plan_refusal(day, limits, short, "worker-0", key)
 
 

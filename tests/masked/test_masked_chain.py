@@ -201,5 +201,5 @@ def test_an_iterate_that_misses_its_bid_is_refused() -> None:
 def test_what_the_ledger_refuses_ends_the_day() -> None:
     day = SIX.day()
     chain = plain_chain(day, Council(), SeededRandomness(1))
-    with pytest.raises(RunAborted, match="refused"):
+    with pytest.raises(RunAborted, match="ledger rejected"):
         chain.settle({str(site.name): 0 for site in day.sites})  # before the last step

@@ -10,7 +10,7 @@ from veilgrid.masked.edge_device import EdgeDevice
 from veilgrid.masked.masking.site_problem import site_form
 from veilgrid.masked.masking.transform import MaskOptions
 from veilgrid.masked.messages import NEAR, Solved
-from veilgrid.masked.task import Claim, stiffened
+from veilgrid.masked.task import Claim, scale_penalty
 from veilgrid.masked.worker import ProblemCache
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import SeededRandomness
@@ -28,7 +28,9 @@ def edge_of(index: int) -> EdgeDevice:
 def test_who_has_no_key_comes_to_the_problem_that_the_key_gives(power: int) -> None:
     edge = edge_of(1)
     masked = edge.key.quadratic(edge.form.scaled(4.0**power).problem.quadratic)
-    assert stiffened(edge.near, edge.cheapest, power).quadratic == pytest.approx(masked, abs=1e-9)
+    assert scale_penalty(edge.near, edge.cheapest, power).quadratic == pytest.approx(
+        masked, abs=1e-9
+    )
 
 
 def test_a_power_out_of_range_or_problems_of_two_shapes_make_no_task() -> None:
@@ -46,7 +48,7 @@ def test_validators_judge_only_penalties_that_follow_from_the_bid(is_as_bid: boo
     """Else a site and the operator could change its costs after gate closure."""
     edge, agreement = edge_of(1), agreement_for(DAY, Faults())
     validator, book = day_builds(DAY, agreement, 1, Faults())["validator-1"]([]), edge.bid()
-    second = edge.cheapest if is_as_bid else stiffened(edge.near, edge.cheapest, -1)
+    second = edge.cheapest if is_as_bid else scale_penalty(edge.near, edge.cheapest, -1)
     cache, view = validator.cache, validator.view
     cache.problems |= {one.digest: one for one in (edge.near, second)}
     cache.put(replace(book.tasked(1, NEAR, octets_of(edge.near.linear), 1), cheapest=second.digest))

@@ -19,7 +19,7 @@ from veilgrid.ledger.pbft.service import Record
 from veilgrid.machine import NodeId
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.study.simulation import day as simulated
-from veilgrid.study.simulation.evidence import rehearsed
+from veilgrid.study.simulation.evidence import simulate_attestation
 from veilgrid.study.simulation.faults import (
     EVIDENCE,
     Crash,
@@ -67,7 +67,7 @@ class Shows:
 
     def __init__(self, lies: dict[str, str], policies: dict[str, Policy] | None = None) -> None:
         self.assessors: dict[str, PolicyAssessor] = {}
-        self._shown = rehearsed(lies, tuple(VALIDATORS), 1)
+        self._shown = simulate_attestation(lies, tuple(VALIDATORS), 1)
         self._policies = policies or {}
 
     def __call__(self, name: str) -> tuple[Quote, Assessor | None]:

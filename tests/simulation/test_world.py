@@ -195,7 +195,8 @@ def test_a_broken_counter_is_found_and_the_report_says_how_to_replay(simulation:
     text = str(found.value)
     assert "seed=" in text
     assert "commit=" in text
-    assert f"python -m veilgrid.runtime.simulator test_world:{simulation.__name__} --seed " in text
+    target = f"{simulation.__module__}:{simulation.__name__}"
+    assert f"python -m veilgrid.runtime.simulator {target} --seed " in text
 
 
 def test_the_replay_of_a_failing_seed_fails_and_says_so() -> None:

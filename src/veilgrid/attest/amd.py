@@ -37,7 +37,7 @@ _PLACES: Final = {
     "Genoa": {"bootloader": 0, "tee": 1, "snp": 6, "microcode": 7},
     "Turin": {"fmc": 0, "bootloader": 1, "tee": 2, "snp": 3, "microcode": 7},
 }
-"""Where the eight octets of a platform's version have each part, by generation."""
+"""Where the eight bytes of a platform's version have each part, by generation."""
 _SUFFIXES: Final = {"bootloader": "1", "tee": "2", "snp": "3", "microcode": "8", "fmc": "9"}
 """Of the extensions in which a chip's certificate names the same parts."""
 
@@ -55,7 +55,7 @@ class Firmware(NamedTuple):
 def inspect(
     evidence: Evidence, now_s: float, minimum: Firmware, roots: frozenset[str] = ROOTS
 ) -> QuoteContents:
-    """Return what a report says, if AMD's root vouches for it at that time.
+    """Verify a report up to AMD's root at the given time, and return its content.
 
     Parameters
     ----------
@@ -78,28 +78,28 @@ def inspect(
     if len(evidence.certificates) != len(_NAMES):
         raise Forged("three certificates are needed: VCEK, ASK and ARK")
     chain = [
-        parse_der(octets, name) for octets, name in zip(evidence.certificates, _NAMES, strict=True)
+        parse_der(data, name) for data, name in zip(evidence.certificates, _NAMES, strict=True)
     ]
     problems = list(check_chain(chain, _NAMES, roots, now_s))
     if not _is_signed(report, chain[0]):
         problems.append("the report's signature is not valid under the chip's key")
-    named = _extensions(chain[0])
-    generation = named.get("2", b"")[2:].partition(b"-")[0].decode("ascii", "replace")
+    extensions = _extensions(chain[0])
+    generation = extensions.get("2", b"")[2:].partition(b"-")[0].decode("ascii", "replace")
     places = _PLACES.get(generation)
     if places is None:
         problems.append(f"the chip belongs to none of the generations {', '.join(_PLACES)}")
         raise Forged(*problems)
     firmware = Firmware(**{part: report[0x180 + at] for part, at in places.items()})
-    problems += _chip_problems(named, firmware, places, report[0x1A0:0x1E0])
+    problems += _chip_problems(extensions, firmware, places, report[0x1A0:0x1E0])
     if problems:
         raise Forged(*problems)
     policy = struct.unpack_from("<Q", report, 0x08)[0]
     (level,) = struct.unpack_from("<I", report, 0x30)
-    never = []
+    unsupported = []
     if level != 0:
-        never.append(f"the report was requested at privilege level {level}, not 0")
+        unsupported.append(f"the report was requested at privilege level {level}, not 0")
     if policy & _MIGRATION:
-        never.append("a migration agent is allowed, which is not supported")
+        unsupported.append("a migration agent is allowed, which is not supported")
     is_old = any(have < need for have, need in zip(firmware, minimum, strict=True))
     return QuoteContents(
         kind="sev-snp",
@@ -107,14 +107,14 @@ def inspect(
         status=OUT_OF_DATE if is_old else OK,
         bound=report[0x50:0x90],
         is_debug=bool(policy & _DEBUG),
-        certificates=frozenset(fingerprint(one) for one in chain),
+        certificates=frozenset(fingerprint(certificate) for certificate in chain),
         chips=frozenset({report[0x1A0:0x1E0].hex()}),
         registers={
             "measurement": report[0x90:0xC0].hex(),
             "host_data": report[0xC0:0xE0].hex(),
             "firmware": ".".join(str(getattr(firmware, part)) for part in places),
         },
-        problems=tuple(never),
+        problems=tuple(unsupported),
     )
 
 
@@ -156,32 +156,32 @@ def _is_signed(report: bytes, chip: "x509.Certificate") -> bool:
 
 
 def _extensions(chip: "x509.Certificate") -> dict[str, bytes]:
-    """Return what AMD says of a chip in its certificate, by the end of the extension's number."""
+    """Return AMD's extensions of a VCEK certificate, keyed by the suffix of their OID."""
     return {
-        one.oid.dotted_string.removeprefix(f"{_OID}."): one.value.public_bytes()
-        for one in chip.extensions
-        if one.oid.dotted_string.startswith(f"{_OID}.")
+        extension.oid.dotted_string.removeprefix(f"{_OID}."): extension.value.public_bytes()
+        for extension in chip.extensions
+        if extension.oid.dotted_string.startswith(f"{_OID}.")
     }
 
 
 def _chip_problems(
-    named: Mapping[str, bytes], firmware: Firmware, places: Mapping[str, int], chip_id: bytes
+    extensions: Mapping[str, bytes], firmware: Firmware, places: Mapping[str, int], chip_id: bytes
 ) -> Iterator[str]:
     """Yield where the chip's certificate was made for another chip or other firmware."""
     if not any(chip_id):
         yield "the report does not name its chip"
-    elif _padded(named.get("4", b"")) != chip_id:
+    elif _pad_chip_id(extensions.get("4", b"")) != chip_id:
         yield "the chip's certificate names another chip than the report"
     for part in places:
-        value = named.get(f"3.{_SUFFIXES[part]}", b"")
+        value = extensions.get(f"3.{_SUFFIXES[part]}", b"")
         number = getattr(firmware, part)
         if len(value) < 3 or value[0] != 0x02 or int.from_bytes(value[2:], "big") != number:
             yield "the chip's certificate was issued for other firmware than the report names"
             return
 
 
-def _padded(name: bytes) -> bytes:
-    """Return a chip's name as reports have it: 64 octets, of which Turin uses eight.
+def _pad_chip_id(name: bytes) -> bytes:
+    """Return a chip's name as reports have it: 64 bytes, of which Turin uses eight.
 
     Older certificates hold the bare octets, newer ones an ASN.1 octet string of them.
     """

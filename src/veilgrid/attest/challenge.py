@@ -79,7 +79,7 @@ class Gate:
             The verifier's clock.
         """
         if node not in self._asked and len(self._asked) >= _WAITING_MAX:
-            oldest = min(self._asked, key=lambda one: self._asked[one].at_s)
+            oldest = min(self._asked, key=lambda peer: self._asked[peer].at_s)
             del self._asked[oldest]
         nonce = self._randomness.octets(NONCE_LENGTH)
         invariant(len(nonce) == NONCE_LENGTH, "randomness gives as many octets as were asked for")
@@ -87,7 +87,7 @@ class Gate:
         return nonce
 
     def admit(self, node: NodeId, evidence: Evidence, now_s: float) -> Claims:
-        """Judge the answer of ``node``; its nonce is used up, whatever comes of it.
+        """Verify the answer of ``node``. Its nonce is consumed whatever the result.
 
         Parameters
         ----------
@@ -103,36 +103,36 @@ class Gate:
         EvidenceRefused
             It was not asked, answers too late, or does not show what it has to.
         """
-        asked = self._asked.pop(node, None)
+        challenge = self._asked.pop(node, None)
         self._admitted.pop(node, None)
-        if asked is None:
+        if challenge is None:
             raise EvidenceRefused((f"{node} was not challenged, or has already answered",))
-        waited_s = now_s - asked.at_s
+        waited_s = now_s - challenge.at_s
         if not 0 <= waited_s <= self._answer_max_s:
             problem = (
                 f"{node} answered after {waited_s:.0f} s; the timeout is {self._answer_max_s:g} s"
             )
             raise EvidenceRefused((problem,))
-        bound = binding(asked.public_key, asked.nonce)
+        bound = binding(challenge.public_key, challenge.nonce)
         claims = verify(
             evidence,
             self._policy,
             now_s,
             bound,
             is_told=not self._has_told_software,
-            asked_s=asked.at_s,
+            asked_s=challenge.at_s,
         )
         self._has_told_software |= not claims.hardware
         self._admitted[node] = Admittance(claims, now_s + self._valid_s)
         return claims
 
     def admission(self, node: NodeId, now_s: float) -> Admittance | None:
-        """Return what ``node`` has shown, if that is not too long ago."""
-        found = self._admitted.get(node)
-        return found if found is not None and now_s <= found.until_s else None
+        """Return the admission of ``node``, or None if it has none or it has expired."""
+        admittance = self._admitted.get(node)
+        return admittance if admittance is not None and now_s <= admittance.until_s else None
 
     def replace_policy(self, policy: Policy) -> None:
-        """Judge by another policy from now on; everybody has to show evidence again."""
+        """Switch to another policy, which cancels all admissions and challenges."""
         self._policy = policy
         self._asked.clear()
         self._admitted.clear()

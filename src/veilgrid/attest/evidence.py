@@ -127,13 +127,13 @@ class EvidenceRefused(HandshakeFailed):
 
 
 def binding(public_key: bytes, nonce: bytes) -> bytes:
-    """Return H(public key || nonce), 64 octets: what evidence has to contain.
+    """Return H(public key || nonce), the 64 bytes that evidence has to contain.
 
     Parameters
     ----------
     public_key
         Of the process that is asked; only its holder can use what the evidence allows.
-    nonce : 16 octets or more
+    nonce : 16 bytes or more
         Drawn by who asks, so that old evidence does not fit.
     """
     invariant(len(nonce) >= NONCE_LENGTH_MIN, "a nonce has at least 16 octets")

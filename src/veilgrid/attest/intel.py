@@ -8,7 +8,13 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from veilgrid.attest.evidence import OK, Evidence, Forged, Kind, QuoteContents
-from veilgrid.attest.x509_chain import check_chain, check_validity, fingerprint, moment, parse_pem
+from veilgrid.attest.x509_chain import (
+    check_chain,
+    check_validity,
+    fingerprint,
+    parse_pem,
+    parse_timestamp,
+)
 from veilgrid.errors import SetupError
 
 if TYPE_CHECKING:
@@ -61,7 +67,7 @@ def load_dcap_qvl() -> Any:
 
 
 def inspect(evidence: Evidence, now_s: float) -> QuoteContents:
-    """Return what a quote says, if Intel's root vouches for it at that time.
+    """Verify a quote up to Intel's root at the given time, and return its content.
 
     Raises
     ------
@@ -81,7 +87,7 @@ def inspect(evidence: Evidence, now_s: float) -> QuoteContents:
     try:
         quote = dcap_qvl.parse_quote(evidence.statement)
         kind = _TEE[quote.header.tee_type]
-        certificates = _embedded(quote)
+        certificates = _extract_certificates(quote)
     except (ValueError, KeyError):
         raise Forged("the quote is malformed") from None
     if kind != evidence.kind:
@@ -98,11 +104,13 @@ def inspect(evidence: Evidence, now_s: float) -> QuoteContents:
     if problems:
         raise Forged(*problems)
     status = OK if report.status == _UP_TO_DATE else str(report.status)
-    found = _found(evidence.kind, quote.report, status, tuple(report.advisory_ids), certificates)
-    return replace(found, chips=frozenset({bytes(report.ppid).hex()}))
+    contents = _extract_contents(
+        evidence.kind, quote.report, status, tuple(report.advisory_ids), certificates
+    )
+    return replace(contents, chips=frozenset({bytes(report.ppid).hex()}))
 
 
-def _found(
+def _extract_contents(
     kind: Kind,
     body: Any,
     status: str,
@@ -130,13 +138,13 @@ def _found(
         bound=bytes(body.report_data),
         is_debug=is_debug,
         advisories=advisories,
-        certificates=frozenset(fingerprint(one) for one in certificates),
+        certificates=frozenset(fingerprint(certificate) for certificate in certificates),
         registers=registers,
         problems=tuple(problems),
     )
 
 
-def _embedded(quote: Any) -> "list[x509.Certificate]":
+def _extract_certificates(quote: Any) -> "list[x509.Certificate]":
     pem = quote.cert_chain_pem_bytes()
     if pem is None:
         raise Forged("the quote holds no certificate of its platform")
@@ -146,7 +154,7 @@ def _embedded(quote: Any) -> "list[x509.Certificate]":
 def _problems(
     collateral: dict[str, Any], certificates: "list[x509.Certificate]", now_s: float
 ) -> Iterator[str]:
-    """Yield what is out of date, and chains that do not end in Intel's root.
+    """Yield a problem for each expired item and each chain that does not end in Intel's root.
 
     dcap-qvl looks at the latter only as far as it needs them.
     """
@@ -154,7 +162,7 @@ def _problems(
 
     for key, name in (("tcb_info", "TCB info"), ("qe_identity", "quoting enclave's identity")):
         part = json.loads(collateral[key])
-        start, end = moment(part["issueDate"]), moment(part["nextUpdate"])
+        start, end = parse_timestamp(part["issueDate"]), parse_timestamp(part["nextUpdate"])
         yield from check_validity(f"the collateral's {name}", start, end, now_s)
     for key, name in (("root_ca_crl", "root"), ("pck_crl", "platforms")):
         revoked = x509.load_der_x509_crl(bytes.fromhex(collateral[key]))

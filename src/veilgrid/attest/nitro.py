@@ -23,7 +23,7 @@ _FIELD_MAX: Final = {"public_key": 1024, "user_data": 512, "nonce": 512}
 
 
 def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> QuoteContents:
-    """Return what a document says, if AWS's root vouches for it at that time.
+    """Verify a document up to AWS's root at the given time, and return its content.
 
     Parameters
     ----------
@@ -45,7 +45,7 @@ def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> 
     document = _document(payload)
     ders = [document["certificate"], *reversed(document["cabundle"])]
     names = ["the enclave", *(f"authority {depth}" for depth in range(1, len(ders) - 1)), "AWS"]
-    chain = [parse_der(octets, name) for octets, name in zip(ders, names, strict=True)]
+    chain = [parse_der(data, name) for data, name in zip(ders, names, strict=True)]
     problems = list(check_chain(chain, names, roots, now_s))
     if not _is_signed(protected, payload, signature, chain[0]):
         problems.append("the document's signature is not valid under the enclave's key")
@@ -58,15 +58,15 @@ def inspect(evidence: Evidence, now_s: float, roots: frozenset[str] = ROOTS) -> 
         status=OK,
         bound=document["user_data"] or b"",
         is_debug=not any(registers[0]),
-        certificates=frozenset(fingerprint(one) for one in chain),
+        certificates=frozenset(fingerprint(link) for link in chain),
         chips=frozenset({document["module_id"].encode().hex()}),
         issued_s=document["timestamp"] / 1000,
         registers={f"pcr{n}": value.hex() for n, value in sorted(registers.items()) if any(value)},
     )
 
 
-def _sign1(octets: bytes) -> tuple[bytes, bytes, bytes]:
-    message = _loaded(octets, "document")
+def _sign1(data: bytes) -> tuple[bytes, bytes, bytes]:
+    message = _decode_cbor(data, "document")
     if getattr(message, "tag", _SIGN1) == _SIGN1:
         message = getattr(message, "value", message)
     if not isinstance(message, list | tuple) or len(message) != 4:
@@ -76,41 +76,41 @@ def _sign1(octets: bytes) -> tuple[bytes, bytes, bytes]:
         raise Forged("the document has an unsigned header")
     if not all(isinstance(part, bytes) for part in (protected, payload, signature)):
         raise Forged("the document is not a COSE_Sign1 message")
-    if _loaded(protected, "document's header") != _ES384:
+    if _decode_cbor(protected, "document's header") != _ES384:
         raise Forged("the document's signature is not ES384")
     if len(signature) != _SIGNATURE_LENGTH:
         raise Forged(f"the document's signature has {len(signature)} bytes")
     return protected, payload, signature
 
 
-def _loaded(octets: bytes, what: str) -> Any:
+def _decode_cbor(data: bytes, what: str) -> Any:
     try:
         import cbor2
     except ImportError:
         raise SetupError("Nitro evidence needs cbor2: install veilgrid[attest]") from None
-    stream = io.BytesIO(octets)
+    stream = io.BytesIO(data)
     try:
-        found = cbor2.CBORDecoder(stream, read_size=1).decode()
+        value = cbor2.CBORDecoder(stream, read_size=1).decode()
     except (cbor2.CBORError, ValueError, TypeError, OverflowError, RecursionError):
         raise Forged(f"the {what} is malformed") from None
     if stream.read(1):
         raise Forged(f"the {what} has trailing bytes")
-    return found
+    return value
 
 
 def _document(payload: bytes) -> dict[str, Any]:
-    document = _loaded(payload, "document's payload")
+    document = _decode_cbor(payload, "document's payload")
     if not isinstance(document, dict):
         raise Forged("the document's payload is not a map")
     for field in _FIELD_MAX:
         document.setdefault(field, None)
-    problems = list(_broken(document))
+    problems = list(_check_document(document))
     if problems:
         raise Forged(*problems)
     return document
 
 
-def _broken(document: dict[str, Any]) -> Iterator[str]:
+def _check_document(document: dict[str, Any]) -> Iterator[str]:
     """Yield which of the document's own rules do not hold [AWS Nitro 2024]."""
     module, moment = document.get("module_id"), document.get("timestamp")
     if not isinstance(module, str) or not module:
@@ -137,7 +137,7 @@ def _broken(document: dict[str, Any]) -> Iterator[str]:
     if (
         not isinstance(bundle, list | tuple)
         or not 0 < len(bundle) < _CHAIN_MAX
-        or not all(isinstance(one, bytes) for one in (document.get("certificate"), *bundle))
+        or not all(isinstance(encoded, bytes) for encoded in (document.get("certificate"), *bundle))
     ):
         yield "the document has no valid certificate chain"
     for field, length in _FIELD_MAX.items():

@@ -116,7 +116,7 @@ def read_policy(path: Path) -> Policy:
 def parse_policy(text: str, name: str) -> Policy:
     """Read a policy from TOML text; see :func:`read_policy`."""
     policy = load(text, Policy, name)
-    findings = list(_broken(policy, name))
+    findings = list(_validate_policy(policy, name))
     if "format" not in text:
         findings.append(Finding(f"{name}, key format", "is missing", f"add format = {FORMAT}"))
     if findings:
@@ -137,7 +137,7 @@ def development_policy(root_key: bytes, measurement: bytes, name: str) -> str:
     )
 
 
-def _broken(policy: Policy, name: str) -> Iterator[Finding]:
+def _validate_policy(policy: Policy, name: str) -> Iterator[Finding]:
     if policy.format != FORMAT:
         problem = f"is {policy.format}; this version of veilgrid reads {FORMAT}"
         yield Finding(f"{name}, key format", problem)
@@ -149,18 +149,18 @@ def _broken(policy: Policy, name: str) -> Iterator[Finding]:
         problem = "lists roots, but accept_software is false"
         yield Finding(f"{name}, key software_roots", problem, "remove them")
     for number, root in enumerate(policy.software_roots, 1):
-        yield from _hex(f"{name}, key software_roots, entry {number}", root, 32)
+        yield from _validate_hex(f"{name}, key software_roots, entry {number}", root, 32)
     for number, program in enumerate(policy.program, 1):
-        yield from _program(f"{name}, key program, entry {number}", program, policy)
-    yield from _revoked(f"{name}, key revoked", policy.revoked)
+        yield from _validate_program(f"{name}, key program, entry {number}", program, policy)
+    yield from _validate_revocations(f"{name}, key revoked", policy.revoked)
     for key, value in zip(amd.Firmware._fields, policy.minimum.firmware, strict=True):
         if not 0 <= value <= 255:
             yield Finding(f"{name}, key minimum, key {key}", f"is {value}, must be in 0 … 255")
 
 
-def _program(here: str, program: Program, policy: Policy) -> Iterator[Finding]:
+def _validate_program(here: str, program: Program, policy: Policy) -> Iterator[Finding]:
     length = _MEASUREMENT_LENGTH[program.kind]
-    yield from _hex(f"{here}, key measurement", program.measurement, length)
+    yield from _validate_hex(f"{here}, key measurement", program.measurement, length)
     if program.kind == "software" and not policy.accept_software:
         advice = "accept_software = true is for development only"
         yield Finding(f"{here}, key kind", "is software, which is not accepted", advice)
@@ -171,7 +171,7 @@ def _program(here: str, program: Program, policy: Policy) -> Iterator[Finding]:
             yield Finding(f"{here}, key statuses", f"{status[:40]!r} cannot be accepted", advice)
 
 
-def _revoked(here: str, revoked: Revoked) -> Iterator[Finding]:
+def _validate_revocations(here: str, revoked: Revoked) -> Iterator[Finding]:
     for key, length in (
         ("measurements", None),
         ("certificates", _FINGERPRINT_LENGTH),
@@ -179,14 +179,14 @@ def _revoked(here: str, revoked: Revoked) -> Iterator[Finding]:
         ("roots", _FINGERPRINT_LENGTH),
     ):
         for number, text in enumerate(getattr(revoked, key), 1):
-            yield from _hex(f"{here}, key {key}, entry {number}", text, length)
+            yield from _validate_hex(f"{here}, key {key}, entry {number}", text, length)
     for number, text in enumerate(revoked.advisories, 1):
         if not _ADVISORY.fullmatch(text):
             where = f"{here}, key advisories, entry {number}"
             yield Finding(where, f"is {text[:40]!r}", "for example INTEL-SA-00615")
 
 
-def _hex(where: str, text: str, length: int | None) -> Iterator[Finding]:
+def _validate_hex(where: str, text: str, length: int | None) -> Iterator[Finding]:
     if not _HEX.fullmatch(text):
         yield Finding(where, "is not hexadecimal in lower case")
     elif length is not None and len(text) != 2 * length:

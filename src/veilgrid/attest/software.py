@@ -39,7 +39,7 @@ class SoftwareStatement(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def signed(self) -> bytes:
-        """The octets under the signature."""
+        """The bytes under the signature."""
         return msgspec.msgpack.encode(msgspec.structs.replace(self, signature=b""))
 
 
@@ -48,7 +48,7 @@ class SoftwareProvider:
 
     Parameters
     ----------
-    root : 32 octets
+    root : 32 bytes
         The development root.
     measurement
         The measurement to claim. None measures the installed package.
@@ -60,7 +60,7 @@ class SoftwareProvider:
 
     def __init__(self, root: Secret[bytes], measurement: bytes | None = None) -> None:
         self._root = root
-        self._signer = Signer(Secret(_derived(root, b"quote")))
+        self._signer = Signer(Secret(_derive_key(root, b"quote")))
         self._has_quoted = False
         self.measurement = measure_package() if measurement is None else measurement
         _log.warning("attestation by %s: hardware=False, for development only", NAME)
@@ -82,33 +82,33 @@ class SoftwareProvider:
     def load(cls, path: Path, measurement: bytes | None = None) -> "SoftwareProvider":
         """Take the root from the file ``path``."""
         try:
-            octets = path.read_bytes()
+            data = path.read_bytes()
         except OSError as error:
             raise SetupError(f"root {path} cannot be read ({error.strerror})") from None
-        if len(octets) != KEY_LENGTH:
-            raise SetupError(f"root {path} has {len(octets)} bytes, but {KEY_LENGTH} are needed")
-        return cls(Secret(octets), measurement)
+        if len(data) != KEY_LENGTH:
+            raise SetupError(f"root {path} has {len(data)} bytes, but {KEY_LENGTH} are needed")
+        return cls(Secret(data), measurement)
 
     def __repr__(self) -> str:
-        shown = self.measurement.hex()[:16]
-        return f"SoftwareProvider({NAME}, hardware=False, measurement={shown}...)"
+        prefix = self.measurement.hex()[:16]
+        return f"SoftwareProvider({NAME}, hardware=False, measurement={prefix}...)"
 
     @property
     def root_key(self) -> bytes:
-        """Public half of the root: what a policy lists, 32 octets."""
+        """The root's 32-byte public key, as listed in a policy."""
         return self._signer.verify_key
 
     def quote(self, report_data: bytes, now_s: float) -> Evidence:
         """Return evidence of kind ``software`` that contains ``report_data``."""
         invariant(len(report_data) == BINDING_LENGTH, "evidence is bound to 64 octets")
-        said = SoftwareStatement(
+        statement = SoftwareStatement(
             measurement=self.measurement,
             report_data=report_data,
             issued_s=now_s,
             root=self.root_key,
         )
-        signature = self._signer.sign(DOMAIN, said.signed)
-        signed = msgspec.structs.replace(said, signature=signature)
+        signature = self._signer.sign(DOMAIN, statement.signed)
+        signed = msgspec.structs.replace(statement, signature=signature)
         level = logging.DEBUG if self._has_quoted else logging.WARNING
         _log.log(level, "quoted by %s: hardware=False", NAME)
         self._has_quoted = True
@@ -124,11 +124,11 @@ class SoftwareProvider:
 
         nonce = os.urandom(_NONCE_LENGTH)
         head = _MAGIC + to[:1].encode()
-        octets = secret.reveal_to("sealing")
-        return head + nonce + encrypt(octets, head + label.encode(), nonce, self._sealing_key(to))
+        data = secret.reveal_to("sealing")
+        return head + nonce + encrypt(data, head + label.encode(), nonce, self._sealing_key(to))
 
     def unseal(self, sealed: bytes, label: str) -> Secret[bytes]:
-        """Return what :meth:`seal` was given.
+        """Decrypt a secret that :meth:`seal` encrypted.
 
         Raises
         ------
@@ -165,11 +165,11 @@ class SoftwareProvider:
             raise SetupError(f"sealed key {path} cannot be read ({error.strerror})") from None
 
     def password(self, node: str) -> Secret[bytes]:
-        """Return what encrypts the TLS key file of ``node``."""
-        return Secret(_derived(self._root, b"tls " + node.encode()).hex().encode())
+        """Return the password of the TLS key file of ``node``."""
+        return Secret(_derive_key(self._root, b"tls " + node.encode()).hex().encode())
 
     def _sealing_key(self, to: SealTo) -> bytes:
-        return _derived(self._root, b"seal " + (self.measurement if to == "program" else b""))
+        return _derive_key(self._root, b"seal " + (self.measurement if to == "program" else b""))
 
 
 def is_sealed(path: Path) -> bool:
@@ -182,7 +182,7 @@ def is_sealed(path: Path) -> bool:
 
 
 def inspect(evidence: Evidence, roots: frozenset[bytes]) -> QuoteContents:
-    """Return what software evidence says, if one of ``roots`` signed it.
+    """Verify that one of ``roots`` signed the evidence, and return its content.
 
     Raises
     ------
@@ -190,25 +190,25 @@ def inspect(evidence: Evidence, roots: frozenset[bytes]) -> QuoteContents:
         It is malformed, signed by nobody known, or its signature does not hold.
     """
     try:
-        said = msgspec.msgpack.decode(evidence.statement, type=SoftwareStatement)
+        statement = msgspec.msgpack.decode(evidence.statement, type=SoftwareStatement)
     except msgspec.DecodeError:
         raise Forged("the software statement is malformed") from None
-    if said.root not in roots:
-        raise Forged(f"development root {said.root.hex()[:16]}... is not in the policy")
-    if not verify(said.root, DOMAIN, said.signed, said.signature):
+    if statement.root not in roots:
+        raise Forged(f"development root {statement.root.hex()[:16]}... is not in the policy")
+    if not verify(statement.root, DOMAIN, statement.signed, statement.signature):
         raise Forged("the signature of the development root is not valid")
     return QuoteContents(
         kind="software",
-        measurement=said.measurement,
+        measurement=statement.measurement,
         status=OK,
-        bound=said.report_data,
-        roots=frozenset({said.root.hex()}),
-        issued_s=said.issued_s,
+        bound=statement.report_data,
+        roots=frozenset({statement.root.hex()}),
+        issued_s=statement.issued_s,
     )
 
 
 def measure_package() -> bytes:
-    """Return a digest of the installed package's source files, 48 octets (SHA-384).
+    """Return a digest of the installed package's source files, 48 bytes (SHA-384).
 
     It identifies a version. It protects nothing: who can change the files can change this, too.
     """
@@ -221,6 +221,6 @@ def measure_package() -> bytes:
     return digest.digest()
 
 
-def _derived(root: Secret[bytes], purpose: bytes) -> bytes:
-    octets = root.reveal_to("key derivation")
-    return hmac.new(octets, b"veilgrid software root 1\x00" + purpose, hashlib.sha256).digest()
+def _derive_key(root: Secret[bytes], purpose: bytes) -> bytes:
+    data = root.reveal_to("key derivation")
+    return hmac.new(data, b"veilgrid software root 1\x00" + purpose, hashlib.sha256).digest()

@@ -57,7 +57,7 @@ def examine(
     is_told: bool = True,
     asked_s: float | None = None,
 ) -> Appraisal:
-    """Judge evidence and give every reason against it.
+    """Verify evidence and return all reasons for rejecting it.
 
     Parameters
     ----------
@@ -84,22 +84,22 @@ def examine(
     if _length(evidence) > EVIDENCE_LENGTH_MAX:
         return Appraisal(claims=None, problems=("the evidence is too long",))
     try:
-        found = _inspect(evidence, policy, now_s)
+        contents = _inspect(evidence, policy, now_s)
     except Forged as forged:
         return Appraisal(claims=None, problems=forged.problems)
     claims = Claims(
-        kind=found.kind,
-        hardware=found.kind in HARDWARE_KINDS,
-        measurement=found.measurement,
-        status=found.status,
-        advisories=found.advisories,
+        kind=contents.kind,
+        hardware=contents.kind in HARDWARE_KINDS,
+        measurement=contents.measurement,
+        status=contents.status,
+        advisories=contents.advisories,
     )
-    if asked_s is not None and found.issued_s is not None:
-        found = replace(found, issued_s=asked_s)
-    problems = (*found.problems, *_problems(found, policy, now_s, bound))
+    if asked_s is not None and contents.issued_s is not None:
+        contents = replace(contents, issued_s=asked_s)
+    problems = (*contents.problems, *_problems(contents, policy, now_s, bound))
     if is_told and not problems and not claims.hardware:
         _log.warning("accepted evidence of kind software: hardware=False, for development only")
-    return Appraisal(claims=claims, problems=problems, registers=found.registers)
+    return Appraisal(claims=claims, problems=problems, registers=contents.registers)
 
 
 def verify(
@@ -111,7 +111,7 @@ def verify(
     is_told: bool = True,
     asked_s: float | None = None,
 ) -> Claims:
-    """Return what is believed of a process; see :func:`examine`.
+    """Return the claims of accepted evidence; see :func:`examine`.
 
     Raises
     ------
@@ -125,8 +125,8 @@ def verify(
 
 
 def _length(evidence: Evidence) -> int:
-    octets = sum(len(one) for one in evidence.certificates)
-    return octets + len(evidence.statement) + len(evidence.collateral)
+    data = sum(len(certificate) for certificate in evidence.certificates)
+    return data + len(evidence.statement) + len(evidence.collateral)
 
 
 def _inspect(evidence: Evidence, policy: Policy, now_s: float) -> QuoteContents:
@@ -141,47 +141,49 @@ def _inspect(evidence: Evidence, policy: Policy, now_s: float) -> QuoteContents:
     return intel.inspect(evidence, now_s)
 
 
-def _problems(found: QuoteContents, policy: Policy, now_s: float, bound: bytes) -> Iterator[str]:
-    if not hmac.compare_digest(found.bound, bound):
+def _problems(contents: QuoteContents, policy: Policy, now_s: float, bound: bytes) -> Iterator[str]:
+    if not hmac.compare_digest(contents.bound, bound):
         yield "the evidence is bound to another key or another nonce than that of the challenge"
-    if found.is_debug and not policy.accept_debug:
+    if contents.is_debug and not policy.accept_debug:
         yield "the program runs in debug mode, so its host can read its memory"
-    yield from _program_problems(found, policy)
-    yield from _age_problems(found, policy, now_s)
-    yield from _revocations(found, policy)
+    yield from _program_problems(contents, policy)
+    yield from _age_problems(contents, policy, now_s)
+    yield from _revocations(contents, policy)
 
 
-def _program_problems(found: QuoteContents, policy: Policy) -> Iterator[str]:
-    measurement = found.measurement.hex()
+def _program_problems(contents: QuoteContents, policy: Policy) -> Iterator[str]:
+    measurement = contents.measurement.hex()
     matching = [
-        one for one in policy.program if (one.kind, one.measurement) == (found.kind, measurement)
+        program
+        for program in policy.program
+        if (program.kind, program.measurement) == (contents.kind, measurement)
     ]
     if not matching:
-        yield f"program {measurement[:16]}... of kind {found.kind} is not in the policy"
-    statuses = {status for one in matching for status in one.statuses} or {"ok"}
-    if found.status not in statuses:
+        yield f"program {measurement[:16]}... of kind {contents.kind} is not in the policy"
+    statuses = {status for program in matching for status in program.statuses} or {"ok"}
+    if contents.status not in statuses:
         accepted = ", ".join(sorted(statuses))
-        yield f"the platform's status is {found.status}; the policy accepts {accepted}"
+        yield f"the platform's status is {contents.status}; the policy accepts {accepted}"
 
 
-def _age_problems(found: QuoteContents, policy: Policy, now_s: float) -> Iterator[str]:
-    if found.issued_s is None:
+def _age_problems(contents: QuoteContents, policy: Policy, now_s: float) -> Iterator[str]:
+    if contents.issued_s is None:
         return
-    age_s = now_s - found.issued_s
+    age_s = now_s - contents.issued_s
     if not age_s <= policy.age_max_s:
         yield f"the evidence is {age_s:.0f} s old; the policy accepts {policy.age_max_s:g} s"
     if not age_s >= -policy.clock_error_s:
         yield f"the evidence is dated {-age_s:.0f} s after the given time"
 
 
-def _revocations(found: QuoteContents, policy: Policy) -> Iterator[str]:
+def _revocations(contents: QuoteContents, policy: Policy) -> Iterator[str]:
     revoked = policy.revoked
     for name, present, listed in (
-        ("measurement", {found.measurement.hex()}, revoked.measurements),
-        ("certificate", found.certificates, revoked.certificates),
-        ("chip", found.chips, revoked.chips),
-        ("development root", found.roots, revoked.roots),
-        ("advisory", set(found.advisories), revoked.advisories),
+        ("measurement", {contents.measurement.hex()}, revoked.measurements),
+        ("certificate", contents.certificates, revoked.certificates),
+        ("chip", contents.chips, revoked.chips),
+        ("development root", contents.roots, revoked.roots),
+        ("advisory", set(contents.advisories), revoked.advisories),
     ):
-        for one in sorted(present & set(listed)):
-            yield f"{name} {one[:16]} is revoked by the policy"
+        for identifier in sorted(present & set(listed)):
+            yield f"{name} {identifier[:16]} is revoked by the policy"

@@ -26,8 +26,8 @@ def parse_der(octets: bytes, what: str) -> "x509.Certificate":
 
     try:
         with _without_warnings():
-            return _sound(x509.load_der_x509_certificate(octets))
-    except _foreign():
+            return _parse_eagerly(x509.load_der_x509_certificate(octets))
+    except _library_errors():
         raise Forged(f"the certificate of {what} is malformed") from None
 
 
@@ -45,11 +45,16 @@ def parse_pem(
 
     try:
         with _without_warnings():
-            found = [_sound(one) for one in x509.load_pem_x509_certificates(octets)]
-            if allow_serial_zero or all(one.serial_number > 0 for one in found):
-                return found
+            certificates = [
+                _parse_eagerly(certificate)
+                for certificate in x509.load_pem_x509_certificates(octets)
+            ]
+            if allow_serial_zero or all(
+                certificate.serial_number > 0 for certificate in certificates
+            ):
+                return certificates
             raise ValueError("serial number")
-    except _foreign():
+    except _library_errors():
         raise Forged(f"a certificate of {what} is malformed") from None
 
 
@@ -62,14 +67,14 @@ def _without_warnings() -> Iterator[None]:
         yield
 
 
-def _sound(certificate: "x509.Certificate") -> "x509.Certificate":
-    """Parse now what the library parses when it is looked at."""
+def _parse_eagerly(certificate: "x509.Certificate") -> "x509.Certificate":
+    """Force the parsing of fields that the library would otherwise parse lazily."""
     certificate.extensions, certificate.public_key(), certificate.signature_hash_algorithm
     return certificate
 
 
-def _foreign() -> tuple[type[Exception], ...]:
-    """Return what the library raises for octets that are no sound certificate."""
+def _library_errors() -> tuple[type[Exception], ...]:
+    """Return the exceptions that the library raises for an invalid certificate."""
     from cryptography import x509
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
@@ -97,7 +102,7 @@ def check_chain(
     roots: frozenset[str],
     now_s: float,
 ) -> Iterator[str]:
-    """Yield what is wrong with a chain, leaf first.
+    """Yield the problems of a certificate chain that starts with the leaf.
 
     Parameters
     ----------
@@ -110,39 +115,40 @@ def check_chain(
     now_s : seconds since 1970
         When all have to be valid.
     """
-    for depth, (one, name) in enumerate(zip(chain, names, strict=True)):
-        yield from _dates(one, name, now_s)
+    for depth, (certificate, name) in enumerate(zip(chain, names, strict=True)):
+        yield from _check_dates(certificate, name, now_s)
         issuer = chain[min(depth + 1, len(chain) - 1)]
-        if not _is_issued_by(one, issuer):
+        if not _is_issued_by(certificate, issuer):
             yield f"the certificate of {name} was not signed by the next one of the chain"
         if depth > 0:
-            yield from _authority(one, name, depth)
+            yield from _check_authority(certificate, name, depth)
     if fingerprint(chain[-1]) not in roots:
         yield f"the root {fingerprint(chain[-1])[:16]}... is not a pinned one"
 
 
-def _is_issued_by(one: "x509.Certificate", issuer: "x509.Certificate") -> bool:
+def _is_issued_by(certificate: "x509.Certificate", issuer: "x509.Certificate") -> bool:
     try:
-        one.verify_directly_issued_by(issuer)
-    except _foreign():
+        certificate.verify_directly_issued_by(issuer)
+    except _library_errors():
         return False
     return True
 
 
-def _dates(one: "x509.Certificate", name: str, now_s: float) -> Iterator[str]:
-    if now_s < one.not_valid_before_utc.timestamp():
-        yield f"the certificate of {name} is not valid before {one.not_valid_before_utc:%F %T} UTC"
-    if now_s > one.not_valid_after_utc.timestamp():
-        yield f"the certificate of {name} expired at {one.not_valid_after_utc:%F %T} UTC"
+def _check_dates(certificate: "x509.Certificate", name: str, now_s: float) -> Iterator[str]:
+    if now_s < certificate.not_valid_before_utc.timestamp():
+        start = certificate.not_valid_before_utc
+        yield f"the certificate of {name} is not valid before {start:%F %T} UTC"
+    if now_s > certificate.not_valid_after_utc.timestamp():
+        yield f"the certificate of {name} expired at {certificate.not_valid_after_utc:%F %T} UTC"
 
 
-def _authority(one: "x509.Certificate", name: str, depth: int) -> Iterator[str]:
-    """Yield why ``one``, with ``depth - 1`` authorities below it, may not sign what it signed."""
+def _check_authority(certificate: "x509.Certificate", name: str, depth: int) -> Iterator[str]:
+    """Yield the reasons why a certificate may not act as a CA at this depth of the chain."""
     from cryptography import x509
 
     try:
-        basic = one.extensions.get_extension_for_class(x509.BasicConstraints).value
-        usage = one.extensions.get_extension_for_class(x509.KeyUsage).value
+        basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
+        usage = certificate.extensions.get_extension_for_class(x509.KeyUsage).value
     except x509.ExtensionNotFound:
         yield f"the certificate of {name} lacks the extensions of a certificate authority"
         return
@@ -152,19 +158,19 @@ def _authority(one: "x509.Certificate", name: str, depth: int) -> Iterator[str]:
         yield f"the certificate of {name} allows a path of {basic.path_length} authorities only"
 
 
-def moment(text: str) -> float:
+def parse_timestamp(text: str) -> float:
     """Return seconds since 1970 of an ISO 8601 text."""
-    found = datetime.fromisoformat(text)
-    return (found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp()
+    parsed = datetime.fromisoformat(text)
+    return (parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)).timestamp()
 
 
 def check_validity(what: str, start_s: float, end_s: float, now_s: float) -> Iterator[str]:
     """Yield why ``now_s`` is outside a time of validity."""
     if now_s < start_s:
-        yield f"{what} is dated {_shown(start_s)}, which is after the given time"
+        yield f"{what} is dated {_format_time(start_s)}, which is after the given time"
     if now_s > end_s:
-        yield f"{what} expired at {_shown(end_s)}"
+        yield f"{what} expired at {_format_time(end_s)}"
 
 
-def _shown(seconds: float) -> str:
+def _format_time(seconds: float) -> str:
     return f"{datetime.fromtimestamp(seconds, UTC):%F %T} UTC"

@@ -28,7 +28,7 @@ TELL_INTERVAL_S = 0.1
 """Iterations that follow each other faster are told in part."""
 
 
-def tell(event: Event) -> None:
+def emit(event: Event) -> None:
     """Write one event."""
     sys.stdout.write(msgspec.json.encode(event).decode() + "\n")
     sys.stdout.flush()
@@ -44,27 +44,27 @@ def plan(scenario_folder: Path, scheme: str, target: Path) -> int:
         if now - last >= TELL_INTERVAL_S:
             last = now
             numbers = entry._asdict()
-            tell(Event(kind="iteration", currency=scenario.currency, **numbers))
+            emit(Event(kind="iteration", currency=scenario.currency, **numbers))
 
     try:
         scenario = open_scenario(scenario_folder)
         for remark in scenario.remarks:
-            tell(Event(kind="note", text=str(remark)))
+            emit(Event(kind="note", text=str(remark)))
         begin = time.perf_counter()
-        drive = ByProcesses(tell=lambda line: tell(Event(kind="note", text=line)))
+        drive = ByProcesses(tell=lambda line: emit(Event(kind="note", text=line)))
         more: dict[str, Any] = {"drive": drive} if scheme == "sealed" else {}
-        found = plan_day(scenario.day(), scheme, None, sink, **more)
-        summary = summary_of(found, scenario, time.perf_counter() - begin)
-        write_run(target, record_of(found, scenario, summary))
+        day_plan = plan_day(scenario.day(), scheme, None, sink, **more)
+        summary = summary_of(day_plan, scenario, time.perf_counter() - begin)
+        write_run(target, record_of(day_plan, scenario, summary))
     except InputError as error:
-        tell(Event(kind="note", text="; ".join(str(one) for one in error.findings[:3])))
+        emit(Event(kind="note", text="; ".join(str(finding) for finding in error.findings[:3])))
         return error.exit_code
     except VeilgridError as error:
-        tell(Event(kind="note", text=str(error)))
+        emit(Event(kind="note", text=str(error)))
         return error.exit_code
-    told = {"cost": summary["cost"], "currency": scenario.currency}
-    tell(Event(kind="note", status=summary["status"], iteration=summary["iterations"], **told))
-    return 0 if is_wanted(found) else 1
+    totals = {"cost": summary["cost"], "currency": scenario.currency}
+    emit(Event(kind="note", status=summary["status"], iteration=summary["iterations"], **totals))
+    return 0 if is_wanted(day_plan) else 1
 
 
 def _end_with_the_server() -> None:

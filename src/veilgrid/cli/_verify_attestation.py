@@ -23,7 +23,7 @@ def judged(
     report_data: str | None,
     now: str | None,
 ) -> list[dict[str, Any]]:
-    """Return one entry for each file of evidence: what it claims and every reason against it.
+    """Verify each evidence file and return its claims and the reasons for rejecting it.
 
     Raises
     ------
@@ -48,12 +48,12 @@ def judged(
     else:
         key = hexadecimal("--public-key", public_key or "", KEY_LENGTH)
         bound = binding(key, hexadecimal("--nonce", nonce or "", NONCE_LENGTH_MIN))
-    rules, now_s = read_policy(policy), _seconds(now)
-    shown = []
+    rules, now_s = read_policy(policy), _parse_now(now)
+    entries = []
     for path in paths:
         verdict = examine(decode(path.read_bytes(), str(path)), rules, now_s, bound)
         claims = verdict.claims
-        shown.append(
+        entries.append(
             {
                 "path": str(path),
                 "accepted": verdict.is_accepted,
@@ -66,23 +66,23 @@ def judged(
                 "problems": list(verdict.problems),
             }
         )
-    return shown
+    return entries
 
 
 def show(found: list[dict[str, Any]]) -> None:
     """Print the entries for a person."""
-    for one in found:
-        verdict = "accepted" if one["accepted"] else "NOT accepted"
-        click.echo(f"attestation {one['path']}: {verdict}")
-        if one["kind"] is not None:
-            what = "hardware" if one["hardware"] else "NOT hardware"
-            click.echo(f"  kind {one['kind']} ({what}), status {one['status']}")
-            click.echo(f"  measurement {one['measurement']}")
-        for problem in one["problems"]:
+    for entry in found:
+        verdict = "accepted" if entry["accepted"] else "NOT accepted"
+        click.echo(f"attestation {entry['path']}: {verdict}")
+        if entry["kind"] is not None:
+            what = "hardware" if entry["hardware"] else "NOT hardware"
+            click.echo(f"  kind {entry['kind']} ({what}), status {entry['status']}")
+            click.echo(f"  measurement {entry['measurement']}")
+        for problem in entry["problems"]:
             click.echo(f"  - {problem}")
 
 
-def _seconds(text: str | None) -> float:
+def _parse_now(text: str | None) -> float:
     if text is None:
         return time.time()
     try:

@@ -76,20 +76,20 @@ def audit_summary(found: Audit) -> dict[str, Any]:
     }
 
 
-def _verdict(found: Audit) -> str:
+def _verdict(result: Audit) -> str:
     """Describe what the scheme hides, or list the leaks that the audit found."""
-    plain = VERDICTS.get(found.scheme, "")
-    if found.scheme != "sealed":
+    plain = VERDICTS.get(result.scheme, "")
+    if result.scheme != "sealed":
         return plain
-    got = [row for row in found.recovered if row.share_recovered > 0.0 and not row.is_in_table]
-    apart = [one for one in found.tests if not one.is_passed]
+    got = [row for row in result.recovered if row.share_recovered > 0.0 and not row.is_in_table]
+    apart = [test for test in result.tests if not test.is_passed]
     leaks = [f"{row.role} recovered {row.share_recovered:.0%} of {row.quantity}" for row in got]
-    leaks += [f"test failed for {one.role}: {one.what}" for one in apart]
+    leaks += [f"test failed for {test.role}: {test.what}" for test in apart]
     return f"LEAK: {'; '.join(leaks)}." if leaks else plain
 
 
 def _row(row: Recovered) -> dict[str, Any]:
-    shown = {
+    fields = {
         "quantity": row.quantity,
         "role": row.role,
         "max_error": finite(row.max_error),
@@ -99,27 +99,27 @@ def _row(row: Recovered) -> dict[str, Any]:
         "options": row.options,
     }
     if row.baseline_error is None:
-        return shown
+        return fields
     more = {"baseline_error": finite(row.baseline_error), "in_table": row.is_in_table}
-    return {**shown, **more}
+    return {**fields, **more}
 
 
-def _tests(found: Audit) -> dict[str, Any]:
+def _tests(result: Audit) -> dict[str, Any]:
     """Return tests and controls of an audit that has any."""
-    if not found.tests:
+    if not result.tests:
         return {}
     tests = [
         {
-            "what": one.what,
-            "role": one.role,
-            "tests": one.tests,
-            "samples": one.samples,
-            "p_least": one.p_least,
-            "passed": one.is_passed,
+            "what": test.what,
+            "role": test.role,
+            "tests": test.tests,
+            "samples": test.samples,
+            "p_least": test.p_least,
+            "passed": test.is_passed,
         }
-        for one in found.tests
+        for test in result.tests
     ]
-    return {"tests": tests, "controls": [_row(row) for row in found.controls]}
+    return {"tests": tests, "controls": [_row(row) for row in result.controls]}
 
 
 @click.command("audit")
@@ -157,29 +157,31 @@ def audit(
     """
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
-    opened = open_scenario(scenario)
-    day = opened.day()
-    is_every = site == "all" and "all" not in [str(one.name) for one in day.sites]
+    loaded = open_scenario(scenario)
+    day = loaded.day()
+    is_every = site == "all" and "all" not in [str(candidate.name) for candidate in day.sites]
     chosen = None if is_every else site_of(day, site)
     another = None if other is None else open_scenario(other)
     later = None if another is None else another.day()
-    remarks = tell((*opened.remarks, *(another.remarks if another else ())))
-    with shown(f"{opened.name}, audit of {scheme}") as progress:
-        own = "exchange" if scheme in ("masked", "sealed") else scheme
-        plan = plan_day(day, own, None, progress)
+    remarks = tell((*loaded.remarks, *(another.remarks if another else ())))
+    with shown(f"{loaded.name}, audit of {scheme}") as progress:
+        planning_scheme = "exchange" if scheme in ("masked", "sealed") else scheme
+        plan = plan_day(day, planning_scheme, None, progress)
         is_seen = scheme == "sealed" and plan.outcome.status is RunStatus.INFEASIBLE
         if not plan.outcome.setpoints and not is_seen:
             raise RunAborted(f"the day is {plan.outcome.status}: there is nothing to audit")
         index = largest(day) if chosen is None else chosen
-        trials = [_Trial(plan, one, seed, scheme, later) for one in day.flexible if is_every]
-        found = None if is_every else _audited(_Trial(plan, index, seed, scheme, later))
-    if found is None:
-        return _audit_all(trials, workers, remarks, opened.name, as_json=as_json)
-    summary = {**audit_summary(found), "remarks": remarks}
+        trials = [
+            _Trial(plan, site_index, seed, scheme, later) for site_index in day.flexible if is_every
+        ]
+        result = None if is_every else _audit_trial(_Trial(plan, index, seed, scheme, later))
+    if result is None:
+        return _audit_all(trials, workers, remarks, loaded.name, as_json=as_json)
+    summary = {**audit_summary(result), "remarks": remarks}
     if as_json:
         click.echo(json.dumps(summary))
     else:
-        _show(summary, opened.name)
+        _show(summary, loaded.name)
     return 0
 
 
@@ -194,7 +196,7 @@ class _Trial:
     later: Day | None
 
 
-def _audited(trial: _Trial) -> Audit:
+def _audit_trial(trial: _Trial) -> Audit:
     draw = randomness_of(trial.seed)
     return audited(trial.plan, trial.site, draw, trial.scheme, trial.later)
 
@@ -203,27 +205,27 @@ def _audit_all(
     trials: list[_Trial], workers: Workers, remarks: list[str], name: str, *, as_json: bool
 ) -> int:
     """Audit every site with flexible devices in parallel, printing each result as it arrives."""
-    found: dict[str, dict[str, Any]] = {}
+    summaries: dict[str, dict[str, Any]] = {}
     failed: dict[str, str] = {}
     with counted(len(trials), "sites") as one_more:
-        for done in each(_audited, [(str(one.site), one) for one in trials], workers):
+        for done in each(_audit_trial, [(str(trial.site), trial) for trial in trials], workers):
             site = str(trials[0].plan.day.sites[int(done.name)].name)
             if done.result is None:
                 failed[site] = done.fault
                 click.echo(f"{site} failed: {done.fault}", err=True)
             else:
-                found[site] = audit_summary(done.result)
+                summaries[site] = audit_summary(done.result)
                 if not as_json:
-                    _show(found[site], name)
+                    _show(summaries[site], name)
             one_more()
     if as_json:
-        names = [str(one.plan.day.sites[one.site].name) for one in trials]
-        told = {
-            "sites": [found[one] for one in names if one in found],
+        names = [str(trial.plan.day.sites[trial.site].name) for trial in trials]
+        output = {
+            "sites": [summaries[site_name] for site_name in names if site_name in summaries],
             "failed": failed,
             "remarks": remarks,
         }
-        click.echo(json.dumps(told))
+        click.echo(json.dumps(output))
     return 1 if failed else 0
 
 

@@ -91,11 +91,11 @@ def serve(
         advice = "create it, or give the folder that you passed to --out"
         raise InputError([Finding(str(folder), "is not a folder", advice)])
     watch = None if deployment is None else ProcessWatch(deployment)
-    text = secrets.token_urlsafe(32) if token_file is None else _token_of(token_file)
+    text = secrets.token_urlsafe(32) if token_file is None else _read_or_create_token(token_file)
     token = Token(Secret(text))
-    with _listening(host, port) as listener:
-        shown = f"[{host}]" if ":" in host else host
-        url = f"http://{shown}:{listener.getsockname()[1]}/"
+    with _listen(host, port) as listener:
+        url_host = f"[{host}]" if ":" in host else host
+        url = f"http://{url_host}:{listener.getsockname()[1]}/"
         is_open = not is_loopback(host)
         planning = Planning(token=token, schemes=tuple(SCHEMES), command=_command)
         feed = EventFeed()
@@ -110,10 +110,10 @@ def serve(
         )
         needed = is_open or not read_only
         if as_json:
-            told = {"url": url, "folder": str(folder), "read_only": read_only}
-            own = text if needed and token_file is None else None
+            details = {"url": url, "folder": str(folder), "read_only": read_only}
+            printed_token = text if needed and token_file is None else None
             file = str(token_file) if token_file else None
-            click.echo(json.dumps({**told, "token": own, "token_file": file}))
+            click.echo(json.dumps({**details, "token": printed_token, "token_file": file}))
         else:
             click.echo(f"dashboard: {url}")
             if needed:
@@ -160,7 +160,7 @@ def _run(app: object, listener: socket.socket, feed: EventFeed) -> None:
         return
 
 
-def _listening(host: str, port: int) -> socket.socket:
+def _listen(host: str, port: int) -> socket.socket:
     """Return a bound socket.
 
     Raises
@@ -182,7 +182,7 @@ def _listening(host: str, port: int) -> socket.socket:
     return listener
 
 
-def _token_of(file: Path) -> str:
+def _read_or_create_token(file: Path) -> str:
     """Read the token file, or create one that only this user can read.
 
     Raises
@@ -194,11 +194,11 @@ def _token_of(file: Path) -> str:
     """
     try:
         if not file.exists():
-            made = secrets.token_urlsafe(32)
-            place = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-            with os.fdopen(place, "w", encoding="utf-8") as new:
-                new.write(made + "\n")
-            return made
+            token = secrets.token_urlsafe(32)
+            descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            with os.fdopen(descriptor, "w", encoding="utf-8") as new:
+                new.write(token + "\n")
+            return token
         text, mode = file.read_text(encoding="utf-8").strip(), file.stat().st_mode
     except (OSError, UnicodeDecodeError) as error:
         raise SetupError(f"{file} cannot be used as a token file: {error}") from error

@@ -17,7 +17,7 @@ from veilgrid.grid.day import Day
 from veilgrid.runtime.pool import Workers, check_workers, each
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.study.simulation.day import SimulatedDay, agreement_for, simulate_day
-from veilgrid.study.simulation.evidence import rehearsed
+from veilgrid.study.simulation.evidence import simulate_attestation
 from veilgrid.study.simulation.faults import Faults, check_faults
 
 
@@ -59,8 +59,8 @@ def simulate(
     """
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
-    opened = open_scenario(scenario)
-    day = opened.day()
+    loaded = open_scenario(scenario)
+    day = loaded.day()
     faults = _faults(faults_path)
     agreement = agreement_for(day, faults)
     nodes = (*agreement.validators, *agreement.followers)
@@ -69,19 +69,19 @@ def simulate(
         raise InputError(
             [Finding(scenario, "has no flexible devices", "there is nothing to simulate")]
         )
-    remarks = tell(opened.remarks)
+    remarks = tell(loaded.remarks)
     chosen = secrets.randbits(31) if seed is None else seed
     if not as_json:
         click.echo(f"seed {chosen}: simulating {len(nodes)} processes", err=True)
     if runs > 1:
-        several = [_Trial(day, chosen + place, faults) for place in range(runs)]
+        several = [_Trial(day, chosen + offset, faults) for offset in range(runs)]
         return _simulate_all(several, workers, remarks, as_json=as_json)
-    found = _simulated(_Trial(day, chosen, faults))
+    result = _simulate_trial(_Trial(day, chosen, faults))
     if as_json:
-        click.echo(json.dumps({**_summary(found, faults), "remarks": remarks}))
+        click.echo(json.dumps({**_summary(result, faults), "remarks": remarks}))
     else:
-        _show(found, opened.currency)
-    return 0 if _is_wanted(found) else 1
+        _show(result, loaded.currency)
+    return 0 if _is_successful(result) else 1
 
 
 @dataclass(frozen=True)
@@ -93,35 +93,35 @@ class _Trial:
     faults: Faults
 
 
-def _simulated(trial: _Trial) -> SimulatedDay:
+def _simulate_trial(trial: _Trial) -> SimulatedDay:
     faults, attest = trial.faults, None
     if faults.attested:
-        wrong = {one.node: one.kind for one in faults.evidence}
+        wrong = {entry.node: entry.kind for entry in faults.evidence}
         validators = agreement_for(trial.day, faults).validators
-        attest = rehearsed(wrong, validators, trial.seed)
+        attest = simulate_attestation(wrong, validators, trial.seed)
     return simulate_day(trial.day, trial.seed, faults, attest=attest)
 
 
-def _is_wanted(found: SimulatedDay) -> bool:
-    return found.outcome == "converged" and not found.violations
+def _is_successful(simulated: SimulatedDay) -> bool:
+    return simulated.outcome == "converged" and not simulated.violations
 
 
 def _simulate_all(
     trials: list[_Trial], workers: Workers, remarks: list[str], *, as_json: bool
 ) -> int:
     """Simulate days in parallel and list the seeds of those that failed."""
-    found: dict[str, dict[str, Any]] = {}
+    summaries: dict[str, dict[str, Any]] = {}
     unwanted: dict[str, str] = {}
     with counted(len(trials), "simulated days") as one_more:
-        for done in each(_simulated, [(str(one.seed), one) for one in trials], workers):
+        for done in each(_simulate_trial, [(str(trial.seed), trial) for trial in trials], workers):
             if done.result is None:
                 unwanted[done.name] = done.fault
             else:
-                found[done.name] = _summary(done.result, trials[0].faults)
-                if not _is_wanted(done.result):
+                summaries[done.name] = _summary(done.result, trials[0].faults)
+                if not _is_successful(done.result):
                     unwanted[done.name] = "; ".join([done.result.outcome, *done.result.violations])
             one_more()
-    ordered = [found[str(one.seed)] for one in trials if str(one.seed) in found]
+    ordered = [summaries[str(trial.seed)] for trial in trials if str(trial.seed) in summaries]
     if as_json:
         click.echo(json.dumps({"runs": ordered, "unwanted": unwanted, "remarks": remarks}))
     else:
@@ -143,38 +143,38 @@ def _faults(path: Path | None) -> Faults:
     return load(text, Faults, str(path))
 
 
-def _summary(found: SimulatedDay, faults: Faults) -> dict[str, Any]:
-    result = found.result
+def _summary(simulated: SimulatedDay, faults: Faults) -> dict[str, Any]:
+    result = simulated.result
     return {
-        "seed": found.seed,
-        "digest": found.digest,
+        "seed": simulated.seed,
+        "digest": simulated.digest,
         "faults": msgspec.to_builtins(faults),
-        "outcome": found.outcome,
-        "violations": list(found.violations),
-        "events": found.step_count,
-        "crashes": found.crash_count,
-        "simulated_seconds": found.seconds,
+        "outcome": simulated.outcome,
+        "violations": list(simulated.violations),
+        "events": simulated.step_count,
+        "crashes": simulated.crash_count,
+        "simulated_seconds": simulated.seconds,
         "cost": result.cost if result is not None else None,
         "steps": result.steps if result is not None else None,
         "iterations": result.iterations if result is not None else None,
         "excluded": list(result.excluded) if result is not None else [],
-        "refused_evidence": found.refused,
+        "refused_evidence": simulated.refused,
         "replaced_workers": list(result.dropped_workers) if result is not None else [],
     }
 
 
-def _show(found: SimulatedDay, currency: str) -> None:
-    result = found.result
-    click.echo(f"outcome     {found.outcome}")
+def _show(simulated: SimulatedDay, currency: str) -> None:
+    result = simulated.result
+    click.echo(f"outcome     {simulated.outcome}")
     if result is not None and result.cost is not None:
         click.echo(f"cost        {result.cost:,.2f} {currency}")
     if result is not None:
         click.echo(f"iterations  {result.iterations}, {result.steps} steps on the ledger")
         click.echo(f"excluded    {', '.join(result.excluded) or 'nobody'}")
         click.echo(f"replaced    {', '.join(dict.fromkeys(result.dropped_workers)) or 'nobody'}")
-    for who, why in found.refused.items():
+    for who, why in simulated.refused.items():
         click.echo(f"refused     {who}: {why}")
-    click.echo(f"events      {found.step_count}, {found.crash_count} crashes")
-    click.echo(f"digest      {found.digest}")
-    for violation in found.violations:
+    click.echo(f"events      {simulated.step_count}, {simulated.crash_count} crashes")
+    click.echo(f"digest      {simulated.digest}")
+    for violation in simulated.violations:
         click.echo(f"VIOLATED    {violation}")

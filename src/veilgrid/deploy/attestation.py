@@ -77,12 +77,12 @@ class PolicyAssessor:
         self._is_overdue: set[str] = set()
 
     def replace_policy(self, policy: Policy) -> None:
-        """Judge by another policy: everybody is asked again [attestation 8]."""
+        """Switch to another policy and challenge all peers again [attestation 8]."""
         self._gate.replace_policy(policy)
         self._open.clear()
 
     def ask(self, who: str, public_key: bytes) -> bytes | None:
-        """Return the nonce to ask ``who`` with now; None while what it has shown is good."""
+        """Return the nonce to challenge ``who`` with, or None while its admission is valid."""
         self._reread()
         now_s = self._clock()
         if self._gate.admission(NodeId(who), now_s) is not None:
@@ -97,12 +97,12 @@ class PolicyAssessor:
         return nonce
 
     def judge(self, who: str, nonce: bytes, evidence: bytes) -> Judgement | None:
-        """Judge an answer; None if it is not one to the question that was asked last."""
-        asked, since_s = self._open.get(who, (b"", 0.0))
+        """Verify an answer; return None if it is ``UNAVAILABLE`` or not for the last challenge."""
+        expected_nonce, since_s = self._open.get(who, (b"", 0.0))
         now_s = self._clock()
         if (
             evidence == UNAVAILABLE
-            or asked != nonce
+            or expected_nonce != nonce
             or not 0 <= now_s - since_s <= self._answer_max_s
         ):
             return None
@@ -122,7 +122,7 @@ class PolicyAssessor:
         return Judgement(is_accepted=True, evidence=digest, reason=f"{claims.kind} ({kind})")
 
     def lapsed(self, who: str) -> Judgement | None:
-        """Return a refusal if what was good has ended, and no answer came [attestation 8.2]."""
+        """Return a rejection if an admission ended without new evidence [attestation 8.2]."""
         if who not in self._was_good or who not in self._is_overdue:
             return None
         return Judgement(is_accepted=False, evidence=b"", reason=EXPIRED)
@@ -136,7 +136,7 @@ class PolicyAssessor:
             return -1
 
     def _reread(self) -> None:
-        """Take up a changed policy file; while it cannot be read, the former one counts."""
+        """Reload a changed policy file. While it is unreadable, the previous policy applies."""
         stamp = self._changed_at()
         if self._path is None or stamp == self._stamp:
             return
@@ -154,10 +154,10 @@ def _read(path: Path) -> Policy:
     not end what ran before.
     """
     policy = read_policy(path)
-    known = {one.measurement for one in policy.program if one.kind == "software"}
-    if not any(one.kind == "software" and one.name.endswith(HERE) for one in policy.program):
+    known = {entry.measurement for entry in policy.program if entry.kind == "software"}
+    if not any(entry.kind == "software" and entry.name.endswith(HERE) for entry in policy.program):
         return policy
-    installed = _installed()
+    installed = _measure_installed()
     if installed in known:
         return policy
     program = Program(kind="software", measurement=installed, name=HERE)
@@ -165,5 +165,5 @@ def _read(path: Path) -> Policy:
 
 
 @cache
-def _installed() -> str:
+def _measure_installed() -> str:
     return measure_package().hex()

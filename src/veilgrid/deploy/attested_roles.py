@@ -50,7 +50,7 @@ class Files(NamedTuple):
     measurement: bytes
 
     def told(self, arguments: object) -> Evidenced:
-        """Return what a process is told, with its role's own arguments inside."""
+        """Wrap a role's arguments in those of an attested process."""
         inner = msgspec.msgpack.encode(arguments)
         return Evidenced(inner, str(self.root), str(self.policy), self.measurement)
 
@@ -58,7 +58,7 @@ class Files(NamedTuple):
 def attested(
     machine: Machine, me: NodeId, agreement: LedgerAgreement, provider: Provider, policy: Path
 ) -> Machine:
-    """Put evidence around a machine of a day; a validator's judges that of everybody else.
+    """Wrap a machine so that it presents evidence and, if it is a validator, verifies it.
 
     Parameters
     ----------
@@ -98,10 +98,10 @@ def build_validator(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> Machine:
-    """Make a validator that asks everybody for evidence."""
+    """Build a validator that challenges all participants for evidence."""
     inner = msgspec.msgpack.decode(arguments.inner, type=ledger_day.ValidatorArguments)
     machine = ledger_day.build_validator(me, inner, records, signer, verify_keys)
-    return _around(machine, me, inner.agreement, arguments, verify_keys)
+    return _add_software_attestation(machine, me, inner.agreement, arguments, verify_keys)
 
 
 def build_worker(
@@ -114,7 +114,7 @@ def build_worker(
     """Make a worker that shows evidence."""
     agreement = msgspec.msgpack.decode(arguments.inner, type=LedgerAgreement)
     machine = ledger_day.build_worker(me, agreement, records, signer, verify_keys)
-    return _around(machine, me, agreement, arguments, verify_keys)
+    return _add_software_attestation(machine, me, agreement, arguments, verify_keys)
 
 
 def build_group(
@@ -128,10 +128,10 @@ def build_group(
     """Make the edge devices of one process, which show evidence."""
     inner = msgspec.msgpack.decode(arguments.inner, type=ledger_day.GroupArguments)
     machine = ledger_day.build_group(me, inner, records, signer, randomness, verify_keys)
-    return _around(machine, me, inner.agreement, arguments, verify_keys)
+    return _add_software_attestation(machine, me, inner.agreement, arguments, verify_keys)
 
 
-def _around(
+def _add_software_attestation(
     machine: Machine,
     me: NodeId,
     agreement: LedgerAgreement,

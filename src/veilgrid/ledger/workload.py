@@ -49,21 +49,21 @@ class CountingApplication:
         return (count + 1, digest_of("tally", head + operation)), encode(count + 1)
 
     def encode(self, state: tuple[int, bytes]) -> bytes:
-        """Return the octets of a state."""
+        """Return the bytes of a state."""
         return encode(state)
 
     def decode(self, octets: bytes) -> tuple[int, bytes]:
-        """Return the state of these octets."""
+        """Return the state of these bytes."""
         return msgspec.msgpack.decode(octets, type=tuple[int, bytes])
 
 
 def tally_of(_genesis: Configuration) -> CountingApplication:
-    """Make what is counted under CometBFT."""
+    """Create the counting application for CometBFT."""
     return CountingApplication()
 
 
 def operation_of(number: int) -> bytes:
-    """Return what a client submits in its request of this number, 100 octets."""
+    """Return the 100-byte operation of a client's request with this number."""
     return number.to_bytes(8, "big").rjust(_OPERATION_LENGTH, b"w")
 
 
@@ -75,19 +75,19 @@ class LoadClient:
         self._submitted = 0
 
     def handle(self, event: Event) -> list[Effect]:
-        """Keep ``at_once`` requests under way."""
+        """Keep ``at_once`` requests in flight."""
         effects = self._client.handle(event)
         decided = [e for e in effects if isinstance(e, Decide) and isinstance(e.outcome, Executed)]
-        kept: list[Effect] = [e for e in effects if not isinstance(e, Decide)]
-        kept += [Decide(effect.outcome.number) for effect in decided]
+        remaining: list[Effect] = [e for e in effects if not isinstance(e, Decide)]
+        remaining += [Decide(effect.outcome.number) for effect in decided]
         while (
             self._submitted < self._load.request_count
             and self._client.open_count < self._load.at_once
         ):
             self._submitted += 1
             operation = operation_of(self._submitted)
-            kept += self._client.submit((operation,) * self._load.operation_count)
-        return kept
+            remaining += self._client.submit((operation,) * self._load.operation_count)
+        return remaining
 
 
 def configuration_of(verify_keys: Mapping[NodeId, bytes]) -> Configuration:

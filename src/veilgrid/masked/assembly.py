@@ -75,7 +75,7 @@ class GroupArguments(msgspec.Struct, frozen=True):
 
 
 def groups_of(buses: Sequence[str], count: int) -> dict[str, str]:
-    """Share sites among so many processes, in bus order."""
+    """Distribute the sites among the given number of processes, in bus order."""
     return {bus: f"site-{index * count // len(buses) + 1}" for index, bus in enumerate(buses)}
 
 
@@ -104,7 +104,7 @@ def agreement_of(
 
 
 def operator_arguments(day: Day, limits: Limits, agreement: LedgerAgreement) -> OperatorArguments:
-    """Write what the operator is told."""
+    """Build the arguments of the operator process."""
     demand_p, demand_q = day.demands(list(day.uncontrolled))
     return OperatorArguments(
         agreement,
@@ -117,21 +117,23 @@ def operator_arguments(day: Day, limits: Limits, agreement: LedgerAgreement) -> 
 
 
 def validator_arguments(day: Day, limits: Limits, agreement: LedgerAgreement) -> ValidatorArguments:
-    """Write what a validator is told."""
+    """Build the arguments of a validator process."""
     return ValidatorArguments(agreement, pack_public(PublicDay.of(day, limits)))
 
 
 def group_arguments(
     day: Day, limits: Limits, agreement: LedgerAgreement, group: str
 ) -> GroupArguments:
-    """Write what one process of sites is told."""
+    """Build the arguments of one site process."""
     register, alone = PublicDay.of(day, limits).register, costs_alone(day)
-    own = [index for index, bus in enumerate(agreement.buses) if agreement.groups[bus] == group]
+    site_indices = [
+        index for index, bus in enumerate(agreement.buses) if agreement.groups[bus] == group
+    ]
     return GroupArguments(
         agreement,
-        {agreement.buses[index]: pack_site(day.sites[index]) for index in own},
-        {agreement.buses[index]: float(alone[index]) for index in own},
-        penalties_of(register, agreement, own),
+        {agreement.buses[index]: pack_site(day.sites[index]) for index in site_indices},
+        {agreement.buses[index]: float(alone[index]) for index in site_indices},
+        penalties_of(register, agreement, site_indices),
     )
 
 
@@ -221,7 +223,7 @@ def build_group(
         me,
         with_keys(arguments.agreement, verify_keys),
         signer,
-        {bus: unpack_site(octets) for bus, octets in arguments.sites.items()},
+        {bus: unpack_site(data) for bus, data in arguments.sites.items()},
         arguments.costs_alone,
         arguments.penalties,
         randomness,

@@ -25,7 +25,7 @@ from veilgrid.masked.masking.transform import (
     linear_digest,
 )
 from veilgrid.masked.messages import NEAR, BidDigests
-from veilgrid.masked.task import stiffened, with_linear
+from veilgrid.masked.task import scale_penalty, with_linear
 from veilgrid.secret import Randomness
 
 LINEAR_TOLERANCE = 1e-9
@@ -79,7 +79,7 @@ class EdgeDevice:
     _scaled: dict[int, tuple[SiteForm, MaskedProblem]] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
-        """Draw a key and mask the bid with it."""
+        """Generate a mask and apply it to the bid."""
         self.key = draw_mask(self.form.problem, self.randomness, self.options)
         self.near = self.key.masked()
         self.cheapest = replace(
@@ -96,12 +96,12 @@ class EdgeDevice:
 
     @property
     def cost_at_zero(self) -> float:
-        """What the devices cost less the masked cost without penalty, currency."""
+        """The true device cost minus the unpenalised masked cost, in currency units."""
         origin = self.key.recover(np.zeros(self.key.width))
         return self.form.site.cost(origin[: self.form.own_count])
 
     def bid(self) -> BidDigests:
-        """Return what is recorded of the bid: digests only."""
+        """Return the digests of the bid, which are all that the ledger records."""
         linear = linear_digest(self.near.digest, self.near.linear)
         return BidDigests(
             client_of(self.name), self.near.digest, self.cheapest.digest, linear, self.rows().digest
@@ -117,7 +117,7 @@ class EdgeDevice:
             linear = self.form.linear(offer.price_p, offer.price_q, is_cheapest=True)
             return with_linear(self.cheapest, self.key.linear(linear, self.form.cheapest))
         if offer.power not in self._scaled:
-            problem = stiffened(self.near, self.cheapest, offer.power)
+            problem = scale_penalty(self.near, self.cheapest, offer.power)
             self._scaled[offer.power] = self.form.scaled(offer.scale), problem
         form, problem = self._scaled[offer.power]
         linear = form.linear(offer.price_p, offer.price_q, offer.target_p, offer.target_q)

@@ -136,7 +136,9 @@ class MaskedDay:
             **workers,
             group: self._sites,
         }
-        self._memory = InMemory({NodeId(name): one for name, one in machines.items()}, pool=pool)
+        self._memory = InMemory(
+            {NodeId(name): machine for name, machine in machines.items()}, pool=pool
+        )
         self.validator, self._archive = validators[first], Archive(agreement.genesis)
         self._events_max = _EVENTS_A_SITE_MAX * (10 + len(sites))
 
@@ -148,7 +150,7 @@ class MaskedDay:
 
     @property
     def traffic(self) -> tuple[int, int]:
-        """Messages and octets that were sent so far."""
+        """Messages and bytes that were sent so far."""
         return sum(self._memory.frames.values()), sum(self._memory.sent.values())
 
     def steps(self) -> Iterator[Session]:
@@ -159,21 +161,23 @@ class MaskedDay:
         RunAborted
             The ledger refused the day, validators a step, or every worker was refused.
         """
-        view, said = self.operator.ledger.view, self._memory.outcomes[self.operator.me]
+        view, outcomes = self.operator.ledger.view, self._memory.outcomes[self.operator.me]
         self._open()
 
         def is_stuck() -> bool:
             return bool(view.dropped) and not all(task.workers for task in view.tasks.values())
 
         while view.last is None:
-            self._memory.run_until(lambda: bool(said or view.last) or is_stuck(), self._events_max)
+            self._memory.run_until(
+                lambda: bool(outcomes or view.last) or is_stuck(), self._events_max
+            )
             if view.refusals:
                 reason = f"validators refused step {view.iteration}"
                 raise RunAborted(reason, self.agreement.operator)
             if is_stuck():
                 raise RunAborted("no worker is left that delivers acceptable solutions")
-            is_over = any(isinstance(outcome, DayResult) for outcome in said)
-            said.clear()
+            is_over = any(isinstance(outcome, DayResult) for outcome in outcomes)
+            outcomes.clear()
             if self.operator.session is not None:
                 yield self.operator.session
             if is_over:
@@ -194,15 +198,15 @@ class MaskedDay:
         self._sites = None
 
     def settle(self, payments: Mapping[str, int]) -> None:
-        """Record all payments, micro-units by site; the operator takes what is left.
+        """Record all payments, in micro-units by site. The operator takes the balance.
 
         A day whose plan validators have not approved is not settled on the ledger.
         """
         view, operator = self.operator.ledger.view, self.agreement.operator
         if view.last is None:
             return
-        named = [(client_of(site), amount) for site, amount in payments.items()]
-        agreed = AgreedPayments((*named, (operator, -sum(payments.values()))))
+        entries = [(client_of(site), amount) for site, amount in payments.items()]
+        agreed = AgreedPayments((*entries, (operator, -sum(payments.values()))))
         for name in (*self.agreement.validators, operator):
             self._memory.tell(NodeId(name), agreed)
         self._memory.run_until(lambda: view.is_closed, self._events_max)

@@ -42,7 +42,7 @@ class BidDigests(msgspec.Struct, frozen=True, tag="Book"):
 
     @property
     def digest(self) -> bytes:
-        """What is bid."""
+        """The digest that the site bids on the ledger."""
         return digest_of("bid", encode(self))
 
     def tasked(self, step: int, kind: str, linear: bytes, power: int) -> "Tasked":
@@ -168,7 +168,7 @@ class Solved(msgspec.Struct, frozen=True, tag=True):
 
     @property
     def digest(self) -> bytes:
-        """Of the solution, whatever the claim says."""
+        """The digest of the actual solution, regardless of the claim."""
         return solution_digest(self.variables + self.multipliers)
 
 
@@ -209,7 +209,7 @@ class StepReport(msgspec.Struct, frozen=True, tag="Report"):
 
     @property
     def digest(self) -> bytes:
-        """What the ledger holds of it."""
+        """The digest that the ledger records."""
         return digest_of("report", encode(msgspec.structs.replace(self, inner=msgspec.UNSET)))
 
 

@@ -168,25 +168,27 @@ class Operator:
             case Received(sender, Solved() as solved) if solved.digest == solved.claim.solution:
                 self._solved[solved.step, solved.site, solved.claim.solution] = solved
             case Received(_, ProblemData() as data) if self.session is not None:
-                self.cache.keep(data, frozenset(self._missing()))
+                self.cache.keep(data, frozenset(self._missing_problems()))
             case Received(sender, FetchTask(step, site)):
-                return self._tell_task(sender, step, site)
+                return self._resend_task(sender, step, site)
             case Received(sender, FetchReport(step)):
                 report = self.session.report if self.session else None
                 return [Send(sender, report)] if report and report.step == step else []
             case Received(sender, Costs(site=site) as costs) if sender == self._home(site):
                 if np.isfinite(costs.own) and np.isfinite(costs.alone):
                     self._costs[site] = costs
-            case Received(sender, AgreedPayments() | AskCheckpoint() as told) if sender == self.me:
-                return self._on_owner(told)
+            case Received(sender, AgreedPayments() | AskCheckpoint() as command) if (
+                sender == self.me
+            ):
+                return self._on_owner(command)
             case Received() | TimerFired():
                 return self.ledger.handle(event) or []
         return []
 
-    def _on_owner(self, told: AgreedPayments | AskCheckpoint) -> list[Effect]:
-        if isinstance(told, AskCheckpoint):
+    def _on_owner(self, command: AgreedPayments | AskCheckpoint) -> list[Effect]:
+        if isinstance(command, AskCheckpoint):
             return self.ledger.clients.checkpoint(self.me)
-        self._payments = told.payments
+        self._payments = command.payments
         return []
 
     def _home(self, site: str) -> str:
@@ -200,16 +202,18 @@ class Operator:
         return [Persist(DeclarationReceived(declared))]
 
     def _is_sound(self, declared: Declared) -> bool:
-        """Whether a declaration is well-formed, and what its book says."""
+        """Return whether a declaration is well-formed and matches its bid digests."""
         count = self.public.register.interval_count
-        if any(floats_of(one, count) is None for one in (declared.demand_p, declared.demand_q)):
+        if any(
+            floats_of(demand, count) is None for demand in (declared.demand_p, declared.demand_q)
+        ):
             return False
         if not all(abs(cost) <= _COST_MAX for cost in declared.costs or ()):
             return False
         return declared.book.site not in self.agreement.members or self._bid(declared) is not None
 
     def _bid(self, declared: Declared) -> RegisteredBid | None:
-        """Read what a member declares, None if it is malformed or not what its book says."""
+        """Parse a declaration, or return None if it is malformed or does not match its digests."""
         register, book = self.public.register, declared.book
         bus = self.agreement.buses.index(bus_of(book.site))
         inverse = np.array([register.inverse_penalty_p[bus], register.inverse_penalty_q[bus]])
@@ -226,7 +230,7 @@ class Operator:
         return RegisteredBid(book, near, cheapest, rows, inverse) if is_booked else None
 
     def _fetch(self) -> list[Effect]:
-        """Ask for, and tell again, what has not arrived."""
+        """Request missing data and resend messages that may have been lost."""
         view, effects = self.ledger.view, list[Effect]()
         if view.is_bidding or self.session is None:
             for site in view.bids:
@@ -291,7 +295,7 @@ class Operator:
             missing = set(view.bids) - set(self._known)
             if missing and not self._is_late:
                 return []
-            excluded = tuple(sorted({*view.excluded, *missing, *self._unbooked(view.bids)}))
+            excluded = tuple(sorted({*view.excluded, *missing, *self._mismatched_sites(view.bids)}))
             begun = Begun(excluded, asks_tariff=True)
             effects.append(Persist(begun))
             self._begin(begun)
@@ -302,8 +306,8 @@ class Operator:
             return [*effects, *self._settle()]
         return [*effects, *self._coordinate()]
 
-    def _unbooked(self, bids: dict[str, bytes]) -> set[str]:
-        """Sites whose declaration is not what they bid on the ledger."""
+    def _mismatched_sites(self, bids: dict[str, bytes]) -> set[str]:
+        """Return the sites whose declaration does not match their bid on the ledger."""
         return {s for s, d in self._known.items() if bids.get(s) != d.book.digest}
 
     def _begin(self, begun: Begun) -> None:
@@ -316,15 +320,15 @@ class Operator:
                 bids[site] = bid
             index = self.agreement.buses.index(bus_of(site))
             count = self.public.register.interval_count
-            for held, octets in ((demand_p, declared.demand_p), (demand_q, declared.demand_q)):
-                values = floats_of(octets, count)
+            for demands, data in ((demand_p, declared.demand_p), (demand_q, declared.demand_q)):
+                values = floats_of(data, count)
                 invariant(values is not None, "declarations were read before")
-                held[index] = values
+                demands[index] = values
         self.session = Session(self.public, self.agreement, bids, demand_p, demand_q, excluded)
         self.session.begin(asks_tariff=begun.asks_tariff, last=self._start)
 
     def _coordinate(self) -> list[Effect]:
-        session, view = self._running(), self.ledger.view
+        session, view = self._require_session(), self.ledger.view
         step = view.iteration
         if view.refusals:
             return self._give_up("refused")
@@ -346,13 +350,13 @@ class Operator:
             effects += self._take_step(step)
         return effects
 
-    def _running(self) -> Session:
+    def _require_session(self) -> Session:
         invariant(self.session is not None, "the day has begun")
         return self.session  # type: ignore[return-value]
 
     def _send_step(self, step: int) -> list[Effect]:
         """Offer to all members; workers and validators get the c' that follow."""
-        session, effects = self._running(), list[Effect]()
+        session, effects = self._require_session(), list[Effect]()
         self._sent_step, self._sent = step, {}
         self._solved = {k: s for k, s in self._solved.items() if k[0] >= step}
         for site in session.members:
@@ -367,11 +371,11 @@ class Operator:
         return effects
 
     def _prices(self, site: str) -> SitePrices:
-        """Return what it offers a member; an operator in league with one overrides this."""
-        return self._running().prices(site)
+        """Return the prices for a member. A colluding operator overrides this."""
+        return self._require_session().prices(site)
 
-    def _tell_task(self, to: NodeId, step: int, site: str) -> list[Effect]:
-        """Tell the c' of a task again, also of a last step that was taken before a restart."""
+    def _resend_task(self, to: NodeId, step: int, site: str) -> list[Effect]:
+        """Resend the c' of a task, even for a last step that was applied before a restart."""
         if site in self._sent:
             tasked = self._sent[site][1]
             return [Send(to, tasked)] if tasked.step == step else []
@@ -388,32 +392,32 @@ class Operator:
         if task is None or not task.accepted:
             return None
         solved = self._solved.get((step, site, task.solution))
-        bid = self._running().bids[site]
+        bid = self._require_session().bids[site]
         if solved is None or len(solved.variables) != 8 * len(bid.near):
             return None
         return np.asarray(np.frombuffer(solved.variables, dtype="<i8") * QUANTUM)
 
     def _take_step(self, step: int) -> list[Effect]:
-        session, view = self._running(), self.ledger.view
+        session, view = self._require_session(), self.ledger.view
         fallen = tuple(sorted(set(view.excluded) & set(session.members)))
         if fallen:
             taken = AnswersReceived(step, VOID, excluded=fallen)
-        elif self._missing():
+        elif self._missing_problems():
             return self._fetch_problems() if self._once("problems", step) else []
         else:
             values = {site: self._answer(step, site) for site in session.members}
             known = {site: y for site, y in values.items() if y is not None}
             if session.kind != CHEAPEST:
-                octets = {site: octets_of(known[site]) for site in session.members}
-                taken = AnswersReceived(step, session.kind, octets, own_cost=self._own_cost(known))
+                data = {site: octets_of(known[site]) for site in session.members}
+                taken = AnswersReceived(step, session.kind, data, own_cost=self._own_cost(known))
             else:
                 taken = self._cheapest_taken(step, known)
         session.absorb(taken)
         return [Persist(taken), *self._propose()]
 
     def _own_cost(self, values: dict[str, Floats]) -> float:
-        """Sum up what the devices of all sites cost, from masked costs [masked 3.3]."""
-        session, total = self._running(), 0.0
+        """Compute the total device cost of all sites from masked costs [masked 3.3]."""
+        session, total = self._require_session(), 0.0
         for site, declared in sorted(self._known.items()):
             if declared.costs is None:
                 return 0.0
@@ -427,29 +431,29 @@ class Operator:
         return total
 
     def _cheapest_taken(self, step: int, values: dict[str, Floats]) -> AnswersReceived:
-        """Sum up what sites would save at the prices alone, from masked costs."""
-        session, sites = self._running(), []
+        """Compute the sites' total optimality gap from masked costs."""
+        session, sites = self._require_session(), []
         for site in session.members:
             base = self.cache.problems[session.bids[site].book.cheapest]
             problem = replace(base, linear=session.linear(site))
             sites.append((problem, session.answers[site], values[site]))
         return AnswersReceived(step, CHEAPEST, site_gap=site_gap_of(sites))
 
-    def _missing(self) -> dict[bytes, str]:
+    def _missing_problems(self) -> dict[bytes, str]:
         """Problems without penalty that are not here yet, with their sites."""
-        session = self._running()
-        named = {session.bids[site].book.cheapest: site for site in session.members}
-        return {d: site for d, site in named.items() if d not in self.cache.problems}
+        session = self._require_session()
+        sites_by_digest = {session.bids[site].book.cheapest: site for site in session.members}
+        return {d: site for d, site in sites_by_digest.items() if d not in self.cache.problems}
 
     def _fetch_problems(self) -> list[Effect]:
         return [
             Send(self.agreement.home(site), FetchProblem(site, digest))
-            for digest, site in self._missing().items()
+            for digest, site in self._missing_problems().items()
         ]
 
     def _propose(self) -> list[Effect]:
         """Put the last step to the vote; again after an exclusion."""
-        session, view = self._running(), self.ledger.view
+        session, view = self._require_session(), self.ledger.view
         report, step = session.report, view.iteration
         if report is None or report.step != step or view.proposal is not None:
             return []
@@ -478,7 +482,7 @@ class Operator:
     # -- the end ---------------------------------------------------------------------------------
 
     def _settle(self) -> list[Effect]:
-        view, report = self.ledger.view, self._running().report
+        view, report = self.ledger.view, self._require_session().report
         if view.refusals or report is None:
             return self._give_up("refused")
         if self._awaits_payments and self._payments is None:
@@ -503,10 +507,10 @@ class Operator:
         return effects
 
     def _give_up(self, status: str) -> list[Effect]:
-        """Decide how the day ended; it goes on answering nobody needs more of it."""
+        """Report the final result of the day."""
         if not self._once("over"):
             return []
-        session, view = self._running(), self.ledger.view
+        session, view = self._require_session(), self.ledger.view
         report = session.report
         shape = (len(self.agreement.buses), self.public.register.interval_count)
         demand_p = floats_of(report.total_p, *shape) if report and report.is_last else None
@@ -521,8 +525,8 @@ class Operator:
         is_known = names <= set(self._costs) and demand_p is not None
         cost = None
         if is_known and demand_p is not None:
-            own = sum(costs.own for costs in self._costs.values())
-            cost = own + self.exchange_cost(demand_p)
+            device_cost = sum(costs.own for costs in self._costs.values())
+            cost = device_cost + self.exchange_cost(demand_p)
         settled = view.settlement
         payments = settled.payments if settled is not None else ()
         return [

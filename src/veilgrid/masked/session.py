@@ -42,7 +42,7 @@ class _CheckedStopRule(StopRule):
     """A stopping rule that validators, who know only the substation cost, accept [masked 3.3]."""
 
     def scale(self, demand_p: Floats, own_cost: float) -> float:
-        """Return what gaps are measured against, currency."""
+        """Return the reference cost of relative gaps, in currency units."""
         whole, exchange = super().scale(demand_p, own_cost), super().scale(demand_p, 0.0)
         return min(whole, WHOLE_COST_MAX * exchange)
 
@@ -95,7 +95,7 @@ class Session:
 
     @property
     def kind(self) -> str:
-        """What is asked now; at the end, what was asked last of a day that converged."""
+        """The kind of the current subproblem, or of the last one after convergence."""
         return (self.loop.question or Ask.CHEAPEST).value
 
     @property
@@ -156,7 +156,7 @@ class Session:
         self.loop = Loop(coordinator, rule, *known, opening=start, last=last)
 
     def absorb(self, taken: AnswersReceived) -> None:
-        """Take what a step came to and decide what the next one is."""
+        """Apply the solutions of a step and determine the next step."""
         self.taken = taken.step
         if taken.kind == VOID:
             self._without(taken.excluded)
@@ -165,25 +165,25 @@ class Session:
         if taken.kind == CHEAPEST:
             self.checked.append(self.iterations)
             self.loop.check(taken.site_gap)
-            self.report = self._checked(taken.step)
+            self.report = self._report_check(taken.step)
         else:
-            self._take(taken, *self._recovered(taken))
+            self._take(taken, *self._recover_demands(taken))
         if self.loop.question is None:
             self.status = str(self.loop.status)
 
-    def _recovered(self, taken: AnswersReceived) -> tuple[Floats, Floats]:
+    def _recover_demands(self, taken: AnswersReceived) -> tuple[Floats, Floats]:
         """Recover the members' net demands with the rows that sites declared."""
         count = self.public.register.interval_count
         demand_p = np.zeros((len(self.members), count))
         demand_q = np.zeros_like(demand_p)
         self.answers, indices = {}, self.indices
-        for place, site in enumerate(self.members):
+        for position, site in enumerate(self.members):
             masked = floats_of(taken.variables[site], len(self.bids[site].near))
             invariant(masked is not None, "what was taken was read before")
             self.answers[site] = np.asarray(masked)
-            demand_p[place], reactive = self.bids[site].demands(self.answers[site])
-            uncontrolled = self.fallback_q[indices[place]]
-            demand_q[place] = uncontrolled if reactive is None else reactive
+            demand_p[position], reactive = self.bids[site].demands(self.answers[site])
+            uncontrolled = self.fallback_q[indices[position]]
+            demand_q[position] = uncontrolled if reactive is None else reactive
         return demand_p, demand_q
 
     def _take(self, taken: AnswersReceived, demand_p: Floats, demand_q: Floats) -> None:
@@ -205,7 +205,7 @@ class Session:
             octets_of(target_q),
         )
 
-    def _checked(self, step: int) -> StepReport:
+    def _report_check(self, step: int) -> StepReport:
         """Report a check of the plan; if it ends the day, with all that it is settled by."""
         if self.loop.status is not RunStatus.CONVERGED:
             return StepReport(step, CHEAPEST, tuple(self.members))
@@ -226,7 +226,7 @@ class Session:
         )
 
     def _without(self, excluded: tuple[str, ...]) -> None:
-        """Go on without sites: they count at their forecast, the others where they stood."""
+        """Continue without these sites, counting them at their forecast."""
         before = self.indices
         self.excluded |= set(excluded)
         self.status = "" if self.members else "nobody"
@@ -243,7 +243,7 @@ class Session:
         return self.bids[site].linear(self.kind, self.prices(site))
 
     def asked(self, step: int, site: str, own: SitePrices) -> tuple[Offered, Tasked]:
-        """Return the message that offers a member prices, and its task for everybody else."""
+        """Return the message with a member's prices, and the matching task for the others."""
         linear = octets_of(self.bids[site].linear(self.kind, own))
         prices = octets_of(own.price_p), octets_of(own.price_q)
         targets = octets_of(own.target_p), octets_of(own.target_q)

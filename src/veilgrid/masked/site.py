@@ -67,7 +67,7 @@ class Stretched:
         self._seed, self._count = seed, 0
 
     def octets(self, count: int) -> bytes:
-        """Return the next octets."""
+        """Return the next bytes."""
         self._count += 1
         head = b"veilgrid mask 1" + self._seed + self._count.to_bytes(8, "big")
         return hashlib.shake_256(head).digest(count)
@@ -238,11 +238,13 @@ class EdgeDevices:
         edge = device.edge if device else None
         if edge is None:
             return None
-        held: list[MaskedProblem] = [p for p in (edge.near, edge.cheapest) if p.digest == digest]
-        if not held:
+        problems: list[MaskedProblem] = [
+            p for p in (edge.near, edge.cheapest) if p.digest == digest
+        ]
+        if not problems:
             return None
-        rows, width = held[0].matrix.shape
-        return ProblemData(digest, rows, width, held[0].octets)
+        rows, width = problems[0].matrix.shape
+        return ProblemData(digest, rows, width, problems[0].octets)
 
     # -- steps -----------------------------------------------------------------------------------
 
@@ -252,10 +254,10 @@ class EdgeDevices:
         if device is None or device.edge is None or offered.step < view.iteration:
             return []
         due = _problem_due(device.edge, offered)
-        said = None if due is None else floats_of(offered.linear, len(due.linear))
-        if due is None or said is None or not agrees(said, due.linear):
+        offered_linear = None if due is None else floats_of(offered.linear, len(due.linear))
+        if due is None or offered_linear is None or not agrees(offered_linear, due.linear):
             return []
-        digest = self._announced(offered, linear_digest(due.digest, said))
+        digest = self._digest_to_announce(offered, linear_digest(due.digest, offered_linear))
         if digest is None:
             return []
         device.kinds = {s: k for s, k in device.kinds.items() if s > offered.step - 8}
@@ -266,8 +268,8 @@ class EdgeDevices:
         operation = Announce(self.agreement.day, offered.step, digest)
         return self.ledger.clients.submit(offered.site, operation)
 
-    def _announced(self, offered: Offered, digest: bytes) -> bytes | None:  # noqa: ARG002
-        """Return what it announces; a dishonest or silent site overrides this."""
+    def _digest_to_announce(self, offered: Offered, digest: bytes) -> bytes | None:  # noqa: ARG002
+        """Return the digest to announce. A dishonest or silent site overrides this."""
         return digest
 
     def _on_solved(self, solved: Solved) -> None:
@@ -275,7 +277,7 @@ class EdgeDevices:
         if device is not None and len(device.solved) < 64:
             device.solved[solved.step] = solved
             oldest = self.ledger.view.iteration - 8
-            device.solved = {s: held for s, held in device.solved.items() if s >= oldest}
+            device.solved = {s: solution for s, solution in device.solved.items() if s >= oldest}
 
     def _act(self) -> list[Effect]:
         view, effects = self.ledger.view, list[Effect]()
@@ -338,7 +340,7 @@ class EdgeDevices:
         ]
 
     def setpoints(self, name: str) -> Floats | None:
-        """Return what a site does; without choice or part in the day, what it does uncontrolled.
+        """Return a site's setpoints, or the uncontrolled ones if it is inflexible or excluded.
 
         None while its newest accepted answer is not here.
         """
@@ -349,7 +351,7 @@ class EdgeDevices:
         return device.setpoints if device.settled == device.recovered else None
 
     def _costs(self, name: str) -> list[Effect]:
-        """Say what the devices cost in the plan."""
+        """Report the cost of the devices under the plan."""
         device, view = self.devices.get(name), self.ledger.view
         if device is None or device.cost_alone is None or view.settlement is None:
             return []

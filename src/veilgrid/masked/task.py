@@ -60,7 +60,7 @@ class Claim(msgspec.Struct, frozen=True, tag=True):
 
     @property
     def signed(self) -> bytes:
-        """The octets under the signature."""
+        """The bytes under the signature."""
         return msgspec.msgpack.encode(replace_signature(self, b""))
 
 
@@ -105,11 +105,13 @@ def assign(problem: MaskedProblem, site: str, iteration: int, kind: str, worker:
 
 
 def solution_digest(octets: bytes) -> bytes:
-    """Return what a claim names a solution by."""
+    """Return the digest by which a claim identifies a solution."""
     return hashlib.sha256(b"masked solution 1 " + octets).digest()
 
 
-def claimed(task: SolveTask, solution: DenseSolution, worker: str, signer: Signs) -> WorkerSolution:
+def sign_solution(
+    task: SolveTask, solution: DenseSolution, worker: str, signer: Signs
+) -> WorkerSolution:
     """Sign a solution of a task."""
     digest = solution_digest(solution.octets)
     claim = Claim(task=task.digest, solution=digest, worker=worker)
@@ -135,7 +137,7 @@ class TaskSolver:
         self._last: dict[tuple[str, str], DenseSolver] = {}
 
     def solve(self, task: SolveTask, problem: MaskedProblem) -> WorkerSolution:
-        """Solve a task and claim it; tasks of different sites may be solved side by side."""
+        """Solve a task and sign the solution. Tasks of different sites may run in parallel."""
         solvers = self._solvers.setdefault(task.site, {})
         solver = solvers.get(problem.digest)
         if solver is None:
@@ -144,13 +146,13 @@ class TaskSolver:
             if last is not None and last.active is not None and last.has_rows_of(problem):
                 solver.begin(last.active)
         self._last[task.site, task.kind] = solver
-        return claimed(task, solver.solve(problem.linear), self.name, self.signer)
+        return sign_solution(task, solver.solve(problem.linear), self.name, self.signer)
 
 
 def refusal(
     task: SolveTask, problem: MaskedProblem, submission: WorkerSolution, verify_key: bytes
 ) -> Refusal | None:
-    """Judge a submission from the masked data alone; ``None`` = accepted.
+    """Verify a submission using only masked data. ``None`` means that it is accepted.
 
     Parameters
     ----------
@@ -172,12 +174,12 @@ def refusal(
         return Refusal.OTHER_TASK
     if solution_digest(solution.octets) != claim.solution:
         return Refusal.OTHER_SOLUTION
-    found = certificate(problem, solution)
-    if not np.isfinite(found.primal):
+    residuals = certificate(problem, solution)
+    if not np.isfinite(residuals.primal):
         return Refusal.MALFORMED
-    if not found.primal <= PRIMAL_MAX:
+    if not residuals.primal <= PRIMAL_MAX:
         return Refusal.INFEASIBLE
-    if not (found.dual <= DUAL_MAX and abs(found.gap) <= GAP_MAX):
+    if not (residuals.dual <= DUAL_MAX and abs(residuals.gap) <= GAP_MAX):
         return Refusal.SUBOPTIMAL
     return None
 
@@ -207,7 +209,7 @@ class Council:
     def verdicts(
         self, task: SolveTask, problem: MaskedProblem, submission: WorkerSolution, verify_key: bytes
     ) -> list[Vote]:
-        """Let validators judge independently until a quorum agrees."""
+        """Collect independent verdicts until a quorum agrees."""
         given: list[Vote] = []
         for name in self.names[: self.quorum]:
             reason = refusal(task, problem, submission, verify_key)
@@ -236,7 +238,7 @@ class Council:
 
 
 def with_linear(problem: MaskedProblem, linear: Floats) -> MaskedProblem:
-    """Return the same problem with another c'; what follows from the rest alone is kept."""
+    """Return the problem with another c', keeping cached values that do not depend on it."""
     after = replace(problem, linear=linear)
     for name in ("octets", "digest", "lengths"):
         after.__dict__[name] = getattr(problem, name)
@@ -247,31 +249,31 @@ _STIFFENED: Final = WeakValueDictionary[tuple[bytes, bytes, int], MaskedProblem]
 """What somebody in this process holds already, by what it follows from."""
 
 
-def stiffened(near: MaskedProblem, cheapest: MaskedProblem, power: int) -> MaskedProblem:
+def scale_penalty(near: MaskedProblem, cheapest: MaskedProblem, power: int) -> MaskedProblem:
     """Return H', G', h' of ``near``, its penalties multiplied by ``BALANCE_FACTOR ** power``.
 
     The two registered H' differ by the penalties alone, so nothing is registered anew [masked 5].
     Entry by entry it is the same on every processor, and so is its digest.
     """
     key = near.digest, cheapest.digest, power
-    found = _STIFFENED.get(key)
-    if found is None:
+    scaled = _STIFFENED.get(key)
+    if scaled is None:
         penalties = near.quadratic - cheapest.quadratic
         quadratic = cheapest.quadratic + BALANCE_FACTOR**power * penalties
-        found = replace(near, quadratic=quadratic, linear=np.zeros_like(near.linear))
-        _STIFFENED[key] = found
-    return found
+        scaled = replace(near, quadratic=quadratic, linear=np.zeros_like(near.linear))
+        _STIFFENED[key] = scaled
+    return scaled
 
 
 def site_gap_of(sites: Iterable[tuple[MaskedProblem, Floats, Floats]]) -> float:
-    """Return what sites would save at the prices alone, currency [masked 3.3].
+    """Return the sites' total optimality gap, in currency units [masked 3.3].
 
     Of each: its problem without penalty, its masked solution in the plan, and the cheapest one.
     """
     return sum(
         (
-            max(problem.objective(mine) - problem.objective(best), 0.0)
-            for problem, mine, best in sites
+            max(problem.objective(planned) - problem.objective(best), 0.0)
+            for problem, planned, best in sites
         ),
         0.0,
     )

@@ -77,9 +77,9 @@ def judge_kernel(task: SolveTask, problem: MaskedProblem, solved: Solved, key: b
     given = task, data, solved.claim, len(solved.variables), solved.digest, key
     holds = _JUDGED.get(given)
     if holds is None:
-        found = solution_of(solved)
-        said = None if found is None else WorkerSolution(solved.claim, found)
-        holds = said is not None and refusal(task, problem, said, key) is None
+        solution = solution_of(solved)
+        submission = None if solution is None else WorkerSolution(solved.claim, solution)
+        holds = submission is not None and refusal(task, problem, submission, key) is None
         if len(_JUDGED) >= _JUDGED_MAX:
             _JUDGED.clear()
         _JUDGED[given] = holds
@@ -137,9 +137,9 @@ class Validator(DayReplica):
             case Computed(
                 ("judge", int() as step, str() as site, str() as worker, digest), verdict
             ):
-                return self._judged(step, site, worker, digest, is_accepted=bool(verdict))
+                return self._judge_solution(step, site, worker, digest, is_accepted=bool(verdict))
             case Computed(("report", int() as step, bytes() as subject), verdict):
-                return self._approved(step, subject, is_accepted=bool(verdict))
+                return self._on_approval(step, subject, is_accepted=bool(verdict))
             case Received(sender, Tasked() as tasked) if sender == operator:
                 return self._on_task(tasked)
             case Received(sender, StepReport() as report) if sender == operator:
@@ -154,8 +154,8 @@ class Validator(DayReplica):
                 self._books.setdefault(site, book)
                 self._touched.add(site)
             case Received(sender, FetchSolved(step, site)):
-                held = self._accepted.get((step, site))
-                return [Send(sender, held)] if held and sender != self.me else []
+                accepted = self._accepted.get((step, site))
+                return [Send(sender, accepted)] if accepted and sender != self.me else []
             case Received(sender, AgreedPayments(payments)) if sender == self.me:
                 self._payments = dict(payments)
             case _:
@@ -164,12 +164,12 @@ class Validator(DayReplica):
 
     def _on_folded(self, before: int) -> None:
         if self.view.iteration != before:
-            self._turned(before)
+            self._advance_step(before)
         self._touched.update(self.view.tasks)
         self._keep_accepted(self.view.tasks)
 
-    def _turned(self, step: int) -> None:
-        """Forget what concerned an earlier step, but the solutions of the last ones."""
+    def _advance_step(self, step: int) -> None:
+        """Discard the state of earlier steps, except the most recent solutions."""
         self._accepted = {k: v for k, v in self._accepted.items() if k[0] >= step - 1}
         self._solved = {k: v for k, v in self._solved.items() if k[0] > step}
         self._absent.clear()
@@ -180,9 +180,9 @@ class Validator(DayReplica):
         step = self.view.iteration
         for site, task in tasks.items():
             if task.accepted and (step, site) not in self._accepted:
-                held = self._solved.get((step, site, task.accepted))
-                if held is not None and held.claim.solution == task.solution:
-                    self._accepted[step, site] = held
+                solved = self._solved.get((step, site, task.accepted))
+                if solved is not None and solved.claim.solution == task.solution:
+                    self._accepted[step, site] = solved
                     tasked = self.cache.tasks.get((step, site))
                     if tasked is not None:
                         self._warm.add((site, tasked.kind, tasked.power, task.accepted))
@@ -190,7 +190,7 @@ class Validator(DayReplica):
     # -- what arrives beside the ledger ----------------------------------------------------------
 
     def _on_task(self, tasked: Tasked) -> list[Effect]:
-        """Take a task's c'; from now on its site has so long to announce it."""
+        """Store a task's c' and start the timeout for its site's announcement."""
         if not self.view.iteration <= tasked.step <= self.view.iteration + 1:
             return []
         if not self.cache.put(tasked):
@@ -199,7 +199,7 @@ class Validator(DayReplica):
         timer = f"absent {tasked.step} {tasked.site}"
         fetch = [
             Send(self.agreement.home(tasked.site), FetchProblem(tasked.site, digest))
-            for digest in self.cache.lacked(tasked)
+            for digest in self.cache.missing_problems(tasked)
             if self._home(tasked.site) != tasked.site
         ]
         return [SetTimer(timer, self.agreement.patience.site_ns), *fetch]
@@ -215,7 +215,7 @@ class Validator(DayReplica):
                 self._accepted[key] = solved
 
     def _fetch(self) -> list[Effect]:
-        """Ask for what is missing to judge the present step."""
+        """Request the missing data that is needed to verify the current step."""
         view, effects = self.view, list[Effect]()
         step = view.iteration
         for digest, site in self.cache.overdue().items():
@@ -236,16 +236,16 @@ class Validator(DayReplica):
             last = view.last.iteration
             effects.append(Send(NodeId(self.agreement.operator), FetchReport(last)))
         others = [name for name in self.agreement.validators if name != self.me]
-        for missing in self._missed(step):
+        for missing in self._missing_solutions(step):
             effects += send_all([*others, *self.agreement.workers], FetchSolved(*missing))
         return effects
 
     def _has_all(self, step: int, report: StepReport) -> bool:
-        """Whether all is here by which a last step is judged."""
+        """Return whether all data for verifying the last step has arrived."""
         has_problems = all(self.cache.problem(step, site) is not None for site in report.members)
-        return has_problems and not self._missed(step)
+        return has_problems and not self._missing_solutions(step)
 
-    def _missed(self, step: int) -> list[tuple[int, str]]:
+    def _missing_solutions(self, step: int) -> list[tuple[int, str]]:
         """Return whose accepted solutions of a step and of the one before are not here."""
         return [
             (number, site)
@@ -280,7 +280,7 @@ class Validator(DayReplica):
         return effects
 
     def _vote_again(self, step: int) -> list[Effect]:
-        """Judge and miss anew: excluding a site drops all ballots that were open [masked 9.4].
+        """Vote again, because excluding a site discards all open votes [masked 9.4].
 
         Of the sites that it misses it names the first; a further exclusion would drop the rest.
         """
@@ -290,7 +290,7 @@ class Validator(DayReplica):
         return self._on_patience(f"absent {step} {min(self._absent)}") if self._absent else []
 
     def _patience(self, step: int, site: str, worker: str) -> int:
-        """Return how long to wait: longer for what is new to a worker, or queues there."""
+        """Return the timeout, which is longer if the worker has new problems or a queue."""
         tasked = self.cache.tasks.get((step, site))
         is_known = tasked is not None and (site, tasked.kind, tasked.power, worker) in self._warm
         queue = sum(worker in task.workers for task in self.view.tasks.values())
@@ -298,7 +298,7 @@ class Validator(DayReplica):
         return self.agreement.patience.worker_ns * times
 
     def _judge(self, step: int, site: str, task: TaskView) -> list[Effect]:
-        """Recompute the certificates of solutions that are here and not judged yet."""
+        """Verify the certificates of the solutions that have no verdict yet."""
         open_ = {
             worker: digest
             for worker, digest in task.solutions.items()
@@ -319,10 +319,10 @@ class Validator(DayReplica):
                 continue
             self._judging.add(key)
             kind = self.cache.tasks[step, site].kind
-            named = SolveTask(
+            expected = SolveTask(
                 site=site, iteration=step, kind=kind, data=task.problem, worker=worker
             )
-            arguments = (named, problem, solved, self.agreement.keys[worker])
+            arguments = (expected, problem, solved, self.agreement.keys[worker])
             effects.append(Compute(("judge", *key[:4]), judge_kernel, arguments))
         return effects
 
@@ -333,7 +333,7 @@ class Validator(DayReplica):
             return False
         return tasked == book.tasked(step, tasked.kind, tasked.linear, tasked.power)
 
-    def _judged(
+    def _judge_solution(
         self, step: int, site: str, worker: str, digest: Any, *, is_accepted: bool
     ) -> list[Effect]:
         if step != self.view.iteration:
@@ -343,11 +343,11 @@ class Validator(DayReplica):
         return self.clients.submit(self.me, verdict)
 
     def _verdict(self, is_accepted: bool) -> bool:
-        """Return what it says of a claim; a dishonest validator overrides this."""
+        """Return the verdict on a claim. A dishonest validator overrides this."""
         return is_accepted
 
     def _on_patience(self, name: str) -> list[Effect]:
-        """Say what did not come in time."""
+        """Report the participants that missed the timeout."""
         view, day = self.view, self.agreement.day
         kind, step_text, rest = name.split(" ", 2)
         step = int(step_text)
@@ -385,7 +385,7 @@ class Validator(DayReplica):
     # -- steps and settlement --------------------------------------------------------------------
 
     def _examine(self) -> list[Effect]:
-        """Check what the operator proposes."""
+        """Verify the operator's proposal."""
         proposal, step = self.view.proposal, self.view.iteration
         if isinstance(proposal, ProposeIteration):
             report = self._reports.get(step)
@@ -398,7 +398,7 @@ class Validator(DayReplica):
                 return []
             members = [m for m in self.agreement.members if m not in self.view.excluded]
             if list(report.members) != members:
-                return self._approved(step, subject, is_accepted=False)
+                return self._on_approval(step, subject, is_accepted=False)
             arguments = (self._public(), report, proposal, self._site_gap(report))
             return [Compute(("report", step, subject), report_kernel, arguments)]
         if isinstance(proposal, ProposeSettlement):
@@ -408,7 +408,7 @@ class Validator(DayReplica):
             subject = subject_of(proposal)
             if not self._once("settle", step, subject):
                 return []
-            return self._approved(step, subject, is_accepted=self._settles(proposal, report))
+            return self._on_approval(step, subject, is_accepted=self._settles(proposal, report))
         return []
 
     def _public(self) -> PublicDay:
@@ -418,7 +418,7 @@ class Validator(DayReplica):
             register = register.without(self.agreement.buses.index(bus_of(site)))
         return replace(self.public, register=register)
 
-    def _approved(self, step: int, subject: bytes, *, is_accepted: bool) -> list[Effect]:
+    def _on_approval(self, step: int, subject: bytes, *, is_accepted: bool) -> list[Effect]:
         proposal = self.view.proposal
         if proposal is None or step != self.view.iteration or subject_of(proposal) != subject:
             return []
@@ -426,7 +426,7 @@ class Validator(DayReplica):
         return self.clients.submit(self.me, approve)
 
     def _site_gap(self, report: StepReport) -> float | None:
-        """Return what sites would save at the prices of the last step, from masked data."""
+        """Return the sites' optimality gap at the last step's prices, from masked data."""
         if not report.is_last:
             return 0.0
         sites = []
@@ -435,15 +435,15 @@ class Validator(DayReplica):
             pair = [self._accepted.get((step, site)) for step in (report.step - 1, report.step)]
             if pair[0] is None or not self._is_answer(report.step - 1, site, pair[0]):
                 return None
-            solutions = [solution_of(one) for one in pair if one is not None]
+            solutions = [solution_of(entry) for entry in pair if entry is not None]
             if problem is None or len(solutions) != 2 or None in solutions:
                 return None
-            mine, best = (one.values for one in solutions if one is not None)
-            sites.append((problem, mine, best))
+            planned, best = (solution.values for solution in solutions if solution is not None)
+            sites.append((problem, planned, best))
         return site_gap_of(sites)
 
     def _is_answer(self, step: int, site: str, solved: Solved) -> bool:
-        """Whether an accepted solution is one that plans are made of, as its claim says."""
+        """Return whether an accepted solution is of the kind from which plans are built."""
         task = self.view.past[step][site]
         return any(
             solved.claim.task == SolveTask(site, step, kind, task.problem, task.accepted).digest
@@ -457,9 +457,9 @@ class Validator(DayReplica):
         due = payments_of(self.public, report)
         if due is None:
             return False
-        named = dict(proposal.payments)
+        proposed = dict(proposal.payments)
         buses = [f"site:{bus}" for bus in self.agreement.buses]
-        return named == dict(zip(buses, due, strict=True))
+        return proposed == dict(zip(buses, due, strict=True))
 
 
 def payments_of(public: PublicDay, report: StepReport) -> list[int] | None:
@@ -500,7 +500,7 @@ def report_kernel(
         excess = limits.excess(flows(limits.tree, demand_p, demand_q))
         if float(excess.max()) > EXCESS_ACCEPTED:
             return False
-    rent = recomputed_rent(public, (price_p, price_q), (target_p, target_q), report.inner or 0.0)
+    rent = recompute_rent(public, (price_p, price_q), (target_p, target_q), report.inner or 0.0)
     exchange = demand_p.sum(axis=0)
     cost = float(np.maximum(register.buy * exchange, register.sell * exchange).sum())
     paid = float((price_p * demand_p).sum() + (price_q * demand_q).sum())
@@ -508,7 +508,7 @@ def report_kernel(
     return rent is not None and cost - paid + rent + site_gap <= GAP_ACCEPTED * scale
 
 
-def recomputed_rent(
+def recompute_rent(
     public: PublicDay, price: tuple[Floats, Floats], target: tuple[Floats, Floats], inner: float
 ) -> float | None:
     """Return the rent at stated prices, currency; None if this network cannot have them.
@@ -531,13 +531,13 @@ def recomputed_rent(
     step.inner = inner
     state_p = target[0] + price[0] * register.inverse_penalty_p[:, np.newaxis]
     state_q = target[1] + price[1] * register.inverse_penalty_q[:, np.newaxis]
-    found = step.project(state_p, state_q)
+    projection = step.project(state_p, state_q)
     moved = max(
-        float(np.abs(found.price_p - price[0]).max(initial=0.0)),
-        float(np.abs(found.price_q - price[1]).max(initial=0.0)),
+        float(np.abs(projection.price_p - price[0]).max(initial=0.0)),
+        float(np.abs(projection.price_q - price[1]).max(initial=0.0)),
     )
     highest = float(np.max(np.abs(register.buy))) or register.unit
-    return float(found.rent.sum()) if moved <= PRICE_ACCEPTED * highest else None
+    return float(projection.rent.sum()) if moved <= PRICE_ACCEPTED * highest else None
 
 
 def _residual_holds(public: PublicDay, report: StepReport, proposal: ProposeIteration) -> bool:

@@ -41,7 +41,7 @@ from veilgrid.masked.task import (
     TaskSolver,
     WorkerSolution,
     assign,
-    stiffened,
+    scale_penalty,
     with_linear,
 )
 from veilgrid.signature import Signs
@@ -53,14 +53,14 @@ _READ: Final = WeakValueDictionary[ProblemData, MaskedProblem]()
 
 def problem_of(data: ProblemData) -> MaskedProblem | None:
     """Read H', G', h', None unless they have the digest that they come under."""
-    found = _READ.get(data) or _read(data)
-    if found is not None:
-        _READ[data] = found
-    return found
+    problem = _READ.get(data) or _read(data)
+    if problem is not None:
+        _READ[data] = problem
+    return problem
 
 
 def _read(data: ProblemData) -> MaskedProblem | None:
-    """Read them in place: they have megabytes, and nobody changes them."""
+    """Parse the matrices without copying them, because they are large and never modified."""
     rows, width = data.rows, data.width
     sizes = (width * width, rows * width, rows)
     if rows < 0 or width < 1 or len(data.octets) != 8 * sum(sizes):
@@ -69,14 +69,14 @@ def _read(data: ProblemData) -> MaskedProblem | None:
     if not np.isfinite(flat).all():
         return None
     quadratic, matrix, bound = np.split(flat, np.cumsum(sizes)[:-1])
-    found = MaskedProblem(
+    problem = MaskedProblem(
         quadratic=quadratic.reshape(width, width),
         linear=np.zeros(width),
         matrix=matrix.reshape(rows, width),
         bound=bound,
     )
-    found.__dict__["octets"] = data.octets
-    return found if found.digest == data.digest else None
+    problem.__dict__["octets"] = data.octets
+    return problem if problem.digest == data.digest else None
 
 
 @dataclass(slots=True)
@@ -91,7 +91,7 @@ class ProblemCache:
     _count: int = 0
 
     def put(self, tasked: Tasked) -> bool:
-        """Keep a task's c'; the first one of a step and site stands. Return whether it is new."""
+        """Store the first c' for a step and site, and return whether it is new."""
         key = (tasked.step, tasked.site)
         if key in self.tasks:
             return False
@@ -102,19 +102,23 @@ class ProblemCache:
         return True
 
     def keep(self, data: ProblemData, wanted: frozenset[bytes]) -> None:
-        """Keep a problem that somebody asked for, if it is what its digest says."""
+        """Store a requested problem if it matches its digest."""
         if data.digest in wanted and data.digest not in self.problems:
-            found = problem_of(data)
-            if found is not None:
-                self.problems[data.digest] = found
+            problem = problem_of(data)
+            if problem is not None:
+                self.problems[data.digest] = problem
 
     @property
     def missing(self) -> dict[bytes, str]:
         """Digests of problems that tasks name and that are not here, with their sites."""
-        named = {digest: one.site for one in self.tasks.values() for digest in one.problems}
-        return {digest: site for digest, site in named.items() if digest not in self.problems}
+        sites_by_digest = {
+            digest: task.site for task in self.tasks.values() for digest in task.problems
+        }
+        return {
+            digest: site for digest, site in sites_by_digest.items() if digest not in self.problems
+        }
 
-    def lacked(self, tasked: Tasked) -> list[bytes]:
+    def missing_problems(self, tasked: Tasked) -> list[bytes]:
         """Return the digests of the problems that one task names and that are not here."""
         return [digest for digest in tasked.problems if digest not in self.problems]
 
@@ -149,10 +153,10 @@ class ProblemCache:
             return None
         if abs(tasked.power) > IntervalBalance.POWER_MAX:
             return None
-        key, held = (tasked.base, tasked.cheapest, tasked.power), self._stiffened.get(tasked.site)
-        if held is None or held[0] != key:
-            held = self._stiffened[tasked.site] = key, stiffened(base, cheapest, tasked.power)
-        return held[1]
+        key, cached = (tasked.base, tasked.cheapest, tasked.power), self._stiffened.get(tasked.site)
+        if cached is None or cached[0] != key:
+            cached = self._stiffened[tasked.site] = key, scale_penalty(base, cheapest, tasked.power)
+        return cached[1]
 
 
 def solution_of(solved: Solved) -> DenseSolution | None:
@@ -202,13 +206,13 @@ class Worker:
             case TimerFired(name) if name == AGAIN:
                 return [*self.ledger.again(), *self._fetch()]
             case Received(sender, Tasked() as tasked) if sender == self.agreement.operator:
-                lacked = self.cache.lacked(tasked) if self.cache.put(tasked) else []
+                lacked = self.cache.missing_problems(tasked) if self.cache.put(tasked) else []
                 return self._fetch_problems(dict.fromkeys(lacked, tasked.site))
             case Received(_, ProblemData() as data):
                 self.cache.keep(data, frozenset(self.cache.missing))
             case Received(sender, FetchSolved(step, site)):
-                held = self._solved.get((step, site))
-                return [Send(sender, held)] if held else []
+                solved = self._solved.get((step, site))
+                return [Send(sender, solved)] if solved else []
             case Computed(SolveTask() as task, submission):
                 return self._on_solution(task, submission)
             case Received() | TimerFired():
@@ -227,16 +231,16 @@ class Worker:
             ),
         ]
 
-    def _fetch_problems(self, wanted: Mapping[bytes, str]) -> list[Effect]:
+    def _fetch_problems(self, sites_by_digest: Mapping[bytes, str]) -> list[Effect]:
         """Ask sites for problems, by digest."""
         return [
             Send(self.agreement.home(site), FetchProblem(site, digest))
-            for digest, site in wanted.items()
+            for digest, site in sites_by_digest.items()
             if site in self.ledger.view.sites
         ]
 
     def _act(self) -> list[Effect]:
-        """Start what is assigned and here."""
+        """Start the assigned tasks whose data has arrived."""
         view = self.ledger.view
         effects: list[Effect] = []
         if view.is_closed and not self._is_closed and view.settlement is not None:
@@ -253,10 +257,12 @@ class Worker:
             problem = None if site in self._busy else self.cache.problem(step, site)
             if problem is None:
                 continue
-            named = assign(problem, site, step, self.cache.tasks[step, site].kind, self.me)
-            if named.data == task.problem:
+            assignment = assign(problem, site, step, self.cache.tasks[step, site].kind, self.me)
+            if assignment.data == task.problem:
                 self._busy.add(site)
-                effects.append(Compute(named, TaskSolver.solve, (self._solver, named, problem)))
+                effects.append(
+                    Compute(assignment, TaskSolver.solve, (self._solver, assignment, problem))
+                )
         return effects
 
     def _on_solution(self, task: SolveTask, submission: WorkerSolution) -> list[Effect]:
@@ -264,7 +270,7 @@ class Worker:
         self._busy.discard(site)
         if (step, site) not in self.cache.tasks:
             return []
-        solved = Solved.of(site, step, self._told(task, submission))
+        solved = Solved.of(site, step, self._prepare_submission(task, submission))
         self._keep(solved)
         readers = [*self.agreement.validators, self.agreement.operator]
         return [
@@ -279,14 +285,14 @@ class Worker:
         self._solved[solved.step, solved.site] = solved
 
     def _submit(self, step: int, site: str, task: TaskView) -> list[Effect]:
-        """Submit what is solved, once for each draw: before it was this worker's it is refused."""
+        """Submit solutions once per assignment, because earlier submissions are rejected."""
         if self._submitted.get((step, site)) == task.attempt:
             return []
         self._submitted[step, site] = task.attempt
         solved = self._solved[step, site]
-        own = (self.agreement.day, step, site, task.problem, solved.claim.solution)
-        return self.ledger.clients.submit(self.me, Solve(*own))
+        expected = (self.agreement.day, step, site, task.problem, solved.claim.solution)
+        return self.ledger.clients.submit(self.me, Solve(*expected))
 
-    def _told(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:  # noqa: ARG002
-        """Return what it says; a dishonest worker overrides this."""
+    def _prepare_submission(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:  # noqa: ARG002
+        """Return the solution to submit. A dishonest worker overrides this."""
         return submission

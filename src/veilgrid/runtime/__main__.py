@@ -98,7 +98,7 @@ def _signature() -> float:
 
 
 def measure(tries: int) -> list[dict[str, Any]]:
-    """Return rows of what, value and unit; the best of ``tries``, because others work here too."""
+    """Return rows of name, value and unit. Each is the best of ``tries``, to reduce noise."""
 
     def least(function: Callable[..., float], *arguments: Any) -> float:
         return min(function(*arguments) for _ in range(tries))

@@ -48,10 +48,10 @@ class Exchange:
         self._heard: dict[int, int] = {}
 
     def handle(self, event: Event) -> list[Effect]:
-        """Send the next round when everybody's part of this one is here."""
+        """Send the next round once all peers' payloads of this one have arrived."""
         match event:
             case TimerFired("start"):
-                return self._say()
+                return self._send_round()
             case Received(_, Payload(number)):
                 self._heard[number] = self._heard.get(number, 0) + 1
         effects: list[Effect] = []
@@ -60,10 +60,10 @@ class Exchange:
             self._round += 1
             if self._round == self._task.rounds:
                 return [*effects, Decide(self._round)]
-            effects += self._say()
+            effects += self._send_round()
         return effects
 
-    def _say(self) -> list[Effect]:
+    def _send_round(self) -> list[Effect]:
         part = Payload(self._round, self._payload)
         return [Send(peer, part) for peer in self._others]
 
@@ -153,7 +153,7 @@ class TransferCost(NamedTuple):
 
 
 def asyncio_cost(octets: int, chunk: int) -> TransferCost:
-    """Return what moving ``octets`` costs with asyncio's own TLS streams."""
+    """Measure the cost of transferring ``octets`` bytes with asyncio's TLS streams."""
     with tempfile.TemporaryDirectory() as folder:
         credentials = Authority.create().issue(Path(folder), ANSWERER, "peer")
         command = [
@@ -165,19 +165,19 @@ def asyncio_cost(octets: int, chunk: int) -> TransferCost:
         with subprocess.Popen(command, stdout=subprocess.PIPE) as sink:  # noqa: S603
             invariant(sink.stdout is not None, "the sink's output is a pipe")
             port = int(sink.stdout.readline())  # type: ignore[union-attr]
-            mine = asyncio.run(_pour(credentials.client_context(), port, octets, chunk))
-            theirs = float(sink.stdout.readline())  # type: ignore[union-attr]
-    return TransferCost(mine.seconds, mine.processor_seconds + theirs)
+            sender_cost = asyncio.run(_pour(credentials.client_context(), port, octets, chunk))
+            sink_seconds = float(sink.stdout.readline())  # type: ignore[union-attr]
+    return TransferCost(sender_cost.seconds, sender_cost.processor_seconds + sink_seconds)
 
 
-async def _pour(context: ssl.SSLContext, port: int, octets: int, chunk: int) -> TransferCost:
+async def _pour(context: ssl.SSLContext, port: int, data: int, chunk: int) -> TransferCost:
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", port, ssl=context, server_hostname=""
     )
     payload = bytes(chunk)
     began, used = time.perf_counter(), time.process_time()
-    writer.write(octets.to_bytes(8, "big"))
-    for _ in range(octets // chunk):
+    writer.write(data.to_bytes(8, "big"))
+    for _ in range(data // chunk):
         writer.write(payload)
         await writer.drain()
     await reader.readexactly(1)

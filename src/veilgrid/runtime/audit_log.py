@@ -104,10 +104,10 @@ class AuditLog:
 
 
 def _cut_torn(path: Path) -> None:
-    """Take off a last line without its end: the disk was full, and nobody went on after it."""
-    octets = path.read_bytes() if path.exists() else b""
-    if octets and not octets.endswith(b"\n"):
-        os.truncate(path, octets.rfind(b"\n") + 1)
+    """Remove an incomplete last line, which a full disk leaves when it stops the process."""
+    data = path.read_bytes() if path.exists() else b""
+    if data and not data.endswith(b"\n"):
+        os.truncate(path, data.rfind(b"\n") + 1)
 
 
 def read_audit(path: Path) -> tuple[bytes, int]:

@@ -4,7 +4,7 @@ A frame is a fixed header of 22 bytes followed by a body. Numbers are big-endian
 
     length u32 | version u8 | kind u8 | sequence u64 | acknowledged u64 | body
 
-``length`` counts the octets after itself. The body of a data frame is one msgpack-encoded tagged
+``length`` counts the bytes after itself. The body of a data frame is one msgpack-encoded tagged
 Struct; large payloads travel in ``bytes`` or ``memoryview`` fields and are not copied on arrival
 when the field is a ``memoryview``. This module does no I/O.
 """
@@ -89,7 +89,7 @@ class Codec:
         Raises
         ------
         MalformedFrame
-            The octets are no registered message. The text repeats nothing of what was sent.
+            The bytes are no registered message. The text repeats nothing of what was sent.
         """
         try:
             return self._decode(body)
@@ -111,7 +111,7 @@ def _members(messages: Any) -> tuple[type, ...]:
 
 
 def pack_header(kind: int, body_length: int, sequence: int = 0, acknowledged: int = 0) -> bytes:
-    """Return the header of a frame whose body has ``body_length`` octets."""
+    """Return the header of a frame whose body has ``body_length`` bytes."""
     return HEADER.pack(body_length + _OUTSIDE_BODY, VERSION, kind, sequence, acknowledged)
 
 
@@ -122,7 +122,7 @@ class FrameReader:
 
     Parameters
     ----------
-    length_max : octets
+    length_max : bytes
         A longer frame raises :class:`FrameTooLarge` as soon as its header is here; nothing is
         allocated for it.
     """
@@ -139,13 +139,13 @@ class FrameReader:
         self._header = (0, 0, 0)
 
     def buffer(self) -> memoryview:
-        """Return where the next octets belong; never empty."""
+        """Return where the next bytes belong; never empty."""
         if self._body is not None:
             return memoryview(self._body)[self._filled :]
         return self._view[self._fill :]
 
     def advance(self, count: int) -> list[Frame]:
-        """Take note of ``count`` octets written to :meth:`buffer`; return complete frames.
+        """Take note of ``count`` bytes written to :meth:`buffer`; return complete frames.
 
         Raises
         ------

@@ -49,7 +49,7 @@ class Transport(Protocol):
         ...
 
     def flush(self) -> None:
-        """Write what was queued."""
+        """Write all queued frames."""
         ...
 
     def acknowledge(self, peer: NodeId, receipt: tuple[bytes, int]) -> None:
@@ -79,9 +79,9 @@ def refuse_seeded(what: str, owner: object) -> None:
 
     A simulation may replay; a real node whose randomness can be replayed has no secrets.
     """
-    held = [owner, *getattr(owner, "__dict__", {}).values()]
-    held += [getattr(owner, name, None) for name in getattr(type(owner), "__slots__", ())]
-    if any(getattr(value, "is_deterministic", False) is True for value in held):
+    attributes = [owner, *getattr(owner, "__dict__", {}).values()]
+    attributes += [getattr(owner, name, None) for name in getattr(type(owner), "__slots__", ())]
+    if any(getattr(value, "is_deterministic", False) is True for value in attributes):
         raise SetupError(
             f"{what} was given seeded randomness, which is for simulations; "
             "pass SystemRandomness() to a real process"
@@ -142,7 +142,7 @@ class Driver:
         self.post(TimerFired(START))
 
     def post(self, event: Event) -> None:
-        """Step the machine with one event and carry out what follows."""
+        """Step the machine with one event and execute its effects."""
         self._step(event, None)
         self._guarded_drain()
 
@@ -215,20 +215,20 @@ class Driver:
         """Start to make every record in the queue durable; the queue waits for it."""
         if self._journal is None:
             raise SetupError(f"{self.me} must persist a record but was given no journal")
-        kept: deque[Effect | _Done] = deque()
+        remaining: deque[Effect | _Done] = deque()
         erased: tuple[type, ...] = ()
         for effect in self._outbox:
             if type(effect) is Persist:
                 self._journal.append(effect.record)
                 erased += effect.instead_of
             else:
-                kept.append(effect)
+                remaining.append(effect)
         self._outbox.clear()
-        self._outbox.extend(kept)
+        self._outbox.extend(remaining)
         self._is_syncing = True
         invariant(self._disk is not None, "a journal has its thread")
         future = self._disk.submit(self._journal.write, self._journal.take(), erased)  # type: ignore[union-attr]
-        future.add_done_callback(lambda done: self._call_back(self._synced, done))
+        future.add_done_callback(lambda done: self._call_back(self._on_synced, done))
 
     def compact(self, needed: Callable[[Sequence[Any]], Sequence[Any]]) -> None:
         """Shorten the journal to the records that are still needed, unless it is being written."""
@@ -236,9 +236,9 @@ class Driver:
             return
         self._is_syncing = True
         future = self._disk.submit(self._journal.keep, needed)
-        future.add_done_callback(lambda done: self._call_back(self._synced, done))
+        future.add_done_callback(lambda done: self._call_back(self._on_synced, done))
 
-    def _synced(self, done: "Future[None]") -> None:
+    def _on_synced(self, done: "Future[None]") -> None:
         self._is_syncing = False
         if (error := done.exception()) is not None:
             self.fail(error)
@@ -259,9 +259,9 @@ class Driver:
             self._inbox.append(Computed(effect.job, effect.kernel(*effect.arguments)))
             return
         future = self._pool.submit(effect.kernel, *effect.arguments)
-        future.add_done_callback(lambda done: self._call_back(self._computed, effect, done))
+        future.add_done_callback(lambda done: self._call_back(self._on_computed, effect, done))
 
-    def _computed(self, effect: Compute, done: "Future[Any]") -> None:
+    def _on_computed(self, effect: Compute, done: "Future[Any]") -> None:
         if done.cancelled():
             return
         if (error := done.exception()) is not None:
@@ -281,12 +281,12 @@ class Driver:
             self._ended.set_exception(error)
 
     def stop(self) -> None:
-        """End :meth:`run` after what is queued is carried out."""
+        """End :meth:`run` once the queued effects have been executed."""
         if not self._ended.done():
             self._ended.set_result(None)
 
     async def run(self) -> None:
-        """Wait until :meth:`stop`; raise what the machine, a kernel or the disk raised."""
+        """Run until :meth:`stop`, re-raising errors of the machine, a kernel or the disk."""
         try:
             await self._ended
         finally:

@@ -83,11 +83,11 @@ class InMemory:
         self._began = time.perf_counter()
 
     def tell(self, node: NodeId, message: Any) -> None:
-        """Hand a machine a message from its owner, under its own name, for the next ``run``."""
+        """Queue a message from a machine's owner, under the machine's own name."""
         self._queue.append((node, Received(node, message)))
 
     def run(self, is_open: Callable[[], bool] = lambda: False, step_max: int = 10**9) -> None:
-        """Step until nothing is left to do; timers fire only while ``is_open`` says so.
+        """Step until the queue is empty. Timers fire only while ``is_open`` returns true.
 
         Raises
         ------
@@ -101,7 +101,7 @@ class InMemory:
         raise RunAborted(f"the run did not finish within {step_max} steps")
 
     def run_until(self, is_reached: Callable[[], bool], step_max: int) -> None:
-        """Step, timers too, until a state is reached; what is left to do waits for the next call.
+        """Step, firing timers, until a condition holds. Remaining events stay queued.
 
         Raises
         ------
@@ -117,9 +117,9 @@ class InMemory:
         raise RunAborted(f"the run did not finish within {step_max} steps")
 
     def keep_only(self, nodes: Collection[NodeId]) -> None:
-        """Go on with these machines alone, and without a pool."""
+        """Continue with only these machines, and without a pool."""
         self._machines = {node: self._machines[node] for node in nodes}
-        self._queue = deque(one for one in self._queue if one[0] in nodes)
+        self._queue = deque(entry for entry in self._queue if entry[0] in nodes)
         self._current = {key: number for key, number in self._current.items() if key[0] in nodes}
         jobs, self._jobs, self._pool = self._jobs, [], None
         for node, job in jobs:
@@ -138,9 +138,9 @@ class InMemory:
         if self._pool is None or not self._jobs:
             return False
         jobs, self._jobs = self._jobs, []
-        values = self._pool.map(lambda one: one[1].kernel(*one[1].arguments), jobs)
-        for (node, asked), value in zip(jobs, values, strict=True):
-            self._queue.append((node, Computed(asked.job, value)))
+        values = self._pool.map(lambda entry: entry[1].kernel(*entry[1].arguments), jobs)
+        for (node, request), value in zip(jobs, values, strict=True):
+            self._queue.append((node, Computed(request.job, value)))
         return True
 
     def _fire(self) -> bool:
@@ -157,7 +157,7 @@ class InMemory:
         match effect:
             case Send(to, message):
                 if to in self._machines:
-                    self._queue.append((to, Received(node, self._passed(node, to, message))))
+                    self._queue.append((to, Received(node, self._transmit(node, to, message))))
             case SetTimer(name, delay_ns):
                 self._number += 1
                 self._current[node, name] = self._number
@@ -173,16 +173,16 @@ class InMemory:
                 if self._keep is not None:
                     self._keep(node, record)
 
-    def _passed(self, node: NodeId, to: NodeId, message: Any) -> Any:
+    def _transmit(self, node: NodeId, to: NodeId, message: Any) -> Any:
         codec = self._codecs.get(node)
         if codec is None:
             if message is not self._measured[0]:  # A broadcast is measured once.
                 self._measured = message, len(msgspec.msgpack.encode(message))
-            octets = self._measured[1]
+            data = self._measured[1]
         else:
             body = codec.encode(message)
-            octets, message = len(body) + HEADER_LENGTH, self._codecs[to].decode(body)
-        self.sent[node] += octets
-        self.received[to] += octets
+            data, message = len(body) + HEADER_LENGTH, self._codecs[to].decode(body)
+        self.sent[node] += data
+        self.received[to] += data
         self.frames[node] += 1
         return message

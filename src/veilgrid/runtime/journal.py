@@ -49,7 +49,7 @@ class Journal:
     ----------
     records
         The records that were durable when the journal was opened, oldest first.
-    cut : octets
+    cut : bytes
         Length of the torn tail that was removed on opening.
     """
 
@@ -68,7 +68,7 @@ class Journal:
 
     @classmethod
     def open(cls, path: Path, codec: Codec, key: Secret[bytes] | None = None) -> "Journal":
-        """Open or create the journal at ``path`` and read what it holds.
+        """Open or create the journal at ``path`` and read its records.
 
         Parameters
         ----------
@@ -76,7 +76,7 @@ class Journal:
             Its folder is made if need be; the file is readable by its owner only.
         codec
             The records' types.
-        key : 32 octets
+        key : 32 bytes
             Encrypts every block (XChaCha20-Poly1305); without it records are readable on disk.
 
         Raises
@@ -112,7 +112,7 @@ class Journal:
         self._waiting.append(self._codec.encode(record))
 
     def take(self) -> list[bytes]:
-        """Return what waits, for :meth:`write` on another thread."""
+        """Remove and return the pending records, for :meth:`write` on another thread."""
         bodies, self._waiting = self._waiting, []
         return bodies
 
@@ -143,18 +143,18 @@ class Journal:
             self._erase(erased)
 
     def _erase(self, kinds: tuple[type, ...]) -> None:
-        """Write the file anew without records of some kinds."""
-        self.keep(lambda records: [one for one in records if not isinstance(one, kinds)])
+        """Rewrite the file without the records of the given types."""
+        self.keep(lambda records: [record for record in records if not isinstance(record, kinds)])
 
     def keep(self, needed: Callable[[Sequence[Any]], Sequence[Any]]) -> None:
-        """Write the file anew with those of its records that ``needed`` returns."""
-        opened, self._sequence, self._previous = self.records, 0, bytes(16)
+        """Rewrite the file with only the records that ``needed`` returns."""
+        initial, self._sequence, self._previous = self.records, 0, bytes(16)
         self._read()
-        kept, self.records = needed(self.records), opened
-        self.compact(kept)
+        retained, self.records = needed(self.records), initial
+        self.compact(retained)
 
     def sync(self) -> None:
-        """Make durable what waits."""
+        """Make the pending records durable."""
         self.write(self.take())
 
     def compact(self, records: Iterable[Any]) -> None:
@@ -181,74 +181,74 @@ class Journal:
     # -- reading ---------------------------------------------------------------------------------
 
     def _read(self) -> None:
-        octets = self.path.read_bytes()
-        if len(octets) < _FILE_HEADER:
+        data = self.path.read_bytes()
+        if len(data) < _FILE_HEADER:
             self._begin()
-            self.cut = len(octets)
+            self.cut = len(data)
             return
-        if not octets.startswith(_MAGIC):
+        if not data.startswith(_MAGIC):
             raise SetupError(f"{self.path} is not a journal of this version")
-        self._salt = octets[len(_MAGIC) : len(_MAGIC) + 16]
-        if octets[len(_MAGIC) + 16 : _FILE_HEADER] != self._key_check():
+        self._salt = data[len(_MAGIC) : len(_MAGIC) + 16]
+        if data[len(_MAGIC) + 16 : _FILE_HEADER] != self._key_check():
             raise SetupError(
                 f"the key given for journal {self.path} is not the one it was created with"
             )
         offset, records = _FILE_HEADER, []
-        while offset < len(octets):
-            body, check, expected = self._cut_block(octets, offset)
+        while offset < len(data):
+            body, check, expected = self._cut_block(data, offset)
             if body is None:
-                self._judge(octets, offset, expected, check)
-                self.cut = len(octets) - offset
+                self._judge(data, offset, expected, check)
+                self.cut = len(data) - offset
                 break
             records += self._open(body, offset, check)
             offset += _BLOCK.size + len(body)
             self._previous = check
             self._sequence += 1
-        self._make_durable(octets[:offset])
+        self._make_durable(data[:offset])
         self.records = tuple(records)
 
     def _begin(self) -> None:
         self._salt = secrets.token_bytes(16)
         self._make_durable(_MAGIC + self._salt + self._key_check())
 
-    def _make_durable(self, octets: bytes) -> None:
-        """Make these the file's contents; over the same octets a power cut changes nothing."""
-        os.ftruncate(self._descriptor, len(octets))
+    def _make_durable(self, data: bytes) -> None:
+        """Make these the file's contents; over the same bytes a power cut changes nothing."""
+        os.ftruncate(self._descriptor, len(data))
         os.lseek(self._descriptor, 0, os.SEEK_SET)
-        _write_all(self._descriptor, octets)
+        _write_all(self._descriptor, data)
         os.fsync(self._descriptor)
         _sync_folder(self.path.parent)
 
-    def _cut_block(self, octets: bytes, offset: int) -> tuple[bytes | None, bytes, bytes]:
+    def _cut_block(self, data: bytes, offset: int) -> tuple[bytes | None, bytes, bytes]:
         """Return (body or None if damaged, check found, check expected)."""
-        header = self._header_at(octets, offset)
+        header = self._header_at(data, offset)
         if header is None or header[0] != self._sequence:
             return None, b"", b""
         _, length, check = header
-        body = octets[offset + _BLOCK.size : offset + _BLOCK.size + length]
+        body = data[offset + _BLOCK.size : offset + _BLOCK.size + length]
         expected = self._check(self._sequence, body)
         if len(body) < length or check != expected:
             return None, check, expected
         return body, check, expected
 
-    def _header_at(self, octets: bytes, offset: int) -> tuple[int, int, bytes] | None:
-        if len(octets) - offset < _BLOCK.size:
+    def _header_at(self, data: bytes, offset: int) -> tuple[int, int, bytes] | None:
+        if len(data) - offset < _BLOCK.size:
             return None
-        marker, sequence, length, header_check, check = _BLOCK.unpack_from(octets, offset)
+        marker, sequence, length, header_check, check = _BLOCK.unpack_from(data, offset)
         if marker != _MARKER or header_check != self._header_check(sequence, length):
             return None
         return sequence, length, check
 
-    def _judge(self, octets: bytes, offset: int, expected: bytes, found: bytes) -> None:
+    def _judge(self, data: bytes, offset: int, expected: bytes, actual: bytes) -> None:
         """Raise unless the damage at ``offset`` is a torn tail: no later block was begun."""
-        position = octets.find(_MARKER, offset)
+        position = data.find(_MARKER, offset)
         while position != -1:
-            header = self._header_at(octets, position)
+            header = self._header_at(data, position)
             if header is not None and header[0] > self._sequence:
                 raise JournalCorrupt(
-                    str(self.path), offset, expected.hex() or "of a block", found.hex() or "none"
+                    str(self.path), offset, expected.hex() or "of a block", actual.hex() or "none"
                 )
-            position = octets.find(_MARKER, position + 1)
+            position = data.find(_MARKER, position + 1)
 
     def _open(self, body: bytes, offset: int, check: bytes) -> list[Any]:
         try:
@@ -269,8 +269,8 @@ class Journal:
         return header + body, check
 
     def _header_check(self, sequence: int, length: int) -> bytes:
-        octets = _CHECKED.pack(_MARKER, sequence, length)
-        return hashlib.blake2b(octets, digest_size=8, key=self._salt).digest()
+        data = _CHECKED.pack(_MARKER, sequence, length)
+        return hashlib.blake2b(data, digest_size=8, key=self._salt).digest()
 
     def _check(self, sequence: int, body: bytes) -> bytes:
         digest = hashlib.blake2b(self._previous, digest_size=16, key=self._salt)
@@ -284,7 +284,7 @@ class Journal:
             self._salt, digest_size=16, key=key, person=b"veilgrid-journal"
         ).digest()
 
-    def _associated(self) -> bytes:
+    def _associated_data(self) -> bytes:
         return self._salt + self._sequence.to_bytes(8, "big") + self._previous
 
     def _encrypt(self, plain: bytes) -> bytes:
@@ -294,7 +294,7 @@ class Journal:
 
         nonce = secrets.token_bytes(_NONCE)
         key = self._key.reveal_to("journal encryption")
-        return nonce + encrypt(plain, self._associated(), nonce, key)
+        return nonce + encrypt(plain, self._associated_data(), nonce, key)
 
     def _decrypt(self, body: bytes) -> bytes:
         if self._key is None:
@@ -304,13 +304,13 @@ class Journal:
 
         key = self._key.reveal_to("journal encryption")
         try:
-            return bytes(decrypt(body[_NONCE:], self._associated(), body[:_NONCE], key))
+            return bytes(decrypt(body[_NONCE:], self._associated_data(), body[:_NONCE], key))
         except CryptoError:
             raise ValueError("not encrypted under this key") from None
 
 
-def _write_all(descriptor: int, octets: bytes) -> None:
-    view = memoryview(octets)
+def _write_all(descriptor: int, data: bytes) -> None:
+    view = memoryview(data)
     while view:
         view = view[os.write(descriptor, view) :]
 

@@ -23,7 +23,7 @@ from veilgrid.runtime import codec as wire
 
 _RECORD: Final = 16384
 _BATCH: Final = 1 << 20
-"""Octets moved in one direction before the other connections get their turn."""
+"""Bytes moved in one direction before the other connections get their turn."""
 _HELLO_LENGTH_MAX: Final = 256
 _NOBODY: Final = bytes(16)
 
@@ -105,9 +105,9 @@ class Link:
         "delivered",
         "failure",
         "has_timer",
+        "last_acknowledged",
         "peer_incarnation",
         "queued_octets",
-        "told",
         "unacknowledged",
     )
 
@@ -120,7 +120,7 @@ class Link:
         self.queued_octets = 0
         self.delivered = 0  # Last sequence handed to the driver.
         self.consumed = 0  # Last sequence whose step is done; this is what is acknowledged.
-        self.told = 0  # Last acknowledgement that was written.
+        self.last_acknowledged = 0  # Last acknowledgement that was written.
         self.has_timer = False  # An acknowledgement leaves soon.
         self.failure: TransportError | None = None
         self.clock_ahead_s = 0.0  # Of ours, when the peer last said hello.
@@ -155,10 +155,10 @@ class Link:
             self._position -= 1
 
     def resume(self, mine: bytes, hello: Hello) -> None:
-        """Line up with a peer that has just said hello."""
+        """Resume or restart the session according to the peer's hello."""
         if hello.incarnation != self.peer_incarnation:
             self.peer_incarnation = hello.incarnation
-            self.delivered = self.consumed = self.told = 0
+            self.delivered = self.consumed = self.last_acknowledged = 0
         elif hello.peer_incarnation != mine and self._first > 1:
             raise wire.MalformedFrame("the peer's hello is older than its own acknowledgements")
         if hello.peer_incarnation == mine:
@@ -176,7 +176,7 @@ class LinkLimits:
 
     Attributes
     ----------
-    frame_length_max : octets
+    frame_length_max : bytes
         Longest frame accepted or sent.
     queue_octets_max, queue_frames_max
         The limits on unacknowledged data for one peer. Further messages are dropped and counted.
@@ -277,7 +277,7 @@ class Connection:
         self._loop.call_soon(self.read)  # Frames may wait inside TLS already.
 
     def read(self) -> None:
-        """Take what has arrived, hand complete frames on."""
+        """Read available data and deliver complete frames."""
         if self.is_closed or self._pauses:
             return
         before = self._octets_read
@@ -319,7 +319,7 @@ class Connection:
         self._loop.call_soon(self.read)  # More may wait inside TLS, where no selector sees it.
 
     def _refusal(self) -> HandshakeFailed | None:
-        """Return what it means that the peer hung up: before its hello, a refusal.
+        """Explain a closed connection. Closing before the hello means a rejection.
 
         With TLS 1.3 the dialling side learns only here that its certificate was not accepted.
         """
@@ -361,10 +361,10 @@ class Connection:
         elif frame.kind == wire.HELLO:
             raise wire.MalformedFrame("the peer sent a second hello")
 
-    def _throttle(self, octets: int) -> None:
+    def _throttle(self, data: int) -> None:
         frame_count, self._frames_read = self._frames_read, 0
         wait = max(
-            self._octet_bucket.take(octets, self.heard),
+            self._octet_bucket.take(data, self.heard),
             self._frame_bucket.take(frame_count, self.heard),
         )
         if wait > 0.001:
@@ -390,10 +390,10 @@ class Connection:
     def post(self, kind: int, body: bytes = b"") -> None:
         """Queue a frame that is not numbered."""
         link = self.link
-        told = link.consumed if link is not None else 0
-        self._chunks.append(memoryview(wire.pack_header(kind, len(body), 0, told) + body))
+        consumed = link.consumed if link is not None else 0
+        self._chunks.append(memoryview(wire.pack_header(kind, len(body), 0, consumed) + body))
         if link is not None:
-            link.told = told
+            link.last_acknowledged = consumed
         if not self._is_writing:
             self.write()
 
@@ -440,12 +440,12 @@ class Connection:
         link = self.link
         if link is None or not link.has_unsent:
             return False
-        told = link.consumed
+        consumed = link.consumed
         batch = bytearray()
         while link.has_unsent and len(batch) < _RECORD:
             sequence, body = link.pull()
             self._endpoint.metrics.frames_sent += 1
-            batch += wire.pack_header(wire.DATA, len(body), sequence, told)
+            batch += wire.pack_header(wire.DATA, len(body), sequence, consumed)
             room = _RECORD - len(batch)
             if len(body) <= room:
                 batch += body
@@ -459,7 +459,7 @@ class Connection:
             break
         if batch:
             self._chunks.append(memoryview(batch))
-        link.told = told
+        link.last_acknowledged = consumed
         return True
 
     def close(self, reason: str, failure: TransportError | None = None) -> None:

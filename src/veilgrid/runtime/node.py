@@ -146,7 +146,7 @@ class NodeProcess:
 
     @property
     def record_count(self) -> int:
-        """How many records an earlier incarnation has left."""
+        """The number of journal records from before the last restart."""
         return self._record_count
 
     def build(self) -> None:
@@ -188,7 +188,7 @@ class NodeProcess:
         await driver.run()
 
     def post(self, event: Event) -> None:
-        """Hand the machine an event from this process."""
+        """Deliver a local event to the machine."""
         self._built().post(event)
 
     def compact(self, needed: Callable[[Sequence[Any]], Sequence[Any]]) -> None:
@@ -205,7 +205,7 @@ class NodeProcess:
         self._built().stop()
 
     def rotate(self) -> None:
-        """Take up the keys and certificates that the files now hold."""
+        """Reload keys and certificates from their files."""
         self._endpoint.rotate(self._credentials)
 
     async def close(self) -> None:
@@ -247,7 +247,7 @@ class NodeProcess:
         self._on_decide(outcome)
 
     def _write_audit(self, kind: str, /, **fields: str | int | float | bool) -> None:
-        """Write a line; if that fails the process ends, for nobody would know what it did."""
+        """Write an audit line. A failure ends the process, so that no action goes unrecorded."""
         if self._audit is None:
             return
         try:
@@ -268,7 +268,7 @@ class NodeProcess:
 
 
 def spare_collections() -> None:
-    """Leave what is there out of garbage collections, and hold them less often.
+    """Exempt existing objects from garbage collection, and collect less often.
 
     Modules and kernels stay, so looking at them is in vain. What machines drop is gone without.
     """
@@ -277,7 +277,7 @@ def spare_collections() -> None:
 
 
 def alarm(text: str) -> None:
-    """Say that the audit log cannot be written."""
+    """Report that the audit log cannot be written."""
     _log.critical("ALARM: %s", text)
 
 

@@ -6,7 +6,7 @@ within one session (until either process restarts) each frame is delivered exact
 order. The process with the smaller NodeId dials, unless the other one has no address.
 
 Sockets are driven directly from the event loop's readiness callbacks: asyncio's own TLS transport
-takes half as much processor time again for each octet [runtime 9].
+takes half as much processor time again for each byte [runtime 9].
 """
 
 import asyncio
@@ -64,7 +64,7 @@ class Peer:
         The role that its certificate must state.
     port
         None for a process that only dials.
-    verify_key : 32 octets, or empty
+    verify_key : 32 bytes, or empty
         If given, its certificate must vouch for the same ed25519 key.
     """
 
@@ -92,11 +92,11 @@ class AuditWriter(Protocol):
     """Write one line of an audit log."""
 
     def __call__(self, kind: str, /, **fields: str | int | float | bool) -> None:
-        """Append what happened."""
+        """Append an event."""
         ...
 
 
-def _unwritten(_kind: str, /, **_fields: str | int | float | bool) -> None:
+def _no_audit(_kind: str, /, **_fields: str | int | float | bool) -> None:
     """Keep no audit log."""
 
 
@@ -145,7 +145,7 @@ class Endpoint:
         self.now = time.monotonic
         self.clock = time.time
         self.after_reading: Callable[[], None] = lambda: None
-        self._audit = audit or _unwritten
+        self._audit = audit or _no_audit
         self._kept = self.now()
         self.port: int | None = None
         self._incarnation = secrets.token_bytes(16)
@@ -191,20 +191,20 @@ class Endpoint:
         return self.port
 
     def _open(self) -> None:
-        """Accept as soon as somebody is expected; until then callers wait in the backlog."""
+        """Start accepting once peers are expected. Until then, they wait in the backlog."""
         if self._listener is not None and (self._peers or self._guest_roles):
             self.loop.add_reader(self._listener.fileno(), self._accept)
 
     def update_peers(self, peers: Iterable[Peer]) -> None:
-        """Take a new directory: dial who is new, drop who is gone, follow who has moved."""
-        wanted = {peer.node: peer for peer in peers if peer.node != self.me}
-        for node in self._peers.keys() - wanted.keys():
+        """Apply a new directory: connect to new and moved peers, and drop removed ones."""
+        directory = {peer.node: peer for peer in peers if peer.node != self.me}
+        for node in self._peers.keys() - directory.keys():
             if (dialler := self._diallers.pop(node, None)) is not None:
                 dialler.task.cancel()
             link = self._links.pop(node)
             if link.connection is not None:
                 link.connection.close("no longer in the membership directory")
-        for node, peer in wanted.items():
+        for node, peer in directory.items():
             self._peers[node] = peer
             self._links.setdefault(node, Link())
             if not self._dials(peer):
@@ -213,7 +213,7 @@ class Endpoint:
                 self._diallers[node].wake.set()
             else:
                 self._diallers[node] = _Dialler(self.loop.create_task(self._dial(node)))
-        self._peers = wanted
+        self._peers = directory
         self._open()
 
     def _dials(self, peer: Peer) -> bool:
@@ -310,12 +310,12 @@ class Endpoint:
         self._dirty.add(link)
 
     def acknowledge(self, peer: NodeId, receipt: Receipt) -> None:
-        """Say that the step caused by the frame of ``receipt`` is carried out."""
+        """Acknowledge that the step caused by the frame of ``receipt`` is complete."""
         link = self._links.get(peer)
         if link is None or link.peer_incarnation != receipt[0]:
             return  # The peer has restarted or left in the meantime.
         link.consumed = max(link.consumed, receipt[1])
-        if link.consumed - link.told >= 64:
+        if link.consumed - link.last_acknowledged >= 64:
             self._dirty.add(link)
         elif not link.has_timer:
             link.has_timer = True
@@ -323,18 +323,18 @@ class Endpoint:
 
     def _acknowledge_late(self, link: Link) -> None:
         link.has_timer = False
-        if link.connection is not None and link.told < link.consumed:
+        if link.connection is not None and link.last_acknowledged < link.consumed:
             link.connection.post(wire.ACKNOWLEDGE)
 
     def flush(self) -> None:
-        """Write what was queued."""
+        """Write all queued frames."""
         while self._dirty:
             link = self._dirty.pop()
             if link.connection is None:
                 continue
             if link.has_unsent:
                 link.connection.write()
-            elif link.consumed > link.told:
+            elif link.consumed > link.last_acknowledged:
                 link.connection.post(wire.ACKNOWLEDGE)
 
     async def drained(self, timeout_s: float) -> bool:
@@ -403,8 +403,10 @@ class Endpoint:
         now, buckets = self.now(), self._accept_buckets
         if address not in buckets:
             if len(buckets) >= _ADDRESSES_MAX:
-                kept = {host: one for host, one in buckets.items() if not one.is_full(now)}
-                self._accept_buckets = buckets = kept
+                active = {
+                    host: bucket for host, bucket in buckets.items() if not bucket.is_full(now)
+                }
+                self._accept_buckets = buckets = active
             if len(buckets) >= _ADDRESSES_MAX:
                 return False
             buckets[address] = Bucket(self.limits.accept_per_s, self.limits.accept_burst, now)
@@ -597,14 +599,14 @@ class Endpoint:
         self._changed.set()
         connection.write()
 
-    def _other_run(self, node: NodeId, theirs: Run) -> str | None:
+    def _other_run(self, node: NodeId, peer_run: Run) -> str | None:
         """Return why a peer has nothing to do with this process's day; None if it has."""
-        own = self._run
-        if not own.name or not theirs.name or own == theirs:
+        own_run = self._run
+        if not own_run.name or not peer_run.name or own_run == peer_run:
             return None
-        if own.name != theirs.name:
-            return f"{node} takes part in {theirs.name!r}, this process in {own.name!r}"
-        return f"{node} has other files of {own.name!r} than this process"
+        if own_run.name != peer_run.name:
+            return f"{node} takes part in {peer_run.name!r}, this process in {own_run.name!r}"
+        return f"{node} has other files of {own_run.name!r} than this process"
 
     def lost(self, connection: Connection, reason: str, failure: TransportError | None) -> None:
         """Take note that a connection is closed."""
@@ -625,7 +627,7 @@ class Endpoint:
             dialler.wake.set()
 
     def _keep(self) -> None:
-        """Heartbeat: show that we live, cut who does not.
+        """Send heartbeats and disconnect silent peers.
 
         After a long step of our own nothing was read, so nobody is silent yet.
         """

@@ -232,7 +232,9 @@ def _page(request: Request, template: str, value: Any, status: int = 200, **more
         .render(
             view=value,
             pictures=pictures,
-            figures=embedded({one.name: one.figure for one in pictures}) if pictures else "",
+            figures=embedded({picture.name: picture.figure for picture in pictures})
+            if pictures
+            else "",
             can_start=_of(request).planning is not None,
             has_processes=_of(request).watch is not None,
             has_figures=_committee_folder(request) is not None,
@@ -273,10 +275,10 @@ async def _on_http(request: Request, error: Exception) -> Response:
 
 async def _on_input(request: Request, error: Exception) -> Response:
     findings = error.findings if isinstance(error, InputError) else ()
-    told = [
+    public_findings = [
         Finding(_inside(request, f.where), _inside(request, f.problem), f.advice) for f in findings
     ]
-    return _refuse(request, 422, "The request is not valid", told)
+    return _refuse(request, 422, "The request is not valid", public_findings)
 
 
 def _inside(request: Request, text: str) -> str:
@@ -318,8 +320,10 @@ def _overview(request: Request) -> Response:
 
 def _run(request: Request) -> Response:
     name = request.path_params["id"]
-    wanted = not _is_api(request) or request.query_params.get("figures") == "yes"
-    return _answer(request, _of(request).catalogue.run(name, with_figures=wanted), "run.html.j2")
+    with_figures = not _is_api(request) or request.query_params.get("figures") == "yes"
+    return _answer(
+        request, _of(request).catalogue.run(name, with_figures=with_figures), "run.html.j2"
+    )
 
 
 def _round(request: Request) -> Response:
@@ -330,9 +334,9 @@ def _round(request: Request) -> Response:
 
 def _compare(request: Request) -> Response:
     names = request.query_params.getlist("run")
-    wanted = not _is_api(request) or request.query_params.get("figures") == "yes"
-    found = _of(request).catalogue.comparison(names, with_figures=wanted)
-    return _answer(request, found, "side.html.j2")
+    with_figures = not _is_api(request) or request.query_params.get("figures") == "yes"
+    comparison = _of(request).catalogue.comparison(names, with_figures=with_figures)
+    return _answer(request, comparison, "side.html.j2")
 
 
 def _table(request: Request) -> Response:
@@ -400,15 +404,15 @@ def _version(_request: Request) -> Response:
 
 
 async def _events(request: Request) -> Response:
-    """Stream events; ``limit`` ends the stream after so many."""
+    """Stream events; ``limit`` ends the stream after that many."""
     state = _of(request)
     if state.stream_count >= state.bounds.stream_count:
         raise HTTPException(503, "too many live streams are open", {"retry-after": "10"})
-    shown = request.headers.get("last-event-id") or request.query_params.get("after") or "0"
+    last_id = request.headers.get("last-event-id") or request.query_params.get("after") or "0"
     most = request.query_params.get("limit")
     wrong = [
         Finding(name, "is not a whole number")
-        for name, text in (("after", shown), ("limit", most or "0"))
+        for name, text in (("after", last_id), ("limit", most or "0"))
         if not (text.isascii() and text.isdecimal() and len(text) < 16)
     ]
     if wrong:
@@ -418,7 +422,7 @@ async def _events(request: Request) -> Response:
         sent = 0
         state.stream_count += 1
         try:
-            async for part in state.feed.stream(int(shown), state.heartbeat_s):
+            async for part in state.feed.stream(int(last_id), state.heartbeat_s):
                 yield part
                 sent += part.startswith(b"id:")
                 if most is not None and sent >= int(most):
@@ -431,10 +435,10 @@ async def _events(request: Request) -> Response:
 
 
 def _static(request: Request) -> Response:
-    found = _files().get(request.path_params["name"])
-    if found is None:
+    static_file = _files().get(request.path_params["name"])
+    if static_file is None:
         raise Missing(request.path_params["name"])
-    text, kind = found
+    text, kind = static_file
     return Response(text, headers={"cache-control": "max-age=3600"}, media_type=kind)
 
 
@@ -462,15 +466,17 @@ def _jobs_of(request: Request) -> tuple[Planning, Jobs]:
     return state.planning, state.jobs
 
 
-def _check(planning: Planning, shown: str | None) -> None:
-    if not planning.token.is_right(shown):
-        asked = {"www-authenticate": 'Bearer realm="veilgrid"'}
-        problem = "the token is wrong" if shown else "starting or cancelling a job needs the token"
-        raise HTTPException(401, f"{problem}; the server printed it when it was started", asked)
+def _check(planning: Planning, credential: str | None) -> None:
+    if not planning.token.is_right(credential):
+        challenge = {"www-authenticate": 'Bearer realm="veilgrid"'}
+        problem = (
+            "the token is wrong" if credential else "starting or cancelling a job needs the token"
+        )
+        raise HTTPException(401, f"{problem}; the server printed it when it was started", challenge)
 
 
 def _form_key(request: Request) -> str:
-    """Return what forms of a browser carry that has shown the token before; empty for others."""
+    """Return the form key of an authenticated browser, or an empty string for others."""
     planning = _of(request).planning
     if planning is None or not planning.token.is_session(request.cookies.get(SESSION)):
         return ""
@@ -482,15 +488,15 @@ def _new_form_key(planning: Planning) -> str:
     return planning.token.derived("form")
 
 
-def _check_form(request: Request, planning: Planning, shown: str) -> None:
+def _check_form(request: Request, planning: Planning, credential: str) -> None:
     """Take the token, or the key that only a page for this very browser holds."""
     key = _form_key(request)
-    if not (key and hmac.compare_digest(key.encode(), shown.encode("utf-8", "replace"))):
-        _check(planning, shown)
+    if not (key and hmac.compare_digest(key.encode(), credential.encode("utf-8", "replace"))):
+        _check(planning, credential)
 
 
-def _remembered(planning: Planning, answer: Response) -> Response:
-    """Let this browser be known from now on, so that nobody types the token twice."""
+def _set_session_cookie(planning: Planning, answer: Response) -> Response:
+    """Set a session cookie, so that the token has to be entered only once."""
     session = planning.token.derived("session")
     answer.set_cookie(SESSION, session, httponly=True, samesite="strict")
     return answer
@@ -539,56 +545,56 @@ async def _plan_form(request: Request) -> Response:
         _check_form(request, planning, given.pop("token", ""))
         job = await _submit(request, {name: value for name, value in given.items() if value})
     except HTTPException as error:
-        return await _asked_again(
+        return await _redisplay_form(
             request, given, error.status_code, [Finding("token", error.detail)]
         )
     except InputError as error:
-        return await _asked_again(request, given, 422, error.findings, planning)
-    return _remembered(planning, RedirectResponse(f"/jobs/{job.id}", 303))
+        return await _redisplay_form(request, given, 422, error.findings, planning)
+    return _set_session_cookie(planning, RedirectResponse(f"/jobs/{job.id}", 303))
 
 
 async def _upload(request: Request) -> Response:
-    """Keep a scenario of somebody's own, and show what was remarked beside the form to plan it."""
+    """Save an uploaded scenario and show its warnings next to the planning form."""
     planning, _ = _jobs_of(request)
     if _kind(request) != "multipart/form-data":
         raise HTTPException(415, "the body must be multipart/form-data")
     async with request.form(max_files=FILE_COUNT_MAX, max_fields=10) as form:
-        shown, name = str(form.get("token", "")), str(form.get("folder", "")).strip()
+        credential, name = str(form.get("token", "")), str(form.get("folder", "")).strip()
         try:
-            _check_form(request, planning, shown)
+            _check_form(request, planning, credential)
             files = await files_of(form)
             folder = _of(request).catalogue.folder
-            kept, scenario = await asyncio.to_thread(keep, folder, name, files)
+            saved_name, scenario = await asyncio.to_thread(keep, folder, name, files)
         except HTTPException as error:
-            return await _asked_again(
+            return await _redisplay_form(
                 request, {}, error.status_code, [Finding("token", error.detail)]
             )
         except InputError as error:
-            return await _asked_again(request, {"folder": name}, 422, error.findings, planning)
+            return await _redisplay_form(request, {"folder": name}, 422, error.findings, planning)
     known = await asyncio.to_thread(_scenarios, request)
     more = {
-        "given": {"scenario": kept},
+        "given": {"scenario": saved_name},
         "remarks": scenario.remarks,
-        "kept": kept,
+        "kept": saved_name,
         "form_key": _new_form_key(planning),
     }
-    return _remembered(planning, _page(request, "plan.html.j2", known, 201, **more))
+    return _set_session_cookie(planning, _page(request, "plan.html.j2", known, 201, **more))
 
 
-async def _asked_again(
+async def _redisplay_form(
     request: Request,
     given: dict[str, str],
     status: int,
     problems: Sequence[Finding],
     known_to: Planning | None = None,
 ) -> Response:
-    """Show the form with what was typed; the token stays to be given unless it was right."""
+    """Show the form again with its values, asking for the token unless it was correct."""
     known = await asyncio.to_thread(_scenarios, request)
     more: dict[str, Any] = {"given": given, "problems": list(problems)}
     if known_to is None:
         return _page(request, "plan.html.j2", known, status, **more)
     more["form_key"] = _new_form_key(known_to)
-    return _remembered(known_to, _page(request, "plan.html.j2", known, status, **more))
+    return _set_session_cookie(known_to, _page(request, "plan.html.j2", known, status, **more))
 
 
 async def _cancel_form(request: Request) -> Response:
@@ -597,7 +603,7 @@ async def _cancel_form(request: Request) -> Response:
     job = await jobs.cancel(request.path_params["number"])
     if job is None:
         raise Missing
-    return _remembered(planning, RedirectResponse(f"/jobs/{job.id}", 303))
+    return _set_session_cookie(planning, RedirectResponse(f"/jobs/{job.id}", 303))
 
 
 async def _cancel(request: Request) -> Response:
@@ -630,9 +636,9 @@ async def _job(request: Request) -> Response:
 @cache
 def _files() -> dict[str, tuple[str, str]]:
     """Every file under ``/static``: text and media type; nothing else can be asked for."""
-    own = resources.files("veilgrid.web").joinpath("static")
+    static = resources.files("veilgrid.web").joinpath("static")
     script = "text/javascript; charset=utf-8"
-    found = {
+    files = {
         "page.css": (asset("page.css"), "text/css; charset=utf-8"),
         "page.js": (asset("page.js"), script),
         "plotly.js": (str(get_plotlyjs()), script),
@@ -642,8 +648,8 @@ def _files() -> dict[str, tuple[str, str]]:
         ("live.js", script),
         ("typed.js", script),
     ):
-        found[name] = (own.joinpath(name).read_text(encoding="utf-8"), kind)
-    return found
+        files[name] = (static.joinpath(name).read_text(encoding="utf-8"), kind)
+    return files
 
 
 @cache

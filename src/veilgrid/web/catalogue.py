@@ -72,19 +72,19 @@ class Catalogue:
 
     def folders(self) -> tuple[dict[str, Path], bool]:
         """Return the folders that are looked at by id, and whether there were too many."""
-        found: dict[str, Path] = {self.folder.name or "folder": self.folder}
+        paths: dict[str, Path] = {self.folder.name or "folder": self.folder}
         layer = [("", self.folder)]
         for _ in range(DEPTH_MAX):
             below: list[tuple[str, Path]] = []
             for prefix, parent in layer:
                 for entry in _subfolders(parent):
-                    if len(found) >= FOLDERS_MAX:
-                        return found, True
+                    if len(paths) >= FOLDERS_MAX:
+                        return paths, True
                     name = f"{prefix}{entry.name}"
-                    found[name] = entry
+                    paths[name] = entry
                     below.append((f"{name}/", entry))
             layer = below
-        return found, False
+        return paths, False
 
     def overview(self) -> Overview:
         """List everything, the newest first."""
@@ -102,7 +102,7 @@ class Catalogue:
         return Overview(
             folder=self.folder.name,
             runs=sorted(runs, key=lambda run: run.written, reverse=True),
-            rounds=sorted(rounds, key=lambda one: one.written, reverse=True),
+            rounds=sorted(rounds, key=lambda entry: entry.written, reverse=True),
             comparisons=[name for name, path in folders.items() if _is_file(path / COMPARE_PAGE)],
             is_cut=is_cut,
             by_processes=self._by_processes(),
@@ -117,13 +117,13 @@ class Catalogue:
             return None
 
     def _problem(self, path: Path) -> str:
-        """Say what is damaged of a run; files are read again only when one was written since."""
+        """Describe any damage to a run. Its files are reread only after a change."""
         try:
             files = sorted((*path.iterdir(), *(path / OWN_SCENARIO).iterdir()))
             state = tuple(file.stat().st_mtime_ns for file in files)
             if self._checked.get(path, ((), ""))[0] != state:
-                found = damage(path)
-                self._checked[path] = state, str(found[0]) if found else ""
+                problem = damage(path)
+                self._checked[path] = state, str(problem[0]) if problem else ""
         except (VeilgridError, OSError) as error:
             return str(error)
         return self._checked[path][1]
@@ -181,13 +181,13 @@ class Catalogue:
     def schedule(self, name: str, number: int) -> tuple[str, pd.DataFrame]:
         """Return a site of a run by its place among those that have a schedule, and that."""
         record = self.record(name)
-        found = list(_schedules(record))
-        if not 0 <= number < len(found):
+        schedules = list(_schedules(record))
+        if not 0 <= number < len(schedules):
             raise Missing(f"{name}, site {number}")
-        return found[number]
+        return schedules[number]
 
     def site(self, name: str, number: int) -> SiteView:
-        """Return what one site has to do, as its page shows it."""
+        """Return the schedule of one site, as its page shows it."""
         record, (site, schedule) = self.record(name), self.schedule(name, number)
         view = View.of(record.scenario.day(), record.tables)
         rows = schedule.drop(columns="interval").astype(object)
@@ -219,7 +219,7 @@ class Catalogue:
         raise Missing(name)
 
     def comparison(self, names: Sequence[str], *, with_figures: bool) -> Comparison:
-        """Set runs side by side.
+        """Compare several runs.
 
         Raises
         ------
@@ -284,7 +284,7 @@ def _round_kind(path: Path) -> str:
     return "report" if _is_file(path / REPORT) else ""
 
 
-def _written(path: Path) -> str:
+def _modification_time(path: Path) -> str:
     moment = datetime.fromtimestamp(path.stat().st_mtime, UTC)
     return moment.isoformat(timespec="seconds")
 
@@ -300,40 +300,40 @@ def _json(path: Path) -> dict[str, Any]:
     try:
         if path.stat().st_size > RESULT_OCTETS_MAX:
             raise InputError([Finding(path.name, "is larger than 64 MiB")])
-        found = json.loads(path.read_text(encoding="utf-8"), parse_constant=lambda _: None)
+        content = json.loads(path.read_text(encoding="utf-8"), parse_constant=lambda _: None)
     except (OSError, ValueError, RecursionError) as error:
         raise InputError([Finding(path.name, f"cannot be read: {type(error).__name__}")]) from error
-    if not isinstance(found, dict):
+    if not isinstance(content, dict):
         raise InputError([Finding(path.name, "does not contain a JSON object")])
-    return found
+    return content
 
 
 def _run_entry(name: str, path: Path, problem: str) -> RunEntry:
     if problem:
         return RunEntry(id=name, problem=problem.replace(f"{path}/", ""))
     try:
-        found = _json(path / SUMMARY)
-        written = _written(path / MARKER)
+        summary = _json(path / SUMMARY)
+        written = _modification_time(path / MARKER)
     except (VeilgridError, OSError) as error:
         return RunEntry(id=name, problem=str(error))
     known = {
-        "scenario": found.get("scenario"),
-        "scheme": found.get("scheme"),
-        "status": found.get("status"),
-        "cost": found.get("cost"),
-        "cost_alone": found.get("cost_alone"),
-        "currency": found.get("currency"),
-        "saving_percent": found.get("saving_percent"),
-        "certificate_accepted": words.part(found, "certificate").get("accepted"),
-        "ac_passed": words.part(found, "ac_check").get("passed"),
-        "individually_rational": words.part(found, "settlement").get("individually_rational"),
-        "iterations": found.get("iterations"),
-        "seconds": found.get("seconds"),
+        "scenario": summary.get("scenario"),
+        "scheme": summary.get("scheme"),
+        "status": summary.get("status"),
+        "cost": summary.get("cost"),
+        "cost_alone": summary.get("cost_alone"),
+        "currency": summary.get("currency"),
+        "saving_percent": summary.get("saving_percent"),
+        "certificate_accepted": words.part(summary, "certificate").get("accepted"),
+        "ac_passed": words.part(summary, "ac_check").get("passed"),
+        "individually_rational": words.part(summary, "settlement").get("individually_rational"),
+        "iterations": summary.get("iterations"),
+        "seconds": summary.get("seconds"),
     }
     known["start"], known["is_present"] = _period(path)
-    told = {key: value for key, value in known.items() if value is not None}
+    values = {key: value for key, value in known.items() if value is not None}
     try:
-        return msgspec.convert({"id": name, "written": written, **told}, RunEntry)
+        return msgspec.convert({"id": name, "written": written, **values}, RunEntry)
     except msgspec.ValidationError as error:
         return RunEntry(id=name, written=written, problem=f"{SUMMARY}: {error}")
 
@@ -342,9 +342,9 @@ def _period(path: Path) -> tuple[str, bool]:
     """Return when the plan of a run begins, in its local time, and whether it is for now."""
     try:
         text = (path / OWN_SCENARIO / "scenario.toml").read_text(encoding="utf-8")
-        found = tomllib.loads(text)
-        begin = datetime.fromisoformat(found["start"])
-        end = begin + timedelta(minutes=found["interval_minutes"] * found["interval_count"])
+        settings = tomllib.loads(text)
+        begin = datetime.fromisoformat(settings["start"])
+        end = begin + timedelta(minutes=settings["interval_minutes"] * settings["interval_count"])
         return begin.isoformat(), begin <= datetime.now(UTC) < end
     except (OSError, ValueError, KeyError, TypeError):  # The page of the run says what is wrong.
         return "", False
@@ -353,26 +353,26 @@ def _period(path: Path) -> tuple[str, bool]:
 def _round_entry(name: str, path: Path, kind: str) -> RoundEntry:
     file = path / (REPORT if kind == "report" else f"{kind}.json")
     try:
-        found = {} if kind == "report" else _json(file)
-        written = _written(file)
+        result = {} if kind == "report" else _json(file)
+        written = _modification_time(file)
     except (VeilgridError, OSError) as error:
         return RoundEntry(id=name, kind=kind, problem=str(error))
     return RoundEntry(
         id=name,
         kind=kind,
-        title=_round_title(kind, found),
+        title=_round_title(kind, result),
         written=written,
         has_report=_is_file(path / REPORT),
     )
 
 
 def _run_view(name: str, record: RunRecord, with_figures: bool) -> RunView:
-    told = page.run_words(record.summary, record.scenario, record.tables)
-    cards = {key: _cards(told[key]) for key in ("facts", "verdicts", "checks")}
-    view = View.of(record.scenario.day(), record.tables, told["scheme"])
+    texts = page.run_words(record.summary, record.scenario, record.tables)
+    cards = {key: _cards(texts[key]) for key in ("facts", "verdicts", "checks")}
+    view = View.of(record.scenario.day(), record.tables, texts["scheme"])
     return RunView(
         id=name,
-        **{**told, **cards},
+        **{**texts, **cards},
         sites=[site for site, _ in _schedules(record)],
         tables=list(COLUMNS),
         pictures=_figures(page.run_pictures(view), with_figures),
@@ -390,18 +390,26 @@ def _cards(facts: Sequence[words.Fact]) -> list[Card]:
 
 def _figures(pictures: Sequence[Picture], with_figures: bool) -> list[Chart]:
     return [
-        Chart(one.name, one.title, one.caption, one.height, one.figure if with_figures else None)
-        for one in pictures
+        Chart(
+            picture.name,
+            picture.title,
+            picture.caption,
+            picture.height,
+            picture.figure if with_figures else None,
+        )
+        for picture in pictures
     ]
 
 
 def _comparison(records: Mapping[str, RunRecord], with_figures: bool) -> Comparison:
     summaries = [record.summary for record in records.values()]
     best = [
-        float(one["cost"]) for one in summaries if one.get("scheme") == "central" and one["cost"]
+        float(summary["cost"])
+        for summary in summaries
+        if summary.get("scheme") == "central" and summary["cost"]
     ]
-    scenarios = {str(one.get("scenario")) for one in summaries}
-    currencies = {str(one.get("currency", "")) for one in summaries}
+    scenarios = {str(summary.get("scenario")) for summary in summaries}
+    currencies = {str(summary.get("currency", "")) for summary in summaries}
     remarks = []
     if len(scenarios) > 1:
         remarks.append("The runs planned different scenarios, so their costs are not comparable.")
@@ -409,28 +417,30 @@ def _comparison(records: Mapping[str, RunRecord], with_figures: bool) -> Compari
         remarks.append("The runs use different currencies.")
     can_gap = len(scenarios) == 1 and bool(best)
     entries = []
-    for name, one in zip(records, summaries, strict=True):
+    for name, summary in zip(records, summaries, strict=True):
         gap = None
-        if can_gap and one.get("cost") is not None:
-            gap = 100.0 * (one["cost"] - best[0]) / abs(best[0])
-        entries.append({"gap_percent": gap, **one, "scheme": one.get("scheme"), "run": name})
+        if can_gap and summary.get("cost") is not None:
+            gap = 100.0 * (summary["cost"] - best[0]) / abs(best[0])
+        entries.append(
+            {"gap_percent": gap, **summary, "scheme": summary.get("scheme"), "run": name}
+        )
     rows = page.compare_rows({"schemes": entries})
     for name, row in zip(records, rows, strict=True):
         row["run"] = name
         row["scenario"] = str(records[name].summary.get("scenario"))
-    drawn = page.compare_pictures([{**row, "scheme": row["run"]} for row in rows])
+    pictures = page.compare_pictures([{**row, "scheme": row["run"]} for row in rows])
     return Comparison(
         title=f"{len(rows)} runs side by side",
         currency=", ".join(sorted(currencies)),
         runs=list(records),
         rows=rows,
         remarks=remarks,
-        pictures=_figures(drawn, with_figures),
+        pictures=_figures(pictures, with_figures),
     )
 
 
 def _round_title(kind: str, result: Mapping[str, Any]) -> str:
-    """Say what came out of a round in one line."""
+    """Summarise the result of a round in one line."""
     number = words.number
     try:
         if kind == "capacity":
@@ -442,8 +452,8 @@ def _round_title(kind: str, result: Mapping[str, Any]) -> str:
         return kind
     if kind == "aggregate" and "function" in result:
         value = number(result.get("value"))
-        shown = "withheld" if value is None else figure_words(result, value)
-        return f"{result['function']}: {shown}"
+        formatted = "withheld" if value is None else figure_words(result, value)
+        return f"{result['function']}: {formatted}"
     if kind == "sensitivity":
         return "Sensitivity of the weighting"
     return kind
@@ -476,9 +486,9 @@ def _place(key: str, value: object, facts: list[list[str]], listings: list[Listi
     if isinstance(value, Mapping):
         for name, inner in value.items():
             _place(f"{key}, {name}", inner, facts, listings)
-    elif isinstance(value, list) and value and all(isinstance(one, Mapping) for one in value):
-        columns = list(dict.fromkeys(str(name) for one in value for name in one))
-        rows = [[_text(one.get(name)) for name in columns] for one in value[:ROWS_MAX]]
+    elif isinstance(value, list) and value and all(isinstance(item, Mapping) for item in value):
+        columns = list(dict.fromkeys(str(name) for item in value for name in item))
+        rows = [[_text(item.get(name)) for name in columns] for item in value[:ROWS_MAX]]
         titles = [_label(name) for name in columns]
         listings.append(Listing(label, titles, rows, len(value)))
     else:
@@ -493,8 +503,8 @@ def _text(value: object) -> str:
     if isinstance(value, float):
         return f"{value:,.6g}"
     if isinstance(value, list):
-        told = ", ".join(_text(one) for one in value[:ROWS_MAX]) or "none"
-        return told + (f", ... {len(value):,} in all" if len(value) > ROWS_MAX else "")
+        listed = ", ".join(_text(item) for item in value[:ROWS_MAX]) or "none"
+        return listed + (f", ... {len(value):,} in all" if len(value) > ROWS_MAX else "")
     if isinstance(value, Mapping):
         return ", ".join(f"{key} {_text(inner)}" for key, inner in value.items())
     return str(value)

@@ -17,14 +17,14 @@ _UNITS: Final = {"capacity": "kW", "market": "a unit traded", "variance": "readi
 
 
 def committee_view(folder: Path) -> CommitteeView:
-    """Return the last figure of each question and their course; signatures are checked anew."""
+    """Return each query's latest result and history, verifying the signatures again."""
     deployment = read_deployment(folder / DEPLOYMENT)
     files = sorted((folder / "figures").glob("*.jsonl"), key=lambda path: path.stat().st_mtime)
     lines = last_lines(files[-1])[0][-FIGURES_MAX:] if files else []
     checked = check_lines(lines, deployment)
     questions: dict[str, list[dict[str, Any]]] = {}
-    for line, one in zip(lines, checked, strict=True):
-        if not one.problem:
+    for line, check in zip(lines, checked, strict=True):
+        if not check.problem:
             figure = figure_in(line)
             questions.setdefault(figure.get("question", figure["function"]), []).append(figure)
     listed = sorted(questions.items())
@@ -32,7 +32,7 @@ def committee_view(folder: Path) -> CommitteeView:
         committee=deployment.name,
         facts=[_card(name, figures[-1]) for name, figures in listed],
         pictures=[_chart(name, figures) for name, figures in listed],
-        refused=sum(bool(one.problem) for one in checked),
+        refused=sum(bool(check.problem) for check in checked),
     )
 
 
@@ -58,8 +58,8 @@ def _details(figure: dict[str, Any]) -> Iterator[str]:
     if "volume" in figure:
         yield f"{figure['volume']:,.6g} units traded"
     by_reason: dict[str, list[str]] = {}
-    for one in figure["rejected"]:
-        by_reason.setdefault(one["reason"], []).append(one["source"])
+    for entry in figure["rejected"]:
+        by_reason.setdefault(entry["reason"], []).append(entry["source"])
     for reason, names in by_reason.items():
         more = f" and {len(names) - _NAMED_MAX:,} more" if len(names) > _NAMED_MAX else ""
         yield f"{reason}: {', '.join(names[:_NAMED_MAX])}{more}"
@@ -69,8 +69,8 @@ def _chart(name: str, figures: Sequence[dict[str, Any]]) -> Chart:
     line = {
         "type": "scatter",
         "name": name,
-        "x": [_time(one) for one in figures],
-        "y": [one["value"] for one in figures],
+        "x": [_time(entry) for entry in figures],
+        "y": [entry["value"] for entry in figures],
         "line": {"color": "@line0", "width": 2, "shape": "vh"},
     }
     axes = layout(xaxis=axis("end of the interval (UTC)"), yaxis=axis(_unit(figures[-1])))

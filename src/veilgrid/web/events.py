@@ -97,22 +97,22 @@ class EventFeed:
         self._is_closed = False
 
     def publish(self, event: Event | Mapping[str, Any]) -> int:
-        """Hand an event to all who listen; return its number.
+        """Send an event to all subscribers and return its number.
 
         Raises
         ------
         InputError
             It has an unknown key, a wrong type, or no kind.
         """
-        made = _checked(event)
+        validated = _validate_event(event)
         with self._lock:
             self._count += 1
-            entry = Numbered(self._count, made)
+            entry = Numbered(self._count, validated)
             self._events.append(entry)
-            if made.kind == "job" and made.status in OVER:
-                self._latest.pop(("iteration", made.source), None)
-            self._latest.pop((made.kind, made.source), None)
-            self._latest[made.kind, made.source] = entry
+            if validated.kind == "job" and validated.status in OVER:
+                self._latest.pop(("iteration", validated.source), None)
+            self._latest.pop((validated.kind, validated.source), None)
+            self._latest[validated.kind, validated.source] = entry
             if len(self._latest) > SOURCES_MAX:
                 del self._latest[next(iter(self._latest))]
             waiting = list(self._waiting)
@@ -138,7 +138,7 @@ class EventFeed:
             return [entry for entry in self._events if entry.number > number]
 
     def live(self, recent_count: int = 50) -> Live:
-        """Return what is known now, the newest first."""
+        """Return the current state, newest first."""
         with self._lock:
             recent = list(self._events)[-recent_count:]
             return Live(list(reversed(self._latest.values())), recent[::-1])
@@ -151,16 +151,16 @@ class EventFeed:
         """
         after = after if after <= self.count else 0
         woken = asyncio.Event()
-        place = (asyncio.get_running_loop(), woken)
+        waiter = (asyncio.get_running_loop(), woken)
         with self._lock:
-            self._waiting.add(place)
+            self._waiting.add(waiter)
         try:
             yield b"retry: 2000\n\n"
             while True:
                 woken.clear()
                 for entry in self.since(after):
                     after = entry.number
-                    yield encoded(entry)
+                    yield encode_event(entry)
                 if self._is_closed:
                     return
                 try:
@@ -169,10 +169,10 @@ class EventFeed:
                     yield b": still here\n\n"
         finally:
             with self._lock:
-                self._waiting.discard(place)
+                self._waiting.discard(waiter)
 
 
-def encoded(entry: Numbered) -> bytes:
+def encode_event(entry: Numbered) -> bytes:
     """Write one server-sent event; JSON holds no line breaks, so one data line is enough."""
     data = msgspec.json.encode(entry.event)
     return b"id: %d\nevent: veilgrid\ndata: %b\n\n" % (entry.number, data)
@@ -225,21 +225,22 @@ def _publish_line(line: bytes, number: int, name: str, feed: EventFeed) -> None:
         feed.publish(Event(kind="note", source=name, status="unreadable", text=text))
 
 
-def _checked(event: Event | Mapping[str, Any]) -> Event:
+def _validate_event(event: Event | Mapping[str, Any]) -> Event:
     try:
         known = msgspec.to_builtins(event) if isinstance(event, Event) else dict(event)
-        made = msgspec.convert(known, Event)
+        validated = msgspec.convert(known, Event)
     except (msgspec.ValidationError, TypeError) as error:
         # The message of msgspec names keys and types, never values.
         raise InputError([Finding("event", str(error))]) from None
-    if not made.kind:
+    if not validated.kind:
         raise InputError([Finding("event, key kind", "is empty")])
     cut = {
-        name: getattr(made, name)[:TEXT_LENGTH_MAX] for name in ("kind", "source", "status", "text")
+        name: getattr(validated, name)[:TEXT_LENGTH_MAX]
+        for name in ("kind", "source", "status", "text")
     }
-    numbers = {name: _finite(getattr(made, name)) for name in ("primal", "dual", "cost")}
-    moment = made.time[:40] or datetime.now(UTC).isoformat(timespec="milliseconds")
-    return msgspec.structs.replace(made, time=moment, **cut, **numbers)
+    numbers = {name: _finite(getattr(validated, name)) for name in ("primal", "dual", "cost")}
+    moment = validated.time[:40] or datetime.now(UTC).isoformat(timespec="milliseconds")
+    return msgspec.structs.replace(validated, time=moment, **cut, **numbers)
 
 
 def _finite(value: float | None) -> float | None:

@@ -173,13 +173,13 @@ class Jobs:
         job = Job(id=self._count, order=order)
         self._jobs[job.id] = job
         self._waiting.append((job.id, scenario))
-        self._tell(job)
+        self._publish(job)
         if self._worker is None or self._worker.done():
             self._worker = asyncio.create_task(self._work())
         return job
 
     async def cancel(self, number: int) -> Job | None:
-        """Take a job off the queue or end its process; what is over stays as it is."""
+        """Dequeue a job or stop its process. A finished job is left unchanged."""
         job = self._jobs.get(number)
         if job is None or job.is_over:
             return job
@@ -226,13 +226,13 @@ class Jobs:
         finally:
             await _end(process)
             self._process = None
-        words = {0: "done", 1: "unwanted"}
+        statuses = {0: "done", 1: "unwanted"}
         written = job.order.name if target.is_dir() else None
-        status = words.get(process.returncode or 0, "failed") if written else "failed"
+        status = statuses.get(process.returncode or 0, "failed") if written else "failed"
         self._end(job.id, status, "", written)
 
     async def _listen(self, number: int, process: asyncio.subprocess.Process) -> None:
-        """Pass on what a process tells until it ends."""
+        """Publish the events of a job's process until it exits."""
         while process.stdout is not None:
             try:
                 line = await process.stdout.readline()
@@ -242,36 +242,36 @@ class Jobs:
                 break
             with suppress(msgspec.MsgspecError):
                 event = msgspec.json.decode(line, type=Event)
-                self._hear(number, event)
+                self._on_job_event(number, event)
         await process.wait()
 
-    def _hear(self, number: int, event: Event) -> None:
+    def _on_job_event(self, number: int, event: Event) -> None:
         if self._jobs[number].is_over:
             return
-        told = {
+        updates = {
             "iteration": event.iteration,
             "cost": event.cost,
             "currency": event.currency or None,
             "text": event.text or None,
         }
-        known = {key: value for key, value in told.items() if value is not None}
+        known = {key: value for key, value in updates.items() if value is not None}
         self._jobs[number] = msgspec.structs.replace(self._jobs[number], **known)
-        shown = msgspec.structs.replace(event, source=_source(number), status="running")
-        self._feed.publish(shown)
+        job_event = msgspec.structs.replace(event, source=_source(number), status="running")
+        self._feed.publish(job_event)
 
     def _end(self, number: int, status: str, text: str, run: str | None = None) -> None:
         """Note how a job ended unless that is known already."""
         if not self._jobs[number].is_over:
-            told = text or self._jobs[number].text
-            self._set(number, status=status, text=told, run=run)
+            message = text or self._jobs[number].text
+            self._set(number, status=status, text=message, run=run)
 
     def _set(self, number: int, **changes: Any) -> Job:
         job = msgspec.structs.replace(self._jobs[number], **changes)
         self._jobs[number] = job
-        self._tell(job)
+        self._publish(job)
         return job
 
-    def _tell(self, job: Job) -> None:
+    def _publish(self, job: Job) -> None:
         event = Event(
             kind="job",
             source=_source(job.id),

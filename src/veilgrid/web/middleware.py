@@ -89,9 +89,9 @@ class Token:
     """The access token, which is compared in constant time."""
 
     def __init__(self, text: Secret[str]) -> None:
-        octets = text.reveal_to(self).encode()
-        invariant(len(octets) >= TOKEN_LENGTH_MIN, "a token cannot be guessed")
-        self._digest = Secret(hashlib.sha256(octets).digest())
+        data = text.reveal_to(self).encode()
+        invariant(len(data) >= TOKEN_LENGTH_MIN, "a token cannot be guessed")
+        self._digest = Secret(hashlib.sha256(data).digest())
 
     def is_right(self, shown: str | None) -> bool:
         """Whether ``shown`` is the token."""
@@ -99,7 +99,7 @@ class Token:
         return hmac.compare_digest(given, self._digest.reveal_to(self))
 
     def derived(self, purpose: str) -> str:
-        """Return a key that tells nothing of the token and changes with it."""
+        """Derive a key that changes with the token but reveals nothing about it."""
         key = self._digest.reveal_to(self)
         return hmac.new(key, f"veilgrid {purpose}".encode(), hashlib.sha256).hexdigest()
 
@@ -172,7 +172,7 @@ class Guard:
         if refusal is not None:
             await refusal(scope, receive, sending)
             return
-        await self._app(scope, _limited(receive, self._body_octets(scope)), sending)
+        await self._app(scope, _limit_body(receive, self._body_octets(scope)), sending)
 
     def _body_octets(self, scope: Scope) -> int:
         is_upload = scope["path"] == UPLOAD
@@ -181,28 +181,28 @@ class Guard:
     def _refusal(self, scope: Scope) -> Response | None:
         headers = {key.lower(): value.decode("latin-1") for key, value in scope["headers"]}
         if not self._has_room(str((scope.get("client") or ("unknown",))[0])):
-            return refused(429, "too many requests", {"retry-after": "1"})
+            return error_response(429, "too many requests", {"retry-after": "1"})
         if (
             len(scope.get("raw_path") or b"") + len(scope["query_string"])
             > self._bounds.path_octets
         ):
-            return refused(414, "the address is too long")
+            return error_response(414, "the address is too long")
         if _host(headers.get(b"host", "")) not in self._hosts:
-            return refused(
+            return error_response(
                 421, "the Host header does not name this server; add the name with --name"
             )
         length = headers.get(b"content-length", "0")
         most = self._body_octets(scope)
         if not length.isdecimal() or int(length[:12]) > most:
-            return refused(413, f"a request body may have at most {most} bytes")
+            return error_response(413, f"a request body may have at most {most} bytes")
         if self._reader is not None and scope["path"] != "/api/health":
-            shown = _password(headers.get(b"authorization", ""))
-            if not self._reader.is_right(shown):
-                return refused(401, "the token is needed", {"www-authenticate": "Basic"})
+            credential = _password(headers.get(b"authorization", ""))
+            if not self._reader.is_right(credential):
+                return error_response(401, "the token is needed", {"www-authenticate": "Basic"})
         return None
 
     def _has_room(self, address: str) -> bool:
-        """Take one request off what an address has left; it grows back with time."""
+        """Take one request from an address's token bucket, which refills over time."""
         now = self._clock()
         left, before = self._left.pop(address, (float(self._bounds.burst_count), now))
         left = min(
@@ -214,8 +214,8 @@ class Guard:
         return left >= 1.0
 
 
-def _limited(receive: Receive, most: int) -> Receive:
-    """Count octets of a body whose length was not told."""
+def _limit_body(receive: Receive, most: int) -> Receive:
+    """Enforce the size limit on a body without a declared length."""
     seen = 0
 
     async def counted() -> Message:
@@ -229,7 +229,7 @@ def _limited(receive: Receive, most: int) -> Receive:
     return counted
 
 
-def refused(status: int, problem: str, headers: dict[str, str] | None = None) -> Response:
+def error_response(status: int, problem: str, headers: dict[str, str] | None = None) -> Response:
     """Answer with one finding as JSON."""
     finding = {"where": "request", "problem": problem, "advice": ""}
     body = msgspec.json.encode({"findings": [finding]})

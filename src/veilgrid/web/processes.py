@@ -32,7 +32,7 @@ LOOK_INTERVAL_S: Final = 3.0
 ASKED_AT_ONCE: Final = 16
 
 
-class _Told(msgspec.Struct, frozen=True):
+class _Status(msgspec.Struct, frozen=True):
     """The status that a process reports. Unknown keys are ignored."""
 
     node: str
@@ -60,7 +60,7 @@ class _Watched:
     entry: ProcessEntry
     organisation: str
     address: str
-    told: _Told | None = None
+    status: _Status | None = None
     answers: bool = False
     problem: str = ""
     seen_s: float = 0.0
@@ -71,21 +71,24 @@ class _Watched:
         """Ask it once."""
         try:
             _, answer = ask_health(self.address)
-            told = msgspec.convert(answer, _Told)
+            status = msgspec.convert(answer, _Status)
         except SetupError as error:
             self.answers, self.problem = False, str(error)
             return
         except msgspec.ValidationError:
             self.answers, self.problem = False, f"another program answers on {self.address}"
             return
-        if told.node != self.entry.node:
-            self.answers, self.problem = False, f"{told.node} answers on {self.address}"
+        if status.node != self.entry.node:
+            self.answers, self.problem = False, f"{status.node} answers on {self.address}"
             return
         now = time.time()
-        if self.told is None or (told.state, told.day) != (self.told.state, self.told.day):
+        if self.status is None or (status.state, status.day) != (
+            self.status.state,
+            self.status.day,
+        ):
             self.since_s = now
-        self.missing_s = {peer: self.missing_s.get(peer, now) for peer in told.missing}
-        self.told, self.answers, self.problem, self.seen_s = told, True, "", now
+        self.missing_s = {peer: self.missing_s.get(peer, now) for peer in status.missing}
+        self.status, self.answers, self.problem, self.seen_s = status, True, "", now
 
 
 class ProcessWatch:
@@ -107,63 +110,65 @@ class ProcessWatch:
         self._name, self._zone = deployment.name, ZoneInfo(deployment.zone)
         self.committee_folder = folder if deployment.scheme == COMMITTEE else None
         organisations = _organisations(folder)
-        addresses, own = _addresses(folder)
+        addresses, local_nodes = _addresses(folder)
         self._watched = [
             _Watched(
-                one,
-                organisations.get(one.node, folder.resolve().name if one.node in own else ""),
-                addresses.get(one.node, ""),
+                entry,
+                organisations.get(
+                    entry.node, folder.resolve().name if entry.node in local_nodes else ""
+                ),
+                addresses.get(entry.node, ""),
             )
-            for one in deployment.process
+            for entry in deployment.process
         ]
         self._begun_s = time.time()
 
     def look(self) -> None:
         """Ask every process once, several at a time."""
-        asked = [one for one in self._watched if one.address]
+        polled = [watched for watched in self._watched if watched.address]
         with ThreadPoolExecutor(ASKED_AT_ONCE, "veilgrid-health") as pool:
-            list(pool.map(_Watched.look, asked))
+            list(pool.map(_Watched.look, polled))
 
     def processes(self) -> Processes:
         """Return how all are, as of the last look."""
         return Processes(
             deployment=self._name,
-            now=self._moment(time.time()),
-            watched_since=self._moment(self._begun_s),
-            processes=[self._process(one) for one in self._watched],
+            now=self._format_time(time.time()),
+            watched_since=self._format_time(self._begun_s),
+            processes=[self._process(watched) for watched in self._watched],
         )
 
-    def _process(self, one: _Watched) -> Process:
-        told = one.told
+    def _process(self, watched: _Watched) -> Process:
+        status = watched.status
         return Process(
-            node=one.entry.node,
-            role=one.entry.role,
-            organisation=one.organisation,
-            host=one.entry.host,
-            answers=one.answers if one.address else None,
-            problem=one.problem,
-            seen=self._moment(one.seen_s),
-            state=told.state if told else "",
-            since=self._moment(one.since_s),
-            day=told.day if told else "",
-            waits_for=self._waits_for(one) if one.answers else [],
+            node=watched.entry.node,
+            role=watched.entry.role,
+            organisation=watched.organisation,
+            host=watched.entry.host,
+            answers=watched.answers if watched.address else None,
+            problem=watched.problem,
+            seen=self._format_time(watched.seen_s),
+            state=status.state if status else "",
+            since=self._format_time(watched.since_s),
+            day=status.day if status else "",
+            waits_for=self._waits_for(watched) if watched.answers else [],
             missed_by=sorted(
                 other.entry.node
                 for other in self._watched
-                if other.answers and one.entry.node in other.missing_s
+                if other.answers and watched.entry.node in other.missing_s
             ),
-            days_planned=told.days_ended if told else 0,
-            days_failed=told.days_failed if told else 0,
+            days_planned=status.days_ended if status else 0,
+            days_failed=status.days_failed if status else 0,
         )
 
-    def _waits_for(self, one: _Watched) -> list[Waiting]:
-        reasons = one.told.missing if one.told else {}
+    def _waits_for(self, watched: _Watched) -> list[Waiting]:
+        reasons = watched.status.missing if watched.status else {}
         return [
-            Waiting(peer, reason, self._moment(one.missing_s.get(peer, 0.0)))
+            Waiting(peer, reason, self._format_time(watched.missing_s.get(peer, 0.0)))
             for peer, reason in reasons.items()
         ]
 
-    def _moment(self, seconds: float) -> str:
+    def _format_time(self, seconds: float) -> str:
         """Write a time as clocks of the deployment show it; empty for never."""
         if not seconds:
             return ""
@@ -174,7 +179,11 @@ def _organisations(folder: Path) -> dict[str, str]:
     """Return whose process each is, as far as requests to join lie in the folder."""
     files: Iterable[Path] = (*folder.glob(f"*{REQUEST}"), *(folder / REQUESTS).glob(f"*{REQUEST}"))
     requests = [read_request(path) for path in sorted(files)]
-    return {one.entry.node: told.organisation for told in requests for one in told.processes}
+    return {
+        entry.entry.node: request.organisation
+        for request in requests
+        for entry in request.processes
+    }
 
 
 def _addresses(folder: Path) -> tuple[dict[str, str], set[str]]:
@@ -183,12 +192,12 @@ def _addresses(folder: Path) -> tuple[dict[str, str], set[str]]:
     Whoever set a deployment up also has the files of the others' processes, whose loopback
     addresses mean their own hosts.
     """
-    addresses, own = {}, set()
+    addresses, local_nodes = {}, set()
     for path in sorted((folder / "nodes").glob("*.toml")):
         settings = read_settings(path)
         node, address = settings.me.node, settings.file.status
         if (settings.keys_folder / f"{node}.seed").is_file():
-            own.add(node)
-        if address and (node in own or not is_loopback(split(address)[0])):
+            local_nodes.add(node)
+        if address and (node in local_nodes or not is_loopback(split(address)[0])):
             addresses[node] = address
-    return addresses, own
+    return addresses, local_nodes

@@ -17,14 +17,14 @@ KINDS: Final = (".toml", ".csv", ".gz", ".xlsx", ".ods", ".txt", ".tsv")
 
 
 async def files_of(form: FormData) -> dict[str, bytes]:
-    """Return what was chosen by file name; a folder's other files are left out."""
-    found = {}
-    for one in form.getlist("files"):
-        if isinstance(one, UploadFile) and one.filename:
-            name = PurePosixPath(one.filename.replace("\\", "/")).name
+    """Return the uploaded scenario files by name, leaving out other files."""
+    files = {}
+    for upload in form.getlist("files"):
+        if isinstance(upload, UploadFile) and upload.filename:
+            name = PurePosixPath(upload.filename.replace("\\", "/")).name
             if name.lower().endswith(KINDS):
-                found[name] = await one.read()
-    return found
+                files[name] = await upload.read()
+    return files
 
 
 def keep(folder: Path, name: str, files: Mapping[str, bytes]) -> tuple[str, Scenario]:

@@ -30,7 +30,7 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     reason: str = ""
 
 
-def counted(
+def add_ballot(
     held: Admission, validator: str, *, is_accepted: bool, reason: str, quorum: int
 ) -> Admission | None:
     """Return the admission with one more ballot; None if this ballot does not count."""

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.ledger.day.admission import REASON_LENGTH_MAX, Admission, counted
+from veilgrid.ledger.day.admission import REASON_LENGTH_MAX, Admission, add_ballot
 from veilgrid.ledger.day.operations import (
     MONEY_MAX,
     NAME_LENGTH_MAX,
@@ -54,7 +54,7 @@ from veilgrid.ledger.day.state import (
     cast,
     excluded,
     forget,
-    performed,
+    update_performance,
     with_day,
     with_task,
 )
@@ -75,7 +75,7 @@ _DONE: Final = Done()
 Step = tuple[LedgerState, Result]
 
 
-def refused(state: LedgerState, reason: str) -> Step:
+def reject(state: LedgerState, reason: str) -> Step:
     """Return that nothing changed, and why."""
     return state, Refused(reason)
 
@@ -101,11 +101,11 @@ class DayApplication:
         return LedgerState(performance={worker: Performance() for worker in self.roles.workers})
 
     def encode(self, state: LedgerState) -> bytes:
-        """Return the canonical octets of a state."""
+        """Return the canonical bytes of a state."""
         return _encode_state(state)
 
     def decode(self, octets: bytes) -> LedgerState:
-        """Return the state that these octets encode."""
+        """Return the state that these bytes encode."""
         return _decode_state(octets)
 
     def apply(
@@ -124,19 +124,19 @@ class DayApplication:
         sites = operation.sites
         names = [operation.day, *sites]
         if context.client != self.roles.operator:
-            return refused(state, "only the operator opens a day")
+            return reject(state, "only the operator opens a day")
         if operation.day in state.days or operation.day in state.closed:
-            return refused(state, "this day was opened before")
+            return reject(state, "this day was opened before")
         if len(state.days) >= _DAYS_MAX:
-            return refused(state, "too many days are open")
+            return reject(state, "too many days are open")
         if not 0 < len(set(sites)) == len(sites) <= SITE_COUNT_MAX:
-            return refused(state, "sites must be named once each")
+            return reject(state, "sites must be named once each")
         if not all(0 < len(name) <= NAME_LENGTH_MAX for name in names):
-            return refused(state, "a name is empty or too long")
+            return reject(state, "a name is empty or too long")
         if not 0 <= operation.redundancy <= len(self.roles.workers):
-            return refused(state, "more redundancy than workers")
+            return reject(state, "more redundancy than workers")
         if not set(operation.rigid) <= set(sites):
-            return refused(state, "a site without choice is no site of the day")
+            return reject(state, "a site without choice is no site of the day")
         day = LedgerDay(
             tuple(sorted(sites)), operation.redundancy, rigid=tuple(sorted(operation.rigid))
         )
@@ -145,24 +145,24 @@ class DayApplication:
     def _bid(self, state: LedgerState, context: Context, operation: Bid) -> Step:
         day = state.days.get(operation.day)
         if day is None or context.client not in day.sites:
-            return refused(state, "not a site of an open day")
+            return reject(state, "not a site of an open day")
         if not day.is_bidding:
-            return refused(state, "bidding is over")
+            return reject(state, "bidding is over")
         if context.client in day.bids:
-            return refused(state, "a bid is binding")
+            return reject(state, "a bid is binding")
         if self.roles.is_attested and not self._is_admitted(day, context.client):
-            return refused(state, "no accepted evidence of attestation")
+            return reject(state, "no accepted evidence of attestation")
         if not is_digest(operation.digest):
-            return refused(state, "not a digest")
+            return reject(state, "not a digest")
         bids = {**day.bids, context.client: operation.digest}
         return with_day(state, operation.day, replace(day, bids=bids)), _DONE
 
     def _close_bids(self, state: LedgerState, context: Context, operation: CloseBids) -> Step:
         day = state.days.get(operation.day)
         if context.client != self.roles.operator or day is None or not day.is_bidding:
-            return refused(state, "only the operator ends bidding, once")
+            return reject(state, "only the operator ends bidding, once")
         if not day.bids:
-            return refused(state, "nobody has bid")
+            return reject(state, "nobody has bid")
         late = {site: "no bid" for site in day.present if site not in day.bids}
         day = replace(day, is_bidding=False, excluded={**day.excluded, **late})
         return with_day(state, operation.day, day), _DONE
@@ -170,45 +170,45 @@ class DayApplication:
     # -- admission [ledger 9.5] ------------------------------------------------------------------
 
     def _is_admitted(self, day: LedgerDay, who: str) -> bool:
-        held = day.admissions.get(who)
-        return held is not None and held.verdict is True
+        admission = day.admissions.get(who)
+        return admission is not None and admission.verdict is True
 
-    def _barred(self, day: LedgerDay) -> set[str]:
-        """Return the workers that are not drawn: banned, or without accepted evidence."""
+    def _ineligible_workers(self, day: LedgerDay) -> set[str]:
+        """Return the workers that are banned or lack accepted evidence."""
         if not self.roles.is_attested:
             return set(day.banned)
         workers = self.roles.workers
-        return {*day.banned, *(one for one in workers if not self._is_admitted(day, one))}
+        return {*day.banned, *(worker for worker in workers if not self._is_admitted(day, worker))}
 
     def _admit(self, state: LedgerState, context: Context, operation: Admit) -> Step:
         day, who = state.days.get(operation.day), operation.who
         if day is None or not self._may_vote(state, context.client):
-            return refused(state, "not a validator of an open day")
+            return reject(state, "not a validator of an open day")
         if not self.roles.is_attested:
-            return refused(state, "this ledger asks for no evidence")
+            return reject(state, "this ledger asks for no evidence")
         if who == context.client or who not in (
             *day.present,
             *self.roles.workers,
             *self.roles.validators,
         ):
-            return refused(state, "nobody whose evidence is asked for")
+            return reject(state, "nobody whose evidence is asked for")
         is_named = is_digest(operation.evidence) or not (
             operation.is_accepted or operation.evidence
         )
         if not is_named or len(operation.reason) > REASON_LENGTH_MAX:
-            return refused(state, "no digest, or too long a reason")
-        held = day.admissions.get(who, Admission())
-        following = counted(
-            held,
+            return reject(state, "no digest, or too long a reason")
+        admission = day.admissions.get(who, Admission())
+        following = add_ballot(
+            admission,
             context.client,
             is_accepted=operation.is_accepted,
             reason=operation.reason,
             quorum=self.roles.quorum,
         )
         if following is None:
-            return refused(state, "said before")
+            return reject(state, "said before")
         day = replace(day, admissions={**day.admissions, who: following})
-        if following.verdict is held.verdict:
+        if following.verdict is admission.verdict:
             same = [b for b in following.ballots.values() if b is operation.is_accepted]
             return with_day(state, operation.day, day), Counted(len(same), self.roles.quorum)
         if following.verdict is False:
@@ -219,7 +219,7 @@ class DayApplication:
     def _shut_out(
         self, state: LedgerState, day: LedgerDay, who: str
     ) -> tuple[LedgerState, LedgerDay]:
-        """Act on refused evidence: a site is excluded, a worker not drawn, a validator mute."""
+        """Exclude the site, ban the worker or disqualify the validator whose evidence failed."""
         if who in self.roles.validators:
             state = replace(state, convicted={**state.convicted, who: "evidence refused"})
         elif who in day.present:
@@ -232,23 +232,23 @@ class DayApplication:
     def _seal(self, state: LedgerState, context: Context, operation: SealBeacon) -> Step:
         day = state.days.get(operation.day)
         if day is None or not self._may_vote(state, context.client):
-            return refused(state, "not a validator of an open day")
+            return reject(state, "not a validator of an open day")
         if context.client in day.seals or day.reveals or not is_digest(operation.seal):
-            return refused(state, "a seal comes once, before any value is revealed")
+            return reject(state, "a seal comes once, before any value is revealed")
         seals = {**day.seals, context.client: operation.seal}
         return with_day(state, operation.day, replace(day, seals=seals)), _DONE
 
     def _reveal(self, state: LedgerState, context: Context, operation: RevealBeacon) -> Step:
         day = state.days.get(operation.day)
         if day is None or context.client not in day.seals:
-            return refused(state, "nothing was sealed")
+            return reject(state, "nothing was sealed")
         if len(day.seals) < self.roles.quorum or day.is_bidding:
-            return refused(state, "values are revealed after bidding, when a quorum has sealed")
+            return reject(state, "values are revealed after bidding, when a quorum has sealed")
         if day.beacon or context.client in (*day.reveals, *day.missing):
-            return refused(state, "this value was revealed or given up before")
+            return reject(state, "this value was revealed or given up before")
         expected = seal_of(operation.value, context.client, operation.day)
         if len(operation.value) != REVEAL_LENGTH or expected != day.seals[context.client]:
-            return refused(state, "this is not what was sealed")
+            return reject(state, "this is not what was sealed")
         day = replace(day, reveals={**day.reveals, context.client: operation.value})
         return self._fix(state, context, operation.day, day)
 
@@ -265,26 +265,26 @@ class DayApplication:
     def _announce(self, state: LedgerState, context: Context, operation: Announce) -> Step:
         day, site = state.days.get(operation.day), context.client
         if day is None or site not in day.present or day.is_bidding:
-            return refused(state, "not a present site of a day that has its bids")
+            return reject(state, "not a present site of a day that has its bids")
         if not day.beacon or not day.redundancy:
-            return refused(state, "this day has no beacon or no tasks")
+            return reject(state, "this day has no beacon or no tasks")
         if operation.iteration != day.iteration or site in day.tasks or day.last is not None:
-            return refused(state, "not the present iteration, or announced before")
+            return reject(state, "not the present iteration, or announced before")
         if site in day.rigid:
-            return refused(state, "a site without choice has no tasks")
+            return reject(state, "a site without choice has no tasks")
         if not is_digest(operation.digest):
-            return refused(state, "not a digest")
+            return reject(state, "not a digest")
         task = LedgerTask(operation.digest, ())
-        task = self._drawn(state, operation.day, day, site, task, day.redundancy)
+        task = self._assign_workers(state, operation.day, day, site, task, day.redundancy)
         tasks = {**day.tasks, site: task}
         state = with_day(state, operation.day, replace(day, tasks=tasks))
         return state, Assigned(site, task.workers)
 
-    def _drawn(
+    def _assign_workers(
         self, state: LedgerState, name: str, day: LedgerDay, site: str, task: LedgerTask, count: int
     ) -> LedgerTask:
-        """Draw further workers by weight; the problem's digest plays no part [ledger 9.4]."""
-        taken = {*task.workers, *task.dropped, *self._barred(day)}
+        """Sample more workers by weight, independently of the problem's digest [ledger 9.4]."""
+        taken = {*task.workers, *task.dropped, *self._ineligible_workers(day)}
         left = [worker for worker in sorted(self.roles.workers) if worker not in taken]
         workers = list(task.workers)
         for number in range(min(count, len(left))):
@@ -303,24 +303,24 @@ class DayApplication:
         task = day.tasks.get(operation.site) if day else None
         worker = context.client
         if day is None or task is None or operation.iteration != day.iteration:
-            return refused(state, "no such task in the present iteration")
+            return reject(state, "no such task in the present iteration")
         if worker not in task.workers or worker in task.solutions:
-            return refused(state, "not assigned to this worker, or solved by it before")
+            return reject(state, "not assigned to this worker, or solved by it before")
         if operation.problem != task.problem or not is_digest(operation.solution):
-            return refused(state, "the solution of another problem")
+            return reject(state, "the solution of another problem")
         task = replace(task, solutions={**task.solutions, worker: operation.solution})
         return with_task(state, operation.day, day, operation.site, task), _DONE
 
     def _verdict(self, state: LedgerState, context: Context, operation: Verdict) -> Step:
         day, task, why = self._voting(state, context, operation)
         if day is None or task is None:
-            return refused(state, why)
+            return reject(state, why)
         if task.solutions.get(operation.worker) != operation.solution:
-            return refused(state, "the worker has submitted no such solution")
+            return reject(state, "the worker has submitted no such solution")
         if operation.worker in task.accepted:
-            return refused(state, "this solution was accepted before")
+            return reject(state, "this solution was accepted before")
         if not 0 <= operation.elapsed_ms <= _ELAPSED_MAX_MS:
-            return refused(state, "a time out of range")
+            return reject(state, "a time out of range")
         key = f"verdict {operation.site} {operation.worker}"
         ballot = encode((operation.is_accepted, operation.elapsed_ms))
         day, votes = cast(day, key, context.client, ballot)
@@ -331,12 +331,12 @@ class DayApplication:
             return state, Counted(len(agreeing), self.roles.quorum)
         day = forget(day, key)
         if not operation.is_accepted:
-            return self._replaced(state, operation, day, task, "wrong")
+            return self._replace_worker(state, operation, day, task, "wrong")
         task = replace(task, accepted=(*task.accepted, operation.worker))
-        state = performed(
+        state = update_performance(
             state,
             operation.worker,
-            lambda held: held.accepted(sorted(agreeing)[len(agreeing) // 2]),
+            lambda performance: performance.accepted(sorted(agreeing)[len(agreeing) // 2]),
         )
         state = with_task(state, operation.day, day, operation.site, task)
         return state, Settled("solution", operation.worker, is_accepted=True)
@@ -344,18 +344,18 @@ class DayApplication:
     def _late(self, state: LedgerState, context: Context, operation: Late) -> Step:
         day, task, why = self._voting(state, context, operation)
         if day is None or task is None:
-            return refused(state, why)
+            return reject(state, why)
         if operation.worker in task.accepted:
-            return refused(state, "its solution was accepted")
+            return reject(state, "its solution was accepted")
         if operation.attempt != task.attempt:
-            return refused(state, "about an earlier draw")
+            return reject(state, "about an earlier draw")
         key = f"late {operation.site} {operation.worker}"
         day, votes = cast(day, key, context.client, b"")
         if len(votes) < self.roles.quorum:
             return with_day(state, operation.day, day), Counted(len(votes), self.roles.quorum)
         verdicts = f"verdict {operation.site} {operation.worker}"
         day = forget(forget(day, key), verdicts)  # They are about what is taken off the task.
-        return self._replaced(state, operation, day, task, "late")
+        return self._replace_worker(state, operation, day, task, "late")
 
     def _voting(
         self, state: LedgerState, context: Context, operation: Verdict | Late
@@ -370,7 +370,7 @@ class DayApplication:
             return None, None, "not assigned to this worker"
         return day, task, ""
 
-    def _replaced(
+    def _replace_worker(
         self,
         state: LedgerState,
         operation: Verdict | Late,
@@ -378,27 +378,33 @@ class DayApplication:
         task: LedgerTask,
         why: str,
     ) -> Step:
-        """Take a worker off a task and draw another one; a wrong one is done for the day."""
+        """Reassign a task to another worker. A worker with a wrong solution is banned."""
         worker = operation.worker
         task = replace(
             task,
             workers=tuple(other for other in task.workers if other != worker),
-            dropped=self._dropped(day, task, worker, why),
+            dropped=self._workers_to_skip(day, task, worker, why),
             solutions={w: s for w, s in task.solutions.items() if w != worker},
         )
         if why == "wrong":
-            state = performed(state, worker, Performance.wrong)
+            state = update_performance(state, worker, Performance.wrong)
             day = replace(day, banned=tuple(sorted({*day.banned, worker})))
         else:
-            state = performed(state, worker, Performance.late)
-        task = self._drawn(state, operation.day, day, operation.site, task, 1)
+            state = update_performance(state, worker, Performance.late)
+        task = self._assign_workers(state, operation.day, day, operation.site, task, 1)
         state = with_task(state, operation.day, day, operation.site, task)
         return state, Settled(why, worker, is_accepted=False, workers=task.workers)
 
-    def _dropped(self, day: LedgerDay, task: LedgerTask, worker: str, why: str) -> tuple[str, ...]:
-        """Return who is not drawn now; when all were late, all but the last begin again."""
+    def _workers_to_skip(
+        self, day: LedgerDay, task: LedgerTask, worker: str, why: str
+    ) -> tuple[str, ...]:
+        """Return the workers to skip. If all were late, only the last one is skipped."""
         dropped = (*task.dropped, worker)
-        able = {*self.roles.workers} - self._barred(day) - ({worker} if why == "wrong" else set())
+        able = (
+            {*self.roles.workers}
+            - self._ineligible_workers(day)
+            - ({worker} if why == "wrong" else set())
+        )
         if able - {*dropped, *task.workers}:
             return dropped
         if task.attempt >= _ROUNDS_MAX * len(self.roles.workers):
@@ -410,12 +416,12 @@ class DayApplication:
     def _absent(self, state: LedgerState, context: Context, operation: Absent) -> Step:
         day, who = state.days.get(operation.day), operation.who
         if day is None or not self._may_vote(state, context.client):
-            return refused(state, "not a validator of an open day")
+            return reject(state, "not a validator of an open day")
         is_silent = who in day.seals and not day.beacon and who not in (*day.reveals, *day.missing)
         if not is_silent and who not in day.present:
-            return refused(state, "neither a present site nor an unrevealed seal")
+            return reject(state, "neither a present site nor an unrevealed seal")
         if not is_silent and (day.is_bidding or day.settlement is not None):
-            return refused(state, "sites are missed between bidding and settlement")
+            return reject(state, "sites are missed between bidding and settlement")
         key = f"absent {who}"
         day, votes = cast(day, key, context.client, b"")
         if len(votes) < self.roles.quorum:
@@ -434,18 +440,18 @@ class DayApplication:
     ) -> Step:
         day = state.days.get(operation.day)
         if day is None or context.client != self.roles.operator or day.is_bidding:
-            return refused(state, "only the operator proposes, for a day that has its bids")
+            return reject(state, "only the operator proposes, for a day that has its bids")
         if operation.iteration != day.iteration or day.last is not None:
-            return refused(state, "not the present iteration")
+            return reject(state, "not the present iteration")
         residuals = (operation.primal_residual, operation.dual_residual)
         if not is_digest(operation.digest) or not all(0 <= r <= MONEY_MAX for r in residuals):
-            return refused(state, "a digest or a residual out of range")
+            return reject(state, "a digest or a residual out of range")
         if day.redundancy and any(
             len(day.tasks[site].accepted) < day.redundancy if site in day.tasks else True
             for site in day.present
             if site not in day.rigid
         ):
-            return refused(state, "a present site has no accepted solution yet")
+            return reject(state, "a present site has no accepted solution yet")
         if operation == day.proposal:
             return state, _DONE  # Its operator has started again; the ballots on it stand.
         day = replace(forget(day, "proposal"), proposal=operation)
@@ -456,18 +462,18 @@ class DayApplication:
     ) -> Step:
         day = state.days.get(operation.day)
         if day is None or context.client != self.roles.operator or day.last is None:
-            return refused(state, "only the operator settles, after the last iteration")
+            return reject(state, "only the operator settles, after the last iteration")
         if day.settlement is not None:
-            return refused(state, "this day was settled before")
+            return reject(state, "this day was settled before")
         names = [name for name, _ in operation.payments]
         if len(set(names)) != len(names) or not set(names) >= set(day.present):
-            return refused(state, "every present site is paid exactly once")
+            return reject(state, "every present site is paid exactly once")
         if not set(names) <= {*day.sites, self.roles.operator}:
-            return refused(state, "only sites and the operator are paid")
+            return reject(state, "only sites and the operator are paid")
         if not all(abs(amount) <= MONEY_MAX for _, amount in operation.payments):
-            return refused(state, "an amount out of range")
+            return reject(state, "an amount out of range")
         if sum(amount for _, amount in operation.payments) != 0:
-            return refused(state, "payments do not sum to zero")
+            return reject(state, "payments do not sum to zero")
         if operation == day.proposal:
             return state, _DONE  # Its operator has started again; the ballots on it stand.
         day = replace(forget(day, "proposal"), proposal=operation)
@@ -476,10 +482,10 @@ class DayApplication:
     def _approve(self, state: LedgerState, context: Context, operation: Approve) -> Step:
         day = state.days.get(operation.day)
         if day is None or not self._may_vote(state, context.client):
-            return refused(state, "not a validator of an open day")
+            return reject(state, "not a validator of an open day")
         proposal = day.proposal
         if proposal is None or subject_of(proposal) != operation.subject:
-            return refused(state, "this is not proposed now")
+            return reject(state, "this is not proposed now")
         day, votes = cast(day, "proposal", context.client, bytes([operation.is_accepted]))
         count = sum(vote == bytes([operation.is_accepted]) for vote in votes.values())
         if count < self.roles.quorum:
@@ -497,7 +503,7 @@ class DayApplication:
     def _close(self, state: LedgerState, context: Context, operation: CloseDay) -> Step:
         day = state.days.get(operation.day)
         if context.client != self.roles.operator or day is None or day.settlement is None:
-            return refused(state, "only the operator closes a day, when it is settled")
+            return reject(state, "only the operator closes a day, when it is settled")
         days = {name: other for name, other in state.days.items() if name != operation.day}
         closed = {**state.closed, operation.day: subject_of(day.settlement)}
         return replace(state, days=days, closed=closed), _DONE
@@ -508,7 +514,7 @@ class DayApplication:
         """Convict a validator by its own signatures; it votes on nothing any more."""
         accusation = operation.accusation
         if accusation.culprit in state.convicted:
-            return refused(state, "convicted before")
+            return reject(state, "convicted before")
         key = self.keys.get(accusation.culprit)
         first, second = accusation.digests
         kinds = ("pre-prepare", "prepare", "commit")
@@ -519,7 +525,7 @@ class DayApplication:
             )
             for digest, signature in zip(accusation.digests, accusation.signatures, strict=True)
         ):
-            return refused(state, "this proves nothing")
+            return reject(state, "this proves nothing")
         convicted = {**state.convicted, accusation.culprit: accusation.kind}
         state = replace(state, convicted=convicted)
         return state, Settled("evidence", accusation.culprit, is_accepted=True)

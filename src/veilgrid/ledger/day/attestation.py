@@ -18,7 +18,7 @@ EVIDENCE_LENGTH_MAX: Final = 2 << 20
 NONCE_LENGTH_MAX: Final = 64
 
 Quote = Callable[[bytes, bytes], bytes]
-"""From a public key and a nonce to evidence, octets: what a process asks of its machine."""
+"""From a public key and a nonce to evidence, bytes: what a process asks of its machine."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,15 +42,15 @@ class Assessor(Protocol):
     """A verifier of evidence with its own clock, policy and nonces [attestation 8]."""
 
     def ask(self, who: str, public_key: bytes) -> bytes | None:
-        """Return the nonce to ask ``who`` with now; None while what it has shown is good."""
+        """Return the nonce to challenge ``who`` with, or None while its admission is valid."""
         ...
 
     def judge(self, who: str, nonce: bytes, evidence: bytes) -> Judgement | None:
-        """Judge an answer; None if it is not one to the question that was asked last."""
+        """Verify an answer, or return None if it does not belong to the latest challenge."""
         ...
 
     def lapsed(self, who: str) -> Judgement | None:
-        """Return a refusal if what was good before has ended and no answer came since."""
+        """Return a rejection if an admission has ended and no new evidence has arrived."""
         ...
 
 
@@ -110,7 +110,7 @@ class AttestingValidator(Attested):
         self._has_asked = False
 
     def handle(self, event: Event) -> list[Effect]:
-        """Ask when the day opens and whenever something may be missing; judge what comes."""
+        """Send challenges when the day opens and on retransmission, and verify the answers."""
         match event:
             case Received(sender, Shown() as shown):
                 return self._on_shown(sender, shown)
@@ -127,10 +127,14 @@ class AttestingValidator(Attested):
 
     def _ask(self) -> list[Effect]:
         effects: list[Effect] = []
-        agreement, held = self._agreement, self._admissions()
+        agreement, admissions = self._agreement, self._admissions()
         subjects = (*agreement.clients, *agreement.workers, *agreement.validators)
-        for who in [one for one in subjects if one != self._me and one not in self.view.excluded]:
-            admission = held.get(who, Admission())
+        for who in [
+            subject
+            for subject in subjects
+            if subject != self._me and subject not in self.view.excluded
+        ]:
+            admission = admissions.get(who, Admission())
             if admission.verdict is False:
                 continue
             if self._said.get(who, admission.ballots.get(self._me)) is False:
@@ -139,23 +143,23 @@ class AttestingValidator(Attested):
             nonce = self._assessor.ask(who, agreement.keys[home])
             lapsed = self._assessor.lapsed(who)
             if lapsed is not None:
-                effects += self._say(who, lapsed)
+                effects += self._cast_vote(who, lapsed)
             elif nonce is not None:
                 effects.append(Send(home, Challenge(who, nonce)))
         return effects
 
-    def _on_shown(self, sender: NodeId, shown: Shown) -> list[Effect]:
-        who, agreement = shown.who, self._agreement
-        if home_of(agreement, who) != sender or len(shown.evidence) > EVIDENCE_LENGTH_MAX:
+    def _on_shown(self, sender: NodeId, response: Shown) -> list[Effect]:
+        who, agreement = response.who, self._agreement
+        if home_of(agreement, who) != sender or len(response.evidence) > EVIDENCE_LENGTH_MAX:
             return []
-        judgement = self._assessor.judge(who, shown.nonce, shown.evidence)
-        return [] if judgement is None else self._say(who, judgement)
+        judgement = self._assessor.judge(who, response.nonce, response.evidence)
+        return [] if judgement is None else self._cast_vote(who, judgement)
 
-    def _say(self, who: str, judgement: Judgement) -> list[Effect]:
-        """Cast a ballot, unless the same one is on the ledger or under way."""
-        held = self._admissions().get(who, Admission()).ballots.get(self._me)
-        said = self._said.get(who, held)
-        if said is False or said is judgement.is_accepted:
+    def _cast_vote(self, who: str, judgement: Judgement) -> list[Effect]:
+        """Submit a vote, unless the same vote is already recorded or in flight."""
+        recorded_vote = self._admissions().get(who, Admission()).ballots.get(self._me)
+        previous_vote = self._said.get(who, recorded_vote)
+        if previous_vote is False or previous_vote is judgement.is_accepted:
             return []
         self._said[who] = judgement.is_accepted
         ballot = Admit(
@@ -170,7 +174,7 @@ class AttestingValidator(Attested):
 
 
 def home_of(agreement: LedgerAgreement, who: str) -> NodeId | None:
-    """Return the process that shows evidence for ``who``; None if nobody is asked for it."""
+    """Return the process that attests for ``who``, or None if ``who`` is not attested."""
     if who in agreement.clients:
         return agreement.home(who)
     return NodeId(who) if who in (*agreement.workers, *agreement.validators) else None

@@ -148,19 +148,21 @@ class Clients:
         self._waiting: dict[str, list[bytes]] = {}
         self._delay_ns, self._is_gathering = patience.batch_ns, False
         for name in names:
-            own = [r.record for r in records if isinstance(r, ClientRecord) and r.client == name]
+            client_records = [
+                r.record for r in records if isinstance(r, ClientRecord) and r.client == name
+            ]
             self._clients[name] = Client(
                 NodeId(name),
                 genesis,
                 signer,
-                own,
+                client_records,
                 patience_ns=patience.client_ns,
                 asks_all=agreement.has_engine,
             )
             self._waiting[name] = []
 
     def start(self) -> list[Effect]:
-        """Ask again what had no answer in an earlier incarnation."""
+        """Resend the requests that were unanswered before a restart."""
         return [
             effect
             for name, client in self._clients.items()
@@ -168,7 +170,7 @@ class Clients:
         ]
 
     def submit(self, name: str, *operations: Operation) -> list[Effect]:
-        """Submit as one client, together with what else waits."""
+        """Queue an operation of one client, to be sent with its other pending operations."""
         self._waiting[name] += [encode(operation) for operation in operations]
         if not self._delay_ns:
             return self._flush(name)
@@ -176,7 +178,7 @@ class Clients:
         return [] if was_gathering else [SetTimer(_GATHERED, self._delay_ns)]
 
     def checkpoint(self, name: str) -> list[Effect]:
-        """Ask, as one client, that what is recorded so far is certified."""
+        """Request a certified checkpoint of the records so far."""
         self._waiting[name].append(CHECKPOINT_OPERATION)
         return self._flush(name)
 
@@ -185,7 +187,7 @@ class Clients:
         match event:
             case TimerFired(name) if name == _GATHERED:
                 self._is_gathering = False
-                return [effect for own in self._clients for effect in self._flush(own)]
+                return [effect for client in self._clients for effect in self._flush(client)]
             case TimerFired(name) if name.startswith(TIMER + " "):
                 own = name.removeprefix(TIMER + " ")
                 if own not in self._clients:
@@ -206,18 +208,18 @@ class Clients:
         return self._own(name, client.submit(tuple(now)))
 
     def _own(self, name: str, effects: list[Effect]) -> list[Effect]:
-        kept: list[Effect] = []
+        remaining: list[Effect] = []
         for effect in effects:
             match effect:
                 case SetTimer(timer, delay_ns):
-                    kept.append(SetTimer(f"{timer} {name}", delay_ns))
+                    remaining.append(SetTimer(f"{timer} {name}", delay_ns))
                 case Persist(record):
-                    kept.append(Persist(ClientRecord(name, record)))
+                    remaining.append(Persist(ClientRecord(name, record)))
                 case Decide(Executed()):
                     pass
                 case _:
-                    kept.append(effect)
-        return kept
+                    remaining.append(effect)
+        return remaining
 
 
 class LedgerClient:
@@ -237,7 +239,7 @@ class LedgerClient:
         self._follower = Follower(agreement.validators)
 
     def start(self) -> list[Effect]:
-        """Begin, or go on after a restart."""
+        """Start, or resume after a restart."""
         return [*self.clients.start(), *self.again()]
 
     def again(self) -> list[Effect]:

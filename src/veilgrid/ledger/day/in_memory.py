@@ -154,68 +154,80 @@ class InMemoryLedger:
         RunAborted
             The ledger refused one.
         """
-        found = self._ordered({n: [encode(one) for one in own] for n, own in said.items() if own})
-        results = {name: [decode_result(one) for one in own] for name, own in found.items()}
-        for name, own in results.items():
-            for result in own:
+        raw_results = self._order_operations(
+            {n: [encode(operation) for operation in batch] for n, batch in said.items() if batch}
+        )
+        results = {
+            name: [decode_result(operation) for operation in outputs]
+            for name, outputs in raw_results.items()
+        }
+        for name, outputs in results.items():
+            for result in outputs:
                 if isinstance(result, Refused):
                     raise RunAborted(f"the ledger rejected an operation of {name}: {result.reason}")
         return results
 
-    def _ordered(self, said: Mapping[str, Sequence[bytes]]) -> dict[str, list[bytes]]:
-        """Hand messages over until nothing is left to say."""
-        for name, own in said.items():
-            for first in range(0, len(own), OPERATION_COUNT_MAX):
-                part = tuple(own[first : first + OPERATION_COUNT_MAX])
+    def _order_operations(
+        self, operations: Mapping[str, Sequence[bytes]]
+    ) -> dict[str, list[bytes]]:
+        """Submit operations and deliver messages until the queue is empty."""
+        for name, batch in operations.items():
+            for first in range(0, len(batch), OPERATION_COUNT_MAX):
+                part = tuple(batch[first : first + OPERATION_COUNT_MAX])
                 self._memory.tell(NodeId(name), Submit(part))
         self._memory.run()
-        found: dict[str, list[bytes]] = {name: [] for name in said}
+        results: dict[str, list[bytes]] = {name: [] for name in operations}
         for name, outcomes in self._memory.outcomes.items():
             for outcome in outcomes:
                 if isinstance(outcome, Executed):
-                    found[name] += outcome.results
+                    results[name] += outcome.results
                 elif name == self._validators[0]:
                     self._archive.add(outcome)
             outcomes.clear()
-        is_complete = all(len(found[name]) == len(own) for name, own in said.items())
+        is_complete = all(len(results[name]) == len(batch) for name, batch in operations.items())
         invariant(is_complete, "every operation of a day without failures is answered")
-        return found
+        return results
 
     def exclude(self, site: str) -> None:
-        """Record that a site is absent; the others go on."""
+        """Record that a site is absent, so that the others continue without it."""
         self.write({name: [Absent(self.day, client_of(site))] for name in self.voters})
 
     def close_step(
         self, digest: bytes, primal: float, dual: float, *, is_last: bool, is_accepted: bool = True
     ) -> bool:
-        """Record what a step came to; return whether validators accepted it."""
+        """Record the result of a step, and return whether the validators accepted it."""
         proposal = ProposeIteration(
             self.day, self.step, digest, residual_of(primal), residual_of(dual), is_last
         )
-        is_taken = self._decided(proposal, is_accepted=is_accepted)
+        is_taken = self._vote_on(proposal, is_accepted=is_accepted)
         self.step += int(is_taken)
         return is_taken
 
-    def _decided(
+    def _vote_on(
         self, proposal: ProposeIteration | ProposeSettlement, *, is_accepted: bool
     ) -> bool:
         self.write({OPERATOR: [proposal]})
         vote = Approve(self.day, subject_of(proposal), is_accepted)
         results = self.write({name: [vote] for name in self.voters})
-        settled = [one for own in results.values() for one in own if isinstance(one, Settled)]
+        settled = [
+            operation
+            for outputs in results.values()
+            for operation in outputs
+            if isinstance(operation, Settled)
+        ]
         invariant(len(settled) == 1, "a quorum settles a proposal once")
         return settled[0].is_accepted
 
     def settle(self, payments: Mapping[str, int]) -> None:
-        """Record all payments, micro-units by site; the operator takes what is left."""
-        named = [(client_of(site), amount) for site, amount in payments.items()]
-        named.append((OPERATOR, -sum(payments.values())))
-        self._decided(ProposeSettlement(self.day, tuple(named)), is_accepted=True)
+        """Record all payments, in micro-units by site. The operator takes the balance."""
+        entries = [(client_of(site), amount) for site, amount in payments.items()]
+        entries.append((OPERATOR, -sum(payments.values())))
+        self._vote_on(ProposeSettlement(self.day, tuple(entries)), is_accepted=True)
         self.write({OPERATOR: [CloseDay(self.day)]})
 
     def export(self) -> bytes:
         """Return the certified records as a file that ``veilgrid verify`` checks."""
-        self._ordered({OPERATOR: [CHECKPOINT_OPERATION]})
+        self._order_operations({OPERATOR: [CHECKPOINT_OPERATION]})
         exported = self._archive.export()
         invariant(exported is not None, "a checkpoint is certified when it was asked for")
         return exported or b""

@@ -235,7 +235,7 @@ _results = msgspec.msgpack.Decoder(Result)
 
 
 def decode_operation(octets: bytes) -> Operation | None:
-    """Return the operation, None if these octets are none."""
+    """Return the operation, None if these bytes are none."""
     try:
         operation: Operation = _operations.decode(octets)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -244,7 +244,7 @@ def decode_operation(octets: bytes) -> Operation | None:
 
 
 def decode_result(octets: bytes) -> Result:
-    """Return what the ledger answered."""
+    """Decode the result of an operation."""
     result: Result = _results.decode(octets)
     return result
 

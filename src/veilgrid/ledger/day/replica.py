@@ -47,15 +47,15 @@ _VOTES: Final = (PrePrepare, Prepare, Commit)
 
 
 def folded(day: str, records: Sequence[bytes]) -> DayView:
-    """Return a day as these records tell it."""
+    """Build the view of a day from its records."""
     view = DayView(day)
-    for octets in records:
-        view.fold(_record(octets))
+    for data in records:
+        view.fold(_record(data))
     return view
 
 
 def application_of(agreement: LedgerAgreement) -> DayApplication:
-    """Return what validators replicate on a day."""
+    """Return the application that the validators of a day replicate."""
     genesis = agreement.genesis
     roles = Roles(
         agreement.operator, agreement.validators, agreement.workers, agreement.is_attested
@@ -83,8 +83,8 @@ class DayReplica:
     ) -> None:
         self.me, self.agreement, self.tells_all = me, agreement, tells_all
         genesis, patience = agreement.genesis, agreement.patience
-        own = [record for record in records if not isinstance(record, ClientRecord)]
-        given = me, genesis, signer, application_of(agreement), own
+        replica_records = [record for record in records if not isinstance(record, ClientRecord)]
+        given = me, genesis, signer, application_of(agreement), replica_records
         settings = ReplicaSettings(
             batch_delay_ns=patience.batch_ns,
             view_timeout_ns=patience.view_ns,
@@ -105,7 +105,7 @@ class DayReplica:
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         if isinstance(event, Received) and isinstance(event.message, _VOTES):
-            effects = self._replicated(event)
+            effects = self._step_replica(event)
             if self._position == len(self.replica.service.records):
                 return effects  # Most events are these, and change nothing that it acts on.
         else:
@@ -117,7 +117,7 @@ class DayReplica:
         again = SetTimer(AGAIN, self.agreement.patience.again_ns)
         match event:
             case TimerFired(name) if name == START:
-                return [*self._replicated(event), *self.clients.start(), again]
+                return [*self._step_replica(event), *self.clients.start(), again]
             case TimerFired(name) if name == AGAIN:
                 return [*self._fetch(), again]
             case TimerFired("beacon"):
@@ -128,42 +128,42 @@ class DayReplica:
             case Received(sender, Request(client=client) as request) if sender == self._home(
                 client
             ):
-                return self._replicated(Received(NodeId(client), request))
+                return self._step_replica(Received(NodeId(client), request))
             case Received() | TimerFired():
-                found = self.clients.handle(event)
-                return self._replicated(event) if found is None else found
+                client_effects = self.clients.handle(event)
+                return self._step_replica(event) if client_effects is None else client_effects
         return []
 
     def _fetch(self) -> list[Effect]:
-        """Ask for what is missing; a replica alone misses nothing."""
+        """Request missing data. The base class needs none."""
         return []
 
     def _home(self, client: str) -> str:
         known = client.startswith("site:") and bus_of(client) in self.agreement.groups
         return str(self.agreement.home(client)) if known else client
 
-    def _replicated(self, event: Event) -> list[Effect]:
+    def _step_replica(self, event: Event) -> list[Effect]:
         """Step the replica; replies to sites go to the processes that hold them."""
-        kept: list[Effect] = []
+        remaining: list[Effect] = []
         for effect in self.replica.handle(event):
             match effect:
                 case Send(to, message) if to.startswith("site:"):
-                    kept.append(Send(self.agreement.home(to), message))
+                    remaining.append(Send(self.agreement.home(to), message))
                 case Decide(Confirmed() | CaughtUp()) if not self.tells_all:
                     pass
                 case _:
-                    kept.append(effect)
-        return kept
+                    remaining.append(effect)
+        return remaining
 
     def _follow(self) -> list[Effect]:
-        """Fold what the replica has executed, and tell followers."""
+        """Apply newly executed records to the view and send them to followers."""
         records = self.replica.service.records
         first = self._position
         if first >= len(records):
             return []
-        for octets in records[first:]:
+        for data in records[first:]:
             before = self.view.iteration
-            self.view.fold(_record(octets))
+            self.view.fold(_record(data))
             self._on_folded(before)
         self._position = len(records)
         return [
@@ -199,7 +199,7 @@ class DayReplica:
         return effects
 
     def _miss_reveals(self) -> list[Effect]:
-        """Say which validators did not reveal their part of the beacon in time."""
+        """Report the validators that did not reveal their beacon value in time."""
         view, day = self.view, self.agreement.day
         silent = sorted(view.seals - view.reveals - view.given_up) if not view.beacon else []
         return self.clients.submit(self.me, *(Absent(day, who) for who in silent)) if silent else []

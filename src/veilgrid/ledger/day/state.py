@@ -22,7 +22,7 @@ class Performance(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def weight(self) -> int:
-        """Its share of the draw: reliable and quick workers are drawn more often, none never."""
+        """The sampling weight, which favours reliable and fast workers and is never zero."""
         return 1 + self.score // (10 + min(self.elapsed_ms, 100_000))
 
     def accepted(self, elapsed_ms: int) -> "Performance":
@@ -113,18 +113,18 @@ def with_task(
     return with_day(state, name, replace(day, tasks={**day.tasks, site: task}))
 
 
-def performed(
+def update_performance(
     state: LedgerState, worker: str, change: Callable[[Performance], Performance]
 ) -> LedgerState:
-    """Change what is known of a worker."""
-    held = state.performance[worker]
-    return replace(state, performance={**state.performance, worker: change(held)})
+    """Update the performance record of a worker."""
+    performance = state.performance[worker]
+    return replace(state, performance={**state.performance, worker: change(performance)})
 
 
 def cast(
     day: LedgerDay, key: str, validator: str, ballot: bytes
 ) -> tuple[LedgerDay, Mapping[str, bytes]]:
-    """Count a ballot; the first one of a validator stands."""
+    """Count a vote. Only a validator's first vote counts."""
     votes = {**day.votes.get(key, {})}
     votes.setdefault(validator, ballot)
     return replace(day, votes={**day.votes, key: votes}), votes
@@ -136,7 +136,7 @@ def forget(day: LedgerDay, key: str) -> LedgerDay:
 
 
 def excluded(day: LedgerDay, who: str, why: str) -> LedgerDay:
-    """Take a site out; what was computed with it is computed again."""
+    """Exclude a site and discard the results that were computed with it."""
     tasks = {site: task for site, task in day.tasks.items() if site != who}
     excluded = {**day.excluded, who: why}
     return replace(day, excluded=excluded, tasks=tasks, proposal=None, votes={})

@@ -53,27 +53,27 @@ class Follower:
         self._said: dict[int, dict[str, bytes]] = {}
 
     def take(self, sender: str, bulletin: Bulletin) -> list[Record]:
-        """Count one bulletin; return the records that are believed now, in order."""
+        """Count one bulletin and return the newly accepted records, in order."""
         if sender not in self._validators or len(bulletin.records) > PART_MAX:
             return []
-        for position, octets in enumerate(bulletin.records, bulletin.first):
+        for position, data in enumerate(bulletin.records, bulletin.first):
             if self.position <= position < self.position + AHEAD_MAX:
-                self._said.setdefault(position, {})[sender] = octets
-        found: list[Record] = []
-        while (agreed := self._agreed(self.position)) is not None:
+                self._said.setdefault(position, {})[sender] = data
+        accepted: list[Record] = []
+        while (agreed := self._agreed_record(self.position)) is not None:
             del self._said[self.position]
             self.position += 1
             try:
-                found.append(_record(agreed))
+                accepted.append(_record(agreed))
             except (msgspec.DecodeError, UnicodeDecodeError):
                 continue
-        return found
+        return accepted
 
-    def _agreed(self, position: int) -> bytes | None:
-        said = list(self._said.get(position, {}).values())
-        for octets in said:
-            if said.count(octets) >= self._needed:
-                return octets
+    def _agreed_record(self, position: int) -> bytes | None:
+        reports = list(self._said.get(position, {}).values())
+        for data in reports:
+            if reports.count(data) >= self._needed:
+                return data
         return None
 
 
@@ -172,13 +172,13 @@ class DayView:
                 self.seals.add(record.client)
             case RevealBeacon():
                 self.reveals.add(record.client)
-                self._fixed(result)
+                self._on_beacon(result)
             case CloseDay():
                 self.is_closed = True
             case _:
                 self._fold_step(record.client, operation, result)
 
-    def _fixed(self, result: Result) -> None:
+    def _on_beacon(self, result: Result) -> None:
         if isinstance(result, Fixed):
             self.beacon = result.beacon
 
@@ -208,18 +208,18 @@ class DayView:
                     self._exclude(who, "evidence refused")
             case Absent(who=who), (Settled() | Fixed()):
                 self.given_up.add(who)
-                self._fixed(result)
+                self._on_beacon(result)
             case (ProposeIteration() | ProposeSettlement()) as proposal, Done():
                 self.proposal = proposal
             case Approve(), Settled():
-                self._approved(result)
+                self._on_approval(result)
 
     def _exclude(self, site: str, why: str) -> None:
         self.excluded[site] = why
         self.tasks.pop(site, None)
         self.proposal = None
 
-    def _approved(self, result: Settled) -> None:
+    def _on_approval(self, result: Settled) -> None:
         proposal, self.proposal = self.proposal, None
         if proposal is None or subject_of(proposal).hex() != result.subject:
             return

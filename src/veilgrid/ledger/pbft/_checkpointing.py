@@ -24,19 +24,19 @@ class Stability(ReplicaState):
     def _on_checkpoint(self, vote: Checkpoint) -> list[Effect]:
         if vote.summary.sequence <= self.window.low or vote.replica == self.me:
             return []
-        held = self.checkpoints.held(vote)
-        if held is not None and held.summary == vote.summary:
+        previous = self.checkpoints.held(vote)
+        if previous is not None and previous.summary == vote.summary:
             return []
         key = self._keys.get(vote.replica)
         if not self._notary.check(key, "checkpoint", vote.signature, vote.summary):
             return []
-        if held is not None:
-            return self._accuse(checkpoint_accusation(held, vote, self.views.view))
+        if previous is not None:
+            return self._accuse(checkpoint_accusation(previous, vote, self.views.view))
         certificate = self.checkpoints.add(vote, self.configuration.quorum)
         return self._anchor(certificate) if certificate else []
 
     def _anchor(self, certificate: QuorumCertificate) -> list[Effect]:
-        """Take up a checked certificate: a low watermark, or something to fetch [ledger 5.2]."""
+        """Apply a verified certificate: advance the watermark or fetch state [ledger 5.2]."""
         sequence = certificate.summary.sequence
         if sequence <= self.window.low:
             return []

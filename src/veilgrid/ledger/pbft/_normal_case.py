@@ -39,12 +39,12 @@ class Ordering(Stability):
             if results is None or sender != client:
                 return []
             return [self._reply(client, number, results)]
-        held = self._pool.get((client, number))
-        if held is None:
+        pooled = self._pool.get((client, number))
+        if pooled is None:
             if not self._request_holds(request):
                 return []
             self._pool[client, number] = request
-        elif held != request:
+        elif pooled != request:
             return []
         if not self._is_active:
             return []
@@ -91,7 +91,7 @@ class Ordering(Stability):
         signature = self._notary.sign(self._signer, "reply", *fields)
         return Send(NodeId(client), Reply(*fields, signature))
 
-    def _collected(self) -> Batch:
+    def _collect_batch(self) -> Batch:
         """Return the next batch: requests in each client's order, within the limits."""
         chosen: list[Request] = []
         length = 0
@@ -116,7 +116,7 @@ class Ordering(Stability):
             and self._next <= self._high
             and self._next - 1 - self.service.sequence < self.settings.pipeline
         ):
-            batch = self._collected()
+            batch = self._collect_batch()
             change = self.service.change
             if not batch.requests and (change is None or self._next > change.boundary):
                 break
@@ -145,14 +145,14 @@ class Ordering(Stability):
         if not (self.window.contains(sequence) and sequence <= self._high):
             return []
         slot = self.window.slot(sequence)
-        held = slot.proposal
-        if held is not None and held.view == view and held.digest == digest:
+        accepted = slot.proposal
+        if accepted is not None and accepted.view == view and accepted.digest == digest:
             return []
         key = self._keys[self.primary]
         if not self._notary.check(key, "pre-prepare", proposal.signature, view, sequence, digest):
             return []
-        if held is not None and held.view == view:
-            return self._accuse(contradiction("pre-prepare", self.primary, held, proposal))
+        if accepted is not None and accepted.view == view:
+            return self._accuse(contradiction("pre-prepare", self.primary, accepted, proposal))
         if self.views.chosen.get(sequence, digest) != digest or proposal.batch is None:
             return []  # The new view says otherwise.
         if batch_digest(proposal.batch) != digest or not self._batch_holds(proposal.batch):
@@ -176,22 +176,22 @@ class Ordering(Stability):
         return vote
 
     def _evidence(self, slot: Slot) -> list[Effect]:
-        """Compare the accepted proposal with what other backups were told."""
+        """Detect equivocation by comparing the proposal with those that other backups got."""
         return [
             effect for vote in list(slot.prepares.values()) for effect in self._compare(slot, vote)
         ]
 
     def _compare(self, slot: Slot, vote: Prepare) -> list[Effect]:
-        mine = slot.proposal
-        if mine is None or mine.view != vote.view or mine.digest == vote.digest:
+        accepted = slot.proposal
+        if accepted is None or accepted.view != vote.view or accepted.digest == vote.digest:
             return []
         primary = self.configuration.primary(vote.view)
-        told = PrePrepare(vote.view, vote.sequence, vote.digest, vote.proposal)
+        implied = PrePrepare(vote.view, vote.sequence, vote.digest, vote.proposal)
         if not self._notary.check(
-            self._keys[primary], "pre-prepare", told.signature, *vote_statement(told)
+            self._keys[primary], "pre-prepare", implied.signature, *vote_statement(implied)
         ):
             return []
-        return self._accuse(contradiction("pre-prepare", primary, mine, told))
+        return self._accuse(contradiction("pre-prepare", primary, accepted, implied))
 
     def _on_prepare(self, vote: Prepare) -> list[Effect]:
         if vote.view != self.views.view or not self._is_active:
@@ -199,14 +199,14 @@ class Ordering(Stability):
         if vote.replica in (self.primary, self.me) or not self.window.contains(vote.sequence):
             return []
         slot = self.window.slot(vote.sequence)
-        held = slot.prepares.get(vote.replica)
-        if held is not None and held.view == vote.view and held.digest == vote.digest:
+        previous = slot.prepares.get(vote.replica)
+        if previous is not None and previous.view == vote.view and previous.digest == vote.digest:
             return []
         key = self._keys.get(vote.replica)
         if not self._notary.check(key, "prepare", vote.signature, *vote_statement(vote)):
             return []
-        if held is not None and held.view == vote.view:
-            return self._accuse(contradiction("prepare", vote.replica, held, vote))
+        if previous is not None and previous.view == vote.view:
+            return self._accuse(contradiction("prepare", vote.replica, previous, vote))
         slot.prepares[vote.replica] = vote
         return [*self._compare(slot, vote), *self._advance(slot)]
 
@@ -216,16 +216,16 @@ class Ordering(Stability):
         if not self.window.contains(vote.sequence) or vote.sequence <= self.service.sequence:
             return []
         slot = self.window.slot(vote.sequence)
-        held = slot.commits.get(vote.replica)
-        if held is not None and (
-            held.view > vote.view or vote_statement(held) == vote_statement(vote)
+        previous = slot.commits.get(vote.replica)
+        if previous is not None and (
+            previous.view > vote.view or vote_statement(previous) == vote_statement(vote)
         ):
             return []
         key = self._keys.get(vote.replica)
         if not self._notary.check(key, "commit", vote.signature, *vote_statement(vote)):
             return []
-        if held is not None and held.view == vote.view:
-            return self._accuse(contradiction("commit", vote.replica, held, vote))
+        if previous is not None and previous.view == vote.view:
+            return self._accuse(contradiction("commit", vote.replica, previous, vote))
         slot.commits[vote.replica] = vote
         return self._advance(slot)
 
@@ -246,7 +246,7 @@ class Ordering(Stability):
         return self._execute()
 
     def _advance(self, slot: Slot) -> list[Effect]:
-        """Commit what is prepared, execute what is committed."""
+        """Commit prepared batches and execute committed ones."""
         effects: list[Effect] = []
         proposal = slot.proposal
         if proposal is not None and proposal.view == self.views.view and self._is_active:
@@ -320,9 +320,9 @@ class Ordering(Stability):
             return []
         digest = batch_digest(batch)
         slots = self.window.slots.values()
-        wanted = {slot.proof.digest for slot in slots if slot.proof}
-        wanted |= {slot.proposal.digest for slot in slots if slot.proposal}
-        if digest not in wanted or digest in self.window.batches:
+        needed = {slot.proof.digest for slot in slots if slot.proof}
+        needed |= {slot.proposal.digest for slot in slots if slot.proposal}
+        if digest not in needed or digest in self.window.batches:
             return []
         self.window.batches[digest] = batch
         return self._execute()

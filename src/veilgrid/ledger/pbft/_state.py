@@ -87,7 +87,7 @@ class ReplicaState(ABC):
 
     @property
     def primary(self) -> NodeId:
-        """Who proposes in the present view."""
+        """The primary of the current view."""
         return self.configuration.primary(self.views.view)
 
     @property
@@ -121,7 +121,7 @@ class ReplicaState(ABC):
 
     @abstractmethod
     def _resume(self) -> list[Effect]:
-        """Propose what has room now, and watch what waits."""
+        """Propose batches if the window has room, and time the pending requests."""
 
     @abstractmethod
     def _watch(self) -> list[Effect]:

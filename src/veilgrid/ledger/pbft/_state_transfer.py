@@ -30,8 +30,8 @@ class CatchingUp(Leaving):
     def _on_start(self) -> list[Effect]:
         effects: list[Effect] = []
         for sequence in sorted(self.moments):
-            held = {vote.summary.sequence for vote in self.checkpoints.of(self.me)}
-            if sequence > self.window.low and sequence not in held:
+            voted = {vote.summary.sequence for vote in self.checkpoints.of(self.me)}
+            if sequence > self.window.low and sequence not in voted:
                 effects += self._vouch(sequence)
         for sequence in sorted(self.window.slots):
             if sequence in self.window.slots:
@@ -52,7 +52,7 @@ class CatchingUp(Leaving):
         return [*effects, SetTimer("status", self.settings.status_ns)]
 
     def _on_status(self, sender: NodeId, status: Status) -> list[Effect]:
-        """Send again what ``sender`` lacks [ledger 5.4]."""
+        """Resend the messages that ``sender`` is missing [ledger 5.4]."""
         effects: list[Effect] = []
         lineage = self.lineage
         if lineage is not None and status.stable < self.window.low:
@@ -68,10 +68,10 @@ class CatchingUp(Leaving):
             for vote in self.checkpoints.of(self.me)
             if vote.summary.sequence > status.stable
         ]
-        effects += self._resent(sender, status.executed)
+        effects += self._resend(sender, status.executed)
         return effects
 
-    def _resent(self, to: NodeId, executed: int) -> list[Effect]:
+    def _resend(self, to: NodeId, executed: int) -> list[Effect]:
         effects: list[Effect] = []
         for sequence in range(executed + 1, executed + 1 + _RESEND_MAX):
             slot = self.window.slots.get(sequence)
@@ -88,8 +88,8 @@ class CatchingUp(Leaving):
                 if proposal.view == self.views.view and batch is not None:
                     full = PrePrepare(*vote_statement(proposal), proposal.signature, batch)
                     effects.append(Send(to, full))
-            mine = (slot.prepares.get(self.me), slot.commits.get(self.me))
-            effects += [Send(to, vote) for vote in mine if vote is not None]
+            own_votes = (slot.prepares.get(self.me), slot.commits.get(self.me))
+            effects += [Send(to, vote) for vote in own_votes if vote is not None]
         return effects
 
     def _on_lineage(self, lineage: Lineage) -> list[Effect]:

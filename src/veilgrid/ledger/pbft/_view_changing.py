@@ -23,7 +23,7 @@ _ATTEMPTS_MAX: Final = 10
 class Leaving(Ordering):
     """The part of a replica that replaces a primary which makes no progress."""
 
-    def _waiting(self) -> tuple[str, int] | None:
+    def _oldest_pending(self) -> tuple[str, int] | None:
         """Return the oldest request that could be executed now."""
         if self._watched is not None and self._watched in self._pool:
             return self._watched
@@ -36,7 +36,7 @@ class Leaving(Ordering):
         """See to it that the timer runs while something waits [ledger 4.1]."""
         if not self._is_active:
             return []
-        waiting = self._waiting()
+        waiting = self._oldest_pending()
         if waiting != self._watched:
             if self._watched is not None:
                 self.views.attempts = 0
@@ -57,7 +57,7 @@ class Leaving(Ordering):
         return self._leave(self.views.view + 1)
 
     def _leave(self, view: int) -> list[Effect]:
-        """Give up all views before ``view`` and say what is known [ledger 4.2]."""
+        """Leave all views before ``view`` and send a view change [ledger 4.2]."""
         self.views.view, self.views.is_changing = view, True
         self.views.attempts += 1
         self._is_armed = False
@@ -89,16 +89,16 @@ class Leaving(Ordering):
             return []
         if self.primary != self.me or len(changes) < self.configuration.quorum:
             return [] if self._is_armed else self._arm()
-        shown = tuple(changes[: self.configuration.quorum])
-        _, chosen = selected(shown)
+        quorum = tuple(changes[: self.configuration.quorum])
+        _, chosen = selected(quorum)
         view = self.views.view
         proposals = tuple(
             self._notary.sign(self._signer, "pre-prepare", view, sequence, digest)
             for sequence, digest in chosen
         )
-        unsigned = NewView(view, shown, proposals, b"")
+        unsigned = NewView(view, quorum, proposals, b"")
         signature = self._notary.sign(self._signer, "new-view", *new_view_statement(unsigned))
-        new = NewView(view, shown, proposals, signature)
+        new = NewView(view, quorum, proposals, signature)
         return [Persist(EnteredView(new)), *self._broadcast(new), *self._enter(new)]
 
     def _on_new_view(self, new: NewView) -> list[Effect]:

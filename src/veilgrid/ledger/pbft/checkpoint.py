@@ -32,10 +32,10 @@ class Checkpoints:
 
     def add(self, checkpoint: Checkpoint, quorum: int) -> QuorumCertificate | None:
         """Keep a vote that was checked; return the certificate if it completes one."""
-        mine = self.votes.setdefault(checkpoint.replica, {})
-        mine[checkpoint.summary.sequence] = checkpoint
-        if len(mine) > _HELD_MAX:
-            del mine[min(mine)]
+        replica_votes = self.votes.setdefault(checkpoint.replica, {})
+        replica_votes[checkpoint.summary.sequence] = checkpoint
+        if len(replica_votes) > _HELD_MAX:
+            del replica_votes[min(replica_votes)]
         agreeing = [
             Vouch(vote.replica, vote.signature)
             for _, votes in sorted(self.votes.items())
@@ -69,7 +69,7 @@ def checkpoint_accusation(one: Checkpoint, other: Checkpoint, view: int) -> Accu
 
 
 def summary_digest(checkpoint: Checkpoint) -> bytes:
-    """Return the digest of what a checkpoint says."""
+    """Return the digest of a checkpoint summary."""
     return digest_of("summary", encode(checkpoint.summary))
 
 
@@ -96,7 +96,7 @@ class Transfer:
         return self.target.stable.summary.sequence if self.target else 0
 
     def aim(self, lineage: Lineage) -> bool:
-        """Take up a newer target; return whether it is one."""
+        """Switch to the target if it is newer, and return whether it is."""
         if lineage.stable.summary.sequence <= self.sequence:
             return False
         self.target, self.parts, self.is_fresh = lineage, [], False
@@ -125,8 +125,8 @@ class Transfer:
         self.is_fresh = True
         if len(self.parts) < part.part_count:
             return FetchState(self.sequence, len(self.parts))
-        octets, self.parts, self.is_fresh = b"".join(self.parts), [], False
-        return octets
+        data, self.parts, self.is_fresh = b"".join(self.parts), [], False
+        return data
 
 
 def part_of(sequence: int, snapshot: bytes, part: int) -> StatePart | None:
@@ -134,5 +134,5 @@ def part_of(sequence: int, snapshot: bytes, part: int) -> StatePart | None:
     count = max(1, -(-len(snapshot) // PART_LENGTH))
     if not 0 <= part < count:
         return None
-    octets = snapshot[part * PART_LENGTH : (part + 1) * PART_LENGTH]
-    return StatePart(sequence, part, count, octets)
+    data = snapshot[part * PART_LENGTH : (part + 1) * PART_LENGTH]
+    return StatePart(sequence, part, count, data)

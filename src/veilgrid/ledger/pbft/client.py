@@ -140,7 +140,7 @@ class Client:
         return [*self._admit(), *self._arm()]
 
     def _admit(self) -> list[Effect]:
-        """Give a number to what waits, write it down and send it, as far as the window allows."""
+        """Assign numbers to pending requests, then journal and send them, within the window."""
         effects: list[Effect] = []
         while self._waiting and self._number + 1 < min(self._open, default=self._number + 1) + (
             CLIENT_WINDOW
@@ -150,8 +150,10 @@ class Client:
                 self._notary, self._signer, self.me, self._number, self._waiting.popleft()
             )
             self._open[request.number] = request
-            asked = list(self._keys) if self._asks_all else [self.configuration.primary(self._view)]
-            effects += [Persist(Asked(request)), *(Send(NodeId(to), request) for to in asked)]
+            recipients = (
+                list(self._keys) if self._asks_all else [self.configuration.primary(self._view)]
+            )
+            effects += [Persist(Asked(request)), *(Send(NodeId(to), request) for to in recipients)]
         return effects
 
     def _arm(self) -> list[Effect]:

@@ -81,7 +81,7 @@ class Executor:
         """Advance by one event."""
         match event:
             case TimerFired(name) if name in (START, "status"):
-                return [*self._tell_checkpoint(), SetTimer("status", self._again_ns)]
+                return [*self._send_checkpoint(), SetTimer("status", self._again_ns)]
             case Received(sender, Ordered(sequence) as ordered) if sender == ENGINE:
                 # After a restart the engine hands over all its blocks again.
                 return self._execute(ordered) if sequence > self.service.sequence else []
@@ -102,7 +102,7 @@ class Executor:
             summary = self.service.summary(self.service.moment())
             signature = self._notary.sign(self._signer, "checkpoint", summary)
             effects += self._count(Checkpoint(summary, self.me, signature))
-            effects += self._tell_checkpoint()
+            effects += self._send_checkpoint()
         return effects
 
     def _reply(self, request: Request) -> list[Effect]:
@@ -113,15 +113,15 @@ class Executor:
         signature = self._notary.sign(self._signer, "reply", *fields)
         return [Send(NodeId(request.client), Reply(*fields, signature))]
 
-    def _tell_checkpoint(self) -> list[Effect]:
+    def _send_checkpoint(self) -> list[Effect]:
         last = self._votes.of(self.me)[-1:]
         return [Send(NodeId(to), vote) for vote in last for to in self._keys if to != self.me]
 
     def _count(self, vote: Checkpoint) -> list[Effect]:
         """Keep a vote; a certificate counts once this validator has found the same."""
         certificate = self._votes.add(vote, self.configuration.quorum)
-        own = self._votes.held(msgspec.structs.replace(vote, replica=self.me))
-        if certificate is None or own is None or own.summary != vote.summary:
+        own_vote = self._votes.held(msgspec.structs.replace(vote, replica=self.me))
+        if certificate is None or own_vote is None or own_vote.summary != vote.summary:
             return []
         stable = self.lineage.stable.summary.sequence if self.lineage else 0
         if not stable < vote.summary.sequence <= self.service.sequence:

@@ -85,8 +85,8 @@ class Archive:
                         *self.records[first + len(records) :],
                     ]
             case Anchored(lineage):
-                held = self.lineage.stable.summary.sequence if self.lineage else -1
-                if lineage.stable.summary.sequence > held:
+                newest = self.lineage.stable.summary.sequence if self.lineage else -1
+                if lineage.stable.summary.sequence > newest:
                     self.lineage = lineage
 
     def export(self) -> bytes | None:
@@ -101,7 +101,7 @@ class Archive:
 
 
 def exported(genesis: Configuration, lineage: Lineage, records: list[bytes] | None) -> bytes:
-    """Return the octets of an export file."""
+    """Return the bytes of an export file."""
     file = ExportFile(
         format=EXPORT_FORMAT,
         genesis=encode(genesis).hex(),
@@ -112,7 +112,7 @@ def exported(genesis: Configuration, lineage: Lineage, records: list[bytes] | No
 
 
 def inclusion_proof(records: list[bytes], index: int) -> bytes:
-    """Return the octets of a proof that the record at ``index`` is among ``records``."""
+    """Return the bytes of a proof that the record at ``index`` is among ``records``."""
     tree = MerkleTree(records)
     invariant(0 <= index < len(records), "the record is there")
     return msgspec.json.encode(
@@ -128,7 +128,7 @@ def inclusion_proof(records: list[bytes], index: int) -> bytes:
 
 
 def consistency_proof(records: list[bytes], first_size: int) -> bytes:
-    """Return the octets of a proof that ``records`` begin with the first ``first_size`` of them."""
+    """Return the bytes of a proof that ``records`` begin with the first ``first_size`` of them."""
     tree = MerkleTree(records)
     return msgspec.json.encode(
         ProofFile(
@@ -166,7 +166,7 @@ def check_export(
     ledger: bytes | None = None,
     verify: Verify = verify_ed25519,
 ) -> CheckedExport:
-    """Check an export without any help from those who made it.
+    """Verify an export offline, without trusting its author.
 
     Parameters
     ----------
@@ -174,7 +174,7 @@ def check_export(
         Of the file.
     name
         What to call the file in findings.
-    ledger : 32 octets
+    ledger : 32 bytes
         Expected digest of the first configuration; None believes the file about who the replicas
         were at first.
     verify
@@ -185,22 +185,24 @@ def check_export(
     InputError
         The file is no export at all.
     """
-    file = _decoded(octets, name, ExportFile, EXPORT_FORMAT)
-    genesis: Configuration = _nested(file.genesis, name, "genesis", Configuration)
-    lineage: Lineage = _nested(file.lineage, name, "lineage", Lineage)
+    file = _decode_file(octets, name, ExportFile, EXPORT_FORMAT)
+    genesis: Configuration = _decode_field(file.genesis, name, "genesis", Configuration)
+    lineage: Lineage = _decode_field(file.lineage, name, "lineage", Lineage)
     problems: list[str] = []
-    found = genesis.digest()
-    if ledger is not None and ledger != found:
+    identifier = genesis.digest()
+    if ledger is not None and ledger != identifier:
         problems.append("this is another ledger: its first configuration is not the expected one")
     if not genesis.is_sound():
         problems.append("the first configuration is not valid")
-    elif lineage_end(Notary(found, verify), genesis, lineage) is None:
+    elif lineage_end(Notary(identifier, verify), genesis, lineage) is None:
         problems.append("the checkpoint does not carry the signatures of a quorum")
     summary = lineage.stable.summary
     if file.records is not None:
-        problems += _record_problems([_octets(r, name, "records") for r in file.records], lineage)
+        problems += _record_problems(
+            [_parse_hex(r, name, "records") for r in file.records], lineage
+        )
     return CheckedExport(
-        found,
+        identifier,
         summary.sequence,
         summary.record_count,
         summary.record_root,
@@ -219,9 +221,9 @@ def _record_problems(records: list[bytes], lineage: Lineage) -> list[str]:
     root = MerkleTree(records).root() if records else EMPTY_ROOT
     if root != summary.record_root:
         problems.append("the records do not have the Merkle root that was signed")
-    for position, octets in enumerate(records):
+    for position, data in enumerate(records):
         try:
-            record = msgspec.msgpack.decode(octets, type=Record)
+            record = msgspec.msgpack.decode(data, type=Record)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             problems.append(f"record {position} cannot be read")
             break
@@ -232,23 +234,23 @@ def _record_problems(records: list[bytes], lineage: Lineage) -> list[str]:
 
 
 def check_proof(octets: bytes, name: str, checked: CheckedExport) -> list[str]:
-    """Return why a proof against a checked export is not believed; empty if it is.
+    """Return the reasons why a proof is invalid for a verified export, if there are any.
 
     Raises
     ------
     InputError
         The file is no proof at all.
     """
-    proof = _decoded(octets, name, ProofFile, PROOF_FORMAT)
-    path = [_octets(node, name, "path") for node in proof.path]
+    proof = _decode_file(octets, name, ProofFile, PROOF_FORMAT)
+    path = [_parse_hex(node, name, "path") for node in proof.path]
     if proof.size != checked.record_count:
         return [f"the proof covers {proof.size} records, but the export has {checked.record_count}"]
     if proof.kind == "inclusion":
-        leaf = leaf_hash(_octets(proof.record, name, "record"))
+        leaf = leaf_hash(_parse_hex(proof.record, name, "record"))
         is_shown = inclusion_holds(leaf, proof.index, proof.size, path, checked.root)
         return [] if is_shown else ["the proof does not show that the record is in the ledger"]
     if proof.kind == "consistency":
-        first_root = _octets(proof.first_root, name, "first_root")
+        first_root = _parse_hex(proof.first_root, name, "first_root")
         is_shown = consistency_holds(proof.first_size, proof.size, path, first_root, checked.root)
         return (
             [] if is_shown else ["the proof does not show that the ledger extends the earlier one"]
@@ -257,9 +259,9 @@ def check_proof(octets: bytes, name: str, checked: CheckedExport) -> list[str]:
     raise InputError([finding])
 
 
-def _decoded(octets: bytes, name: str, kind: Any, form: str) -> Any:
+def _decode_file(data: bytes, name: str, kind: Any, form: str) -> Any:
     try:
-        file = msgspec.json.decode(octets, type=kind)
+        file = msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise InputError([Finding(name, f"not a file of this kind ({error})")]) from None
     if file.format != form:
@@ -268,7 +270,7 @@ def _decoded(octets: bytes, name: str, kind: Any, form: str) -> Any:
     return file
 
 
-def _octets(text: str, name: str, where: str) -> bytes:
+def _parse_hex(text: str, name: str, where: str) -> bytes:
     try:
         return bytes.fromhex(text)
     except ValueError:
@@ -276,9 +278,9 @@ def _octets(text: str, name: str, where: str) -> bytes:
         raise InputError([finding]) from None
 
 
-def _nested(text: str, name: str, where: str, kind: Any) -> Any:
+def _decode_field(text: str, name: str, where: str, kind: Any) -> Any:
     try:
-        return msgspec.msgpack.decode(_octets(text, name, where), type=kind)
+        return msgspec.msgpack.decode(_parse_hex(text, name, where), type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         finding = Finding(f"{name}, {where}", "cannot be read", "was the file cut off?")
         raise InputError([finding]) from None

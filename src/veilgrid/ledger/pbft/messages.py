@@ -60,7 +60,7 @@ class Configuration(msgspec.Struct, frozen=True, tag=True):
 
     @property
     def backups_needed(self) -> int:
-        """How many backups must prepare what the primary proposed: 2f."""
+        """The number of prepares from backups that a proposal needs: 2f."""
         return self.quorum - 1
 
     @property
@@ -69,19 +69,19 @@ class Configuration(msgspec.Struct, frozen=True, tag=True):
         return self.number << VIEW_BITS
 
     def primary(self, view: int) -> NodeId:
-        """Return who proposes in ``view`` [ledger 2.2]."""
+        """Return the primary of ``view`` [ledger 2.2]."""
         index = (view & ((1 << VIEW_BITS) - 1)) % len(self.replicas)
         return NodeId(self.replicas[index].node)
 
     def digest(self) -> bytes:
-        """Return what names this configuration."""
+        """Return the digest that identifies this configuration."""
         return digest_of("configuration", encode(self))
 
     def is_sound(self) -> bool:
         """Return whether sizes, names and keys make sense."""
         names = [member.node for member in (*self.replicas, *self.clients)]
         keys = [member.verify_key for member in (*self.replicas, *self.clients)]
-        own = [member.verify_key for member in self.replicas]
+        replica_keys = [member.verify_key for member in self.replicas]
         shared = {member.verify_key for member in self.clients}  # One process may hold several.
         return (
             0 <= self.number < 1 << 30
@@ -89,8 +89,8 @@ class Configuration(msgspec.Struct, frozen=True, tag=True):
             and (len(self.replicas) - 1) % 3 == 0
             and len(self.clients) <= 10_000
             and len(set(names)) == len(names)
-            and len(set(own)) == len(own)
-            and not shared & set(own)
+            and len(set(replica_keys)) == len(replica_keys)
+            and not shared & set(replica_keys)
             and all(0 < len(name) <= 100 for name in names)
             and all(len(key) == KEY_LENGTH for key in keys)
         )
@@ -329,7 +329,7 @@ class Accusation(msgspec.Struct, frozen=True, tag=True):
 
 
 class Diverged(msgspec.Struct, frozen=True, tag=True):
-    """This replica has stopped because a quorum certified a different state [ledger 5.3]."""
+    """The replica has stopped because a quorum certified a different state [ledger 5.3]."""
 
     sequence: int
 
@@ -345,12 +345,12 @@ class Executed(msgspec.Struct, frozen=True, tag="Answer"):
 
 
 def digest_of(kind: str, octets: bytes) -> bytes:
-    """Return SHA-256 over ``octets`` under the name of what they are."""
+    """Return the domain-separated SHA-256 of ``octets``."""
     return hashlib.sha256(f"ledger/1/{kind}".encode() + b"\x00" + octets).digest()
 
 
 def batch_digest(batch: Batch) -> bytes:
-    """Return what names a batch."""
+    """Return the digest that identifies a batch."""
     return digest_of("batch", encode(batch))
 
 
@@ -364,7 +364,7 @@ class Notary:
 
     Attributes
     ----------
-    ledger : 32 octets
+    ledger : 32 bytes
         Digest of the first configuration, part of every statement.
     verify
         The ed25519 verification function. A simulation may pass a cheaper one.
@@ -374,7 +374,7 @@ class Notary:
     verify: Verify = verify_ed25519
 
     def payload(self, *fields: Any) -> bytes:
-        """Return the canonical octets of a statement."""
+        """Return the canonical bytes of a statement."""
         return encode((self.ledger, *fields))
 
     def sign(self, signer: Signs, kind: str, *fields: Any) -> bytes:
@@ -395,7 +395,7 @@ class Notary:
         kind: str,
         *fields: Any,
     ) -> bool:
-        """Return whether ``needed`` different members signed this and nobody else is named."""
+        """Return whether ``needed`` distinct members signed this and no non-member is listed."""
         listed = tuple(vouches)
         names = {vouch.replica for vouch in listed}
         if len(names) != len(listed) or not needed <= len(listed) <= len(keys):

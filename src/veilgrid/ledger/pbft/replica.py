@@ -99,7 +99,7 @@ class Replica(CatchingUp):
             return []
         match event:
             case Received(sender, message):
-                return self._received(sender, message)
+                return self._on_message(sender, message)
             case TimerFired("view"):
                 return self._on_view_timeout()
             case TimerFired("batch"):
@@ -110,7 +110,7 @@ class Replica(CatchingUp):
                 return self._on_start()
         return []
 
-    def _received(self, sender: NodeId, message: Any) -> list[Effect]:
+    def _on_message(self, sender: NodeId, message: Any) -> list[Effect]:
         vote = self._votes.get(type(message))
         if vote is not None:
             return vote(message)
@@ -130,7 +130,7 @@ class Replica(CatchingUp):
         return []
 
     def _recover(self, record: Any) -> None:
-        """Take up one record of the journal; nothing is sent."""
+        """Replay one journal record without sending anything."""
         match record:
             case Accepted(proposal):
                 self._recover_proposal(proposal)
@@ -149,8 +149,8 @@ class Replica(CatchingUp):
             case EnteredView(new) if new.view >> VIEW_BITS == self.configuration.number:
                 self._enter_silently(new)
                 for slot in self.window.slots.values():
-                    held = slot.proposal
-                    if held and held.view == new.view and self.primary != self.me:
+                    accepted = slot.proposal
+                    if accepted and accepted.view == new.view and self.primary != self.me:
                         self._own_prepare(slot)
             case Stable(certificate):
                 self._settle(certificate)

@@ -38,7 +38,7 @@ class Context(NamedTuple):
         The client that signed the operation.
     sequence, position
         The sequence number of its batch, and the position of its record.
-    head : 32 octets
+    head : 32 bytes
         Digest of all batches before this one: fixed before the batch was proposed.
     """
 
@@ -60,7 +60,7 @@ class Application(Protocol):
         ...
 
     def encode(self, state: Any) -> bytes:
-        """Return the canonical octets of a state."""
+        """Return the canonical bytes of a state."""
         ...
 
     def decode(self, octets: bytes) -> Any:
@@ -161,7 +161,7 @@ class Service:
         return dict(entry.results).get(number) if entry else None
 
     def execute(self, sequence: int, batch: Batch) -> tuple[list[Request], bool]:
-        """Execute one batch; return what was executed and whether a checkpoint is due.
+        """Execute one batch; return the executed requests and whether a checkpoint is due.
 
         A request whose number is not the next of its client changes nothing [ledger 3.3].
         """
@@ -177,8 +177,8 @@ class Service:
                 is_due = is_due or operation == CHECKPOINT_OPERATION
                 results.append(self._apply(request, operation))
             entry = self.clients.get(request.client)
-            kept = (*(entry.results if entry else ()), (request.number, tuple(results)))
-            self.clients[request.client] = ClientEntry(request.number, kept[-CLIENT_WINDOW:])
+            recent = (*(entry.results if entry else ()), (request.number, tuple(results)))
+            self.clients[request.client] = ClientEntry(request.number, recent[-CLIENT_WINDOW:])
             done.append(request)
         self.head = digest_of("head", self.head + batch_digest(batch))
         if self.change is not None and self.change.boundary == sequence:
@@ -211,21 +211,21 @@ class Service:
         if not operation.startswith(_CONFIGURE):
             return encode("refused: unknown system operation")
         try:
-            wanted = msgspec.msgpack.decode(operation[len(_CONFIGURE) :], type=Configuration)
+            proposed = msgspec.msgpack.decode(operation[len(_CONFIGURE) :], type=Configuration)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return encode("refused: not a configuration")
         names = {member.node for member in self.configuration.replicas}
         if client not in names:
             return encode("refused: only replicas approve a configuration")
-        if wanted.number != self.configuration.number + 1 or not wanted.is_sound():
+        if proposed.number != self.configuration.number + 1 or not proposed.is_sound():
             return encode("refused: not a sound next configuration")
         if self.change is not None:
             return encode("refused: a change is under way")
-        self.approvals = {**self.approvals, client: wanted}
-        count = sum(other == wanted for other in self.approvals.values())
+        self.approvals = {**self.approvals, client: proposed}
+        count = sum(other == proposed for other in self.approvals.values())
         if count >= self.configuration.quorum:
-            far = self.sequence + self.boundary_distance
-            self.change = Change(wanted, -(-far // self.interval) * self.interval)
+            earliest = self.sequence + self.boundary_distance
+            self.change = Change(proposed, -(-earliest // self.interval) * self.interval)
         return DONE
 
     # -- digests and snapshots -------------------------------------------------------------------
@@ -255,7 +255,7 @@ class Service:
         )
 
     def snapshot(self, moment: Moment) -> bytes:
-        """Return everything after a moment as octets."""
+        """Return everything after a moment as bytes."""
         records = tuple(self.records[: moment.record_count])
         return encode(Snapshot(moment.core, self.application.encode(moment.state), records))
 

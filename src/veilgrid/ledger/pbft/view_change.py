@@ -75,7 +75,7 @@ class Rules:
             and change.view > self.configuration.first_view
             and len(sequences) <= self.window_length
             and all(low < sequence <= low + self.window_length for sequence in sequences)
-            and all(one < other for one, other in pairwise(sequences))
+            and all(earlier < other for earlier, other in pairwise(sequences))
             and all(prepared.view < change.view for prepared in change.prepared)
             and all(len(prepared.digest) == DIGEST_LENGTH for prepared in change.prepared)
             and self.notary.check(
@@ -112,7 +112,7 @@ class Rules:
 
 
 def statement_of(change: ViewChange) -> tuple[int, bytes, bytes, str]:
-    """Return what the signature of a view change covers."""
+    """Return the signed statement of a view change."""
     return (
         change.view,
         digest_of("stable", encode(change.stable)),
@@ -122,14 +122,14 @@ def statement_of(change: ViewChange) -> tuple[int, bytes, bytes, str]:
 
 
 def new_view_statement(new: NewView) -> tuple[int, bytes]:
-    """Return what the signature of a new view covers."""
+    """Return the signed statement of a new view."""
     return new.view, digest_of("new-view", encode((new.view_changes, new.proposals)))
 
 
 def selected(
     changes: Iterable[ViewChange],
 ) -> tuple[QuorumCertificate | None, list[tuple[int, bytes]]]:
-    """Return where a new view starts and what it must propose [ledger 4.4].
+    """Return the starting checkpoint and the required proposals of a new view [ledger 4.4].
 
     The start is the highest stable checkpoint shown. Each sequence above it, up to the highest
     prepared one, gets the batch that was prepared in the highest view, or nothing if none was.
@@ -144,8 +144,8 @@ def selected(
     best: dict[int, Prepared] = {}
     for change in changes:
         for prepared in change.prepared:
-            held = best.get(prepared.sequence)
-            if prepared.sequence > low and (held is None or held.view < prepared.view):
+            previous = best.get(prepared.sequence)
+            if prepared.sequence > low and (previous is None or previous.view < prepared.view):
                 best[prepared.sequence] = prepared
     high = max(best, default=low)
     return stable, [
@@ -178,15 +178,15 @@ class Views:
     changes: dict[str, ViewChange] = field(default_factory=dict)
 
     def is_news(self, change: ViewChange) -> bool:
-        """Return whether this is newer than what is held of its sender."""
-        held = self.changes.get(change.replica)
+        """Return whether this view change is newer than the stored one of its sender."""
+        previous = self.changes.get(change.replica)
         is_open = change.view > self.view or (change.view == self.view and self.is_changing)
-        return is_open and (held is None or held.view < change.view)
+        return is_open and (previous is None or previous.view < change.view)
 
     def for_view(self) -> list[ViewChange]:
         """Return the view changes for the present view, in a fixed order."""
-        found = [change for change in self.changes.values() if change.view == self.view]
-        return sorted(found, key=lambda change: change.replica)
+        matching = [change for change in self.changes.values() if change.view == self.view]
+        return sorted(matching, key=lambda change: change.replica)
 
     @property
     def leaving_count(self) -> int:
@@ -199,7 +199,7 @@ class Views:
         return min(newer) if len(newer) >= needed else None
 
     def enter(self, new: NewView) -> tuple[QuorumCertificate | None, list[tuple[int, bytes]]]:
-        """Take up a new view that was checked."""
+        """Enter a verified new view."""
         stable, chosen = selected(new.view_changes)
         self.view, self.is_changing, self.new_view = new.view, False, new
         self.chosen = dict(chosen)

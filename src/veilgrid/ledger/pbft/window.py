@@ -118,9 +118,9 @@ class Window:
         After a restart exactly these are known, so only their batches may be left out of later
         records; a proof that has not been executed is in memory only.
         """
-        held = [*(slot.proposal for slot in self.slots.values())]
-        shown = [*(slot.prepared for slot in self.slots.values())]
-        return {item.digest for item in (*held, *shown) if item is not None}
+        proposals = [*(slot.proposal for slot in self.slots.values())]
+        certificates = [*(slot.prepared for slot in self.slots.values())]
+        return {item.digest for item in (*proposals, *certificates) if item is not None}
 
     def prepared(self) -> Iterator[Prepared]:
         """Yield the prepared certificates above the stable checkpoint, by sequence."""
@@ -152,5 +152,5 @@ def contradiction(
 def vote_statement(
     vote: PrePrepare | Prepare | Commit | Confirmation | Prepared,
 ) -> tuple[int, int, bytes]:
-    """Return what is signed of a vote: view, sequence, digest."""
+    """Return the signed statement of a vote: view, sequence number and digest."""
     return vote.view, vote.sequence, vote.digest

@@ -53,7 +53,7 @@ class ActiveSystem:
         soft[:width, width:] = rows[active].T
         diagonal = np.arange(size)
         soft[diagonal, diagonal] += np.where(diagonal < width, SOFT_PRIMAL, -SOFT_DUAL)
-        self._factor = _factored(soft)
+        self._factor = _factorise(soft)
         self._place = {int(row): width + k for k, row in enumerate(active)}
         self._border: dict[tuple[str, int], tuple[Floats, Floats]] = {}
         self.rows = active
@@ -86,7 +86,7 @@ class ActiveSystem:
         self._solved = np.stack([self._border[key][1] for key in keys], axis=1)
         corner = -(self._columns.T @ self._solved)
         corner[np.arange(len(joined)), np.arange(len(joined))] -= SOFT_DUAL
-        self._corner = _factored(corner)
+        self._corner = _factorise(corner)
 
     def _column(self, key: tuple[str, int]) -> Floats:
         column = np.zeros(self._width + len(self._base))
@@ -122,27 +122,27 @@ class ActiveSystem:
     def _step(self, off: Floats, gone: Floats) -> tuple[Floats, Floats]:
         """Solve the bordered, softened system for residuals of costs and of active rows."""
         width, rows, joined = self._width, self.rows, self._joined
-        kept = self._base[self._kept]
+        retained = self._base[self._kept]
         push = np.zeros(len(self._all))
         push[rows] = gone
         right = np.zeros(width + len(self._base))
         right[:width] = off
-        right[width:][self._kept] = push[kept]
-        found = linalg.lu_solve(self._factor, right, check_finite=False)
+        right[width:][self._kept] = push[retained]
+        solution = linalg.lu_solve(self._factor, right, check_finite=False)
         if self._columns is not None and self._solved is not None:
-            wanted = np.zeros(self._columns.shape[1])
-            wanted[: len(joined)] = push[joined]
+            target = np.zeros(self._columns.shape[1])
+            target[: len(joined)] = push[joined]
             extra = linalg.lu_solve(
-                self._corner, wanted - self._columns.T @ found, check_finite=False
+                self._corner, target - self._columns.T @ solution, check_finite=False
             )
-            found = found - self._solved @ extra
+            solution = solution - self._solved @ extra
             push[joined] = extra[: len(joined)]
-        push[kept] = found[width:][self._kept]
-        return found[:width], push[rows]
+        push[retained] = solution[width:][self._kept]
+        return solution[:width], push[rows]
 
 
-def _factored(matrix: Floats) -> tuple[Floats, Integers]:
-    """Return what `lu_solve` takes; rows that repeat each other leave no pivot."""
+def _factorise(matrix: Floats) -> tuple[Floats, Integers]:
+    """Return the LU factors for `lu_solve`. Duplicate rows cause a zero pivot."""
     factor, pivots, info = linalg.lapack.dgetrf(matrix, overwrite_a=True)
     if info != 0:
         raise linalg.LinAlgError(f"no pivot in row {info}")

@@ -56,7 +56,7 @@ class DenseSolution:
 
     @property
     def octets(self) -> bytes:
-        """What is hashed and stored: both arrays, little-endian."""
+        """Both arrays as little-endian bytes, as they are hashed and stored."""
         return self.y.astype("<i8").tobytes() + self.multipliers.astype("<i8").tobytes()
 
 
@@ -76,11 +76,11 @@ def certificate(problem: MaskedProblem, claim: DenseSolution) -> Certificate:
     the costs. Any fault of shape or sign counts as infinitely far.
     """
     rows, width = problem.matrix.shape
-    never = Certificate(np.inf, np.inf, np.inf)
+    invalid = Certificate(np.inf, np.inf, np.inf)
     if claim.y.shape != (width,) or claim.multipliers.shape != (rows,):
-        return never
+        return invalid
     if rows and int(claim.multipliers.min()) < 0:
-        return never
+        return invalid
     y, force = claim.values, claim.multipliers * QUANTUM
     slack = problem.bound - problem.matrix @ y
     primal = float(np.max(-slack / np.maximum(problem.lengths, 1e-12), initial=0.0))
@@ -146,20 +146,20 @@ class DenseSolver:
     def solve(self, linear: Floats) -> DenseSolution:
         """Return the best point found for a new c', warm where possible."""
         if self._active is not None:
-            found = self._correct(linear)
-            if found is not None:
-                return found
+            solution = self._correct(linear)
+            if solution is not None:
+                return solution
         inner = self._interior(linear)
         y, force = next(inner)
         for better in inner:
             y, force = better
             self._prepare(np.flatnonzero(force > self._bound - self._rows @ y))
-            found = self._correct(linear)
-            if found is not None:
-                return found
-        found = self._quantised(y, force, "interior point")
-        if is_acceptable(certificate(replace(self._problem, linear=linear), found)):
-            return found
+            solution = self._correct(linear)
+            if solution is not None:
+                return solution
+        solution = self._round_solution(y, force, "interior point")
+        if is_acceptable(certificate(replace(self._problem, linear=linear), solution)):
+            return solution
         return self._general(linear)
 
     def _general(self, linear: Floats) -> DenseSolution:
@@ -175,10 +175,10 @@ class DenseSolver:
             )
         )
         if len(solved.x) != len(linear):
-            return self._quantised(np.zeros(len(linear)), np.zeros(rows), "none")
-        return self._quantised(solved.x, solved.multipliers, solved.backend)
+            return self._round_solution(np.zeros(len(linear)), np.zeros(rows), "none")
+        return self._round_solution(solved.x, solved.multipliers, solved.backend)
 
-    def _quantised(self, y: Floats, force: Floats, method: str) -> DenseSolution:
+    def _round_solution(self, y: Floats, force: Floats, method: str) -> DenseSolution:
         return quantised(y, force / self._length, method)
 
     def _is_good(self, linear: Floats, y: Floats, force: Floats) -> bool:
@@ -216,7 +216,7 @@ class DenseSolver:
                 return None
             y, force = active.solve(linear, self._bound)
             if self._is_good(linear, y, force):
-                return self._quantised(y, force, "active set")
+                return self._round_solution(y, force, "active set")
             slack = self._bound - self._rows @ y
             is_in = np.zeros(len(force), dtype=bool)
             is_in[active.rows] = force[active.rows] > 0.0
@@ -238,7 +238,7 @@ class DenseSolver:
         slack = np.maximum(slack, 1e-2 * max(1e-3, float(np.max(np.abs(slack), initial=0.0))))
         force = np.full(len(bound), 0.1 * cost)
         best: tuple[float, Floats, Floats] = (np.inf, y, force)
-        shown, goals, stalled = np.inf, list(GOALS), 0
+        best_residual, goals, stalled = np.inf, list(GOALS), 0
         yield y, force
         for _ in range(ITERATION_COUNT_MAX):
             off = quadratic @ y + linear + rows.pull(force)
@@ -252,7 +252,7 @@ class DenseSolver:
             if worst < best[0]:
                 best = (worst, y, force)
             if worst <= goals[0]:
-                shown = worst
+                best_residual = worst
                 yield y, force
                 goals = [goal for goal in goals if goal < worst]
             if not goals or stalled == STALLED_MAX:
@@ -269,7 +269,7 @@ class DenseSolver:
             reach = min(_reach(slack, step[1], 0.995), _reach(force, step[2], 0.995))
             y = y + reach * step[0]
             slack, force = slack + reach * step[1], force + reach * step[2]
-        if best[0] < shown:
+        if best[0] < best_residual:
             yield best[1], best[2]
 
 
@@ -284,9 +284,9 @@ class _Folded:
         first, second = opposite_unit_rows(rows)
         keep = np.ones(len(rows), dtype=bool)
         keep[second] = False
-        place = np.cumsum(keep) - 1
-        place[second] = place[first]
-        self._place, self._sign = place, np.where(keep, 1.0, -1.0)
+        positions = np.cumsum(keep) - 1
+        positions[second] = positions[first]
+        self._place, self._sign = positions, np.where(keep, 1.0, -1.0)
         self._base = np.ascontiguousarray(rows[keep])
         self._across = np.ascontiguousarray(self._base.T)
 
@@ -296,14 +296,14 @@ class _Folded:
 
     def pull(self, force: Floats) -> Floats:
         """Return ``rows.T @ force``, (masked,)."""
-        return np.asarray(self._across @ self._gathered(self._sign * force))
+        return np.asarray(self._across @ self._gather(self._sign * force))
 
     def gram(self, weight: Floats) -> Floats:
         """Return ``rows.T @ diag(weight) @ rows`` for weights >= 0."""
-        scaled = self._across * np.sqrt(self._gathered(weight))
+        scaled = self._across * np.sqrt(self._gather(weight))
         return np.asarray(scaled @ scaled.T)
 
-    def _gathered(self, values: Floats) -> Floats:
+    def _gather(self, values: Floats) -> Floats:
         return np.asarray(
             np.bincount(self._place, weights=values, minlength=len(self._base)), dtype=np.float64
         )

@@ -93,9 +93,9 @@ def site_form(site: Site, penalty_p: float, penalty_q: float = 0.0) -> SiteForm:
     penalty_p, penalty_q : >= 0, currency per per-unit squared and interval
         Without limits ``penalty_q`` is zero and reactive demand is left out.
     """
-    own, count = len(site.linear), site.interval_count
+    setpoint_count, count = len(site.linear), site.interval_count
     flows = 2 if penalty_q > 0.0 else 1
-    wide = own + flows * count
+    wide = setpoint_count + flows * count
     is_equal = site.row_lower == site.row_upper
     rows = site.matrix.tocsr()
     identity = sparse.identity(flows * count, format="csr")
@@ -108,9 +108,11 @@ def site_form(site: Site, penalty_p: float, penalty_q: float = 0.0) -> SiteForm:
     return SiteForm(
         site=site,
         problem=StandardForm(
-            quadratic=sparse.diags(costs + np.concatenate([np.zeros(own), *pulls]), format="csr"),
+            quadratic=sparse.diags(
+                costs + np.concatenate([np.zeros(setpoint_count), *pulls]), format="csr"
+            ),
             linear=np.concatenate([site.linear, np.zeros(flows * count)]),
-            equal=sparse.csr_matrix(sparse.vstack([widened(rows[is_equal], wide), balance])),
+            equal=sparse.csr_matrix(sparse.vstack([pad_columns(rows[is_equal], wide), balance])),
             equal_to=np.concatenate([site.row_lower[is_equal], *loads]),
             matrix=matrix,
             bound=bound,
@@ -118,11 +120,11 @@ def site_form(site: Site, penalty_p: float, penalty_q: float = 0.0) -> SiteForm:
         cheapest=sparse.diags(costs, format="csr"),
         penalty_p=penalty_p,
         penalty_q=penalty_q,
-        own_count=own,
+        own_count=setpoint_count,
     )
 
 
-def widened(rows: sparse.csr_matrix, wide: int) -> sparse.csr_matrix:
+def pad_columns(rows: sparse.csr_matrix, wide: int) -> sparse.csr_matrix:
     """Return rows over more variables, zero in those that are new."""
     return sparse.csr_matrix((rows.data, rows.indices, rows.indptr), shape=(rows.shape[0], wide))
 
@@ -139,6 +141,6 @@ def one_sided(site: Site, is_row: "np.ndarray", wide: int) -> tuple[sparse.csr_m
         (rows, site.row_upper[is_row]),
     ):
         is_finite = np.isfinite(bound)
-        parts.append(widened(sparse.csr_matrix(matrix)[is_finite], wide))
+        parts.append(pad_columns(sparse.csr_matrix(matrix)[is_finite], wide))
         bounds.append(bound[is_finite])
     return sparse.csr_matrix(sparse.vstack(parts)), np.concatenate(bounds)

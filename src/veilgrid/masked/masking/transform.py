@@ -123,7 +123,7 @@ class MaskedProblem:
 
     @cached_property
     def digest(self) -> bytes:
-        """SHA-256 of shape and :attr:`octets`: what stays the same from iteration to iteration."""
+        """The SHA-256 of the shape and :attr:`octets`, which is constant across iterations."""
         shape = b"%d %d " % self.matrix.shape
         return hashlib.sha256(b"masked problem 1 " + shape + self.octets).digest()
 
@@ -206,14 +206,14 @@ class Mask:
     def quadratic(self, quadratic: sparse.csr_matrix) -> Floats:
         """Return the masked H' of another quadratic cost under the same key."""
         basis, _ = self._open()
-        found = basis.T @ (quadratic @ basis)
-        return np.asarray((found + found.T) / 2.0)
+        product = basis.T @ (quadratic @ basis)
+        return np.asarray((product + product.T) / 2.0)
 
     def linear(self, linear: Floats, quadratic: sparse.csr_matrix | None = None) -> Floats:
         """Return one iteration's c', (masked,), of a linear cost (variable,)."""
         basis, origin = self._open()
-        own = self._problem.quadratic if quadratic is None else quadratic
-        return np.asarray(basis.T @ (linear + own @ origin))
+        hessian = self._problem.quadratic if quadratic is None else quadratic
+        return np.asarray(basis.T @ (linear + hessian @ origin))
 
     def recover(self, y: Floats) -> Floats:
         """Return the true solution, (variable,)."""
@@ -221,7 +221,7 @@ class Mask:
         return np.asarray(basis @ y + origin)
 
     def rows_for(self, variables: Sequence[int] | slice) -> RecoveryRows:
-        """Return what lets others recover some variables and nothing else."""
+        """Return the recovery rows, which reveal only the selected variables."""
         basis, origin = self._open()
         return RecoveryRows(matrix=basis[variables].copy(), offset=origin[variables].copy())
 
@@ -254,7 +254,7 @@ def null_space(equal: sparse.csr_matrix) -> tuple[Floats, Floats]:
 def draw_mask(
     problem: StandardForm, randomness: Randomness, options: MaskOptions = MaskOptions()
 ) -> Mask:
-    """Draw a fresh key for a problem.
+    """Generate a random mask for a problem.
 
     Parameters
     ----------
@@ -284,8 +284,8 @@ def draw_mask(
 
 def _uniform(randomness: Randomness, shape: tuple[int, ...]) -> Floats:
     count = int(np.prod(shape))
-    drawn = np.frombuffer(randomness.octets(8 * count), dtype="<u8")
-    return np.asarray(((drawn >> np.uint64(11)) + 0.5) * 2.0**-53).reshape(shape)
+    integers = np.frombuffer(randomness.octets(8 * count), dtype="<u8")
+    return np.asarray(((integers >> np.uint64(11)) + 0.5) * 2.0**-53).reshape(shape)
 
 
 def _normal(randomness: Randomness, shape: tuple[int, ...]) -> Floats:
@@ -293,7 +293,7 @@ def _normal(randomness: Randomness, shape: tuple[int, ...]) -> Floats:
 
 
 def _invertible(width: int, condition: float, randomness: Randomness) -> Floats:
-    """Draw R with singular values from 1/sqrt(condition) to sqrt(condition)."""
+    """Sample R with singular values from 1/sqrt(condition) to sqrt(condition)."""
     left, _ = np.linalg.qr(_normal(randomness, (width, width)))
     right, _ = np.linalg.qr(_normal(randomness, (width, width)))
     sizes = condition ** (np.linspace(-0.5, 0.5, width) if width > 1 else np.zeros(width))
@@ -336,10 +336,10 @@ def _decoys(
     members = (_uniform(randomness, (pairs, 3)) * len(pool)).astype(np.int64)
     weight = 0.2 + _uniform(randomness, (pairs, 3))
     index = np.repeat(np.arange(pairs), 3)
-    one = sparse.csr_matrix((weight.ravel(), (index, pool[members].ravel())), (pairs, count))
+    decoys = sparse.csr_matrix((weight.ravel(), (index, pool[members].ravel())), (pairs, count))
     other = pool if not len(paired) else opposite[pool]
     two = sparse.csr_matrix((weight.ravel(), (index, other[members].ravel())), (pairs, count))
-    both = sparse.csr_matrix(sparse.vstack([one, two]))
+    both = sparse.csr_matrix(sparse.vstack([decoys, two]))
     size = float(np.median(np.abs(problem.bound))) or 1.0
     return both, size * (0.05 + 0.3 * _uniform(randomness, (2 * pairs,)))
 
@@ -349,7 +349,7 @@ def opposite_rows(matrix: sparse.csr_matrix) -> "np.ndarray[tuple[int], np.dtype
     rows = sparse.csr_matrix(matrix)
     rows.sort_indices()
     seen: dict[tuple[bytes, bytes], int] = {}
-    found = np.full(rows.shape[0], -1, dtype=np.int64)
+    partners = np.full(rows.shape[0], -1, dtype=np.int64)
     for row in range(rows.shape[0]):
         part = slice(rows.indptr[row], rows.indptr[row + 1])
         where, values = rows.indices[part].tobytes(), rows.data[part]
@@ -357,8 +357,8 @@ def opposite_rows(matrix: sparse.csr_matrix) -> "np.ndarray[tuple[int], np.dtype
         if partner is None:
             seen[where, values.tobytes()] = row
         else:
-            found[row], found[partner] = partner, row
-    return found
+            partners[row], partners[partner] = partner, row
+    return partners
 
 
 def opposite_unit_rows(
@@ -384,12 +384,12 @@ def opposite_unit_rows(
     order = np.argsort(np.abs(score), kind="stable")
     near = score[order]
     first, second, free = [], [], np.ones(len(unit), dtype=bool)
-    for place, row in enumerate(order):
+    for position, row in enumerate(order):
         if not free[row]:
             continue
-        for ahead in range(place + 1, min(place + 12, len(order))):
+        for ahead in range(position + 1, min(position + 12, len(order))):
             other = order[ahead]
-            if abs(abs(near[ahead]) - abs(near[place])) > 1e-7:
+            if abs(abs(near[ahead]) - abs(near[position])) > 1e-7:
                 break
             if free[other] and np.linalg.norm(unit[row] + unit[other]) <= tolerance:
                 first.append(min(int(row), int(other)))

@@ -13,7 +13,7 @@ from scipy import sparse
 from veilgrid.coordination.neighbour.local_problem import Junctions, LocalSolution, Targets, polygon
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
-from veilgrid.masked.masking.site_problem import one_sided, widened
+from veilgrid.masked.masking.site_problem import one_sided, pad_columns
 from veilgrid.masked.masking.transform import StandardForm
 
 
@@ -67,8 +67,8 @@ class JunctionForm:
             off = junction.penalty[0, :, np.newaxis] * (copies[:3] - targets.own[0])
             price = off[:2] + np.outer(junction.impedance[0], off[2])
         demand = np.stack([site.demand_p(own), site.demand_q(own) - self.charging])
-        found = (copies[:3], copies[3], price, demand)
-        return setpoints, LocalSolution(*(part[np.newaxis] for part in found))
+        parts = (copies[:3], copies[3], price, demand)
+        return setpoints, LocalSolution(*(part[np.newaxis] for part in parts))
 
 
 def junction_form(site: Site, junction: Junctions, charging: float) -> JunctionForm:
@@ -83,17 +83,17 @@ def junction_form(site: Site, junction: Junctions, charging: float) -> JunctionF
     charging
         Reactive injection of line charging, per-unit.
     """
-    own, count = len(site.linear), site.interval_count
+    setpoint_count, count = len(site.linear), site.interval_count
     is_leaf = not bool(junction.slack.any())
     copies = 4 if is_leaf else 6
-    wide = own + copies * count
+    wide = setpoint_count + copies * count
     identity, rows = sparse.identity(count, format="csr"), site.matrix.tocsr()
     is_equal = site.row_lower == site.row_upper
     weights = [*junction.penalty[0], junction.voltage_penalty[0]]
     if not is_leaf:
         weights += list(1.0 / junction.slack[0])
     matrix, bound = one_sided(site, ~is_equal, wide)
-    limits, limits_to = _limits(junction, own, copies, identity)
+    limits, limits_to = _limits(junction, setpoint_count, copies, identity)
     load = [site.load_p, site.load_q - charging, np.zeros(count)]
     return JunctionForm(
         site=site,
@@ -104,7 +104,10 @@ def junction_form(site: Site, junction: Junctions, charging: float) -> JunctionF
             linear=np.concatenate([site.linear, np.zeros(copies * count)]),
             equal=sparse.csr_matrix(
                 sparse.vstack(
-                    [widened(rows[is_equal], wide), *_balances(site, junction, copies, identity)]
+                    [
+                        pad_columns(rows[is_equal], wide),
+                        *_balances(site, junction, copies, identity),
+                    ]
                 )
             ),
             equal_to=np.concatenate([site.row_lower[is_equal], *load]),
@@ -113,7 +116,7 @@ def junction_form(site: Site, junction: Junctions, charging: float) -> JunctionF
         ),
         junction=junction,
         charging=charging,
-        own_count=own,
+        own_count=setpoint_count,
     )
 
 
@@ -136,17 +139,17 @@ def _balances(
 
 
 def _limits(
-    junction: Junctions, own: int, copies: int, identity: sparse.csr_matrix
+    junction: Junctions, setpoint_count: int, copies: int, identity: sparse.csr_matrix
 ) -> tuple[sparse.csr_matrix, Floats]:
     """Return the site's voltage limits and the rating of its branch as rows."""
     count = identity.shape[0]
-    parts, bounds = [sparse.csr_matrix((0, own + copies * count))], [np.zeros(0)]
+    parts, bounds = [sparse.csr_matrix((0, setpoint_count + copies * count))], [np.zeros(0)]
 
     def add(coefficients: Floats, bound: float) -> None:
         """Add one row an interval over the first four copies."""
         weights = np.concatenate([coefficients, np.zeros(copies - 4)])[np.newaxis]
         row = sparse.kron(sparse.csr_matrix(weights), identity)
-        parts.append(sparse.hstack([sparse.csr_matrix((count, own)), row]))
+        parts.append(sparse.hstack([sparse.csr_matrix((count, setpoint_count)), row]))
         bounds.append(np.full(count, bound))
 
     if np.isfinite(junction.squared_min):

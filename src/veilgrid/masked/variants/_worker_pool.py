@@ -62,9 +62,9 @@ class Misconduct:
     refusing: Mapping[int, int] = field(default_factory=dict)
 
 
-def _digest(said: bytes) -> bytes:
-    """Return what a worker names its solution by, whatever a cheat put there."""
-    return said if is_digest(said) else hashlib.sha256(said).digest()
+def _digest(payload: bytes) -> bytes:
+    """Return the digest of a claimed solution, even if a cheating worker malformed it."""
+    return payload if is_digest(payload) else hashlib.sha256(payload).digest()
 
 
 class SolverPool:
@@ -112,11 +112,11 @@ class SolverPool:
 
     @property
     def readers(self) -> int:
-        """How many read what lies beside the ledger: one worker and all validators."""
+        """The number of readers of off-ledger data: one worker and all validators."""
         return 1 + len(self.council.names)
 
     def open(self, bids: Mapping[int, bytes]) -> None:
-        """Open the day on its ledger, once; sites without tasks bid what they declare.
+        """Open the day on its ledger, once. Sites without tasks bid their declarations.
 
         Parameters
         ----------
@@ -149,9 +149,9 @@ class SolverPool:
                 self._pool.submit(self._work, iteration, worker, left, problems)
                 for worker in self.workers
             ]
-            found = {index: record for job in jobs for index, record in job.result()}
-            self._record(chain, found)
-            for index, record in found.items():
+            records = {index: record for job in jobs for index, record in job.result()}
+            self._record(chain, records)
+            for index, record in records.items():
                 self._count(problems[index], record)
                 if self.council.outcome(record.verdicts):
                     done[index] = record
@@ -165,13 +165,15 @@ class SolverPool:
         return done
 
     def _announce(self, chain: InMemoryLedger, problems: Mapping[int, MaskedProblem]) -> None:
-        """Begin a step on the ledger, which draws a worker for each task."""
+        """Begin a step on the ledger, which assigns a worker to each task."""
         self.finish(is_last=False)
         names = {index: client_of(self._names[index]) for index in problems}
         data = {i: linear_digest(p.digest, p.linear) for i, p in problems.items()}
-        drawn = chain.write({names[i]: [Announce(chain.day, chain.step, data[i])] for i in data})
+        assignments = chain.write(
+            {names[i]: [Announce(chain.day, chain.step, data[i])] for i in data}
+        )
         for index, name in names.items():
-            self._draw(index, drawn[name][0])
+            self._draw(index, assignments[name][0])
 
     def _draw(self, index: int, result: Result) -> None:
         """Take the worker that the ledger drew."""
@@ -180,20 +182,22 @@ class SolverPool:
             raise RunAborted(_NO_WORKER)
         self.assigned[index] = workers[0]
 
-    def _record(self, chain: InMemoryLedger, found: Mapping[int, SettledTask]) -> None:
-        """Record claims and verdicts; for a refused claim the ledger draws another worker."""
+    def _record(self, chain: InMemoryLedger, records: Mapping[int, SettledTask]) -> None:
+        """Record claims and verdicts. The ledger reassigns the task of a rejected claim."""
         claims: dict[str, list[Operation]] = {name: [] for name in self.workers}
         ballots: dict[str, list[Operation]] = {name: [] for name in chain.voters}
-        for task, submission, verdicts in found.values():
+        for task, submission, verdicts in records.values():
             where = chain.day, chain.step, client_of(task.site)
-            said = _digest(submission.claim.solution)
-            claims[task.worker].append(Solve(*where, task.data, said))
+            digest = _digest(submission.claim.solution)
+            claims[task.worker].append(Solve(*where, task.data, digest))
             for vote in verdicts:
-                ballots[vote.validator].append(Verdict(*where, task.worker, said, vote.is_accepted))
+                ballots[vote.validator].append(
+                    Verdict(*where, task.worker, digest, vote.is_accepted)
+                )
         chain.write(claims)
         results = zip(*chain.write(ballots).values(), strict=True)
-        for (index, record), own in zip(found.items(), results, strict=True):
-            settled = [result for result in own if isinstance(result, Settled)]
+        for (index, record), task_results in zip(records.items(), results, strict=True):
+            settled = [result for result in task_results if isinstance(result, Settled)]
             is_accepted = self.council.outcome(record.verdicts)
             is_same = [result.is_accepted for result in settled] == [is_accepted]
             invariant(is_same, "the ledger settles a claim once, as its quorum voted")
@@ -201,7 +205,7 @@ class SolverPool:
                 self._draw(index, settled[0])
 
     def finish(self, *, is_last: bool = True) -> None:
-        """Record what the step under way came to; the last one ends the day's tasks."""
+        """Record the result of the current step. The last step ends the day's tasks."""
         if self.chain is not None and self._open_step is not None:
             self.chain.close_step(self._open_step, *self.residuals, is_last=is_last)
             self._open_step = None
@@ -219,18 +223,18 @@ class SolverPool:
         sites: list[int],
         problems: Mapping[int, MaskedProblem],
     ) -> list[tuple[int, SettledTask]]:
-        """Let one worker solve its tasks, and the validators judge them."""
-        found, own = [], self.workers[worker]
+        """Let one worker solve its tasks, and the validators verify them."""
+        records, solver = [], self.workers[worker]
         tamper = self._misconduct.workers.get(worker)
         for index in (i for i in sites if self.assigned[i] == worker):
             problem = problems[index]
             task = assign(problem, self._names[index], iteration, NEAR, worker)
-            submission = own.solve(task, problem)
+            submission = solver.solve(task, problem)
             if tamper is not None:
                 submission = tamper(submission)
-            verdicts = self.council.verdicts(task, problem, submission, own.signer.verify_key)
-            found.append((index, SettledTask(task, submission, tuple(verdicts))))
-        return found
+            verdicts = self.council.verdicts(task, problem, submission, solver.signer.verify_key)
+            records.append((index, SettledTask(task, submission, tuple(verdicts))))
+        return records
 
     def _count(self, problem: MaskedProblem, record: SettledTask) -> None:
         traffic, claim = self.traffic, len(msgspec.msgpack.encode(record.submission.claim))

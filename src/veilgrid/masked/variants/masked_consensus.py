@@ -120,9 +120,13 @@ class _EdgeSites:
         """Get accepted answers to the targets of all copies; (bus, ...)."""
         invariant(not wanted.any(), "the published form has no targets for net demands")
         self._course.begin(self._buses)
-        own = {bus: Targets(*(part[bus : bus + 1] for part in targets)) for bus in self._forms}
+        bus_targets = {
+            bus: Targets(*(part[bus : bus + 1] for part in targets)) for bus in self._forms
+        }
         problems = {
-            bus: with_linear(self._masked[bus], self._keys[bus].linear(form.linear(own[bus])))
+            bus: with_linear(
+                self._masked[bus], self._keys[bus].linear(form.linear(bus_targets[bus]))
+            )
             for bus, form in self._forms.items()
         }
         records = self.pool.settle(self._course.iteration, problems)
@@ -138,12 +142,12 @@ class _EdgeSites:
         for bus, form in self._forms.items():
             x = self._keys[bus].recover(records[bus].submission.solution.values)
             solutions.append(x)
-            setpoints[bus], found = form.answer(x, own[bus])
-            _fill(answer, bus, found)
+            setpoints[bus], solution = form.answer(x, bus_targets[bus])
+            _fill(answer, bus, solution)
         for bus, local in self._plain.items():
             at_bus = Targets(*(part[bus : bus + 1] for part in targets))
-            (setpoints[bus],), found = local.solve(at_bus, np.zeros((1, 2, 1)))
-            _fill(answer, bus, found)
+            (setpoints[bus],), solution = local.solve(at_bus, np.zeros((1, 2, 1)))
+            _fill(answer, bus, solution)
         if self._watch is not None:
             self._watch(
                 EdgeWatched(
@@ -159,8 +163,8 @@ class _EdgeSites:
         return setpoints, answer
 
 
-def _fill(answer: LocalSolution, bus: int, own: LocalSolution) -> None:
-    for whole, part in zip(answer, own, strict=True):
+def _fill(answer: LocalSolution, bus: int, solution: LocalSolution) -> None:
+    for whole, part in zip(answer, solution, strict=True):
         whole[bus] = part[0]
 
 
@@ -219,7 +223,7 @@ def plan_masked_published(
 
         while True:
             try:
-                found = plan_edge(day, limits, coordination, noted, local_of=local_of)
+                result = plan_edge(day, limits, coordination, noted, local_of=local_of)
                 break
             except SiteSilent as silent:
                 course.excluded.append(silent.index)
@@ -227,16 +231,16 @@ def plan_masked_published(
                 day = without(day, silent.index)
     pool.finish()
     outcome = replace(
-        _explained(day, limits, found),
+        _explain_infeasibility(day, limits, result),
         record=pool.chain,
         history=tuple(course.history),
-        message_count=found.message_count + pool.traffic.messages,
-        byte_count=found.byte_count + pool.traffic.octets,
+        message_count=result.message_count + pool.traffic.messages,
+        byte_count=result.byte_count + pool.traffic.octets,
     )
     return MaskedOutcome(outcome, frozenset(pool.refused), tuple(course.excluded))
 
 
-def _explained(day: Day, limits: Limits, outcome: Coordination) -> Coordination:
+def _explain_infeasibility(day: Day, limits: Limits, outcome: Coordination) -> Coordination:
     """Ask why there is no plan, where there is none."""
     if outcome.status not in (RunStatus.ITERATION_LIMIT, RunStatus.INFEASIBLE):
         return outcome

@@ -63,7 +63,7 @@ class SignedPlan(msgspec.Struct, frozen=True, tag=True):
 
     @property
     def signed(self) -> bytes:
-        """The octets under the signature."""
+        """The bytes under the signature."""
         return msgspec.msgpack.encode(msgspec.structs.replace(self, signature=b""))
 
 
@@ -91,13 +91,13 @@ def bid_octets(site: Site) -> bytes:
 
 def bids_digest(day: Day) -> bytes:
     """Return the digest of all recorded bids."""
-    found = hashlib.sha256(b"plain bids 1")
+    hasher = hashlib.sha256(b"plain bids 1")
     for site in day.sites:
-        found.update(hashlib.sha256(bid_octets(site)).digest())
-    return found.digest()
+        hasher.update(hashlib.sha256(bid_octets(site)).digest())
+    return hasher.digest()
 
 
-def signed_plan(day: Day, outcome: Coordination, worker: str, signer: Signer) -> SignedPlan:
+def sign_plan(day: Day, outcome: Coordination, worker: str, signer: Signer) -> SignedPlan:
     """Quantise and sign a plan."""
     plan = SignedPlan(
         bids=bids_digest(day),
@@ -109,8 +109,8 @@ def signed_plan(day: Day, outcome: Coordination, worker: str, signer: Signer) ->
     return msgspec.structs.replace(plan, signature=signer.sign(PLAN_DOMAIN, plan.signed))
 
 
-def opened_plan(day: Day, plan: SignedPlan, outcome: Coordination) -> Coordination:
-    """Read set-points and prices back; what was hashed is what is done."""
+def decode_plan(day: Day, plan: SignedPlan, outcome: Coordination) -> Coordination:
+    """Decode setpoints and prices, so that the executed plan is the one that was hashed."""
     shape = (len(day.sites), day.interval_count)
     return replace(
         outcome,
@@ -126,7 +126,7 @@ def opened_plan(day: Day, plan: SignedPlan, outcome: Coordination) -> Coordinati
 def plan_refusal(
     day: Day, limits: Limits, plan: SignedPlan, assigned: str, verify_key: bytes
 ) -> str:
-    """Judge a plan from the recorded bids alone; empty = accepted.
+    """Verify a plan using only the recorded bids. An empty reason means that it is accepted.
 
     Parameters
     ----------
@@ -152,13 +152,15 @@ def plan_refusal(
     blank = Coordination(
         status=RunStatus.CONVERGED, setpoints=[], price_p=np.zeros(0), price_q=np.zeros(0)
     )
-    found = opened_plan(day, plan, blank)
-    if not (np.isfinite(found.price_p).all() and np.isfinite(found.price_q).all()):
+    decoded = decode_plan(day, plan, blank)
+    if not (np.isfinite(decoded.price_p).all() and np.isfinite(decoded.price_q).all()):
         return "of the wrong shape"
-    judged = certify(day, limits, found.setpoints, found.price_p, found.price_q).certificate
-    if not judged.is_accepted:
-        return f"primal {judged.primal:.1e} or gap {judged.gap:.1e} beyond what is accepted"
-    return "" if judged.is_priced else "with prices that do not follow from it"
+    residuals = certify(
+        day, limits, decoded.setpoints, decoded.price_p, decoded.price_q
+    ).certificate
+    if not residuals.is_accepted:
+        return f"primal {residuals.primal:.1e} or gap {residuals.gap:.1e} beyond what is accepted"
+    return "" if residuals.is_priced else "with prices that do not follow from it"
 
 
 def plain_chain(day: Day, council: Council, randomness: Randomness) -> InMemoryLedger:
@@ -204,7 +206,7 @@ class LedgerRun:
             outcome = self.solvers.get(worker, central)(day, limits)
             if not outcome.setpoints:
                 return replace(outcome, message_count=traffic.messages, byte_count=traffic.octets)
-            plan = signed_plan(day, outcome, worker, signer)
+            plan = sign_plan(day, outcome, worker, signer)
             traffic.order(len(msgspec.msgpack.encode(plan)))
             verdicts = self._verdicts(day, limits, plan, worker, signer.verify_key, traffic)
             traffic.batch()
@@ -215,7 +217,7 @@ class LedgerRun:
                 chain.close_step(digest, primal, 0.0, is_last=True, is_accepted=is_accepted)
             if is_accepted:
                 return replace(
-                    opened_plan(day, plan, outcome),
+                    decode_plan(day, plan, outcome),
                     message_count=traffic.messages,
                     byte_count=traffic.octets,
                     record=chain,
@@ -262,13 +264,13 @@ class RecordedSites(LocalSites):
         self._entry: Progress | None = None
 
     def answer(self, question: Ask, offer: ExchangeState, iteration: int) -> SiteAnswer:
-        """Let all sites answer; what they said before is recorded now."""
-        found = super().answer(question, offer, iteration)
-        self.take(found)
-        return found
+        """Record the previous iterate, then let all sites solve their subproblems."""
+        solutions = super().answer(question, offer, iteration)
+        self.take(solutions)
+        return solutions
 
     def take(self, said: SiteAnswer) -> None:
-        """Take note of what sites said last."""
+        """Remember the sites' latest solutions."""
         self.close(is_last=False)
         self._said = said
 
@@ -277,23 +279,27 @@ class RecordedSites(LocalSites):
         self._entry = entry
 
     def close(self, *, is_last: bool) -> None:
-        """Record the iteration under way.
+        """Record the current iteration.
 
         Raises
         ------
         RunAborted
             Validators refused it: what a site said is not what its bid makes of its set-points.
         """
-        said, entry = self._said, self._entry
-        if said is None or entry is None:
+        operations, entry = self._said, self._entry
+        if operations is None or entry is None:
             return
         wrong = [
             str(site.name)
-            for site, x, demand in zip(self._bids, said.setpoints, said.demand_p, strict=True)
+            for site, x, demand in zip(
+                self._bids, operations.setpoints, operations.demand_p, strict=True
+            )
             if float(np.max(np.abs(site.demand_p(x) - demand))) > BALANCE_MAX
         ]
-        octets = [octets_of(x) for x in said.setpoints]
-        digest = digest_of_records([*octets, said.demand_p.tobytes(), said.demand_q.tobytes()])
+        data = [octets_of(x) for x in operations.setpoints]
+        digest = digest_of_records(
+            [*data, operations.demand_p.tobytes(), operations.demand_q.tobytes()]
+        )
         is_taken = self._chain.close_step(
             digest, entry.primal, entry.dual, is_last=is_last, is_accepted=not wrong
         )
@@ -325,7 +331,9 @@ def plan_neighbour_ledger(
     if randomness is None or len(day.sites) == 1:
         outcome = plan_neighbour(day, limits, start=start, progress=progress)
     else:
-        outcome = _recorded(day, limits, start, progress, plain_chain(day, Council(), randomness))
+        outcome = _plan_and_record(
+            day, limits, start, progress, plain_chain(day, Council(), randomness)
+        )
     traffic = Traffic(len(Council().names))
     for site in day.sites:
         traffic.order(len(bid_octets(site)))
@@ -341,7 +349,7 @@ def plan_neighbour_ledger(
     )
 
 
-def _recorded(
+def _plan_and_record(
     day: Day, limits: Limits, start: object, progress: ProgressSink | None, chain: InMemoryLedger
 ) -> Coordination:
     settings = NeighbourSettings()

@@ -98,7 +98,7 @@ class Tampering:
         self.lie_count = 0
 
     def handle(self, event: Event) -> list[Effect]:
-        """Pass the event on and lie about what comes back."""
+        """Pass the event on and modify the resulting messages."""
         return [self._lie(effect) for effect in self._machine.handle(event)]
 
     def _lie(self, effect: Effect) -> Effect:
@@ -135,7 +135,7 @@ class TwoFaced:
         self._mutate = mutate or tampered
 
     def handle(self, event: Event) -> list[Effect]:
-        """Replace what the fooled hear in this step."""
+        """Modify this step's messages to the deceived peers."""
         lies: dict[int, Any] = {}
         effects: list[Effect] = []
         for effect in self._machine.handle(event):
@@ -179,15 +179,15 @@ class Twins:
                     effect
                     for which, side in enumerate(self._sides)
                     if sender in side
-                    for effect in self._stepped(which, event)
+                    for effect in self._step_twin(which, event)
                 ]
             case TimerFired(name) if name[:2] in ("0:", "1:"):
-                return self._stepped(int(name[0]), TimerFired(name[2:]))
+                return self._step_twin(int(name[0]), TimerFired(name[2:]))
             case Computed((int() as which, job), value):
-                return self._stepped(which, Computed(job, value))
-        return [*self._stepped(0, event), *self._stepped(1, event)]
+                return self._step_twin(which, Computed(job, value))
+        return [*self._step_twin(0, event), *self._step_twin(1, event)]
 
-    def _stepped(self, which: int, event: Event) -> list[Effect]:
+    def _step_twin(self, which: int, event: Event) -> list[Effect]:
         effects: list[Effect] = []
         for effect in self._copies[which].handle(event):
             match effect:
@@ -221,9 +221,9 @@ class Rushing:
         self._held: list[Effect] = []
 
     def handle(self, event: Event) -> list[Effect]:
-        """Collect messages, let them go when everybody else has spoken."""
+        """Withhold messages until all other peers have sent theirs."""
         if event == TimerFired("rushing"):
-            return self._spoken()
+            return self._release()
         effects: list[Effect] = []
         if isinstance(event, Received):
             self._heard.add(event.sender)
@@ -231,15 +231,15 @@ class Rushing:
         for effect in self._machine.handle(event):
             (self._held if type(effect) is Send else effects).append(effect)
         if self._held and self._heard >= self._peers:
-            return [*effects, *self._spoken()]
+            return [*effects, *self._release()]
         if self._held and not was_holding:
             effects.append(SetTimer("rushing", self._patience_ns))
         return effects
 
-    def _spoken(self) -> list[Effect]:
-        held, self._held = self._held, []
+    def _release(self) -> list[Effect]:
+        withheld, self._held = self._held, []
         self._heard.clear()
-        return held
+        return withheld
 
 
 def tampered(rng: random.Random, message: Any) -> Any:
@@ -249,8 +249,10 @@ def tampered(rng: random.Random, message: Any) -> Any:
         if not names:
             return message
         name = rng.choice(names)
-        return msgspec.structs.replace(message, **{name: _changed(rng, getattr(message, name))})
-    return _changed(rng, message) if _is_mutable(message) else message
+        return msgspec.structs.replace(
+            message, **{name: _mutate_value(rng, getattr(message, name))}
+        )
+    return _mutate_value(rng, message) if _is_mutable(message) else message
 
 
 def _is_mutable(value: Any) -> bool:
@@ -261,7 +263,7 @@ def _is_mutable(value: Any) -> bool:
     return isinstance(value, int | float | str | bytes | bytearray | memoryview)
 
 
-def _changed(rng: random.Random, value: Any) -> Any:
+def _mutate_value(rng: random.Random, value: Any) -> Any:
     match value:
         case bool():
             return not value
@@ -273,11 +275,11 @@ def _changed(rng: random.Random, value: Any) -> Any:
         case str():
             return value + "x"
         case bytes() | bytearray() | memoryview():
-            octets = bytearray(value)
-            if not octets:
+            data = bytearray(value)
+            if not data:
                 return b"\x00"
-            octets[rng.randrange(len(octets))] ^= 1 + rng.randrange(255)
-            return bytes(octets)
+            data[rng.randrange(len(data))] ^= 1 + rng.randrange(255)
+            return bytes(data)
         case list() | tuple():
             index = rng.randrange(len(value))
             items = list(value)

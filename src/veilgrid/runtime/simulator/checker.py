@@ -22,7 +22,7 @@ class Checker:
     """Base class of checkers, which override its hooks and raise :class:`Violation`."""
 
     def sent(self, sender: NodeId, to: NodeId, message: Any, frame: bytes) -> None:
-        """Look at a message as it leaves, before the weather takes it."""
+        """Observe a sent message, before network faults apply."""
 
     def persisted(self, node: NodeId, record: Any) -> None:
         """Look at a record that has become durable."""
@@ -31,7 +31,7 @@ class Checker:
         """Look at an outcome."""
 
     def restarted(self, node: NodeId, records: tuple[Any, ...]) -> None:
-        """Look at what a node finds in its journal after a crash."""
+        """Observe the records that a node finds in its journal after a crash."""
 
     def finished(self, world: Any) -> None:
         """Look at the world at the end of a run."""
@@ -61,7 +61,7 @@ class SameOutcomes(Checker):
         self.chosen: dict[Hashable, tuple[NodeId, Any]] = {}
 
     def decided(self, node: NodeId, outcome: Any) -> None:
-        """Compare with what was decided first."""
+        """Compare the outcome with the first decision on the same subject."""
         if self._honest is not None and node not in self._honest:
             return
         key = self._key(outcome)
@@ -106,8 +106,8 @@ class Durability(Checker):
 
     def restarted(self, node: NodeId, records: tuple[Any, ...]) -> None:
         """Look for every promise among the records."""
-        held = {self._evidence(record) for record in records}
-        lost = self._promised.get(node, set()) - held
+        durable = {self._evidence(record) for record in records}
+        lost = self._promised.get(node, set()) - durable
         if lost:
             raise Violation(f"{node} lost {len(lost)} promised record(s) in a crash")
 
@@ -138,9 +138,9 @@ class NoSecretOnWire(Checker):
 
 
 def canary_forms(value: float | str | bytes) -> list[bytes]:
-    """Return the octet strings that would give ``value`` away: raw, text, hex, base64.
+    """Return the encodings that would reveal ``value``: raw, text, hex and base64.
 
-    A canary has at least four octets, a whole number at least 24 bits: less occurs by chance.
+    A canary has at least four bytes, a whole number at least 24 bits: less occurs by chance.
     """
     if isinstance(value, int):
         is_long = value.bit_length() >= _BITS_MIN
@@ -166,6 +166,6 @@ def canary_forms(value: float | str | bytes) -> list[bytes]:
         ]
         texts = [str(value), f"{value:x}"]
     forms = [*raw, *(text.encode() for text in texts)]
-    for octets in raw:
-        forms += [octets.hex().encode(), base64.b64encode(octets).rstrip(b"=")]
+    for data in raw:
+        forms += [data.hex().encode(), base64.b64encode(data).rstrip(b"=")]
     return [form for form in dict.fromkeys(forms) if len(form) >= _FORM_LENGTH_MIN]

@@ -84,7 +84,7 @@ class Weather:
 
     @classmethod
     def draw(cls, rng: random.Random, *, crashed_max: int = 1) -> "Weather":
-        """Return some weather: each kind of trouble is absent in about a third of all draws."""
+        """Sample a fault model. Each kind of fault is absent in about a third of the samples."""
 
         def some(high: float) -> float:
             return 0.0 if rng.random() < 1 / 3 else high * rng.random()
@@ -214,7 +214,7 @@ class World:
         return self._digest.hexdigest()
 
     def decided(self, node: NodeId) -> list[Any]:
-        """Return the outcomes of ``node``, oldest first, from all its incarnations."""
+        """Return the outcomes of ``node`` across restarts, oldest first."""
         return self._nodes[node].decided
 
     def machine(self, node: NodeId) -> Machine | None:
@@ -222,18 +222,18 @@ class World:
         return self._nodes[node].machine
 
     def records(self, node: NodeId) -> tuple[Any, ...]:
-        """Return what the journal of ``node`` holds."""
+        """Return the records in the journal of ``node``."""
         return tuple(self._nodes[node].records)
 
     def persist_count(self, node: NodeId) -> int:
-        """Return how many persist points ``node`` has reached in all its incarnations."""
+        """Return the number of persist points that ``node`` has reached across restarts."""
         return self._nodes[node].persist_count
 
     # -- acting on it ----------------------------------------------------------------------------
 
     def post(self, node: NodeId, event: Event, delay_ns: int = 0) -> None:
-        """Queue ``event`` for ``node``; the weather does not touch it."""
-        body = self._encode(event.message) if isinstance(event, Received) else _octets(event)
+        """Queue ``event`` for ``node``, bypassing network faults."""
+        body = self._encode(event.message) if isinstance(event, Received) else _encode_event(event)
         self._push(delay_ns, node, _ANY_INCARNATION, event, body)
 
     def crash(self, name: NodeId, down_ns: int | None = None) -> None:
@@ -262,11 +262,11 @@ class World:
         node.timers[START] = self._number
 
     def partition(self, *sides: Iterable[NodeId]) -> None:
-        """Let only nodes of one side hear each other; without sides, everybody."""
+        """Partition the network into these sides. Without sides, remove the partition."""
         self._side = {node: number for number, side in enumerate(sides) for node in side}
 
     def heal(self, core: Iterable[NodeId] | None = None) -> None:
-        """End the safety phase: calm weather and power for ``core``; the rest stays cut off.
+        """End the safety phase: stop all faults for ``core`` and keep the other nodes cut off.
 
         What is on its way arrives. Run on with a step budget to see liveness.
         """
@@ -352,7 +352,9 @@ class World:
                 self._persist(node, record)
             case Compute(job, kernel, arguments):
                 computed = Computed(job, kernel(*arguments))
-                self._push(self._delay(), node.name, node.incarnation, computed, _octets(computed))
+                self._push(
+                    self._delay(), node.name, node.incarnation, computed, _encode_event(computed)
+                )
             case Decide(outcome):
                 node.decided.append(outcome)
                 for hook in self._decided_hooks:
@@ -365,17 +367,17 @@ class World:
         node.persist_count += 1
         planned = self._crash_points.get(node.name, ())
         chance = self.weather.crash_probability
-        drawn = -1
+        crash_point = -1
         if chance and self._rng.random() < chance and self._may_crash():
-            drawn = point + self._rng.randrange(2)
-        if point in planned or drawn == point:
+            crash_point = point + self._rng.randrange(2)
+        if point in planned or crash_point == point:
             self.crash(node.name, self._downtime())
             return
         node.records.append(record)
         self._digest.update(self._encode(record))
         for hook in self._persisted_hooks:
             hook(node.name, record)
-        if point + 1 in planned or drawn == point + 1:
+        if point + 1 in planned or crash_point == point + 1:
             self.crash(node.name, self._downtime())
 
     def _send(self, node: _Node, to: NodeId, message: Any) -> None:
@@ -430,5 +432,5 @@ class World:
             self._push(weather.partition_interval_ns, "", _ANY_INCARNATION, _Gust(), b"")
 
 
-def _octets(event: TimerFired | Computed) -> bytes:
+def _encode_event(event: TimerFired | Computed) -> bytes:
     return event.name.encode() if isinstance(event, TimerFired) else repr(event.job).encode()

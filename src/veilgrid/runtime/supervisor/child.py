@@ -55,12 +55,12 @@ Hear = Callable[[], Awaitable[ToProcess]]
 
 
 def main() -> None:
-    """Run as a process of its own, told where its control socket is."""
+    """Run as a child process, given its control socket."""
     sys.exit(serve(socket.socket(fileno=int(sys.argv[1]))))
 
 
 def serve(control: socket.socket) -> int:
-    """Run until the supervisor says stop; the exit code says how it went."""
+    """Run until the supervisor sends a stop command, and return the exit code."""
     logging.basicConfig(level=logging.WARNING, format="%(name)s: %(message)s")
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the supervisor, who ends us.
     tune()
@@ -226,7 +226,7 @@ class _Process:
 
 
 def _peak_memory() -> int:
-    """Return the largest resident size of this process, in octets.
+    """Return the largest resident size of this process, in bytes.
 
     ``getrusage`` alone would report the parent's size if that was larger before exec.
     """

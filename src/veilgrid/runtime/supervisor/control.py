@@ -101,7 +101,7 @@ def framed(message: Any) -> bytes:
 
 
 def load_name(name: str) -> Any:
-    """Return what ``package.module:name`` refers to.
+    """Import and return the object ``package.module:name``.
 
     Raises
     ------
@@ -121,7 +121,7 @@ def load_name(name: str) -> Any:
 
 
 def build_machine(factory: str, arguments: bytes, **offered: Callable[[], Any]) -> Machine:
-    """Call the factory with what it asks for by name.
+    """Call the factory with the keyword arguments that it declares.
 
     Parameters
     ----------

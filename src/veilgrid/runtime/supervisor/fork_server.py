@@ -42,17 +42,17 @@ class Template:
     """
 
     def __init__(self, environment: Mapping[str, str]) -> None:
-        self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        with theirs:
+        self._socket, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with child_end:
             self._process = subprocess.Popen(  # noqa: S603 - our own interpreter, our own module
                 [
                     sys.executable,
                     "-c",
                     "from veilgrid.runtime.supervisor.fork_server import serve; serve()",
-                    str(theirs.fileno()),
+                    str(child_end.fileno()),
                 ],
                 stdin=subprocess.DEVNULL,
-                pass_fds=(theirs.fileno(),),
+                pass_fds=(child_end.fileno(),),
                 env=dict(environment),
             )
 
@@ -86,7 +86,7 @@ class Template:
         return int.from_bytes(answer, "big") or None
 
     def close(self) -> None:
-        """End it; its copies go on."""
+        """Stop the server. Its copies keep running."""
         self._socket.close()
         self._process.wait()
 
@@ -110,7 +110,7 @@ def _close_all() -> None:
 
 
 def ends_with_parent() -> Callable[[], object] | None:
-    """Return what a new process calls so that it is killed with its parent, where that works."""
+    """Return a function that makes the calling process die with its parent, if supported."""
     if not IS_POSSIBLE:
         return None
     prctl = ctypes.CDLL(None).prctl
@@ -118,7 +118,7 @@ def ends_with_parent() -> Callable[[], object] | None:
 
 
 def _adopts(is_wanted: bool) -> bool:
-    """Say whether descendants whose parent ends become children of this process, if that works."""
+    """Set whether this process adopts orphaned descendants, and report whether that works."""
     with contextlib.suppress(OSError, AttributeError):
         return bool(ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, is_wanted, 0, 0, 0) == 0)
     return False
@@ -128,15 +128,15 @@ def _adopts(is_wanted: bool) -> bool:
 
 
 def serve() -> None:
-    """Make copies until who asks for them is gone."""
+    """Fork on request until the requester disconnects."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the supervisor.
     tune()
     from veilgrid.runtime.supervisor import child
     from veilgrid.runtime.supervisor.control import load_name
 
-    asked, loaded = socket.socket(fileno=int(sys.argv[1])), set[int]()
+    requests, loaded = socket.socket(fileno=int(sys.argv[1])), set[int]()
     while True:
-        request, descriptors, _, _ = socket.recv_fds(asked, _REQUEST_MAX, 2)
+        request, descriptors, _, _ = socket.recv_fds(requests, _REQUEST_MAX, 2)
         if not request:
             return
         for name in msgspec.msgpack.decode(request, type=list[str]):
@@ -154,26 +154,28 @@ def serve() -> None:
                 os._exit(0)
             os.close(read)
             os.close(write)
-            asked.close()
+            requests.close()
             _become(child.serve, *descriptors)
         os.close(write)
         os.waitpid(between, 0)
-        with os.fdopen(read, "rb") as told:
-            answer = told.read() or bytes(8)
+        with os.fdopen(read, "rb") as pid_pipe:
+            answer = pid_pipe.read() or bytes(8)
         for descriptor in descriptors:
             os.close(descriptor)
-        asked.send(answer)
+        requests.send(answer)
 
 
 def _load_kernels(loaded: set[int]) -> None:
-    """Load what numba compiled in earlier processes, which each copy would load itself.
+    """Load numba's cached kernels once, so that the copies do not have to.
 
     Numba has no public way to ask what its cache holds; without, copies load what they use.
     """
     numba = sys.modules.get("numba.core.dispatcher")
     if numba is None:
         return
-    for kernel in [one for one in gc.get_objects() if isinstance(one, numba.Dispatcher)]:
+    for kernel in [
+        instance for instance in gc.get_objects() if isinstance(instance, numba.Dispatcher)
+    ]:
         if id(kernel) in loaded:
             continue
         loaded.add(id(kernel))

@@ -84,7 +84,7 @@ class ProcessSpec:
     journal
         The journal file. None creates a temporary one, encrypted with a key that exists only in the
         supervisor's memory.
-    journal_key : 32 octets
+    journal_key : 32 bytes
         Encrypts the journal at rest. Without it a journal that was named is readable on disk.
     outcome_count
         The number of outcomes after which the process counts as done. It keeps serving its peers.
@@ -233,10 +233,10 @@ class Deployment:
             self._spawn(spec)
         everyone = list(self._children.values())
         self._until(lambda: all(child.port for child in everyone), deadline, "start listening")
-        self._tell_addresses()
+        self._send_addresses()
         self._until(lambda: all(child.is_ready for child in everyone), deadline, "connect")
         for child in everyone:
-            self._tell(child, Go(timeout_s))
+            self._send_command(child, Go(timeout_s))
 
     def wait(self, timeout_s: float) -> bool:
         """Wait until every living process has its outcomes; False if time ran out."""
@@ -254,7 +254,7 @@ class Deployment:
         return self._pump(condition, time.monotonic() + timeout_s)
 
     def outcomes(self, node: NodeId, kind: Any = Any, first: int = 0) -> list[Any]:
-        """Return what ``node`` has decided so far from the ``first`` on, decoded as ``kind``."""
+        """Return the outcomes of ``node`` from index ``first`` on, decoded as ``kind``."""
         decoder = msgspec.msgpack.Decoder(kind)
         return [decoder.decode(body) for body in self._children[node].outcomes[first:]]
 
@@ -283,7 +283,7 @@ class Deployment:
 
     def post(self, node: NodeId, message: Any) -> None:
         """Hand ``message`` to the machine of ``node``, as if :data:`SUPERVISOR` had sent it."""
-        self._tell(self._children[node], Post(encode(message)))
+        self._send_command(self._children[node], Post(encode(message)))
 
     def rotate(self, node: NodeId) -> None:
         """Give ``node`` a new key and certificate while it runs."""
@@ -292,7 +292,7 @@ class Deployment:
         self._authority.issue(  # type: ignore[union-attr]
             self.folder, node, spec.role, verify_key=verify_key
         )
-        self._tell(self._children[node], Rotate())
+        self._send_command(self._children[node], Rotate())
 
     def kill(self, node: NodeId) -> None:
         """End the process of ``node`` at once, as a power cut would (SIGKILL)."""
@@ -314,15 +314,15 @@ class Deployment:
         child.outcomes = former.outcomes
         child.outcome_seconds = former.outcome_seconds
         self._until(lambda: bool(child.port), deadline, "start listening again")
-        self._tell_addresses()
+        self._send_addresses()
         self._until(lambda: child.is_ready, deadline, "connect again")
-        self._tell(child, Go(timeout_s))
+        self._send_command(child, Go(timeout_s))
 
     def stop(self, outcomes: Any = Any, timeout_s: float = 10.0) -> list[ProcessResult]:
-        """End every process in an orderly way and return what became of each."""
+        """Shut down all processes gracefully and return their results."""
         for child in self._children.values():
             if not child.is_ended:
-                self._tell(child, Stop())
+                self._send_command(child, Stop())
         everyone = self._children.values()
         self._pump(lambda: all(child.is_ended for child in everyone), time.monotonic() + timeout_s)
         for child in everyone:
@@ -331,7 +331,7 @@ class Deployment:
         return [self._result(child, outcomes) for child in everyone]
 
     def close(self) -> None:
-        """End what still runs and remove what was temporary, keys among it, though interrupted."""
+        """Stop remaining processes and delete temporary files and keys, even if interrupted."""
         try:
             self._end()
         except KeyboardInterrupt:
@@ -361,18 +361,20 @@ class Deployment:
             authority.issue(self.folder, spec.node, spec.role, verify_key=signer.verify_key)
 
     def _spawn(self, spec: ProcessSpec) -> None:
-        ours, theirs = socket.socketpair()
+        ours, child_end = socket.socketpair()
         stderr_path = self.folder / f"{spec.node}.stderr"
         with stderr_path.open("ab") as stderr:
-            pid = self._copied(spec, theirs, stderr) or self._started(spec, theirs, stderr)
-        theirs.close()
+            pid = self._fork_child(spec, child_end, stderr) or self._exec_child(
+                spec, child_end, stderr
+            )
+        child_end.close()
         former = self._children.get(spec.node)
         child = _Child(spec, pid, ours, stderr_path)
         self._children[spec.node] = child
         self._selector.register(ours, selectors.EVENT_READ, child)
         key = spec.journal_key or (None if spec.journal else self._journal_key)
         journal = spec.journal or self.folder / f"{spec.node}.journal"
-        self._tell(
+        self._send_command(
             child,
             Begin(
                 node=spec.node,
@@ -393,14 +395,16 @@ class Deployment:
             ),
         )
 
-    def _copied(self, spec: ProcessSpec, control: socket.socket, stderr: IO[bytes]) -> int | None:
-        """Start a process as a copy of one that has loaded what it needs; return its id."""
+    def _fork_child(
+        self, spec: ProcessSpec, control: socket.socket, stderr: IO[bytes]
+    ) -> int | None:
+        """Start a process through the fork server and return its pid."""
         if not IS_POSSIBLE or not isinstance(self._wiring, Loopback):
             return None  # Or it would not be inside its surroundings.
         names = [spec.factory, spec.messages, *([spec.records] if spec.records else [])]
         return template_for(self._environment).start(names, control, stderr)
 
-    def _started(self, spec: ProcessSpec, control: socket.socket, stderr: IO[bytes]) -> int:
+    def _exec_child(self, spec: ProcessSpec, control: socket.socket, stderr: IO[bytes]) -> int:
         """Start a process that loads everything itself; return its id."""
         with self._wiring.inside(spec.node):
             process = subprocess.Popen(  # noqa: S603 - our own interpreter, our own module
@@ -419,7 +423,7 @@ class Deployment:
         process.returncode = 0  # This module waits for it itself.
         return process.pid
 
-    def _tell_addresses(self) -> None:
+    def _send_addresses(self) -> None:
         directory = Directory(
             [
                 Address(
@@ -434,9 +438,9 @@ class Deployment:
         )
         for child in self._children.values():
             if not child.is_ended:
-                self._tell(child, directory)
+                self._send_command(child, directory)
 
-    def _tell(self, child: _Child, message: ToProcess) -> None:
+    def _send_command(self, child: _Child, message: ToProcess) -> None:
         try:
             child.control.sendall(framed(message))
         except OSError:
@@ -481,13 +485,13 @@ class Deployment:
 
     def _take(self, child: _Child) -> None:
         try:
-            octets = child.control.recv(1 << 18)
+            data = child.control.recv(1 << 18)
         except OSError:
-            octets = b""
-        if not octets:
+            data = b""
+        if not data:
             self._reap(child)
             return
-        child.received += octets
+        child.received += data
         while len(child.received) >= LENGTH.size:
             (length,) = LENGTH.unpack_from(child.received)
             stop = LENGTH.size + length
@@ -542,8 +546,8 @@ class Deployment:
 
 
 def _tail(path: Path) -> str:
-    octets = path.read_bytes() if path.exists() else b""
-    return octets[-_STDERR_LENGTH_MAX:].decode("utf-8", "replace").strip()
+    data = path.read_bytes() if path.exists() else b""
+    return data[-_STDERR_LENGTH_MAX:].decode("utf-8", "replace").strip()
 
 
 def run_processes(
@@ -592,7 +596,7 @@ def run_in_process(
 ) -> list[ProcessResult]:
     """Run the same machines in this process: no sockets, no disk, time passes when all wait.
 
-    Outcomes are handed over as they are, not encoded. Octets count what frames would carry.
+    Outcomes are handed over as they are, not encoded. Bytes count what frames would carry.
     """
     from veilgrid.runtime.audit_log import fresh_signer
 
@@ -642,7 +646,9 @@ def run_machines(
     counts, memory = outcome_counts or {}, InMemory(machines, codecs)
 
     def is_open() -> bool:
-        return any(len(own) < counts.get(node, 1) for node, own in memory.outcomes.items())
+        return any(
+            len(decisions) < counts.get(node, 1) for node, decisions in memory.outcomes.items()
+        )
 
     memory.run(is_open, step_max)
     return [

@@ -109,26 +109,26 @@ class Relays(Loopback):
         return int(server.sockets[0].getsockname()[1])
 
     async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Hand on what comes, each piece ``delay_s`` after it came, until it ends."""
+        """Forward each chunk ``delay_s`` after it arrives, until the stream ends."""
         waiting: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
 
         async def hear() -> None:
-            octets = b"?"
-            while octets:
+            data = b"?"
+            while data:
                 try:
-                    octets = await reader.read(_CHUNK)
+                    data = await reader.read(_CHUNK)
                 except ConnectionError:
-                    octets = b""
-                waiting.put_nowait((self._loop.time() + self._delay_s, octets))
+                    data = b""
+                waiting.put_nowait((self._loop.time() + self._delay_s, data))
 
         hearing = self._loop.create_task(hear())
         try:
             while True:
-                due, octets = await waiting.get()
+                due, data = await waiting.get()
                 await asyncio.sleep(max(0.0, due - self._loop.time()))
-                if not octets:
+                if not data:
                     break
-                writer.write(octets)
+                writer.write(data)
                 await writer.drain()
         except ConnectionError:
             pass  # Who hung up hears nothing more; the other side learns it below.

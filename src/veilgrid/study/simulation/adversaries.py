@@ -13,7 +13,7 @@ from veilgrid.masked.masking.dense_solver import DenseSolution
 from veilgrid.masked.messages import CHEAPEST, Offered
 from veilgrid.masked.operator import Operator
 from veilgrid.masked.site import EdgeDevices
-from veilgrid.masked.task import SolveTask, WorkerSolution, claimed, replace_signature
+from veilgrid.masked.task import SolveTask, WorkerSolution, replace_signature, sign_solution
 from veilgrid.masked.validator import Validator
 from veilgrid.masked.worker import Worker
 from veilgrid.study.simulation.faults import Liar
@@ -22,7 +22,7 @@ _WRONG_SOLUTIONS = ("infeasible", "suboptimal", "stale", "unsigned")
 
 
 def cast_of(liars: Iterable[Liar]) -> MaskedCast:
-    """Return who plays the roles; lies about messages are put around these machines."""
+    """Return the factory of each role. Message-level adversaries wrap these machines later."""
     kinds = {liar.node: (liar.kind, liar.since) for liar in liars}
 
     def validator(me: NodeId, *given: Any, **named: Any) -> Validator:
@@ -48,7 +48,7 @@ class FavouringOperator(Operator):
 
     def _prices(self, site: str) -> SitePrices:
         due = super()._prices(site)
-        if site != self._favoured or self._running().kind == CHEAPEST:
+        if site != self._favoured or self._require_session().kind == CHEAPEST:
             return due
         return due._replace(price_p=due.price_p + self._premium)
 
@@ -61,18 +61,18 @@ class LyingWorker(Worker):
         self.kind = kind
         self._first: dict[str, DenseSolution] = {}
 
-    def _told(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:
+    def _prepare_submission(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:
         claim, solution = submission
         if self.kind == "unsigned":
             return WorkerSolution(replace_signature(claim, bytes(64)), solution)
-        return claimed(task, self._lie(task.site, solution), self.me, self._solver.signer)
+        return sign_solution(task, self._lie(task.site, solution), self.me, self._solver.signer)
 
-    def _lie(self, site: str, found: DenseSolution) -> DenseSolution:
+    def _lie(self, site: str, solution: DenseSolution) -> DenseSolution:
         if self.kind == "stale":
-            return self._first.setdefault(site, found)
+            return self._first.setdefault(site, solution)
         if self.kind == "suboptimal":
-            return DenseSolution(y=found.y, multipliers=found.multipliers // 2 + 10_000_000)
-        return DenseSolution(y=found.y + np.int64(500_000_000), multipliers=found.multipliers)
+            return DenseSolution(y=solution.y, multipliers=solution.multipliers // 2 + 10_000_000)
+        return DenseSolution(y=solution.y + np.int64(500_000_000), multipliers=solution.multipliers)
 
 
 class WrongVerdicts(Validator):
@@ -90,7 +90,7 @@ class LyingGroup(EdgeDevices):
         self.lies = lies
         self._bid |= {site for site, (kind, _) in lies.items() if kind == "no-bid"}
 
-    def _announced(self, offered: Offered, digest: bytes) -> bytes | None:
+    def _digest_to_announce(self, offered: Offered, digest: bytes) -> bytes | None:
         kind, since = self.lies.get(offered.site, ("", 0))
         if kind == "silent" and offered.step >= since:
             return None
@@ -111,7 +111,7 @@ class SilentSince:
         return self._machine.ledger
 
     def handle(self, event: Event) -> list[Effect]:
-        """Drop what it would send."""
+        """Drop outgoing messages."""
         effects: list[Effect] = self._machine.handle(event)
         view = getattr(self._machine, "view", None) or self._machine.ledger.view
         if view.iteration < self._since:

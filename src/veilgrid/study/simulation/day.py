@@ -112,7 +112,7 @@ class MoneyAndPower(Checker):
 
 
 def result_of(world: World, agreement: LedgerAgreement) -> DayResult | None:
-    """Return how the operator says that the day ended, None before."""
+    """Return the operator's result of the day, or None if there is none yet."""
     for outcome in reversed(world.decided(NodeId(agreement.operator))):
         if isinstance(outcome, DayResult):
             return outcome
@@ -137,7 +137,7 @@ def _signer(name: str) -> Signer:
     return Signer(Secret(hashlib.sha256(b"simulated key of " + name.encode()).digest()))
 
 
-def planted(day: Day, seed: int) -> tuple[Day, dict[str, float]]:
+def plant_canaries(day: Day, seed: int) -> tuple[Day, dict[str, float]]:
     """Return the day with one cost of each flexible site made recognisable, and those costs."""
     rng, sites, canaries = random.Random(seed), list(day.sites), dict[str, float]()
     for index in day.flexible:
@@ -165,7 +165,7 @@ class _Crashes:
         if machine is None or not self._open:
             return False
         step = machine.ledger.view.iteration if machine.ledger.view.beacon else 0
-        for crash in [one for one in self._open if step >= one.at_step]:
+        for crash in [crash for crash in self._open if step >= crash.at_step]:
             self._open.remove(crash)
             world.crash(NodeId(crash.node), int(crash.down_ms * MILLISECOND_NS))
         return False
@@ -195,18 +195,18 @@ def simulate_day(
         By process: what makes its evidence and, of a validator, what judges that of others. None
         asks nobody for evidence.
     """
-    day, costs = planted(day, seed)
+    day, costs = plant_canaries(day, seed)
     agreement = agreement_for(day, faults, is_attested=attest is not None)
     builds = day_builds(day, agreement, seed, faults)
     if attest is not None:
-        asked = [*agreement.validators, *agreement.followers[1:]]
-        for name in asked:
-            builds[NodeId(name)] = _attested(builds[NodeId(name)], name, agreement, attest)
+        attested_nodes = [*agreement.validators, *agreement.followers[1:]]
+        for name in attested_nodes:
+            builds[NodeId(name)] = _add_attestation(builds[NodeId(name)], name, agreement, attest)
     liars = {liar.node for liar in faults.liar}
     honest = [NodeId(name) for name in agreement.validators if name not in liars]
     honest_sites = [client_of(b) for b in agreement.buses if client_of(b) not in liars]
     seeds = MaskSeeds()
-    found: list[str] = []
+    violations: list[str] = []
     checkers: list[Checker] = [
         Agreed(_sequence, lambda o: (o.digest, o.records), honest),
         Durability(_promise, _evidence, honest),
@@ -225,19 +225,19 @@ def simulate_day(
             world.heal()
             world.run(max(step_max - world.step_count, 0), is_over)
     except Violation as violation:
-        found.append(str(violation))
+        violations.append(str(violation))
     for checker in (*checkers, MoneyAndPower(day, agreement, honest_sites)):
         try:
             checker.finished(world)
         except Violation as violation:
-            found.append(str(violation))
+            violations.append(str(violation))
     result = result_of(world, agreement)
     operator: Any = world.machine(NodeId(agreement.operator))
     return SimulatedDay(
         seed=seed,
         digest=world.digest,
         outcome=result.status if result is not None else "stalled",
-        violations=tuple(dict.fromkeys(found)),
+        violations=tuple(dict.fromkeys(violations)),
         result=result,
         step_count=world.step_count,
         crash_count=world.crash_count,
@@ -280,16 +280,16 @@ class MaskSeeds(Checker):
 def day_builds(
     day: Day, agreement: LedgerAgreement, seed: int, faults: Faults
 ) -> dict[NodeId, Build]:
-    """Return how to make each machine of a day, liars among them."""
+    """Return a factory for each machine of a day, including Byzantine ones."""
     limits = Limits.of(day.network)
     keys = {NodeId(name): key for name, key in agreement.keys.items()}
     lies = {liar.node: liar for liar in faults.liar}
-    told = operator_arguments(day, limits, agreement)
+    arguments = operator_arguments(day, limits, agreement)
     public = validator_arguments(day, limits, agreement).public
     operator = NodeId(agreement.operator)
     builds: dict[NodeId, Build] = {
         operator: lambda records: build_operator(
-            operator, told, records, _signer(agreement.operator), keys
+            operator, arguments, records, _signer(agreement.operator), keys
         )
     }
     cast = cast_of(faults.liar)
@@ -301,47 +301,47 @@ def day_builds(
         return cast.worker(me, agreement, _signer(me), records)
 
     def group(me: NodeId, number: int, own: GroupArguments, records: Sequence[Any]) -> Machine:
-        sites = {bus: unpack_site(octets) for bus, octets in own.sites.items()}
+        sites = {bus: unpack_site(data) for bus, data in own.sites.items()}
         given = sites, own.costs_alone, own.penalties, SeededRandomness(1000 * seed + number)
         return cast.sites(me, agreement, _signer(me), *given, records)
 
     for names, make in ((agreement.validators, validator), (agreement.workers, worker)):
         for me in map(NodeId, names):
-            builds[me] = _wrapped(partial(make, me), me, agreement, seed, lies)
+            builds[me] = _add_adversary(partial(make, me), me, agreement, seed, lies)
     for number, me in enumerate(map(NodeId, dict.fromkeys(agreement.groups.values()))):
         builds[me] = partial(group, me, number, group_arguments(day, limits, agreement, me))
     return builds
 
 
-def _attested(own: Build, name: str, agreement: LedgerAgreement, attest: Attest) -> Build:
+def _add_attestation(inner: Build, name: str, agreement: LedgerAgreement, attest: Attest) -> Build:
     """Put asking and showing evidence around a machine."""
 
     def built(records: Sequence[Any]) -> Machine:
         quote, assessor = attest(name)
         if assessor is None:
-            return Attested(own(records), NodeId(name), agreement, quote)
-        return AttestingValidator(own(records), NodeId(name), agreement, quote, assessor)
+            return Attested(inner(records), NodeId(name), agreement, quote)
+        return AttestingValidator(inner(records), NodeId(name), agreement, quote, assessor)
 
     return built
 
 
-def _wrapped(
-    own: Build, name: str, agreement: LedgerAgreement, seed: int, lies: dict[str, Any]
+def _add_adversary(
+    inner: Build, name: str, agreement: LedgerAgreement, seed: int, lies: dict[str, Any]
 ) -> Build:
-    """Put a liar around a machine, where its kind is one of messages."""
+    """Wrap a machine in an adversary if its fault is at the message level."""
     lie = lies.get(name)
     if lie is None:
-        return own
+        return inner
     peers = [NodeId(n) for n in (*agreement.validators, *agreement.followers) if n != name]
     if lie.kind == "silent":
-        return lambda records: SilentSince(own(records), lie.since)
+        return lambda records: SilentSince(inner(records), lie.since)
     if lie.kind == "replaying":
         rng = random.Random(f"{seed} {name}")
-        return lambda records: Replaying(own(records), rng, peers, 0.05)
+        return lambda records: Replaying(inner(records), rng, peers, 0.05)
     if lie.kind == "twins":
         others = [NodeId(n) for n in agreement.validators if n != name]
         middle = len(others) // 2
         rest = [peer for peer in peers if peer not in others]
         sides = ([*others[: middle + 1], *rest, NodeId(name)], [*others[middle:], NodeId(name)])
-        return lambda records: Twins((own(records), own(records)), sides)
-    return own
+        return lambda records: Twins((inner(records), inner(records)), sides)
+    return inner

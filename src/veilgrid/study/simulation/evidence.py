@@ -12,7 +12,7 @@ from veilgrid.secret import Secret, SeededRandomness
 NOW_S: Final = 1_800_000_000.0
 """Seconds since 1970 throughout a simulated day: evidence does not grow old in it."""
 _APART: Final = 1 << 48
-"""Seeds of nonces are no seeds of masks: equal octets on the wire would look like a leak."""
+"""Seeds of nonces are no seeds of masks: equal bytes on the wire would look like a leak."""
 _AGE_S: Final = 1000.0
 _PROGRAM: Final = bytes(48)
 
@@ -21,10 +21,10 @@ def _now() -> float:
     return NOW_S
 
 
-def rehearsed(
+def simulate_attestation(
     kinds: Mapping[str, str], validators: tuple[str, ...], seed: int
 ) -> Callable[[str], tuple[Quote, Assessor | None]]:
-    """Return what each process shows and, of validators, what judges it.
+    """Return a function that gives each process's evidence source and validator's verifier.
 
     Parameters
     ----------
@@ -65,7 +65,7 @@ def rehearsed(
 
 
 def _replaying(quote: Quote) -> Quote:
-    """Show everybody what was made for an earlier nonce."""
+    """Answer every challenge with evidence for an earlier nonce."""
 
     def again(public_key: bytes, _nonce: bytes) -> bytes:
         return quote(public_key, bytes(32))

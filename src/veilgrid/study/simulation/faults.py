@@ -104,18 +104,18 @@ class Faults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     @property
     def world_weather(self) -> Weather:
         """As the simulated world takes it."""
-        own = self.weather
+        weather = self.weather
         return Weather(
-            loss_probability=own.loss,
-            repeat_probability=own.repeat,
-            reorder_probability=own.reorder,
-            delay_max_ns=int(own.delay_max_ms * MILLISECOND_NS),
-            clock_skew=own.clock_skew,
-            partition_probability=own.partition,
-            crash_probability=own.crash,
-            step_crash_probability=own.step_crash,
-            crashed_max=own.crashed_max,
-            down_max_ns=int(own.down_max_ms * MILLISECOND_NS),
+            loss_probability=weather.loss,
+            repeat_probability=weather.repeat,
+            reorder_probability=weather.reorder,
+            delay_max_ns=int(weather.delay_max_ms * MILLISECOND_NS),
+            clock_skew=weather.clock_skew,
+            partition_probability=weather.partition,
+            crash_probability=weather.crash,
+            step_crash_probability=weather.step_crash,
+            crashed_max=weather.crashed_max,
+            down_max_ns=int(weather.down_max_ms * MILLISECOND_NS),
         )
 
 
