@@ -10,7 +10,7 @@ import pytest
 
 from veilgrid.attest.evidence import Evidence
 from veilgrid.attest.policy import Policy, Program
-from veilgrid.attest.x509_chain import moment
+from veilgrid.attest.x509_chain import parse_timestamp
 
 FOLDER = Path(__file__).parents[3] / "shared" / "evidence"
 
@@ -44,7 +44,7 @@ def policy(kind: str, measurement: str, *statuses: str, **more: object) -> Polic
 
 def sgx() -> Sample:
     collateral = _read("sgx-tdx/sgx_quote_collateral.json").decode()
-    issued = moment(json.loads(json.loads(collateral)["tcb_info"])["issueDate"])
+    issued = parse_timestamp(json.loads(json.loads(collateral)["tcb_info"])["issueDate"])
     evidence = Evidence(kind="sgx", statement=_read("sgx-tdx/sgx_quote"), collateral=collateral)
     measurement = "33d8736db756ed4997e04ba358d27833188f1932ff7b1d156904d3f560452fbb"
     judged = policy("sgx", measurement, "ConfigurationAndSWHardeningNeeded")
@@ -53,7 +53,7 @@ def sgx() -> Sample:
 
 def tdx(name: str = "tdx_quote") -> Sample:
     collateral = _read(f"sgx-tdx/{name}_collateral.json").decode()
-    issued = moment(json.loads(json.loads(collateral)["tcb_info"])["issueDate"])
+    issued = parse_timestamp(json.loads(json.loads(collateral)["tcb_info"])["issueDate"])
     statement = _read(f"sgx-tdx/{name}")
     evidence = Evidence(kind="tdx", statement=statement, collateral=collateral)
     measured = statement[48 + 136 : 48 + 520]  # MRTD … RTMR3 as they lie in the quote
@@ -75,7 +75,7 @@ def _sev_snp(report: bytes, chip: str) -> Sample:
     certificates = (_read(f"sev-snp/{chip}"), *authorities)
     evidence = Evidence(kind="sev-snp", statement=report, certificates=certificates)
     judged = policy("sev-snp", report[0x90:0xC0].hex())
-    return Sample(evidence, moment("2024-01-01T00:00:00Z"), report[0x50:0x90], judged)
+    return Sample(evidence, parse_timestamp("2024-01-01T00:00:00Z"), report[0x50:0x90], judged)
 
 
 def nitro() -> Sample:
