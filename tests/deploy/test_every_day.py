@@ -304,5 +304,7 @@ def test_devices_follow_the_newest_plan_and_their_reports_go_into_the_next(owner
     _agreed(owner, SECOND)
     assert plans(evening) != before
     assert plans(evening)[0].interval(evening) == 18
+    village = next(site for site in plans.signals() if site.label == "village")
+    assert len(village.slots) == 48, "today and tomorrow"
     devices = open_scenario(at_gate_closure(owner, SECOND).scenario).devices
     assert next(one for one in devices if one.name == sun).available_mw[12] == pytest.approx(0.077)

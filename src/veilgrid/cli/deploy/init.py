@@ -15,6 +15,8 @@ from veilgrid.deploy.enrolment import BUNDLE, BUNDLES, pack, read_request, reque
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import DATA, kept_notices
 from veilgrid.deploy.next_day import REGISTER, NextDay, take_up
+from veilgrid.deploy.node.supervise import nodes_here
+from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
     DEPLOYMENT,
     ENGINE_PORT,
@@ -39,21 +41,21 @@ _MASKED_WARNING = (
 @click.command()
 @click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
 @click.option("--scenario", default=BUNDLED_DAY, help="Folder or bundled day. Default: bundled.")
-@click.option("--name", help="Of the deployment. Default: the folder's name.")
+@click.option("--name", help="Name of the deployment. Default: the folder's name.")
 @click.option("--sites", default=3, help="Processes that share the sites. Default: 3.")
 @click.option("--scheme", type=click.Choice(SCHEMES), help="Default: masked, or as below.")
 @click.option("--parties", type=int, help="Number of MPC parties, 3 to 7; 4 are recommended.")
-@click.option("--validators", type=int, help="Of the ledger: 3f + 1. Default: 4 if masked.")
+@click.option("--validators", type=int, help="Number of validators, 3f + 1. Default: 4 if masked.")
 @click.option(
     "--ledger",
     type=click.Choice(LEDGERS),
     default="embedded",
-    help="Who orders what validators record. Default: embedded.",
+    help="Consensus engine of the ledger. Default: embedded.",
 )
-@click.option("--workers", type=int, help="Who solve masked problems. Default: 2 if masked.")
+@click.option("--workers", type=int, help="Number of masked solvers. Default: 2 if masked.")
 @click.option("--host", default="127.0.0.1", help="Where processes listen. Default: 127.0.0.1.")
 @click.option("--base-port", default=47_000, help="First port; others follow. Default: 47000.")
-@click.option("--valid-days", default=float(VALID_DAYS), help="Of certificates. Default: 30.")
+@click.option("--valid-days", default=float(VALID_DAYS), help="Certificate lifetime. Default: 30.")
 @click.option("--production", is_flag=True, help="Policy that refuses software attestation.")
 @click.option("--seal", is_flag=True, help="Seal secret keys under the software root.")
 @click.option(
@@ -68,10 +70,10 @@ _MASKED_WARNING = (
     type=click.Path(path_type=Path),
     help="File of an organisation that joins with its own keys; may be repeated.",
 )
-@click.option("--closes", default="", help="Plan every day: bids are taken then, as 12:00.")
-@click.option("--zone", default="UTC", help="Whose time that is, as Europe/Berlin. Default: UTC.")
+@click.option("--closes", default="", help="Daily gate closure, e.g. 12:00; plans every day.")
+@click.option("--zone", default="UTC", help="Time zone, e.g. Europe/Berlin. Default: UTC.")
 @click.option("--prices", default="", help="File or URL with each day's prices; needs --closes.")
-@click.option("--next-day", is_flag=True, help="DIR is there: write another day into it.")
+@click.option("--next-day", is_flag=True, help="Write another day into the existing DIR.")
 @click.option("--seed", type=int, help="Accepted by every verb; keys are never repeatable.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @click.pass_context
@@ -202,6 +204,8 @@ def _next_day(
     )
     after = take_up(folder, day)
     bundles = pack(folder) if requests_in(folder) else []
+    if prices:
+        write_services(folder, [path.stem for path in nodes_here(folder)], folder.absolute())
     for notice in kept_notices(folder):
         click.echo(notice, err=True)
     name = f"{found.name} run {after.run}"

@@ -17,9 +17,9 @@ _ASKED = tuple(role for role in ROLES if role not in ("coordinator", "site"))
 @click.command()
 @click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
 @click.argument("bundle", required=False, type=click.Path(path_type=Path))
-@click.option("--role", "roles", multiple=True, type=click.Choice(_ASKED), help="Of a process.")
-@click.option("--bus", "buses", multiple=True, help="A site of one's own; may be repeated.")
-@click.option("--name", help="Of the organisation. Default: the folder's name.")
+@click.option("--role", "roles", multiple=True, type=click.Choice(_ASKED), help="Role to run.")
+@click.option("--bus", "buses", multiple=True, help="Bus of an own site; may be repeated.")
+@click.option("--name", help="Organisation name. Default: the folder's name.")
 @click.option("--host", default="127.0.0.1", help="Where others reach it. Default: 127.0.0.1.")
 @click.option("--base-port", default=47_000, help="First port; others follow. Default: 47000.")
 @click.option("--up", "starts", is_flag=True, help="Start the processes at once, as `up DIR` does.")
@@ -39,7 +39,7 @@ def join(
 ) -> int:
     """Make keys in DIR and a request to join; later take the answer, BUNDLE, in.
 
-    The request goes to who runs `veilgrid init --request`; private keys stay in DIR.
+    The request goes to the operator; private keys stay in DIR. A bundle never changes your data.
 
     Examples:
       veilgrid join coop --role party --bus farm --bus mill --host 10.0.0.2
@@ -54,7 +54,7 @@ def join(
         if as_json:
             click.echo(json.dumps({"request": str(path)}))
         else:
-            click.echo(f"wrote {path}: send it to who runs `veilgrid init --request`")
+            click.echo(f"wrote {path}: send it to the operator (`init --request` or `member add`)")
             click.echo(f"private keys stay in {folder / 'keys'}; give them to nobody")
         return 0
     if roles or buses:

@@ -270,6 +270,7 @@ class EveryDay:
                 return error.exit_code
             except VeilgridError as error:
                 _log.error("%s: %s", turn.name, error)
+                self._board.update(warnings=(str(error),))
                 code, is_final = error.exit_code, False
             if is_final or self._stopped.is_set():
                 return code

@@ -1,0 +1,68 @@
+"""Absent processes do not block a day, and the plan, the log and the health check name them."""
+
+import asyncio
+import json
+import signal
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.deploy.test_hosted import Owner, hosts, part, settings  # noqa: F401 - hosts is a fixture
+from tests.support.community import Community
+from veilgrid.deploy.daily.transport import serving
+from veilgrid.deploy.gate_closure import present
+from veilgrid.deploy.node.health import Board, StatusServer, ask_health
+from veilgrid.deploy.node.main import EveryDay, OneDay, Options
+from veilgrid.deploy.node.role import Work
+from veilgrid.deploy.node.serve import serve
+from veilgrid.sealed.site.journal_records import SiteOutcome
+
+OPTIONS = Options(wait_s=60, linger_s=0, stays=False, out=None)
+
+
+def test_parties_start_without_a_site_after_the_grace_period(hosts: dict[str, Path]) -> None:  # noqa: F811
+    """They would otherwise wait for it until the next gate closure."""
+    day, owners = replace(part("day"), peers=frozenset({"party", "site"})), [Owner() for _ in hosts]
+
+    async def main() -> list[tuple[bool, bool]]:
+        runs = [
+            serve(settings(hosts, node), day, replace(owner.manners(86_400), grace_s=0.2))
+            for node, owner in zip(hosts, owners, strict=True)
+        ]
+        return await asyncio.wait_for(asyncio.gather(*runs), 120)
+
+    assert asyncio.run(main()) == [(True, False)] * 3
+    assert all("going on without site-1" in owner.lines for owner in owners)
+
+
+def test_a_site_that_falls_silent_midway_is_named(
+    hosts: dict[str, Path],  # noqa: F811
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    board = Board("party-1", "party")
+    day = OneDay(settings(hosts, "party-1"), OPTIONS, board)
+    public = {"status": "converged", "excluded": {"1": "it sent nothing"}}
+    work = Work(replace(part("day"), is_end=lambda _: True), buses=("grid", "home"))
+    day._on_outcome(work, SiteOutcome({}, {}, {}, {}, {}, public))
+    with StatusServer(board, "127.0.0.1:0") as server:
+        _, health = ask_health(server.address)
+    assert day.found["left_out"] == health["left_out"] == {"home": "it sent nothing"}
+    assert "site home is left out and follows its fallback: it sent nothing" in caplog.text
+
+
+def test_a_late_member_learns_that_it_was_left_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    community = Community(tmp_path)
+    turn = present(community.settings("operator").deployment, time.time())
+    monkeypatch.setattr(signal, "signal", lambda *_: None)
+    monkeypatch.setattr("veilgrid.deploy.node.main.present", lambda *_: turn)
+    with serving(community.settings("operator"), community.service.respond):
+        community.open(turn, ("site-1", "anna-site"))
+        days = EveryDay(lambda: community.settings("ben-site"), OPTIONS, Board("ben", "site"), 1)
+        assert days.run() == 1
+    plan = json.loads((tmp_path / "ben" / "plans" / turn.slug / "ben-site.json").read_text())
+    assert (plan["status"], list(plan["left_out"])) == ("left_out", ["home-6"])
+    assert "estimated from the typical day: the file cannot be read" in plan["warnings"][0]
