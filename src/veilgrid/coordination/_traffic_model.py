@@ -1,4 +1,7 @@
-"""What sites and the coordinator of scheme ``exchange`` tell each other [coordination 10]."""
+"""A formula for the traffic of scheme ``exchange``; these messages are sized but never sent.
+
+See [coordination 10].
+"""
 
 import msgspec
 
@@ -63,7 +66,7 @@ def traffic(
     *,
     are_limits_absent: bool,
 ) -> tuple[int, int]:
-    """Count the messages of a run between machines and their octets [coordination 10].
+    """Estimate the messages and bytes of a run between separate participants [coordination 10].
 
     Parameters
     ----------

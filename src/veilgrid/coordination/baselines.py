@@ -144,6 +144,15 @@ def with_own_choices(day: Day, site: Site) -> Site:
     return replace(bounded(site, x, day.sell), uncontrolled=x)
 
 
+def with_own_rule_choices(day: Day) -> Day:
+    """Let sites with minimum runs or grid rules choose by themselves, for a single convex run."""
+    sites = [
+        with_own_choices(day, site) if site.min_runs or site.conditions else site
+        for site in day.sites
+    ]
+    return replace(day, sites=tuple(sites))
+
+
 def _widen(matrix: sparse.csc_matrix, extra: int) -> sparse.csc_matrix:
     return sparse.csc_matrix(sparse.block_diag([matrix, sparse.csc_matrix((extra, extra))]))
 

@@ -126,6 +126,16 @@ class DayPlan:
         accounts = self.settlement.accounts if self.settlement else ()
         return tables_of(self.day, self.outcome, accounts).named()
 
+    def phase_voltages(self) -> "pd.DataFrame":
+        """Return ``voltage_pu`` by ``bus``, ``phase`` and ``interval``, by three-phase power flow.
+
+        The table has no rows without a plan, without phases in the scenario, or without the extra
+        ``phases``.
+        """
+        from veilgrid.plan.tables import phase_voltage_table
+
+        return phase_voltage_table(self.day, self.outcome.setpoints)
+
     def plot(self, picture: str = "dispatch") -> Any:
         """Draw a picture of the report as a plotly figure.
 

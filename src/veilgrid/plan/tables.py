@@ -13,7 +13,8 @@ from veilgrid.grid.ac_power_flow import AcState, ac_flow
 from veilgrid.grid.day import Day
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.grid.site import Span
+from veilgrid.grid.phase_flow import planned_phases
+from veilgrid.grid.site import PHASES, Span
 from veilgrid.plan.settlement import MICRO, Account
 
 COLUMNS: dict[str, tuple[str, ...]] = {
@@ -135,6 +136,17 @@ def tables_of(day: Day, outcome: Coordination, accounts: Iterable[Account] = ())
         iterations=_iterations(outcome),
         settlement=_settlement(accounts),
     )
+
+
+def phase_voltage_table(day: Day, setpoints: list[Floats]) -> pd.DataFrame:
+    """Return one row for each bus, phase and interval; none without a three-phase power flow."""
+    state = planned_phases(day, setpoints) if setpoints else None
+    levels = [[str(bus.name) for bus in day.network.buses], PHASES, range(day.interval_count)]
+    index = pd.MultiIndex.from_product(levels, names=["bus", "phase", "interval"])
+    table = index.to_frame(index=False)
+    if state is None:
+        return table.iloc[:0].assign(voltage_pu=np.zeros(0))
+    return table.assign(voltage_pu=state.magnitude.ravel())
 
 
 def pays_more(settlement: pd.DataFrame) -> "pd.Series[bool]":

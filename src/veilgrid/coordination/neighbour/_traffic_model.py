@@ -1,6 +1,7 @@
-"""What neighbours say in the default form: commands go down the tree, sums come back up.
+"""A formula for the traffic of scheme ``neighbour``; these messages are sized but never sent.
 
-Arrays travel as raw little-endian doubles and 64-bit integers.
+Commands would go down the tree and sums would come back up, with arrays as raw little-endian
+doubles and 64-bit integers [coordination 11.1].
 """
 
 import msgspec
@@ -123,7 +124,7 @@ Command = Level | Announced | PricesStand | SubtreeGapRequest | Move | RunOver
 def sweep_traffic(
     *, edge_count: int, interval_count: int, memory: int, found: Coordinated, has_limits: bool
 ) -> tuple[int, int]:
-    """Count messages and octets of a run between neighbours.
+    """Estimate the messages and bytes of a run between neighbours.
 
     Parameters
     ----------

@@ -1,9 +1,8 @@
-"""Scheme ``neighbour``: sites agree with their neighbours on the tree, nobody in the middle.
+"""Scheme ``neighbour``: coordination along the edges of the tree, computed in one process.
 
-Two forms. In the default one the loop of all schemes runs by sums: states are added up the tree and
-prices come down, so that nobody sees more than a neighbour's subtree. In the published one,
-consensus ADMM, the two ends of each edge average their copies of flow and voltage by themselves
-[model 4; coordination 11.1].
+The default form runs the loop of exchange ADMM and estimates the traffic of doing so with sums over
+subtrees; no message protocol runs. In the published form, consensus ADMM, the two ends of each edge
+average their copies of flow and voltage [model 4; coordination 11.1].
 """
 
 from collections.abc import Mapping
@@ -48,7 +47,7 @@ class NeighbourSettings(ExchangeSettings):
 
 
 def counted(day: Day, limits: Limits, found: Coordinated) -> Coordination:
-    """Return the outcome with the messages that neighbours send to come to it."""
+    """Return the outcome with an estimate of the traffic that neighbours would send."""
     messages, octets = sweep_traffic(
         edge_count=len(day.sites) - 1,
         interval_count=day.interval_count,

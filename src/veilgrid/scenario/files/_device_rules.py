@@ -11,7 +11,7 @@ from veilgrid.grid.site_rules import OWN_INVERTER, behind_inverters, rule_findin
 from veilgrid.grid.windows import MINUTES_A_DAY, Window, windows_in
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.resample import ROW_COLUMNS
-from veilgrid.scenario.timestamps import interval_at
+from veilgrid.scenario.timestamps import times_of
 from veilgrid.tables.reader import Notes, Row, Table, csv_text, figure, meant, several, shown
 
 COP_FILE: Final = "cop.csv"
@@ -41,6 +41,8 @@ def settle_window(table: Table, row: Row, values: dict[str, Any], reading: Parti
         return
     texts = row.cells["window_start"], row.cells["window_end"]
     if all(_is_time_of_day(text, horizon) for text in texts):
+        if end <= start:
+            end = values["window_end"] = horizon.days_later(end, 1)
         if windows_in(horizon, start, end, is_daily=True) != (Window(start, end),):
             values["window_daily"] = True
     elif horizon.minutes >= 2 * MINUTES_A_DAY - 60 and end <= horizon.days_later(start, 1):
@@ -52,9 +54,9 @@ def settle_window(table: Table, row: Row, values: dict[str, Any], reading: Parti
 
 
 def _is_time_of_day(text: str, horizon: Horizon) -> bool:
-    """Whether a cell is a time without a date, which has a later occurrence."""
-    first = interval_at(text, horizon) if ":" in text else ""
-    return isinstance(first, int) and interval_at(text, horizon, first + 1) != first
+    """Whether a cell is a time without a date, so that its meaning depends on the day."""
+    today, tomorrow = (horizon.local_time(horizon.days_later(0, day)).date() for day in (0, 1))
+    return ":" in text and times_of(text, today)[0] != times_of(text, tomorrow)[0]
 
 
 def as_feeding_car(table: Table, row: Row, values: dict[str, Any], notes: Notes) -> None:

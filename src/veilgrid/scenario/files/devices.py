@@ -114,7 +114,9 @@ def read_device_rows(reading: PartialScenario) -> None:
         return
     reading.devices_table = table
     charges = charge_columns(table, known_columns, notes)
-    check_strangers(table, (*known_columns, *charges), notes)
+    # A column that only resembles one of the rules, such as charger_type, is not a fault.
+    rules = [column for column in RULE_COLUMNS if column in table.header]
+    check_strangers(table, (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS, *rules, *charges), notes)
     take_spellings(table, "kind", DEVICE_KINDS, notes, DEVICE_WORDS)
     known = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
     take_spellings(table, "bus", known or (), notes)
