@@ -59,6 +59,7 @@ sim: $(READY)  ## long simulations with liars; SEEDS=850 of the ledger, TRIALS=1
 	$(BIN)/python -m tests.support.mpc_naming --trials $(TRIALS)
 	$(BIN)/python -m tests.support.committee_sweep --seeds $(SEEDS)
 	$(BIN)/python -m tests.support.committee_sweep --seeds $(DAYS) --four
+	$(BIN)/python -m tests.support.sealed_four --seeds $(DAYS)
 	$(BIN)/python -m tests.support.day_sweep --seeds $(DAYS)
 
 SEALED_DAYS ?= 200

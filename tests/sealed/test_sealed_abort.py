@@ -8,13 +8,15 @@ import numpy as np
 import pytest
 
 from tests.support.sealed_days import Ended, cast_for, run_cast, small
+from tests.support.sealed_world import World
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.mpc import Party
 from veilgrid.mpc.messages import Alarm, Receipt, Said
 from veilgrid.mpc.rounds import Round
 from veilgrid.sealed.keys import SITES
-from veilgrid.sealed.messages import Stopped
+from veilgrid.sealed.messages import Rejoined, Stopped
+from veilgrid.sealed.restart import sign_restart
 
 LIAR = NodeId("party-1")
 HONEST = (NodeId("party-2"), NodeId("party-3"))
@@ -86,3 +88,27 @@ def test_the_messages_after_an_abort_have_no_room_for_a_field_element() -> None:
     assert receipts
     assert {receipt.signature for receipt in receipts} <= broadcast
     assert not any(one.cause for one in ended.stopped.values())
+
+
+@pytest.mark.parametrize("is_replayed", [False, True], ids=["invented", "replayed"])
+def test_a_party_cannot_evict_a_site_by_claiming_that_it_restarted(is_replayed: bool) -> None:
+    """Each claim that counted would use up one of the site's restarts."""
+    world = World(3, DAY, LIMITS)
+    world.run(until=200)
+    request = Rejoined(world.cast.group.agreement.day, 0, group=SITES, nonce=b"invented")
+    if is_replayed:
+        world.restart_sites(world.kill(SITES))
+        world.run(until=600)
+        request = sign_restart(
+            msgspec.structs.replace(request, nonce=world.machines[LIAR]._attempts.nonces[0]),
+            world.cast.group._keys[0].signer,
+        )
+    for _ in range(2):
+        world.carry_out(LIAR, world.machines[LIAR]._stop_for_restart(request))
+        world.run(until=world.handled + 200)
+    world.run()
+    assert [world.machines[name]._attempts.returned for name in HONEST] == [
+        [SITES] * is_replayed
+    ] * 2
+    outcome = world.outcomes[SITES][0]
+    assert (outcome.public["status"], outcome.public["excluded"]) == ("converged", {})

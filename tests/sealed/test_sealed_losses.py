@@ -31,7 +31,7 @@ from veilgrid.sealed.messages import (
     Rejoined,
     Stopped,
 )
-from veilgrid.sealed.party.attempts import RETURNS_MAX
+from veilgrid.sealed.restart import RETURNS_MAX
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
 

@@ -52,7 +52,7 @@ def with_deviant(monkeypatch: pytest.MonkeyPatch, task: int, place: int) -> Ende
         party.task_number, party.round_number = task, place
         return party
 
-    monkeypatch.setattr(sealed_day, "SealedParty", made)
+    monkeypatch.setattr(sealed_day, "party_class", lambda _: made)
     return run_day(DAY, LIMITS)
 
 

@@ -23,7 +23,8 @@ from veilgrid.machine import (
 )
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 from veilgrid.sealed.messages import SplittingStates
-from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.party.task_runner import TaskRunner
+from veilgrid.sealed.scheme import Cast
 from veilgrid.sealed.site.settlement_agent import SettlementAgent
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.secret import SeededRandomness
@@ -47,12 +48,16 @@ class World:
     said: dict[tuple[NodeId, bytes, int], set[bytes]] = field(default_factory=dict)
     now_ns: int = 0
     handled: int = 0
+    party_count: int = 3
 
     def __post_init__(self) -> None:
-        self.cast = cast_for(self.day, self.limits, seed=self.seed)
+        self.cast = self._fresh_cast()
         self.machines = dict(self.cast.machines)
         for name in self.machines:
             self.post(name, TimerFired(START))
+
+    def _fresh_cast(self) -> Cast:
+        return cast_for(self.day, self.limits, seed=self.seed, party_count=self.party_count)
 
     def step(self) -> bool:
         if not self.queue:
@@ -104,7 +109,7 @@ class World:
         return victim
 
     def restart_sites(self, victim: SiteGroup) -> None:
-        fresh = cast_for(self.day, self.limits, seed=self.seed).group
+        fresh = self._fresh_cast().group
         self.machines[SITES] = SiteGroup(
             SITES,
             fresh.agreement,
@@ -112,7 +117,7 @@ class World:
             victim._sites,
             victim._alone,
             keys=victim._keys,
-            randomness=SeededRandomness(98),
+            randomness=SeededRandomness(98 + self.handled),
             executor=victim._executor,
             records=self.journals.get(SITES, []),
         )
@@ -121,7 +126,7 @@ class World:
     def restart_agent(self, victim: SettlementAgent) -> None:
         self.machines[AGENT_NODE] = SettlementAgent(
             AGENT_NODE,
-            cast_for(self.day, self.limits, seed=self.seed).group.agreement,
+            self._fresh_cast().group.agreement,
             victim._unit,
             signer=victim._signer,
             randomness=SeededRandomness(97),
@@ -129,14 +134,14 @@ class World:
         )
         self.post(AGENT_NODE, TimerFired(START))
 
-    def restart(self, victim: SealedParty | SettlementAgent) -> None:
+    def restart(self, victim: TaskRunner | SettlementAgent) -> None:
         if isinstance(victim, SettlementAgent):
             self.restart_agent(victim)
             return
-        again = SealedParty(
+        again = type(victim)(
             victim.me,
-            cast_for(self.day, self.limits, seed=self.seed).machines[victim.me].agreement,  # type: ignore[attr-defined]
-            cast_for(self.day, self.limits, seed=self.seed).machines[victim.me].schedule,  # type: ignore[attr-defined]
+            self._fresh_cast().machines[victim.me].agreement,  # type: ignore[attr-defined]
+            self._fresh_cast().machines[victim.me].schedule,  # type: ignore[attr-defined]
             victim._shapes,
             victim._limits,
             box_key=victim._box_key,

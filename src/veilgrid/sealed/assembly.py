@@ -15,7 +15,8 @@ from veilgrid.machine import NodeId
 from veilgrid.sealed.iteration.program import Tolerances
 from veilgrid.sealed.keys import SiteKeys
 from veilgrid.sealed.messages import Agreement, Record, SplittingStates
-from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.party.factory import party_class
+from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.site.journal_records import SiteRecord
 from veilgrid.sealed.site.settlement_agent import AgentRecord, SettlementAgent
@@ -114,15 +115,16 @@ def build_party(
     randomness: Randomness,
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
-) -> SealedParty:
+) -> TaskRunner:
     """Make one party; a factory for processes."""
     from veilgrid.mpc.session.workload import warm_up
 
     warm_up()
     public = unpack_public(arguments.public)
-    return SealedParty(
+    agreement = arguments.agreed.agreement()
+    return party_class(agreement)(
         me,
-        arguments.agreed.agreement(),
+        agreement,
         TaskSchedule.of(public),
         public.shapes,
         Tolerances.of(public),

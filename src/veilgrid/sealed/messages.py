@@ -32,6 +32,28 @@ class Notice(msgspec.Struct, frozen=True, tag=True):
     attempt: int = 0
 
 
+class Rejoined(msgspec.Struct, frozen=True, tag=True):
+    """A process of sites, or the settlement agent, has started and asks for the state of the day.
+
+    Attributes
+    ----------
+    attempt
+        The attempt in which it took part before the restart; it asks for a later one.
+    is_new
+        Whether it has not bid yet, and only lacks the parties' keys of the day.
+    group, nonce, signature
+        After a restart of a process of sites: its name, a fresh random number, and its signature
+        (:mod:`veilgrid.sealed.restart`).
+    """
+
+    day: bytes
+    attempt: int
+    is_new: bool = False
+    group: str = ""
+    nonce: bytes = b""
+    signature: bytes = b""
+
+
 class Stopped(msgspec.Struct, frozen=True, tag=True):
     """A party ended a task without a result: the day stops, or is attempted again.
 
@@ -46,7 +68,9 @@ class Stopped(msgspec.Struct, frozen=True, tag=True):
     cause
         The word of another party for which this one stopped, encoded; empty if of its own accord.
     signature
-        Of a party, over all of the above.
+        The party's signature on all other fields.
+    restart
+        The signed request of the process of sites whose restart is the reason, if any.
     """
 
     day: bytes
@@ -58,6 +82,7 @@ class Stopped(msgspec.Struct, frozen=True, tag=True):
     is_silence: bool = False
     cause: bytes = b""
     signature: bytes = b""
+    restart: Rejoined | None = None
 
 
 class Again(msgspec.Struct, frozen=True, tag=True):
@@ -77,22 +102,6 @@ class Again(msgspec.Struct, frozen=True, tag=True):
     attempt: int
     is_from_bids: bool
     bids: bytes = b""
-
-
-class Rejoined(msgspec.Struct, frozen=True, tag=True):
-    """A process of sites, or the settlement agent, has started and asks how the day stands.
-
-    Attributes
-    ----------
-    attempt
-        The one in which its earlier incarnation spoke: it asks for another.
-    is_new
-        Whether no earlier incarnation did, and the parties' keys of the day are all that it lacks.
-    """
-
-    day: bytes
-    attempt: int
-    is_new: bool = False
 
 
 class DayOver(msgspec.Struct, frozen=True, tag="Over"):
@@ -140,6 +149,10 @@ class Began(msgspec.Struct, frozen=True, tag=True):
         Of sites: the seeds of each one's committed message, by bus. Secret.
     is_from_bids
         Of a party: gate closure begins anew, and what was committed to before does not count.
+    nonces
+        At a party: the nonce of each restart in ``returned``.
+    submissions
+        At sites that bid to four parties: the bids, which are sent again after a restart.
     """
 
     attempt: int
@@ -147,6 +160,8 @@ class Began(msgspec.Struct, frozen=True, tag=True):
     bids: dict[int, bytes] = {}
     seeds: dict[int, bytes] = {}
     is_from_bids: bool = False
+    nonces: list[bytes] = []
+    submissions: list[Submission] = []
 
 
 class Collecting(msgspec.Struct, frozen=True, tag=True):
@@ -214,7 +229,52 @@ class SplittingStates(msgspec.Struct, frozen=True, tag="Wished"):
     values: bytes
 
 
-Message = Inner | Notice | Stopped | Again | Rejoined | DayOver | DayKey
+class LogMessage(msgspec.Struct, frozen=True, tag=True):
+    """An encoded pBFT message of the log in which four parties agree on attempts."""
+
+    payload: bytes
+
+
+class LogRecord(msgspec.Struct, frozen=True, tag=True):
+    """An encoded journal record of that log."""
+
+    payload: bytes
+
+
+class AttemptResult(msgspec.Struct, frozen=True, tag=True):
+    """The result of a finished attempt of four parties, as a message and as a journal record.
+
+    Attributes
+    ----------
+    last_result
+        The public output of the last task.
+    bid_digests
+        The digest of each committed bid that counted, by bus.
+    """
+
+    over: DayOver
+    last_result: bytes
+    bid_digests: dict[int, bytes]
+
+
+class FetchResult(msgspec.Struct, frozen=True, tag=True):
+    """A party asks the others for the :class:`AttemptResult` with this digest."""
+
+    digest: bytes
+
+
+Message = (
+    Inner
+    | Notice
+    | Stopped
+    | Again
+    | Rejoined
+    | DayOver
+    | DayKey
+    | LogMessage
+    | AttemptResult
+    | FetchResult
+)
 
 
 class DayEnded(msgspec.Struct, frozen=True, tag=True):
@@ -229,15 +289,18 @@ class DayEnded(msgspec.Struct, frozen=True, tag=True):
         each task in which they speak.
     over
         What it tells who comes back late, of all sites.
+    spare
+        With four parties, the one that sat out the attempt that counts.
     """
 
     public: dict[str, Any]
     round_count: int
     trip_count: int
     over: DayOver
+    spare: str = ""
 
 
-Record = Began | DayKeyKept | BidsCommitted | DayEnded
+Record = Began | DayKeyKept | BidsCommitted | DayEnded | LogRecord | AttemptResult
 
 
 @dataclass(frozen=True)

@@ -28,7 +28,8 @@ from veilgrid.runtime.in_memory import InMemory
 from veilgrid.sealed.iteration.program import Tolerances
 from veilgrid.sealed.keys import AGENT_NODE, SITES, Keys
 from veilgrid.sealed.messages import SplittingStates, Stopped
-from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.party.factory import party_class
+from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.proofs.loss_margins import narrowed
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.site.journal_records import SiteOutcome
@@ -100,7 +101,7 @@ def cast_of(
         for name, signer in zip(agreement.parties, keys.signers, strict=True)
     }
     machines: dict[NodeId, Machine] = {
-        name: SealedParty(
+        name: party_class(agreement)(
             name,
             agreement,
             TaskSchedule.of(public),
@@ -233,7 +234,7 @@ def plan_sealed(
         found = replace(found, warm=Start.of(day, cast.group.stand()))
     if not is_recorded or found.status is not RunStatus.CONVERGED:
         return found
-    party = next(one for one in cast.machines.values() if isinstance(one, SealedParty))
+    party = next(one for one in cast.machines.values() if isinstance(one, TaskRunner))
     return on_ledger(day, found, party.bid_digests(), cast.group.salts(), randomness)
 
 

@@ -12,7 +12,7 @@ from veilgrid.machine import START, Decide, Effect, Event, NodeId, Persist, Time
 from veilgrid.sealed import assembly
 from veilgrid.sealed.assembly import PartyArguments, SiteArguments
 from veilgrid.sealed.messages import BidsCommitted, Record, SplittingStates
-from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.site.journal_records import SiteOutcome, SiteRecord
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.sealed.task_kinds import DONE
@@ -47,7 +47,7 @@ Told = Gathered | Iterated | Stood
 class WatchedParty:
     """A party that tells each iteration as it opens, and when bids are committed and kept."""
 
-    def __init__(self, party: SealedParty, *, has_bids: bool) -> None:
+    def __init__(self, party: TaskRunner, *, has_bids: bool) -> None:
         self._party, self._has_bids, self._shown = party, has_bids, 0
 
     def handle(self, event: Event) -> list[Effect]:

@@ -50,7 +50,8 @@ from veilgrid.sealed.ledger.roles import (
     TellingParty,
 )
 from veilgrid.sealed.messages import Agreement, Collected, DayEnded
-from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.party.factory import party_class
+from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.site.journal_records import SiteOutcome, SiteRecord
 from veilgrid.sealed.site.settlement_agent import AgentRecord, SettlementAgent, balanced
@@ -200,12 +201,12 @@ def _admitting(settings: Settings, machine: Machine) -> Machine:
 
 def _party(
     settings: Settings, agreement: Agreement, known: Known, records: Sequence[Any]
-) -> SealedParty:
+) -> TaskRunner:
     from veilgrid.mpc.session.workload import warm_up
 
     warm_up()
     signer, public = settings.signer(), known.public
-    return SealedParty(
+    return party_class(agreement)(
         settings.node,
         agreement,
         TaskSchedule.of(public),

@@ -23,7 +23,7 @@ from veilgrid.sealed.ledger.record import (
     verdict_of,
 )
 from veilgrid.sealed.messages import DayEnded, Message
-from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.site.journal_records import SiteRecord
 from veilgrid.sealed.site.settlement_agent import AgentRecord
 from veilgrid.signature import Signs, verify
@@ -56,7 +56,7 @@ class Word(msgspec.Struct, frozen=True, tag=True):
     is_accepted: bool
 
     @classmethod
-    def of(cls, day: str, names: Sequence[str], party: SealedParty, ended: DayEnded) -> "Word":
+    def of(cls, day: str, names: Sequence[str], party: TaskRunner, ended: DayEnded) -> "Word":
         """Say what a party knows of an ended day; ``names`` are those of the buses."""
         public = ended.public
         bids = {names[bus]: digest for bus, digest in party.bid_digests().items()}

@@ -58,7 +58,7 @@ from veilgrid.sealed.ledger.messages import (
     unfit,
 )
 from veilgrid.sealed.messages import DayEnded, Stopped
-from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.signature import Signs
@@ -72,7 +72,7 @@ _RECORD_PATIENCE_TIMES: Final = 4
 class TellingParty:
     """A party that tells operator and validators how its day ended."""
 
-    def __init__(self, party: SealedParty, agreement: LedgerAgreement) -> None:
+    def __init__(self, party: TaskRunner, agreement: LedgerAgreement) -> None:
         self.party, self._agreement = party, agreement
         self._word: Word | None = None
 

@@ -48,10 +48,10 @@ class Ending:
     kept: DayEnded | None = None
     said: dict[NodeId, DayOver] = field(default_factory=dict)
 
-    def keep(self, over: DayOver, round_count: int, trip_count: int) -> DayEnded:
+    def keep(self, over: DayOver, round_count: int, trip_count: int, spare: str) -> DayEnded:
         """Keep how the day ended, for whoever comes back later."""
         public = msgspec.msgpack.decode(over.public)
-        self.kept = DayEnded(public, round_count, trip_count, over)
+        self.kept = DayEnded(public, round_count, trip_count, over, spare)
         return self.kept
 
     def is_believed(self, agreement: Agreement, sender: NodeId, over: DayOver) -> bool:

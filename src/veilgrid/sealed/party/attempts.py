@@ -5,13 +5,11 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from veilgrid.machine import NodeId
-from veilgrid.sealed.messages import Agreement, Stopped
+from veilgrid.sealed.messages import Agreement, Began, Stopped
+from veilgrid.sealed.restart import RETURNS_MAX
 
 ATTEMPTS_MAX: Final = 3
 """How often the coordination of a day is begun; a party that is lost more often ends it."""
-
-RETURNS_MAX: Final = 2
-"""How often one process of sites may have the day begin again, which does not count above."""
 
 
 @dataclass
@@ -20,8 +18,8 @@ class Attempts:
 
     Attributes
     ----------
-    returned
-        Processes of sites that had the day begin again, once for each time.
+    returned, nonces
+        The process of sites and the nonce of each restart that began a new attempt.
     stops
         Who knows that the present attempt is over, and from where on.
     ended
@@ -33,10 +31,16 @@ class Attempts:
     """
 
     returned: list[str] = field(default_factory=list)
+    nonces: list[bytes] = field(default_factory=list)
     stops: dict[NodeId, Stopped] = field(default_factory=dict)
     ended: dict[NodeId, Stopped] = field(default_factory=dict)
     is_waiting: bool = False
     is_closing: bool = False
+
+    def record(self, attempt: int, *, is_from_bids: bool = False) -> Began:
+        """Return the journal record for the beginning of an attempt."""
+        returned, nonces = list(self.returned), list(self.nonces)
+        return Began(attempt, returned, is_from_bids=is_from_bids, nonces=nonces)
 
     def may_follow(self, attempt: int) -> bool:
         """Whether another attempt may follow this one."""
@@ -100,11 +104,6 @@ def are_bids_open(stops: list[Stopped]) -> bool:
     """
     tasks = [one.task for one in stops]
     return max(tasks) < 2 and min(tasks) < 1
-
-
-def groups_of(agreement: Agreement) -> set[str]:
-    """Return the names of all processes of sites."""
-    return {str(group) for group in agreement.groups.values()}
 
 
 def listeners_of(agreement: Agreement) -> set[NodeId]:

@@ -45,6 +45,7 @@ from veilgrid.mpc.inputs.client import (
     unpadded_each,
 )
 from veilgrid.mpc.messages import Submission
+from veilgrid.mpc.session import elimination
 from veilgrid.sealed.ephemeral_keys import KEYS, KEYS_NS, DayKeys
 from veilgrid.sealed.iteration.inputs import BID, client_of
 from veilgrid.sealed.iteration.program import Binding
@@ -63,6 +64,7 @@ from veilgrid.sealed.messages import (
 from veilgrid.sealed.proofs.bid import bid_of
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.quorum import WORDS, WORDS_NS, Stops, agreed
+from veilgrid.sealed.restart import sign_restart, signing_bus
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.site._local_solver import Cheapest, cheapest, free_of_cost, near
 from veilgrid.sealed.site._private_state import OwnSites
@@ -148,6 +150,7 @@ class SiteGroup:
         self._proved: Proved | None = None
         self._overs: dict[NodeId, DayOver] = {}
         self.bid_digests: dict[int, bytes] = {}
+        self._bids_to_resend: list[Submission] = []
         self._day_keys, self._is_waiting = DayKeys(agreement), False
         self._restore(records)
         self._arrange()
@@ -157,7 +160,7 @@ class SiteGroup:
         for record in records:
             match record:
                 case Began(attempt, _, bids, seeds):
-                    self.bid_digests = dict(bids)
+                    self.bid_digests, self._bids_to_resend = dict(bids), record.submissions
                     n, degree = len(self.agreement.parties), self.agreement.degree
                     self._seeds = {bus: Seeds(n, degree, Secret(one)) for bus, one in seeds.items()}
                     self._is_back = True
@@ -186,12 +189,10 @@ class SiteGroup:
             case TimerFired(name) if name == START:
                 return self._back() if self._is_back else self._bid()
             case Received(sender, DayKey() as told) if sender in self.agreement.parties:
-                self._day_keys.take(sender, told)
-                is_due = self._is_waiting and self._day_keys.are_known
-                return self._bid_now() if is_due else []
+                return self._on_key(sender, told)
             case TimerFired(name) if name == KEYS and self._is_waiting:
                 is_due = self._day_keys.are_enough
-                return self._bid_now() if is_due else self._ask(is_new=True)
+                return self._bid_now() if is_due else self._ask_for_keys()
             case Received(sender, DayOver() as over) if sender in self.agreement.parties:
                 return self._on_over(sender, over)
             case Received(_, Notice()) if self._is_back:
@@ -214,13 +215,27 @@ class SiteGroup:
         if self._ended is not None:
             self._is_over = True
             return [Decide(self._ended)]
-        return self._ask()
+        agreement, nonce = self.agreement, self._randomness.octets(16)
+        signer = self._keys[signing_bus(agreement, self.me) or 0].signer
+        request = Rejoined(agreement.day, agreement.attempt, group=self.me, nonce=nonce)
+        messages = (*self._bids_to_resend, sign_restart(request, signer))
+        return [Send(party, message) for message in messages for party in agreement.parties]
 
-    def _ask(self, *, is_new: bool = False) -> list[Effect]:
-        """Ask for another attempt, or for the keys that parties told an earlier incarnation."""
-        word = Rejoined(self.agreement.day, self.agreement.attempt, is_new)
-        again: list[Effect] = [SetTimer(KEYS, KEYS_NS)] if is_new else []
-        return [*(Send(party, word) for party in self.agreement.parties), *again]
+    def _ask_for_keys(self) -> list[Effect]:
+        """Ask for the keys of the day, which may have been announced before this process began."""
+        request = Rejoined(self.agreement.day, self.agreement.attempt, is_new=True)
+        return [
+            *(Send(party, request) for party in self.agreement.parties),
+            SetTimer(KEYS, KEYS_NS),
+        ]
+
+    def _on_key(self, sender: NodeId, key: DayKey) -> list[Effect]:
+        """Bid once all keys are known. A party that starts late gets the same bids again."""
+        self._day_keys.take(sender, key)
+        if self._is_waiting:
+            return self._bid_now() if self._day_keys.are_known else []
+        is_own_key = sender == key.party and key.day == self.agreement.day
+        return [Send(sender, bid) for bid in self._bids_to_resend] if is_own_key else []
 
     def _on_over(self, sender: NodeId, over: DayOver) -> list[Effect]:
         """End with the plan that was proved: the day ended while this process was away."""
@@ -268,6 +283,10 @@ class SiteGroup:
         unit = self.schedule.register.unit
         bids = {bus: bid_of(site, unit, self._alone[bus]) for bus, site in self._sites.items()}
         said = self._submit(bids, BID)
+        parties = self.agreement.parties
+        if elimination.is_used(len(parties), self.agreement.degree):  # They never ask for new bids.
+            sends = [effect for effect in said if isinstance(effect, Send)]
+            self._bids_to_resend = [send.message for send in sends if send.to == parties[0]]
         return [Persist(self._began()), *said]
 
     def _began(self) -> Began:
@@ -275,7 +294,8 @@ class SiteGroup:
         seeds = {
             bus: one.octets.reveal_to("own encrypted journal") for bus, one in self._seeds.items()
         }
-        return Began(self.agreement.attempt, bids=self.bid_digests, seeds=seeds)
+        attempt, resend = self.agreement.attempt, self._bids_to_resend
+        return Began(attempt, bids=self.bid_digests, seeds=seeds, submissions=resend)
 
     def _submit(self, vectors: Mapping[int, Integers | list[int]], name: str) -> list[Effect]:
         """Share one vector a site with all parties, for the present task."""
@@ -338,13 +358,12 @@ class SiteGroup:
         self.agreement = replace(agreement, attempt=again.attempt)
         is_warm = self.schedule.task.iteration > 1
         former, was_back, self._is_back = self._mine, self._is_back, False
-        if again.is_from_bids or was_back:
-            self.schedule = copy.deepcopy(self._opening)
+        self.schedule = copy.deepcopy(self._opening)
         if again.is_from_bids:
             self._arrange()
             return self._bid()
-        if was_back:
-            self.schedule.advance(msgspec.msgpack.decode(again.bids))
+        self._is_waiting, self._bids_to_resend = False, []
+        self.schedule.advance(msgspec.msgpack.decode(again.bids))
         self.schedule.begin_again()
         self._arrange()
         if is_warm:

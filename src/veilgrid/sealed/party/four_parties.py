@@ -1,0 +1,301 @@
+"""A computing party of four, which finish the day whatever one of them does [sealed 4.11].
+
+Sites share their bids once among all four. Each attempt runs on three of them with fresh keys, and
+a pBFT log (:mod:`veilgrid.sealed.party.attempt_log`) decides when the next one begins and which
+result counts. Sites learn the result of the last task only after that decision.
+"""
+
+import copy
+import hashlib
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+import msgspec
+
+from veilgrid.machine import (
+    START,
+    Decide,
+    Effect,
+    Event,
+    NodeId,
+    Persist,
+    Received,
+    Send,
+    SetTimer,
+    TimerFired,
+)
+from veilgrid.mpc import Aborted, Submission
+from veilgrid.mpc.session import elimination
+from veilgrid.sealed.iteration.inputs import digests_that_count
+from veilgrid.sealed.messages import (
+    Again,
+    AttemptResult,
+    Began,
+    BidsCommitted,
+    DayEnded,
+    DayKeyKept,
+    DayOver,
+    FetchResult,
+    LogMessage,
+    LogRecord,
+    Record,
+    Rejoined,
+    Stopped,
+)
+from veilgrid.sealed.party._finish import told
+from veilgrid.sealed.party.attempt_log import FAILURES_MAX, TIMER_PREFIX, Abort, AttemptLog, Finish
+from veilgrid.sealed.party.attempts import is_present, listeners_of
+from veilgrid.sealed.party.task_runner import TaskRunner, committed_bids
+from veilgrid.sealed.restart import is_signed_restart
+from veilgrid.sealed.task_kinds import BIDS
+from veilgrid.secret import Secret
+
+_GATE: Final = "gate"
+_FETCH: Final = "fetch result"
+_NO_QUORUM: Final = "no quorum"
+_QUORUM_TIMEOUTS: Final = 12
+"""A party gives up when the log has not ordered its report after this many timeouts."""
+
+
+class EliminationParty(TaskRunner):
+    """One of four parties with degree 1. The parameters are those of :class:`TaskRunner`.
+
+    Attributes
+    ----------
+    last_spare
+        The party that sat out when the previous day succeeded. Set it before the start, so that
+        the day begins with the triple that last worked.
+    """
+
+    last_spare = ""
+
+    def _restore(self, records: Sequence[Record]) -> None:
+        log_records = [record for record in records if isinstance(record, LogRecord)]
+        keys = self._signer, self._keys
+        self._log = AttemptLog(self.me, self.agreement, *keys, self._patience_ns, log_records)
+        self._results: dict[bytes, AttemptResult] = {}
+        self._stops: dict[NodeId, Stopped] = {}
+        self._entered, self._has_reported = -1, False
+        committed = None
+        for record in records:
+            match record:
+                case DayEnded():
+                    self._ending.kept = record
+                case DayKeyKept(key):
+                    self._day_key = Secret(key)
+                case Began(attempt):
+                    self._is_back, self._entered = True, attempt
+                case BidsCommitted():
+                    committed = record
+                case AttemptResult():
+                    self._results[_digest(record)] = record
+        self._is_gate_closed = committed is not None
+        self._bids = self._mailbox() if committed is None else self._restored_bids(committed)
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event. The log goes on after the end, for parties that lag."""
+        parties = self.agreement.parties
+        match event:
+            case TimerFired(name) if name == START:
+                return self._start()
+            case TimerFired(name) if name.startswith(TIMER_PREFIX):
+                return [*self._log.on_timer(name), *self._follow_log()]
+            case Received(sender, LogMessage() as message) if sender in parties:
+                return [*self._log.on_message(sender, message), *self._follow_log()]
+            case Received(sender, FetchResult(digest)) if sender in parties:
+                return [Send(sender, self._results[digest])] if digest in self._results else []
+            case _ if self._is_over:
+                return self._too_late(event)
+            case Received(sender, AttemptResult() as result) if sender in parties:
+                return self._on_result(result)
+            case Received(sender, Stopped() as stopped) if sender in parties:
+                return self._on_stopped(sender, stopped)
+            case Received(sender, Rejoined() as rejoined) if sender in listeners_of(self.agreement):
+                return self._on_rejoined(sender, rejoined)
+            case Received(_, Submission(session=self._bids.session) as bid):
+                return self._on_bid(bid)
+            case TimerFired(name) if name in (_GATE, _FETCH, f"{_NO_QUORUM} {self._entered}"):
+                return self._on_own_timer(name)
+            case _:
+                return self._handle_task_event(event)
+
+    def bid_digests(self) -> dict[int, bytes]:
+        """Return the digest of each committed bid that counts, by bus."""
+        decided = self._results.get(self._log.state.decision)
+        if decided is not None:
+            return decided.bid_digests
+        return digests_that_count(self._bids, self.schedule.absent)
+
+    def _start(self) -> list[Effect]:
+        effects = self._log.on_timer(START)
+        if self._ending.kept is not None:
+            self._is_over = True
+            return [*effects, Decide(self._ending.kept)]
+        effects.append(SetTimer(_GATE, self._deadline_ns))
+        if not self._is_back:
+            effects += [*self._announce_key(), *self._follow_log()]
+            is_other_triple = self.last_spare in self.agreement.parties[:-1]
+            return [*effects, *(self._abort([self.last_spare]) if is_other_triple else [])]
+        # Sites answer with their bids, in case they were lost with the last process.
+        effects += self._to_listeners(self._own_key)
+        self.agreement = replace(self.agreement, attempt=self._entered)
+        if self._entered == self._log.state.attempt:  # Its keys and shares are gone.
+            effects += self._abort([str(self.me)])
+        return [*effects, *self._follow_log()]
+
+    def _on_own_timer(self, name: str) -> list[Effect]:
+        if name == _GATE:
+            return self._close_gate()
+        if name == _FETCH:
+            return self._fetch_result()
+        return self._give_up("fewer than three of the four parties can be reached")
+
+    # -- gate closure, which happens once for all attempts --------------------------------------
+
+    def _on_bid(self, bid: Submission) -> list[Effect]:
+        if self._is_gate_closed:
+            return []
+        self._bids.accept(bid)
+        return self._close_gate() if len(self._bids.received) == len(self._bids.clients) else []
+
+    def _close_gate(self) -> list[Effect]:
+        if self._is_gate_closed:
+            return []
+        self._is_gate_closed = True
+        return [committed_bids(self._bids, b""), *self._run()]
+
+    def _on_bids(self, result: bytes) -> list[Effect]:
+        attempt = self.agreement.attempt
+        if attempt == 0:
+            return super()._on_bids(result)
+        self.schedule.begin_again()
+        self._again = Again(self.agreement.day, attempt, is_from_bids=False, bids=result)
+        return self._to_listeners(self._again)
+
+    # -- attempts -------------------------------------------------------------------------------
+
+    def _follow_log(self) -> list[Effect]:
+        """Act on the replicated state, if it has changed."""
+        state = self._log.state
+        if self._is_over:
+            return []
+        if state.decision:
+            return self._on_decision()
+        if state.is_exhausted:
+            return self._give_up(f"no attempt of {FAILURES_MAX} gave a result")
+        return self._enter(state.attempt, state.spare) if state.attempt > self._entered else []
+
+    def _enter(self, attempt: int, spare: int) -> list[Effect]:
+        """Begin an attempt, as a member or as the spare. That is persisted before it is used."""
+        self._entered, self._has_reported = attempt, False
+        self.agreement = replace(self.agreement, attempt=attempt)
+        self.schedule, self._mailboxes = copy.deepcopy(self._opening), {}
+        self._inner = self._former = self._again = None
+        self._bids.computing = elimination.triple_without(spare)
+        self._members = tuple(self.agreement.parties[k - 1] for k in self._bids.computing)
+        early = self._early.of_attempt()
+        effects: list[Effect] = [Persist(Began(attempt))] if attempt else []
+        if spare == self._number:
+            return effects
+        effects += self._begin(self._bids)
+        effects += self._run() if self._is_gate_closed else []
+        for event in early:
+            effects += self.handle(event)
+        return effects
+
+    def _on_aborted(self, aborted: Aborted) -> list[Effect]:
+        return self._abort(aborted.culprits)
+
+    def _abort(self, accused: Sequence[str], restart: Rejoined | None = None) -> list[Effect]:
+        """Leave the present attempt, and ask for the next one."""
+        self._inner = self._former = None
+        parties = self.agreement.parties
+        number = parties.index(NodeId(accused[0])) + 1 if accused else None
+        return self._report(Abort(self._entered, number, restart))
+
+    def _report(self, operation: Abort | Finish) -> list[Effect]:
+        if self._has_reported or self._number == self._log.state.spare:
+            return []
+        self._has_reported = True
+        timeout = SetTimer(f"{_NO_QUORUM} {self._entered}", _QUORUM_TIMEOUTS * self._patience_ns)
+        return [timeout, *self._log.submit(operation)]
+
+    def _on_rejoined(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
+        """Answer a process that has started: with the key of the day, or with a new attempt."""
+        if rejoined.day != self.agreement.day:
+            return []
+        if rejoined.is_new and not self._is_gate_closed:
+            return [Send(group, self._own_key)]
+        if group == self.agreement.agent:
+            return []  # It is told at the end.
+        if rejoined.is_new:
+            return [self._farewell(group, "gate closure was over when this process started")]
+        state = self._log.state
+        is_genuine = rejoined.group == group and is_signed_restart(rejoined, self.agreement)
+        will_be_told = self._inner is None or (
+            self._entered > 0 and self.schedule.task.kind == BIDS
+        )
+        if not is_genuine or will_be_told or self._has_reported or state.has_seen(rejoined):
+            return []
+        if resent := self._resent_again(group, rejoined):
+            return resent
+        if not is_present(self.agreement, group, self.schedule.absent):
+            return [self._farewell(group, "no bid of this process counts")]
+        if not state.may_return(group):
+            return [self._farewell(group, "this process was lost too often")]
+        return self._abort([], rejoined)
+
+    # -- the result -----------------------------------------------------------------------------
+
+    def _on_last_task(self, over: DayOver, result: bytes) -> list[Effect]:
+        own = AttemptResult(over, result, dict(sorted(self.bid_digests().items())))
+        digest = _digest(own)
+        self._results[digest] = own
+        return [Persist(own), *self._report(Finish(over.attempt, digest))]
+
+    def _on_decision(self) -> list[Effect]:
+        state = self._log.state
+        decided = self._results.get(state.decision)
+        if decided is None:
+            is_first_look = self._entered <= state.attempt
+            self._entered = state.attempt + 1  # This party enters no further attempt.
+            self._inner = self._former = None
+            return self._fetch_result() if is_first_look else []
+        self.agreement = replace(self.agreement, attempt=decided.over.attempt)
+        groups = sorted(set(self.agreement.groups.values()))
+        # A process of sites that has just restarted follows no task, and needs the whole outcome.
+        overs = [told(self.agreement, group, decided.over) for group in groups]
+        spare = self.agreement.parties[state.spare - 1]
+        *published, ended = self._publish(decided.over, decided.last_result, spare)
+        return [*published, *overs, ended]
+
+    def _fetch_result(self) -> list[Effect]:
+        """Ask for the result that counts, which the spare and a lagging member do not have."""
+        ask = FetchResult(self._log.state.decision)
+        return [*self._to_parties(ask), SetTimer(_FETCH, self._patience_ns // 4)]
+
+    def _on_result(self, result: AttemptResult) -> list[Effect]:
+        decision = self._log.state.decision
+        if _digest(result) != decision:
+            return []
+        self._results[decision] = result
+        return [Persist(result), *self._on_decision()]
+
+    def _on_stopped(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
+        """End the day without a plan once two other parties have, one of which is honest."""
+        if stopped.day == self.agreement.day:
+            self._stops[sender] = stopped
+        if len(self._stops) <= self.agreement.degree or self._log.state.decision:
+            return []
+        return self._give_up("two other parties have ended the day without a result")
+
+    def _give_up(self, reason: str) -> list[Effect]:
+        self._is_over = True
+        stopped = self._word(reason, [])
+        erased = Persist(Began(self.agreement.attempt), instead_of=(DayKeyKept,))
+        return [*self._to_listeners(stopped), *self._to_parties(stopped), erased, Decide(stopped)]
+
+
+def _digest(result: AttemptResult) -> bytes:
+    return hashlib.sha256(msgspec.msgpack.encode(result)).digest()

@@ -1,0 +1,39 @@
+"""The signed request by which a restarted process of sites begins a new attempt [sealed 4.6].
+
+Parties pass the request on as evidence. Because it is signed and carries a nonce, a corrupt party
+can neither invent nor replay one to use up an honest site's restarts.
+"""
+
+from typing import Final
+
+import msgspec
+
+from veilgrid.sealed.messages import Agreement, Rejoined
+from veilgrid.signature import Signs, verify
+
+RETURNS_MAX: Final = 2
+"""How often one process of sites may begin a new attempt by restarting."""
+
+_DOMAIN: Final = "sealed/1/restart"
+
+
+def signing_bus(agreement: Agreement, group: str) -> int | None:
+    """Return the bus whose key signs for a process of sites: its lowest one."""
+    return min((bus for bus, home in agreement.groups.items() if home == group), default=None)
+
+
+def sign_restart(request: Rejoined, signer: Signs) -> Rejoined:
+    """Sign a request with the key of :func:`signing_bus`."""
+    return msgspec.structs.replace(request, signature=signer.sign(_DOMAIN, _payload(request)))
+
+
+def is_signed_restart(request: Rejoined, agreement: Agreement) -> bool:
+    """Return whether the process that a request names has signed it for this day."""
+    bus = signing_bus(agreement, request.group)
+    if bus is None or request.day != agreement.day:
+        return False
+    return verify(agreement.site_keys[bus], _DOMAIN, _payload(request), request.signature)
+
+
+def _payload(request: Rejoined) -> bytes:
+    return msgspec.msgpack.encode(msgspec.structs.replace(request, signature=b""))
