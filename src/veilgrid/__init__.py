@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from veilgrid.analytics.api.market import clear_market
     from veilgrid.analytics.api.observer import Observer
     from veilgrid.analytics.api.results import AggregateResult, CapacityResult, MarketResult
+    from veilgrid.backtesting.replay import backtest
+    from veilgrid.backtesting.result import Backtest
     from veilgrid.coordination.outcome import RunStatus
     from veilgrid.errors import Finding, InputError, ScenarioError, VeilgridError
     from veilgrid.grid.lindistflow import Limits
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AggregateResult",
+    "Backtest",
     "CapacityResult",
     "DayPlan",
     "Finding",
@@ -38,6 +41,7 @@ __all__ = [
     "ScenarioError",
     "VeilgridError",
     "aggregate",
+    "backtest",
     "bundled_scenarios",
     "capacity",
     "clear_market",
@@ -48,6 +52,7 @@ __all__ = [
 
 _HOMES = {
     "AggregateResult": "veilgrid.analytics.api.results",
+    "Backtest": "veilgrid.backtesting.result",
     "CapacityResult": "veilgrid.analytics.api.results",
     "DayPlan": "veilgrid.plan.day_plan",
     "Finding": "veilgrid.errors",
@@ -60,6 +65,7 @@ _HOMES = {
     "ScenarioError": "veilgrid.errors",
     "VeilgridError": "veilgrid.errors",
     "aggregate": "veilgrid.analytics.api.aggregate",
+    "backtest": "veilgrid.backtesting.replay",
     "bundled_scenarios": "veilgrid.scenario.folders",
     "capacity": "veilgrid.analytics.api.capacity",
     "clear_market": "veilgrid.analytics.api.market",

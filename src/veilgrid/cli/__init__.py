@@ -16,6 +16,8 @@ from veilgrid.runtime.posix import require_posix
 _VERBS = {
     "run": "veilgrid.cli.run:run",
     "compare": "veilgrid.cli.run:compare",
+    "backtest": "veilgrid.cli.backtest:backtest",
+    "forecast": "veilgrid.cli.forecast:forecast",
     "attack": "veilgrid.cli.attack:attack",
     "audit": "veilgrid.cli.audit:audit",
     "report": "veilgrid.cli.run:report",
@@ -43,6 +45,8 @@ _VERBS = {
 _ABOUT = {
     "run": "Plan a day, or several, on one network.",
     "compare": "Plan one day under several schemes, side by side.",
+    "backtest": "Replay recorded days with forecasts, real-time control and bills.",
+    "forecast": "Forecast loads and generation from the meter history.",
     "attack": "Manipulate a day and see what it gains.",
     "audit": "Recover what each role can learn of a site.",
     "report": "Render the report of a run anew.",
@@ -67,7 +71,7 @@ _ABOUT = {
 }
 """What the list of verbs says of each, without loading it."""
 
-_PORTABLE = frozenset({"backtest", "bill", "import", "new", "report", "run"})
+_PORTABLE = frozenset({"backtest", "bill", "forecast", "import", "new", "report", "run"})
 """Commands that need no other process and therefore also run on Windows."""
 
 
