@@ -228,7 +228,7 @@ def test_readings_from_meters_and_orders_serve_two_questions(
         assert line
         assert line in figures.read_text()
         sensor = json.loads(heard["homeassistant/sensor/veilgrid_street_load/config"])
-        assert sensor["state_topic"] == "veilgrid/street/load/figure"
+        assert sensor["state_topic"] == "veilgrid/street/load/state"
     finally:
         running.send_signal(signal.SIGINT)
         running.wait(30)

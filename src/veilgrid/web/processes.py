@@ -21,6 +21,7 @@ from veilgrid.deploy.settings import (
     COMMITTEE,
     DEPLOYMENT,
     ProcessEntry,
+    node_files,
     read_deployment,
     read_settings,
 )
@@ -193,7 +194,7 @@ def _addresses(folder: Path) -> tuple[dict[str, str], set[str]]:
     addresses mean their own hosts.
     """
     addresses, local_nodes = {}, set()
-    for path in sorted((folder / "nodes").glob("*.toml")):
+    for path in node_files(folder):
         settings = read_settings(path)
         node, address = settings.me.node, settings.file.status
         if (settings.keys_folder / f"{node}.seed").is_file():

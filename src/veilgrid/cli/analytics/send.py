@@ -56,6 +56,7 @@ _WEB: Final = ("http://", "https://")
     "are summed.",
 )
 @click.option("--pick", help="Path to the reading within a JSON document, e.g. power.value.")
+@click.option("--unit", help="Convert readings that declare a unit to this one, e.g. kW.")
 @click.option("--user", help="User name for the URL or the MQTT broker.")
 @click.option(
     "--password-file",
@@ -160,7 +161,7 @@ def _open_meters(
         topics = [OnTopic(broker, name, pick) for name in options["topic"]]
         for topic in topics:
             stack.callback(topic.close)
-        return added(topics)
+        return added(topics, options["unit"])
     if not follow:
         return None
     access = Access(
@@ -172,7 +173,8 @@ def _open_meters(
             if location.startswith(_WEB)
             else in_file(Path(location), pick)
             for location in follow
-        ]
+        ],
+        options["unit"],
     )
 
 
@@ -230,6 +232,7 @@ def _check_options(
     for option, is_used in (
         ("rounds", follow or mqtt or has_order),
         ("pick", follow or mqtt),
+        ("unit", follow or mqtt),
         *((name, is_remote) for name in ("user", "password_file", "authority")),
         ("token_file", is_remote and mqtt is None),
     ):

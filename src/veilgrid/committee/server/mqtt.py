@@ -3,14 +3,15 @@
     PREFIX/COMMITTEE/figure             the last signed figure, as in the file of figures
     PREFIX/COMMITTEE/QUESTION/figure    the same where a committee has several questions
 
-Both are retained. Home Assistant finds the figure as a sensor by itself.
+Both are retained. Home Assistant's sensor reads a copy at ``…/state`` that is neither retained nor
+sent again after a reconnect, because that would revive a value that has expired.
 """
 
 from collections.abc import Callable
 from typing import Any
 
 from veilgrid.deploy.devices.mqtt_topics import Message, entity, label_of
-from veilgrid.deploy.mqtt import Broker, client_of
+from veilgrid.deploy.mqtt import Broker, client_of, connect_failure
 
 
 class FigureTopics:
@@ -30,7 +31,7 @@ class FigureTopics:
         self._is_told = False
         self._client = client_of(broker)
         self._client.on_connect = self._on_connect
-        self._client.on_connect_fail = lambda _client, _data: self._missing("does not answer")
+        self._client.on_connect_fail = lambda _client, _data: self._missing(connect_failure())
         self._client.connect_async(broker.host, broker.port, keepalive=30)
         self._client.loop_start()
 
@@ -45,6 +46,7 @@ class FigureTopics:
         self._newest[figure.get("question", "")] = messages
         if self._client.is_connected():
             self._send(messages)
+            self._client.publish(_state_topic(messages[-1].topic), line, qos=0)
 
     def _send(self, messages: list[Message]) -> None:
         for topic, payload in messages:
@@ -64,13 +66,17 @@ class FigureTopics:
             self._tell(f"the broker at {self._broker.address} {why}; it is tried again")
 
 
+def _state_topic(figure_topic: str) -> str:
+    return figure_topic.removesuffix("figure") + "state"
+
+
 def _messages(line: bytes, figure: dict[str, Any], broker: Broker) -> list[Message]:
     names = [figure["committee"], *([figure["question"]] if "question" in figure else [])]
     labels = [label_of(name) for name in names]
     topic = "/".join([broker.prefix, *labels, "figure"])
     sensor: dict[str, object] = {
         "name": " ".join([*names, figure["function"]]),
-        "state_topic": topic,
+        "state_topic": _state_topic(topic),
         "value_template": "{{ value_json.figure.value }}",
         "json_attributes_topic": topic,
         "json_attributes_template": "{{ value_json.figure | tojson }}",
