@@ -9,7 +9,7 @@ from veilgrid.plan.best_effort import Shortfall
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.infeasibility import Obstacle
 from veilgrid.plan.losses import losses
-from veilgrid.plan.schemes import exposed
+from veilgrid.plan.schemes import SCHEMES, exposed
 from veilgrid.plan.settlement import MICRO
 from veilgrid.plan.tables import Tables, bare_substation
 from veilgrid.report.results import RunRecord
@@ -22,16 +22,6 @@ Summary = dict[str, Any]
 def finite(value: float | None) -> float | None:
     """Return a number that JSON can hold; infinite and undefined become null."""
     return None if value is None or not math.isfinite(value) else float(value)
-
-
-OWN_COORDINATION = {
-    "exchange": "exchange",
-    "masked": "exchange",
-    "neighbour": "neighbour",
-    "neighbour-ledger": "neighbour",
-    "sealed": "exchange",
-}
-"""How a scheme coordinates unless told otherwise; the others have one problem for all."""
 
 
 def summary_of(
@@ -50,7 +40,7 @@ def summary_of(
     costs_alone = [account.cost_alone / MICRO for account in accounts]
     return {
         "scheme": plan.scheme,
-        "coordination": coordination or OWN_COORDINATION.get(plan.scheme),
+        "coordination": coordination or SCHEMES[plan.scheme].coordination,
         "scenario": scenario.name,
         "status": str(outcome.status),
         "cost": finite(plan.cost),
@@ -130,6 +120,8 @@ def _ac_check(plan: DayPlan) -> Summary:
         "vm_max_pu": found.vm_max_pu,
         "loading_max": found.loading_max,
         "mismatch_pu": found.mismatch_pu,
+        "power_flow": found.power_flow,
+        "note": found.note,
         "findings": [str(finding) for finding in found.findings],
     }
 

@@ -387,13 +387,15 @@ def ac_check(summary: Mapping[str, Any], low: float | None, high: float | None) 
         told.append(f"voltages {least:.4f} to {most:.4f} pu{bounds}")
     if heaviest is not None and heaviest > 0.0:
         told.append(f"highest branch loading {100.0 * heaviest:.1f}\u00a0%")
+    if entry.get("power_flow"):
+        told.append(f"{entry['power_flow']} power flow")
     passed = entry.get("passed") is True
     if not passed:
         told.append("the plan must not be released as it stands")
     return Fact(
         label="AC power flow",
         value="passed" if passed else "not passed",
-        detail=", ".join(told),
+        detail=". ".join(filter(None, (", ".join(told), entry.get("note")))),
         verdict="good" if passed else "bad",
     )
 

@@ -31,4 +31,6 @@ def shortcomings(day: Day) -> list[str]:
             "under sealed each site chooses alone when devices are off and which way batteries "
             "go; the certificate bounds what that costs"
         )
+    if day.has_phases:
+        found.append("sealed keeps the fuse of each phase, but plans with the balanced power flow")
     return found

@@ -6,6 +6,11 @@ from dataclasses import replace
 from veilgrid.grid.network import Branch, BusId
 from veilgrid.scenario import topology
 from veilgrid.scenario.content import Content
+from veilgrid.scenario.files._zero_sequence import (
+    ZERO_SEQUENCE_COLUMNS,
+    read_zero_sequence,
+    zero_sequence_cells,
+)
 from veilgrid.scenario.files.line_types import LINE_TYPES, TRANSFORMER_TYPES, TYPE_WORDS
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.tables.aliases import take_spellings
@@ -31,7 +36,7 @@ FREQUENCY_HZ = 50.0
 def read_branches(reading: PartialScenario) -> None:
     """Read the branches and check that they form a tree; every fault is noted."""
     notes = reading.notes
-    known_columns = (*BRANCH_COLUMNS, *IN_OHM, *IN_AMPERE)
+    known_columns = (*BRANCH_COLUMNS, *IN_OHM, *IN_AMPERE, *ZERO_SEQUENCE_COLUMNS)
     table = reading.table("branches.csv", BRANCH_COLUMNS[:2], known_columns[2:])
     if table is None:
         return
@@ -60,6 +65,7 @@ def read_branches(reading: PartialScenario) -> None:
                 is_sound = False
         kilovolt = levels.get(ends[1], reading.settings.get("base_kv", 1.0))
         values = _figures(table, row, kilovolt, reading, is_ideal=is_ideal)
+        base_ohm = kilovolt**2 / reading.settings.get("base_mva", 1.0)
         if is_sound:
             branch = Branch(
                 parent=BusId(ends[0]),
@@ -69,6 +75,7 @@ def read_branches(reading: PartialScenario) -> None:
                 rating_mva=values["rating_mva"],
                 charging_pu=values["b_pu"],
                 ratio=values["ratio"],
+                zero_sequence_pu=read_zero_sequence(table, row, base_ohm, notes),
             )
             branches.append((row.line, branch))
             reading.branch_rows[row.line] = row
@@ -213,4 +220,6 @@ def written_branches(scenario: Content) -> str:
         (branch.parent, branch.child, *(figure(getattr(branch, f)) for f in written.values()))
         for branch in branches
     )
-    return csv_text((*BRANCH_COLUMNS[:2], *written), rows)
+    further, cells = zero_sequence_cells(branches)
+    lines = ((*row, *own) for row, own in zip(rows, cells, strict=True))
+    return csv_text((*BRANCH_COLUMNS[:2], *written, *further), lines)

@@ -46,8 +46,8 @@ def kind_of(row: dict[str, Any]) -> str:
 
 
 SIMPLIFIED = {
-    "asymmetric_load": "its phases are added up, as in a balanced power flow",
-    "asymmetric_sgen": "its phases are added up, as in a balanced power flow",
+    "asymmetric_load": "keeps its phase if all load of its bus is on that one, else is balanced",
+    "asymmetric_sgen": "keeps its phase if it has only one, else is balanced",
     "motor": "becomes a constant load",
     "ward": "becomes a constant load and a shunt",
     "xward": "its voltage source becomes a constant load as it runs in the net",

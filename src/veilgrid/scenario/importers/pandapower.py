@@ -18,6 +18,7 @@ from veilgrid.scenario.importers._circuit import NET_FAULTS
 from veilgrid.scenario.importers._costs import OLD_PIECES, CostTable, read_costs
 from veilgrid.scenario.importers._devices import Elements, Profiles
 from veilgrid.scenario.importers._network import ImportedNetwork, import_networks
+from veilgrid.scenario.importers._phases import with_phases
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import Notes
 
@@ -182,5 +183,5 @@ def _scenario(
         buy=np.full(count, buy),
         sell=np.full(count, sell),
     )
-    checked = Scenario.from_files(scenario.files())
+    checked = Scenario.from_files(with_phases(scenario, net, imported.bus_of, notes).files())
     return replace(checked, remarks=(*remarks, *notes.remarks, *checked.remarks))
