@@ -14,8 +14,10 @@ def test_every_key_equals_its_definition_and_balances(key):
         received, supplied = allocation = allocate(net, key, shares)
         expected = allocate_by_definition(net, key, shares)
         np.testing.assert_allclose(allocation, expected, atol=1e-12, err_msg=f"seed {seed}")
-        assert (received >= 0).all() and (received <= net.clip(min=0)).all()
-        assert (supplied >= 0).all() and (supplied <= (-net).clip(min=0)).all()
+        assert (received >= 0).all()
+        assert (received <= net.clip(min=0)).all()
+        assert (supplied >= 0).all()
+        assert (supplied <= (-net).clip(min=0)).all()
         np.testing.assert_allclose(received.sum(axis=0), supplied.sum(axis=0), atol=1e-12)
 
 

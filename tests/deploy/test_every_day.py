@@ -213,8 +213,8 @@ def test_meters_are_settled_at_the_stated_price_and_payments_sum_to_zero(owner: 
     (path,) = settle_past_days(priced, out)
     told = json.loads(path.read_text())
     paid = {one["site"]: one["deviation_payment"] for one in told["sites"]}
-    assert paid["farm"] == pytest.approx(0.2 * (80 + 10))
-    assert paid["mill"] == pytest.approx(0.1 * (10 - 45))
+    assert paid["farm"] == pytest.approx(0.2 * ((80 + 45) / 2 + 10))
+    assert paid["mill"] == pytest.approx(0.1 * (10 - (80 + 45) / 2))
     assert sum(round(1e6 * amount) for amount in (*paid.values(), told["substation"])) == 0
     assert settle_past_days(priced, out) == []
     (own / "readings.csv").write_text("interval,farm\n0,x\n")

@@ -173,3 +173,17 @@ def test_the_command_speaks_to_people(archive: Archive, tmp_path: Path) -> None:
     assert done.return_value == 0
     assert done.stdout.startswith("accepted: 6 records")
     assert "--ledger" in done.stdout
+
+
+@pytest.mark.parametrize("option", ["--prove-record", "--prove-prefix"])
+def test_verify_writes_proofs_that_hold_without_the_records(
+    archive: Archive, tmp_path: Path, option: str
+) -> None:
+    out, octets = tmp_path / "made.proof", archive.export() or b""
+    assert verify(tmp_path, octets, option, "3", "--out", str(out))[0] == 0
+    code, found = verify(tmp_path, changed(archive, records=None), made=out.read_bytes())
+    assert (code, found["proofs"][0]["problems"]) == (0, [])
+    with pytest.raises(InputError, match="exists already"):
+        verify(tmp_path, octets, option, "3", "--out", str(out))
+    with pytest.raises(InputError, match="holds 6 records"):
+        verify(tmp_path, octets, option, "7", "--out", str(out))

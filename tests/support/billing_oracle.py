@@ -1,6 +1,11 @@
 """The sharing keys as their definitions state them, interval by interval, for comparison."""
 
+import msgspec
 import numpy as np
+
+from veilgrid.billing.terms import BillingTerms, Member
+from veilgrid.billing.totals import MeterSeries
+from veilgrid.grid.horizon import Horizon
 
 
 def allocate_by_definition(net, key, shares=None):
@@ -37,3 +42,41 @@ def random_community(seed, members=6, intervals=24):
     shares = random.integers(0, 5, members).astype(float)
     shares[0] += 1
     return net, shares
+
+
+def community_terms(net, key, shares=None, spans=None, **more):
+    """Return terms with a varying tariff, and the readings, for members named m0, m1, ..."""
+    count, intervals = net.shape
+    shares = np.ones(count) if shares is None else shares
+    spans = [(spans or {}).get(row, (0, intervals)) for row in range(count)]
+    terms = BillingTerms(
+        community="Test street",
+        currency="EUR",
+        horizon=Horizon(
+            start="2026-06-01T00:00:00+02:00", interval_minutes=15, interval_count=intervals
+        ),
+        key=key,
+        members=tuple(Member(f"m{row}", float(shares[row]), *spans[row]) for row in range(count)),
+        buy=tuple(np.linspace(0.21, 0.39, intervals).round(5).tolist()),
+        sell=tuple(np.linspace(0.08, -0.01, intervals).round(5).tolist()),
+        community_price=0.12,
+        **more,
+    )
+    return terms, {f"m{row}": MeterSeries(net[row]) for row in range(count)}
+
+
+def expected_totals(terms, net):
+    """Return the eight totals of each member in kWh and currency; NaN rows are missing members."""
+    present, missing = terms.presence(), np.isnan(net).all(axis=1)
+    net = np.where(present & ~missing[:, None], net, 0)
+    average = net.clip(min=0).sum(axis=0) / np.maximum(present[~missing].sum(axis=0), 1)
+    net[missing] = average * present[missing]
+    shares = np.array([member.share for member in terms.members])[:, None] * present
+    energy = [net.clip(min=0), (-net).clip(min=0), *allocate_by_definition(net, terms.key, shares)]
+    values = [one * price for one, price in zip(energy, [terms.buy, terms.sell] * 2, strict=True)]
+    return np.array([*energy, *values]).sum(axis=2).T
+
+
+def as_array(totals):
+    """Return the eight totals of each member in kWh and currency."""
+    return np.array([msgspec.structs.astuple(member)[:8] for member in totals.members]) / 1e6

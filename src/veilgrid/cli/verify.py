@@ -1,12 +1,19 @@
-"""``veilgrid verify``: check a ledger export, proofs, attestation, offline [ledger 6.3]."""
+"""``veilgrid verify``: check statements, ledger exports and attestation offline [ledger 6.3]."""
 
 import json
 from pathlib import Path
 
 import click
+import msgspec
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.ledger.pbft.export import check_export, check_proof
+from veilgrid.ledger.pbft.export import (
+    ExportFile,
+    check_export,
+    check_proof,
+    consistency_proof,
+    inclusion_proof,
+)
 from veilgrid.ledger.pbft.messages import DIGEST_LENGTH
 
 
@@ -27,37 +34,71 @@ def _digest(text: str | None) -> bytes | None:
 @click.argument(
     "export",
     required=False,
-    metavar="[EXPORT]",
+    metavar="[FILE]",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
+)
+@click.option(
+    "--readings",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Your own meter readings, to compare with a statement.",
+)
+@click.option("--unit", default="", help="Unit of the readings, if the file does not state it.")
+@click.option(
+    "--terms",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="The billing terms that you agreed to. Default: terms.json next to the statement.",
+)
+@click.option(
+    "--prove-record",
+    type=click.IntRange(min=0),
+    metavar="INDEX",
+    help="Write a proof that the record at this index, counted from 0, is in the ledger export.",
+)
+@click.option(
+    "--prove-prefix",
+    type=click.IntRange(min=1),
+    metavar="COUNT",
+    help="Write a proof that the ledger export extends the ledger of its first COUNT records.",
+)
+@click.option(
+    "--out",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="New file for the proof of --prove-record or --prove-prefix.",
 )
 @click.option(
     "--proof",
     "proofs",
     multiple=True,
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="An inclusion or consistency proof to check against EXPORT; may be repeated.",
+    help="An inclusion or consistency proof to check against the export; may be repeated.",
 )
 @click.option(
     "--attestation",
     "evidence",
     multiple=True,
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Evidence of what a process runs; may be repeated.",
+    help="Attestation evidence of a process; may be repeated.",
 )
 @click.option(
     "--policy",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="By what evidence is judged: attestation.toml.",
+    help="Policy that the evidence must meet, such as attestation.toml.",
 )
-@click.option("--public-key", help="Of the process that was asked, hexadecimal.")
-@click.option("--nonce", help="That it was asked with, hexadecimal.")
-@click.option("--report-data", help="Instead of key and nonce: what evidence must contain.")
-@click.option("--now", help="Time at which evidence must hold, ISO 8601. Default: now.")
+@click.option("--public-key", help="Public key of the attested process, in hex.")
+@click.option("--nonce", help="Nonce of the attestation challenge, in hex.")
+@click.option("--report-data", help="Expected report data in hex, instead of key and nonce.")
+@click.option("--now", help="Time at which the evidence must be valid, ISO 8601. Default: now.")
 @click.option("--ledger", help="Expected name of the ledger: digest of its first configuration.")
-@click.option("--seed", type=int, help="Accepted by every verb; nothing here is random.")
+@click.option("--seed", type=int, help="Accepted by every command; it has no effect here.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def verify(
     export: Path | None,
+    readings: Path | None,
+    unit: str,
+    terms: Path | None,
+    prove_record: int | None,
+    prove_prefix: int | None,
+    out: Path | None,
     proofs: tuple[Path, ...],
     evidence: tuple[Path, ...],
     policy: Path | None,
@@ -69,17 +110,29 @@ def verify(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Check a ledger export and proofs against it, or attestation, without asking anybody."""
+    """Check a statement, a ledger export with proofs, or attestation evidence, offline.
+
+    FILE is the JSON file of a member's statement, or a ledger export.
+    """
     from veilgrid.cli import _verify_attestation
 
+    is_proving = prove_record is not None or prove_prefix is not None or out is not None
+    if export is not None and (readings or terms or _is_statement(export)):
+        from veilgrid.cli._verify_statement import check_statement
+
+        if proofs or evidence or ledger or is_proving:
+            raise click.UsageError("the options for ledgers and attestation need a ledger export")
+        return check_statement(export, terms, readings, unit, as_json=as_json)
+    if is_proving and (out is None or (prove_record is None) == (prove_prefix is None)):
+        raise click.UsageError("a proof needs --out and either --prove-record or --prove-prefix")
     attestations = []
     if evidence:
         attestations = _verify_attestation.judged(
             evidence, policy, public_key, nonce, report_data, now
         )
     if export is None:
-        if not evidence or proofs or ledger:
-            advice = "name a ledger export, or evidence with --attestation"
+        if not evidence or proofs or ledger or is_proving or readings or terms:
+            advice = "name a statement, a ledger export, or evidence with --attestation"
             raise InputError([Finding("EXPORT", "is missing", advice)])
         accepted = all(one["accepted"] for one in attestations)
         if as_json:
@@ -88,6 +141,9 @@ def verify(
             _verify_attestation.show(attestations)
         return 0 if accepted else 1
     checked = check_export(export.read_bytes(), str(export), _digest(ledger))
+    if out is not None and not checked.problems:
+        _write_proof(export, prove_record, prove_prefix, out)
+        proofs = (*proofs, out)
     shown = [
         {"path": str(path), "problems": check_proof(path.read_bytes(), str(path), checked)}
         for path in proofs
@@ -111,6 +167,34 @@ def verify(
         _print(found, ledger is None)
         _verify_attestation.show(attestations)
     return 0 if accepted else 1
+
+
+def _is_statement(path: Path) -> bool:
+    """Return whether a file is meant as a statement.
+
+    Raises
+    ------
+    InputError
+        If it is the printable or the CSV form of a statement.
+    """
+    if path.suffix in (".html", ".csv") and path.with_suffix(".json").is_file():
+        advice = f"verify {path.with_suffix('.json').name}, and compare the amounts"
+        raise InputError([Finding(str(path), "is only a rendering of a statement", advice)])
+    return b'"veilgrid statement' in path.read_bytes()
+
+
+def _write_proof(export: Path, index: int | None, count: int | None, out: Path) -> None:
+    """Write an inclusion or consistency proof from an export that has been checked."""
+    stored = msgspec.json.decode(export.read_bytes(), type=ExportFile).records or []
+    records = [bytes.fromhex(record) for record in stored]
+    needed = count or (index or 0) + 1
+    if needed > len(records):
+        problem = f"holds {len(records)} records, but the proof needs at least {needed}"
+        raise InputError([Finding(str(export), problem)])
+    if out.exists():
+        raise InputError([Finding(str(out), "exists already", "choose a new file for the proof")])
+    proof = consistency_proof(records, count) if count else inclusion_proof(records, needed - 1)
+    out.write_bytes(proof)
 
 
 def _print(found: dict[str, object], is_name_unknown: bool) -> None:

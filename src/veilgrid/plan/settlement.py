@@ -149,6 +149,34 @@ def settle_alone(day: Day, setpoints: list[Floats]) -> Settlement:
     return _accounts(day, setpoints, setpoints, paid, float(paid.sum()), 0.0, "marginal")
 
 
+def deviation_payment(
+    day: Day, planned: Floats, metered: Floats, payment: float | None, penalty: float = 0.0
+) -> int:
+    """Return what a site pays on top of its planned payment, in micro-units.
+
+    Deviations have one price in both directions, midway between the tariff's prices, so those of
+    different sites cancel. A site whose meter shows less than half of the planned energy is also
+    released from the rest of its planned payment, gradually, and in full if it shows nothing.
+
+    Parameters
+    ----------
+    day
+        The data that the plan was made from.
+    planned, metered : (interval,), per-unit
+        The site's net demand.
+    payment : currency
+        The site's planned payment, if it is known.
+    penalty : currency per per-unit and interval
+        The additional price of a deviation in either direction.
+    """
+    price, deviation = (day.buy + day.sell) / 2, metered - planned
+    amount = float(price @ deviation) + penalty * float(np.abs(deviation).sum())
+    half, used = float(np.abs(planned).sum()) / 2, float(np.abs(metered).sum())
+    if payment is not None and used < half:
+        amount -= (1 - used / half) * (payment - float(price @ planned))
+    return micro(amount)
+
+
 def make_whole(gains: Sequence[int], rent: int) -> list[int]:
     """Return what each site pays more (> 0) or less, so that none loses while all together gain.
 

@@ -1,68 +1,142 @@
-"""Settle what really flowed: meter readings against the plan, deviations at a stated price.
+"""Settle the differences between meter readings and the plan that was paid at shadow prices.
 
-After the day its owner puts ``DAY/readings.csv`` into the own folder: interval, and for each site
-its net demand in MW. Who took more than planned pays the day's tariff for it, who took less gets
-what the substation gets for it, and both pay ``deviation_price`` for each MWh that they were off.
-The other side of each payment is the substation, so all payments sum to zero.
+After a day, the owner puts ``DAY/readings_kwh.csv`` into the site's own folder. Every deviation in
+an interval has the same price, midway between the tariff's buying and selling price. Opposite
+deviations therefore cancel, although no site learns another site's readings. Each MWh of deviation
+also costs ``deviation_price``. The substation is the other side of every payment.
 """
 
 import json
+import logging
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
 
+from veilgrid.billing.readings import check_plausible, raise_errors, read_readings, readings_file
 from veilgrid.deploy.day_files import plan_files
 from veilgrid.deploy.settings import Settings
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.pki import write_private
+from veilgrid.plan.settlement import MICRO, deviation_payment
+from veilgrid.scenario.discovery import found_files
 from veilgrid.scenario.folders import open_scenario
-from veilgrid.scenario.for_date import are_readings, read_meters
+from veilgrid.scenario.for_date import READINGS, are_readings
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.tables.reader import Notes, likewise, told_once
 
-_UNITS: Final = 1_000_000
-"""Payments are whole millionths of the currency, as those of the plan."""
+POLL_S: Final = 5.0
+_PLAUSIBLE_FACTOR: Final = 50.0
+"""A reading may exceed the largest planned power of the process's sites, or 1 kW, this much."""
+_log = logging.getLogger("veilgrid.node")
+
+
+@contextmanager
+def settling_in_background(
+    read: Callable[[], Settings], folder_of: Callable[[Settings], Path]
+) -> Iterator[None]:
+    """Settle new readings every few seconds, also while the process plans or serves a day."""
+    stop = threading.Event()
+
+    def poll() -> None:
+        last_error = ""
+        while True:
+            try:
+                settings = read()
+                if settings.me.role != "site":
+                    return
+                for path in settle_past_days(settings, folder_of(settings)):
+                    _log.info("wrote %s", path)
+                last_error = ""
+            except (VeilgridError, OSError) as error:
+                if str(error) != last_error:
+                    _log.error("%s", error)
+                last_error = str(error)
+            if stop.wait(POLL_S):
+                return
+
+    thread = threading.Thread(target=poll, name="settlement", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
 
 
 def settle_past_days(settings: Settings, out: Path) -> list[Path]:
-    """Settle every day of which readings came since; return the files that were written.
+    """Settle every day with new readings or a newer plan, and return the files written.
 
     Raises
     ------
     InputError
-        All that is wrong with readings; the other days are settled.
+        With all errors in the readings. The other days are still settled.
     """
-    written, findings = [], list[Finding]()
-    for day, (plan, data) in plan_files(settings).items():
-        readings = [
-            one for one in (settings.own_folder / day).glob("[!.~]*") if are_readings(one.name)
-        ]
+    written, errors = [], list[Finding]()
+    for day, (plan_path, data) in plan_files(settings).items():
+        own = settings.own_folder / day
+        files = [path for path in own.glob("[!.~]*") if are_readings(path.name)]
         path = out / day / f"{settings.node}.settled.json"
-        if not readings or not data.is_dir():
+        if not files or not data.is_dir():
             continue
-        if path.exists() and all(path.stat().st_mtime >= one.stat().st_mtime for one in readings):
+        newest = max(file.stat().st_mtime for file in (*files, plan_path))
+        if path.exists() and path.stat().st_mtime >= newest:
             continue
-        scenario = open_scenario(data)
-        base_mva, files = (
-            scenario.network.base_mva,
-            {one.name: one.read_bytes() for one in readings},
-        )
+        scenario, plan, notes = open_scenario(data), json.loads(plan_path.read_bytes()), Notes()
         try:
-            metered, remarks = read_meters(files, settings.me.buses, scenario.horizon)
+            contents = {file.name: file.read_bytes() for file in files}
+            metered = _read_meters(contents, scenario, plan, notes)
         except InputError as error:
-            findings += [replace(one, where=f"{day}/{one.where}") for one in error.findings]
+            errors += [replace(one, where=f"{day}/{one.where}") for one in error.findings]
             continue
         price = settings.deployment.deviation_price
-        told = settled(scenario.day(), json.loads(plan.read_bytes()), metered, base_mva, price)
-        told["remarks"] = [str(one) for one in remarks]
+        result = settled(scenario.day(), plan, metered, scenario.network.base_mva, price)
+        result["remarks"] = [str(remark) for remark in told_once(notes.remarks)]
+        for remark in result["remarks"]:
+            _log.warning("%s/%s", day, remark)
         path.parent.mkdir(parents=True, exist_ok=True)
-        write_private(path, json.dumps({"day": day, **told}, indent=1).encode() + b"\n")
+        write_private(path, json.dumps({"day": day, **result}, indent=1).encode() + b"\n")
         written.append(path)
-    if findings:
-        raise InputError(findings)
+    if errors:
+        raise InputError(errors)
     return written
+
+
+def _read_meters(
+    files: Mapping[str, bytes], scenario: Scenario, plan: list[dict[str, Any]], notes: Notes
+) -> dict[str, Floats]:
+    """Return the net demand in MW of the planned sites that have a column."""
+    file = found_files(files, (READINGS,), notes).get(READINGS)
+    if file is None:
+        raise InputError(notes.findings or [Finding(READINGS, "is missing")])
+    file = readings_file(file.name, file.data, file.unit)
+    horizon, names = scenario.horizon, [entry["site"] for entry in plan]
+    powers_mw = {
+        entry["site"]: np.abs(
+            [
+                np.multiply(entry["kept"]["load_p"], scenario.network.base_mva),
+                *(device["p_mw"] for device in entry["devices"]),
+            ]
+        ).sum(axis=0)
+        for entry in plan
+    }
+    customers = {str(bus.name) for bus in scenario.network.buses if bus.kind == "customer"}
+    metered = [name for name in names if name in customers or powers_mw[name].any()]
+    readings = read_readings(file, names, horizon, notes, required=metered, default_unit="MW")
+    for name, values in readings.net_kwh.items():
+        if len(gaps := np.flatnonzero(np.isnan(values))):
+            notes.fault(readings.at(gaps[0], name), "has no reading" + likewise(len(gaps) - 1))
+    peak_kw = max([1.0, *(1000 * power.max() for power in powers_mw.values())])
+    limit_kw = _PLAUSIBLE_FACTOR * peak_kw
+    check_plausible(readings, list(readings.net_kwh), horizon.hours, limit_kw, notes)
+    raise_errors(notes)
+    return {name: kwh / horizon.hours / 1000 for name, kwh in readings.net_kwh.items()}
 
 
 def settled(
@@ -72,41 +146,42 @@ def settled(
     base_mva: float,
     deviation_price: float,
 ) -> dict[str, Any]:
-    """Return what each site pays for its deviations, and what the substation gets.
+    """Return what each site pays for its deviations, and what the substation receives.
 
     Parameters
     ----------
     day
-        As it was planned.
+        The data that the plan was made from.
     plan
-        Of the own sites, with what the process has kept of them.
+        The stored plan of the process's own sites.
     metered
         Net demand by site, (interval,), MW.
     base_mva
-        Of per-unit numbers.
+        The base of the per-unit values.
     deviation_price
-        Currency for each MWh of deviation.
+        The penalty in currency per MWh of deviation.
     """
     sites = {str(site.name): site for site in day.sites}
-    hours, told, total = day.horizon.hours, [], 0
-    for one in plan:
-        name = one["site"]
-        if name not in metered or "kept" not in one:
+    substation = str(day.sites[day.network.tree.root].name)
+    hours, rows, total = day.horizon.hours, [], 0
+    for entry in plan:
+        name = entry["site"]
+        if name not in metered or "kept" not in entry:
             continue
-        x, load = np.asarray(one["kept"]["x"]), np.asarray(one["kept"]["load_p"])
-        planned_mw = (load - sites[name].inject_p @ x) * base_mva
-        apart_mw = metered[name] - planned_mw
-        cost = day.exchange_cost(apart_mw / base_mva)
-        cost += deviation_price * float(np.abs(apart_mw).sum()) * hours
-        units = round(cost * _UNITS)
-        total += units
-        told.append(
+        x, load = np.asarray(entry["kept"]["x"]), np.asarray(entry["kept"]["load_p"])
+        planned = load - sites[name].inject_p @ x
+        # The substation's payment is the other side of all others, not the price of its demand.
+        payment = None if name == substation else entry["payment"]
+        penalty = deviation_price * base_mva * hours
+        amount = deviation_payment(day, planned, metered[name] / base_mva, payment, penalty)
+        total += amount
+        rows.append(
             {
                 "site": name,
-                "planned_mwh": round(float(planned_mw.sum()) * hours, 9),
+                "planned_mwh": round(float(planned.sum()) * base_mva * hours, 9),
                 "metered_mwh": round(float(metered[name].sum()) * hours, 9),
-                "payment": one["payment"],
-                "deviation_payment": units / _UNITS,
+                "payment": entry["payment"],
+                "deviation_payment": amount / MICRO,
             }
         )
-    return {"sites": told, "substation": -total / _UNITS, "deviation_price": deviation_price}
+    return {"sites": rows, "substation": -total / MICRO, "deviation_price": deviation_price}

@@ -1,0 +1,179 @@
+"""The archive of closed periods. Files in it never change; a new result becomes a correction.
+
+``FOLDER/PERIOD`` holds the first bill of a period and ``FOLDER/PERIOD/correction-N`` the later
+ones. Each has ``terms.json``, ``bill.json`` and one JSON file for each member in ``statements``.
+"""
+
+import shutil
+import tempfile
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+
+from veilgrid.billing.statements import Bill, Statement
+from veilgrid.billing.terms import TERMS_FORMAT, BillingTerms
+from veilgrid.billing.totals import Reconciliation
+from veilgrid.errors import Finding, InputError
+from veilgrid.tables.reader import several
+
+TERMS_FILE: Final = "terms.json"
+BILL_FILE: Final = "bill.json"
+BILL_FORMAT: Final = "veilgrid bill 1"
+_NOISE: Final = 2
+"""Two computations of one total may differ by this many millionths."""
+_Stored = TypeVar("_Stored", BillingTerms, Statement, "_BillFile")
+
+
+class _BillFile(msgspec.Struct, frozen=True):
+    format: str
+    revision: int
+    statements: tuple[Statement, ...]
+    reconciliation: Reconciliation | None
+    remarks: tuple[Finding, ...]
+
+
+@dataclass(frozen=True)
+class ClosedBill:
+    """The bill that is in force, its folder, and whether this call has written it."""
+
+    bill: Bill
+    folder: Path
+    is_new: bool
+
+
+def encode(value: object) -> bytes:
+    """Return indented JSON."""
+    return msgspec.json.format(msgspec.json.encode(value), indent=1) + b"\n"
+
+
+def load(path: Path, kind: type[_Stored], expected_format: str) -> _Stored:
+    """Read a stored file.
+
+    Raises
+    ------
+    InputError
+        If it is missing, damaged, or of another format.
+    """
+    try:
+        stored = msgspec.json.decode(path.read_bytes(), type=kind)
+    except (OSError, msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        problem = f"cannot be read as {expected_format!r}: {getattr(error, 'strerror', error)}"
+        raise InputError([Finding(str(path), problem)]) from None
+    if stored.format != expected_format:
+        problem = f"has the format {stored.format!r}, but {expected_format!r} is expected"
+        raise InputError([Finding(str(path), problem)])
+    return stored
+
+
+def load_terms(path: Path) -> BillingTerms:
+    """Read the terms of a period."""
+    return load(path, BillingTerms, TERMS_FORMAT)
+
+
+def load_period(period_folder: Path) -> ClosedBill:
+    """Read the latest bill of a closed period."""
+    folder, revision = period_folder, 1
+    while (later := period_folder / f"correction-{revision}").is_dir():
+        folder, revision = later, revision + 1
+    stored = load(folder / BILL_FILE, _BillFile, BILL_FORMAT)
+    bill = Bill(
+        terms=load_terms(folder / TERMS_FILE),
+        statements=stored.statements,
+        reconciliation=stored.reconciliation,
+        revision=stored.revision,
+        remarks=stored.remarks,
+    )
+    return ClosedBill(bill, folder, is_new=False)
+
+
+def close_period(
+    bill: Bill, archive: Path, render: Callable[[Bill], Mapping[str, bytes]] = lambda _: {}
+) -> ClosedBill:
+    """Store a bill, as a correction if its period is closed, and not at all if nothing changed.
+
+    ``render`` returns further files by relative path, such as printable statements.
+
+    Raises
+    ------
+    InputError
+        If the period overlaps another closed period, or a correction leaves out a billed member.
+    """
+    folder = archive / bill.terms.period()
+    _check_overlap(bill.terms, archive, folder)
+    if folder.exists():
+        closed = load_period(folder)
+        if _is_unchanged(closed.bill, bill):
+            return replace(closed, bill=replace(closed.bill, remarks=bill.remarks))
+        bill = _as_correction(bill, closed.bill, folder)
+        folder /= f"correction-{bill.revision}"
+    stored = _BillFile(
+        BILL_FORMAT, bill.revision, bill.statements, bill.reconciliation, bill.remarks
+    )
+    files = {TERMS_FILE: encode(bill.terms), BILL_FILE: encode(stored)}
+    files |= {f"statements/{one.file_stem}.json": encode(one) for one in bill.statements}
+    _write_folder(folder, files | dict(render(bill)))
+    return ClosedBill(bill, folder, is_new=True)
+
+
+def _span(terms: BillingTerms) -> list[datetime]:
+    horizon = terms.horizon
+    return [horizon.local_time(at).astimezone(UTC) for at in (0, horizon.interval_count)]
+
+
+def _check_overlap(terms: BillingTerms, archive: Path, own: Path) -> None:
+    start, end = _span(terms)
+    for path in sorted(archive.glob(f"[0-9]*/{TERMS_FILE}")):
+        other_start, other_end = _span(load_terms(path))
+        if path.parent != own and start < other_end and other_start < end:
+            problem = f"is closed and overlaps the period {terms.period()}"
+            advice = "bill exactly that period to correct it, or choose other days with --from"
+            raise InputError([Finding(str(path.parent), problem, advice)])
+
+
+def _is_unchanged(closed: Bill, new: Bill) -> bool:
+    terms = [msgspec.structs.replace(one.terms, party_keys=()) for one in (closed, new)]
+    return terms[0] == terms[1] and all(
+        old.totals.estimated_intervals == now.totals.estimated_intervals
+        and abs(getattr(old.totals, name) - getattr(now.totals, name)) <= _NOISE
+        for old, now in zip(closed.statements, new.statements, strict=True)
+        for name in old.totals.__struct_fields__
+    )
+
+
+def _as_correction(bill: Bill, closed: Bill, folder: Path) -> Bill:
+    earlier = {statement.member: statement for statement in closed.statements}
+    if absent := earlier.keys() - {statement.member for statement in bill.statements}:
+        problem = f"has statements for {several(sorted(absent))}, whom the correction leaves out"
+        advice = "keep them in the readings, with zeros if they are to be refunded"
+        raise InputError([Finding(str(folder), problem, advice)])
+    if closed.terms.currency != bill.terms.currency:
+        raise InputError([Finding(str(folder), f"was billed in {closed.terms.currency}")])
+    revision, statements = closed.revision + 1, []
+    for statement in bill.statements:
+        old = earlier.get(statement.member)
+        statements.append(
+            msgspec.structs.replace(
+                statement,
+                number=f"{statement.number}-C{revision}",
+                corrects=old.number if old else "",
+                previous_cents=old.total_cents if old else 0,
+            )
+        )
+    return replace(bill, statements=tuple(statements), revision=revision)
+
+
+def _write_folder(folder: Path, files: Mapping[str, bytes]) -> None:
+    """Create the folder in one step, readable by its owner only; never replace one."""
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    partial = Path(tempfile.mkdtemp(prefix=".part-", dir=folder.parent))
+    try:
+        (partial / "statements").mkdir()
+        for name, content in files.items():
+            (partial / name).write_bytes(content)
+        partial.rename(folder)
+    finally:
+        shutil.rmtree(partial, ignore_errors=True)

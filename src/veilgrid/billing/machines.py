@@ -1,0 +1,205 @@
+"""The three roles of a billing run on shares, as machines that any driver can run.
+
+The operator calls rounds and collects the signed result. Members answer a call with their
+submissions, and parties compute. If a party fails and enough others remain, the operator calls a
+new round, in which members submit again.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from veilgrid.billing import protocol
+from veilgrid.billing.terms import BillingTerms
+from veilgrid.billing.totals import MeterSeries
+from veilgrid.grid.network import Floats
+from veilgrid.machine import Decide, Effect, Event, NodeId, Received, Send
+from veilgrid.mpc import Submission
+from veilgrid.mpc.inputs.client import Seeds
+from veilgrid.mpc.session import messages
+from veilgrid.mpc.session.coordinator import Called, Concluded, Gateway, RoundCoordinator
+from veilgrid.mpc.session.member import CommitteeMember
+from veilgrid.mpc.session.messages import Call, Outcome, Record, Terms
+from veilgrid.mpc.session.threshold import product_degree
+from veilgrid.secret import Randomness, Secret
+from veilgrid.signature import Signs
+
+Message = messages.Message | protocol.SignedResult
+OperatorRecord = Called | Concluded
+_SECOND_NS: Final = 10**9
+
+
+class Roster(msgspec.Struct, frozen=True, kw_only=True):
+    """Who takes part in a run. The parties' verification keys are part of the billing terms.
+
+    Attributes
+    ----------
+    run
+        A name that differs between any two runs, including corrections of one period.
+    parties, box_keys
+        The parties and their public encryption keys, in the order of ``terms.party_keys``.
+    member_nodes
+        The nodes that submit for members.
+    member_keys
+        The verification key of each member; members on one node may share a key.
+    intake_s, timeout_s
+        How long parties wait for the members' submissions, and for a message of another party.
+    """
+
+    run: bytes
+    operator: NodeId
+    operator_key: bytes
+    parties: tuple[NodeId, ...]
+    box_keys: tuple[bytes, ...]
+    member_nodes: tuple[NodeId, ...]
+    member_keys: dict[str, bytes]
+    intake_s: int = 60
+    timeout_s: int = 30
+
+    def committee(self) -> Terms:
+        """Return the terms of the MPC committee, with an honest majority."""
+        return Terms(b"billing " + self.run, self.parties, product_degree(len(self.parties)))
+
+    def verify_keys(self, terms: BillingTerms) -> dict[NodeId, bytes]:
+        """Return the verification keys of the parties and the operator."""
+        keys = dict(zip(self.parties, terms.party_keys, strict=True))
+        return keys | {self.operator: self.operator_key}
+
+    def round(self, call: Call, session: bytes) -> protocol.Round:
+        """Return what a submission needs to know about a called round."""
+        keys = tuple(self.box_keys[index - 1] for index in call.members)
+        return protocol.Round(session, call.degree, keys)
+
+
+def member_machine(
+    terms: BillingTerms,
+    roster: Roster,
+    readings: Mapping[str, MeterSeries],
+    *,
+    signer: Signs,
+    randomness: Randomness,
+    missing: Sequence[str] = (),
+) -> Gateway:
+    """Return the machine of a node that holds the readings of some members.
+
+    ``missing`` names members of this node without readings, so that parties need not wait.
+    """
+
+    def submit(call: Call, session: bytes) -> list[Submission]:
+        round_ = roster.round(call, session)
+        return [
+            protocol.submit_readings(terms, member, series, round_, signer, randomness)
+            for member, series in readings.items()
+        ]
+
+    absent = [protocol.readings_client(terms, member) for member in missing]
+    return Gateway(roster.committee(), roster.operator, submit, roster.verify_keys(terms), absent)
+
+
+class PartyMachine:
+    """An MPC party, which signs the result of a finished round and sends it to the operator.
+
+    ``trusted_nodes`` may end the wait for submissions early by declaring members missing. Leave
+    it empty unless one owner runs all members: a missing member is billed by estimate.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        terms: BillingTerms,
+        roster: Roster,
+        *,
+        box_key: Secret[bytes],
+        signer: Signs,
+        randomness: Randomness,
+        records: Sequence[Record] = (),
+        trusted_nodes: Sequence[NodeId] = (),
+    ) -> None:
+        self._operator, self._signer = roster.operator, signer
+        self._inner = CommitteeMember(
+            me,
+            roster.committee(),
+            roster.operator,
+            partial(protocol.billing_program, terms),
+            clients=protocol.enrol(terms, roster.member_keys, roster.operator_key),
+            box_key=box_key,
+            signer=signer,
+            verify_keys=roster.verify_keys(terms),
+            randomness=randomness,
+            gateways=trusted_nodes,
+            records=records,
+            intake_ns=roster.intake_s * _SECOND_NS,
+            patience_ns=roster.timeout_s * _SECOND_NS,
+        )
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event. The signed result is sent ahead of the round's verdict."""
+        effects = self._inner.handle(event)
+        for effect in effects:
+            match effect:
+                case Decide(Outcome(kind="finished", result=entries)):
+                    signed = protocol.sign_result(entries, self._signer)
+                    return [Send(self._operator, signed), *effects]
+        return effects
+
+
+class OperatorMachine:
+    """The operator. It decides an `OpenedResult` if there is one, and a `CommitteeReport`.
+
+    The seeds of a round are held in memory only, so a restarted operator calls a new round.
+    """
+
+    def __init__(
+        self,
+        terms: BillingTerms,
+        roster: Roster,
+        substation_kwh: Floats | None,
+        *,
+        signer: Signs,
+        randomness: Randomness,
+        records: Sequence[OperatorRecord] = (),
+        run_s: int = 3600,
+    ) -> None:
+        self._terms = terms
+        self._seeds: dict[bytes, dict[str, Seeds]] = {}
+        self._results: dict[bytes, protocol.SignedResult] = {}
+        self._is_opened = False
+
+        def submit(call: Call, session: bytes) -> list[Submission]:
+            submissions, self._seeds[session] = protocol.submit_operator(
+                terms, substation_kwh, roster.round(call, session), signer, randomness
+            )
+            return submissions
+
+        committee, keys = roster.committee(), roster.verify_keys(terms)
+        self._inner = RoundCoordinator(
+            roster.operator,
+            committee,
+            signer=signer,
+            verify_keys=keys,
+            gateways=roster.member_nodes,
+            gateway=Gateway(committee, roster.operator, submit, keys),
+            records=records,
+            patience_ns=(roster.intake_s + run_s) * _SECOND_NS,
+        )
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event."""
+        match event:
+            case Received(_, protocol.SignedResult() as result):
+                return self._on_result(result)
+            case _:
+                return self._inner.handle(event)
+
+    def _on_result(self, result: protocol.SignedResult) -> list[Effect]:
+        if self._is_opened or not protocol.is_authentic(self._terms, result):
+            return []
+        self._results[result.verify_key] = result
+        equal = [other for other in self._results.values() if other.entries == result.entries]
+        seeds = self._seeds.get(result.entries[0].session)
+        if seeds is None or len(equal) < protocol.signatures_needed(self._terms):
+            return []
+        self._is_opened = True
+        return [Decide(protocol.open_result(self._terms, equal, seeds))]

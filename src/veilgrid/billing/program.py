@@ -1,0 +1,341 @@
+"""The sharing keys as an MPC program, which also runs on cleartext as its own oracle.
+
+Readings are integers in millionths of a kWh. Every key has the same form. A member is *satisfied*
+in an interval if its share of the feed-in covers its draw; it then receives its draw. Any other
+member receives ``ratio * draw + level * weight``, where ``ratio`` and ``level`` are secret
+fixed-point numbers that hold for all members in the interval:
+
+========  ===========================  =========================================
+key       ratio                        level
+========  ===========================  =========================================
+pro-rata  ``min(G, C) / C``            0 (nobody counts as satisfied)
+static    0                            ``G / W``, with ``W`` the sum of weights
+hybrid    unused feed-in / unmet draw  ``(1 - ratio) G / W``
+repeated  0                            remaining feed-in / remaining weight
+========  ===========================  =========================================
+
+Divisions are therefore needed only once per interval, and all other work is linear in the number
+of readings. The program opens which members sent a reading out of range and, for the repeated key,
+the number of passes that the whole period needs.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+
+from veilgrid.billing.terms import PRICE_DECIMALS, WEIGHT_SUM_MAX, BillingTerms
+from veilgrid.billing.totals import MICRO
+from veilgrid.grid.network import Integers
+from veilgrid.mpc import Mpc, Shares, Steps, concatenate
+from veilgrid.mpc.boolean import COMPARABLE_BITS
+from veilgrid.mpc.field.fields import PRIME_FIELD, encode_words
+
+TOTAL_COUNT: Final = 8
+"""The number of totals per member, in the order of the fields of `Totals`."""
+
+_FRACTION_BITS: Final = 36
+_BLOCK_READINGS: Final = 1 << 16
+"""Members are processed in blocks of about this many readings, which bounds temporary memory."""
+_CHECKED_TOGETHER: Final = 8
+"""The exact range check compares sums of this many readings with as many times the limit."""
+
+
+@dataclass(frozen=True)
+class SharedTotals:
+    """Shares of the result.
+
+    Attributes
+    ----------
+    totals : (member, TOTAL_COUNT), flattened
+        Multiples of ``1 / total_scale(terms)`` millionths.
+    net : (interval,)
+        The net demand of all members together.
+    rejected
+        The members whose readings were out of range and were replaced by the estimate.
+    """
+
+    totals: Shares
+    net: Shares
+    rejected: list[str]
+
+
+def reading_limit(terms: BillingTerms) -> int:
+    """Return the largest magnitude of a valid reading, in millionths of a kWh."""
+    return round(terms.power_max_kw * terms.horizon.hours * MICRO)
+
+
+def total_scale(terms: BillingTerms) -> int:
+    """Return the factor by which the shared totals exceed millionths."""
+    scale: int = 10**PRICE_DECIMALS << _fraction_bits(terms)
+    return scale
+
+
+def _fraction_bits(terms: BillingTerms) -> int:
+    """Return the fixed-point precision that leaves the community's sums comparable."""
+    sum_max = len(terms.members) * _CHECKED_TOGETHER * reading_limit(terms)
+    return min(_FRACTION_BITS, COMPARABLE_BITS - 2 - sum_max.bit_length())
+
+
+def _scale(x: Shares, factors: Integers) -> Shares:
+    """Multiply by an array of public, non-negative integers, element by element."""
+    data = PRIME_FIELD.multiply(x.data, encode_words(factors))
+    return Shares(data, x.bound * int(factors.max()), x.constant)
+
+
+def _sum_by_interval(block: Shares, intervals: int) -> Shares:
+    """Add up a flattened (member, interval) array over its members."""
+    order = np.arange(len(block)).reshape(-1, intervals).T
+    return block[order.ravel()].sum(order.shape[1])
+
+
+def _minimum(mpc: Mpc, a: Shares, b: Shares) -> Steps[Shares]:
+    lower = yield from mpc.where_negative(a - b, a - b)
+    return (b + lower).claim(min(a.bound, b.bound))
+
+
+def _divide(
+    mpc: Mpc, numerator: Shares, denominator: Shares, quotient_max: int, fraction_bits: int
+) -> Steps[Shares]:
+    """Return ``numerator / denominator`` in fixed point by long division, rounded down.
+
+    Both are non-negative and ``numerator <= quotient_max * denominator``. The result of 0 / 0 is
+    some number within the bound.
+    """
+    integer_bits = quotient_max.bit_length()
+    divisor, remainder = denominator * 2**integer_bits, numerator
+    quotient = mpc.constant([0] * len(numerator))
+    for _ in range(integer_bits + fraction_bits):
+        doubled = remainder.claim(divisor.bound) * 2
+        bit = (1 - (yield from mpc.is_negative((doubled - divisor).claim(divisor.bound)))).claim(1)
+        remainder = doubled - (yield from mpc.multiply(bit, divisor))
+        quotient = quotient * 2 + bit
+    return quotient.claim(2 ** (integer_bits + fraction_bits))
+
+
+@dataclass(frozen=True)
+class _Satisfied:
+    """Who is satisfied at one level: bits by block, and two sums by interval."""
+
+    bits: list[Shares]
+    drawn: Shares
+    open_weight: Shares
+
+
+class _Community:
+    """One party's shares of all draws and feed-ins, with the steps of the computation."""
+
+    def __init__(self, mpc: Mpc, terms: BillingTerms) -> None:
+        self.mpc, self.terms = mpc, terms
+        self.intervals = terms.horizon.interval_count
+        self.presence = terms.presence()
+        self.weights = terms.weights()
+        self.weight_sums: Integers = (self.weights @ self.presence).clip(min=1)
+        self.bound = _CHECKED_TOGETHER * reading_limit(terms)
+        self.sum_bound = self.bound * len(terms.members)
+        self.fraction_bits = _fraction_bits(terms)
+        self.zeros = mpc.constant([0] * self.intervals)
+        self.drawn = [self.zeros] * len(terms.members)
+        self.fed_in = [self.zeros] * len(terms.members)
+
+    def _blocks(self, rows: Sequence[int] | None = None) -> Iterator[list[int]]:
+        rows = range(len(self.drawn)) if rows is None else rows
+        size = max(_BLOCK_READINGS // self.intervals, 1)
+        return (list(rows[first : first + size]) for first in range(0, len(rows), size))
+
+    def _weights_of(self, rows: list[int]) -> Integers:
+        return np.ravel(self.weights[rows, None] * self.presence[rows])
+
+    def _row(self, block: Shares, index: int) -> Shares:
+        return block[index * self.intervals : (index + 1) * self.intervals]
+
+    def total(self, series: Sequence[Shares]) -> Shares:
+        """Add up the members' series by interval."""
+        return sum(series, self.zeros).claim(self.sum_bound)
+
+    def split(self, readings: Mapping[int, Shares]) -> Steps[list[int]]:
+        """Split net demand into draw and feed-in, and return the rows that are within range."""
+        mpc, valid = self.mpc, []
+        padded = np.arange(self.intervals + -self.intervals % _CHECKED_TOGETHER)
+        padded = padded.clip(max=self.intervals - 1)
+        for rows in self._blocks(sorted(readings)):
+            net = concatenate(readings[row] for row in rows)
+            net = _scale(net, self.presence[rows].astype(np.int64).ravel())
+            fed_in = yield from mpc.where_negative(net, -net)
+            drawn = net + fed_in
+            order = np.arange(len(rows))[:, None] * self.intervals + padded
+            magnitudes = (drawn + fed_in).claim(net.bound)[order.ravel()].sum(_CHECKED_TOGETHER)
+            excesses = yield from mpc.is_negative(self.bound - magnitudes)
+            is_valid = yield from mpc.is_zero(excesses.sum(len(excesses) // len(rows)))
+            for index in np.flatnonzero((yield from mpc.open(is_valid))).tolist():
+                self.drawn[rows[index]] = self._row(drawn, index).claim(self.bound)
+                self.fed_in[rows[index]] = self._row(fed_in, index).claim(self.bound)
+                valid.append(rows[index])
+        return valid
+
+    def estimate_others(self, valid: list[int]) -> Steps[None]:
+        """Let each member without valid readings draw the average of the others."""
+        absent = sorted(set(range(len(self.drawn))) - set(valid))
+        if not absent:
+            return
+        counts = self.mpc.constant(self.presence[valid].sum(axis=0).clip(min=1))
+        average = yield from _divide(self.mpc, self.total(self.drawn), counts, self.bound, 0)
+        for row in absent:
+            self.drawn[row] = _scale(average.claim(self.bound), self.presence[row].astype(np.int64))
+
+    def satisfied(self, energy: Shares, weight: Shares | None = None) -> Steps[_Satisfied]:
+        """Find who draws less than its part of ``energy / weight``; the default is all weight."""
+        bits, drawn_sum, open_weight = [], self.zeros, self.zeros
+        for rows in self._blocks():
+            drawn, weights = concatenate(self.drawn[row] for row in rows), self._weights_of(rows)
+            if weight is None:
+                needed = _scale(drawn, np.tile(self.weight_sums, len(rows)))
+            else:
+                needed = yield from self.mpc.multiply(drawn, weight.tile(len(rows)))
+            bit = yield from self.mpc.is_negative(needed - _scale(energy.tile(len(rows)), weights))
+            order = np.arange(len(bit)).reshape(len(rows), -1).T.ravel()
+            drawn_sum += yield from self.mpc.inner(bit[order], drawn[order], len(rows))
+            open_weight += _sum_by_interval(_scale(1 - bit, weights), self.intervals)
+            bits.append(bit)
+        weight_max = int(self.weight_sums.max())
+        return _Satisfied(bits, drawn_sum.claim(self.sum_bound), open_weight.claim(weight_max))
+
+    def repeat_until_stable(self, generation: Shares) -> Steps[_Satisfied]:
+        """Offer the unused feed-in to the other members until no further member is satisfied."""
+        state = yield from self.satisfied(generation)
+        while True:
+            rest = (generation - state.drawn).claim(self.sum_bound)
+            previous, state = state, (yield from self.satisfied(rest, state.open_weight))
+            is_stable = yield from self.mpc.is_zero(
+                (previous.open_weight - state.open_weight).sum()
+            )
+            if (yield from self.mpc.open(is_stable)) == [1]:
+                return state
+
+    def ratios(self, parts: Sequence[Shares], wholes: Sequence[Shares]) -> Steps[list[Shares]]:
+        """Return ``part / whole`` by interval for several pairs with ``part <= whole``."""
+        numerator, denominator = concatenate(parts), concatenate(wholes)
+        joined = yield from _divide(self.mpc, numerator, denominator, 1, self.fraction_bits)
+        return [self._row(joined, index) for index in range(len(parts))]
+
+    def add_up(self, rule: "_Rule") -> Steps[Shares]:
+        """Apply the rule to every reading and return the totals of all members."""
+        mpc, one, totals = self.mpc, 2**self.fraction_bits, []
+        unit = np.full(self.intervals, 10**PRICE_DECIMALS, np.int64)
+        prices = np.array([self.terms.buy, self.terms.sell])
+        buy, sell = np.rint(prices * 10**PRICE_DECIMALS).astype(np.int64)
+        for number, rows in enumerate(self._blocks()):
+            drawn = concatenate(self.drawn[row] for row in rows)
+            fed_in = concatenate(self.fed_in[row] for row in rows)
+            received = self.zeros.tile(len(rows))
+            if rule.ratio is not None:
+                received = yield from mpc.multiply(drawn, rule.ratio.tile(len(rows)))
+            if rule.level is not None:
+                received += _scale(rule.level.tile(len(rows)), self._weights_of(rows))
+                received += yield from mpc.multiply(rule.satisfied[number], drawn * one - received)
+            supplied = yield from mpc.multiply(fed_in, rule.supplied.tile(len(rows)))
+            # Shared energy never exceeds the reading that it is a part of.
+            blocks = (drawn * one, fed_in * one, received, supplied)
+            for index in range(len(rows)):
+                series = [self._row(block, index).claim(self.bound * one) for block in blocks]
+                totals += [values.weighted_sum(unit) for values in series]
+                totals += map(Shares.weighted_sum, series, (buy, sell, buy, sell))
+        return concatenate(totals)
+
+
+@dataclass(frozen=True)
+class _Rule:
+    """What a key gives by interval; ``supplied`` is the fraction of the feed-in that is shared."""
+
+    supplied: Shares
+    ratio: Shares | None = None
+    level: Shares | None = None
+    satisfied: Sequence[Shares] = ()
+
+
+def _pro_rata(community: _Community, demand: Shares, generation: Shares) -> Steps[_Rule]:
+    shared = yield from _minimum(community.mpc, demand, generation)
+    ratio, supplied = yield from community.ratios([shared, shared], [demand, generation])
+    return _Rule(supplied, ratio)
+
+
+def _static_or_hybrid(community: _Community, demand: Shares, generation: Shares) -> Steps[_Rule]:
+    mpc, weight_sums, bits = community.mpc, community.weight_sums, community.fraction_bits
+    state = yield from community.satisfied(generation)
+    # These three amounts are multiplied by the sum of the weights, which keeps them integers.
+    available, wanted = _scale(generation, weight_sums), _scale(demand, weight_sums)
+    allocated = yield from mpc.multiply(state.open_weight, generation)
+    allocated = (allocated + _scale(state.drawn, weight_sums)).claim(available.bound)
+    if community.terms.key == "static":
+        (supplied,) = yield from community.ratios([allocated], [available])
+        ratio, offered, kept_bits = None, generation, 0
+    else:
+        shared = yield from _minimum(mpc, available, wanted)
+        unmet = (wanted - allocated).claim(wanted.bound)
+        ratio, supplied = yield from community.ratios(
+            [shared - allocated, shared], [unmet, available]
+        )
+        # A ratio is at most one, except that 0 / 0 is almost two; it is then of no consequence.
+        ratio = yield from _minimum(mpc, ratio, community.zeros + 2**bits)
+        offered = yield from mpc.multiply(generation, (2**bits - ratio).claim(2**bits))
+        kept_bits = min(12, bits - 1)
+        offered = yield from mpc.truncate(offered, bits - kept_bits)
+    level_max = offered.bound // int(weight_sums.min()) + 1
+    level = yield from _divide(mpc, offered, mpc.constant(weight_sums), level_max, bits - kept_bits)
+    return _Rule(supplied, ratio, level, state.bits)
+
+
+def _repeated(community: _Community, generation: Shares) -> Steps[_Rule]:
+    mpc, weights = community.mpc, community.weights
+    state = yield from community.repeat_until_stable(generation)
+    has_takers = yield from mpc.is_negative(-state.open_weight)
+    rest = yield from mpc.multiply(has_takers, (generation - state.drawn).claim(generation.bound))
+    (supplied,) = yield from community.ratios([state.drawn + rest], [generation])
+    # A member that is not satisfied is offered no more than it draws, which bounds the level.
+    level_max = community.bound // int(weights[weights > 0].min(initial=WEIGHT_SUM_MAX)) + 1
+    level = yield from _divide(mpc, rest, state.open_weight, level_max, community.fraction_bits)
+    return _Rule(supplied, None, level, state.bits)
+
+
+def shared_totals(
+    mpc: Mpc, terms: BillingTerms, readings: Mapping[str, Shares]
+) -> Steps[SharedTotals]:
+    """Compute all members' totals without opening them.
+
+    ``readings`` holds the net demand by interval of each member that submitted it. The readings
+    must be within the bound that their shares state, which may exceed `reading_limit`.
+    """
+    community = _Community(mpc, terms)
+    rows = {member.name: row for row, member in enumerate(terms.members)}
+    valid = yield from community.split({rows[name]: series for name, series in readings.items()})
+    yield from community.estimate_others(valid)
+    demand, generation = community.total(community.drawn), community.total(community.fed_in)
+    if terms.key == "pro-rata":
+        rule = yield from _pro_rata(community, demand, generation)
+    elif terms.key == "repeated":
+        rule = yield from _repeated(community, generation)
+    else:
+        rule = yield from _static_or_hybrid(community, demand, generation)
+    totals = yield from community.add_up(rule)
+    rejected = sorted(readings.keys() - {terms.members[row].name for row in valid})
+    return SharedTotals(totals, demand - generation, rejected)
+
+
+def reconcile(mpc: Mpc, net: Shares, substation: Shares) -> Steps[Shares]:
+    """Return the sum of the substation's differences from ``net``, and that of their magnitudes."""
+    differences = substation - net
+    negative = yield from mpc.where_negative(differences, differences)
+    return concatenate([differences.sum(), (differences - negative * 2).sum()])
+
+
+def blur(mpc: Mpc, totals: Shares, scale: int) -> Steps[Shares]:
+    """Add secret noise of less than a quarter of ``scale`` in either direction.
+
+    The totals are too wide to be truncated on shares. The noise drowns the digits below the
+    resolution of a total, which would otherwise carry information about single intervals.
+    """
+    width = scale.bit_length() - 2
+    bits = yield from mpc.random_bits(width * len(totals))
+    noise = (bits * ([2**place for place in range(width)] * len(totals))).sum(width)
+    return totals + noise.claim(2**width) - (1 << (width - 1))

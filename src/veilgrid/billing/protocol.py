@@ -1,0 +1,312 @@
+"""Billing on shares: submissions, the parties' program, and the result that they sign.
+
+1. Each member sends its readings to the parties as shares (`submit_readings`).
+2. The operator sends the substation's readings, if there are any, and fresh seeds for each member's
+   totals (`submit_operator`).
+3. The parties run `billing_program`. It opens each member's totals behind one-time pads from those
+   seeds, so that the parties learn none of them.
+4. Each party signs every padded entry (`sign_result`).
+5. The operator removes the pads (`open_result`) and passes each member the signed entry with its
+   seeds. The entry commits to the seeds, so they open it to no other totals (`open_proof`).
+
+Client names contain the digest of the terms. A member's signed submission therefore counts only
+under the terms that the member has seen.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from veilgrid.billing import program
+from veilgrid.billing.terms import BillingTerms
+from veilgrid.billing.totals import MeterSeries, PeriodTotals, Reconciliation, Totals, to_micro
+from veilgrid.errors import Finding, InputError, RunAborted
+from veilgrid.grid.network import Floats, Integers
+from veilgrid.mpc import Engine, Enrolled, Mailbox, Program, Shares, Steps, Submission, concatenate
+from veilgrid.mpc.field.fields import Words, octets_of, words_of
+from veilgrid.mpc.field.lagrange import key_sets
+from veilgrid.mpc.inputs.agreement import agree_on_submissions
+from veilgrid.mpc.inputs.client import Seeds, submit_with_seeds
+from veilgrid.mpc.inputs.private_output import padded
+from veilgrid.mpc.inputs.range_proofs import GROUP_MAX, BoundedVector, out_of_range
+from veilgrid.mpc.session.threshold import product_degree
+from veilgrid.secret import Randomness, Secret
+from veilgrid.signature import Signs, verify
+
+DOMAIN: Final = "billing/1/entry"
+OUT_OF_RANGE: Final = "out of range"
+_PADS: Final = b"billing totals"
+_READINGS, _TOTALS, _SUBSTATION = "readings", "totals", "substation"
+_SEED_BYTES: Final = 16
+
+
+class Round(msgspec.Struct, frozen=True):
+    """One attempt of the parties: its session, threshold, and their encryption keys in order."""
+
+    session: bytes
+    degree: int
+    box_keys: tuple[bytes, ...]
+
+
+class Entry(msgspec.Struct, frozen=True):
+    """Padded output for one member, or for the reconciliation if ``client`` is the substation.
+
+    ``missing`` says why the member's readings were estimated; it is empty if they were used.
+    """
+
+    client: str
+    session: bytes
+    party_count: int
+    degree: int
+    commitments: list[bytes]
+    padded: bytes
+    missing: str
+
+
+class SignedResult(msgspec.Struct, frozen=True, tag=True):
+    """A party's message to the operator: all entries, each with the party's signature."""
+
+    verify_key: bytes
+    entries: list[Entry]
+    signatures: list[bytes]
+
+
+class Proof(msgspec.Struct, frozen=True):
+    """An entry, the parties' signatures by hexadecimal key, and the seeds that open it."""
+
+    entry: Entry
+    signatures: dict[str, bytes]
+    seeds: bytes
+
+
+class OpenedResult(msgspec.Struct, frozen=True, tag=True):
+    """What the operator learns: the totals, and a proof for each member in the terms' order."""
+
+    totals: PeriodTotals
+    proofs: list[Proof]
+
+
+def client_name(digest: str, kind: str, member: str = "") -> str:
+    """Return the name of a submission under the terms with this digest."""
+    return f"{digest} {kind} {member}"
+
+
+def readings_client(terms: BillingTerms, member: str) -> str:
+    """Return the name under which a member submits its readings."""
+    return client_name(terms.digest(), _READINGS, member)
+
+
+def enrol(
+    terms: BillingTerms, member_keys: Mapping[str, bytes], operator_key: bytes
+) -> dict[str, Enrolled]:
+    """Return who may submit what, given the verification keys of members and operator."""
+    digest, size = terms.digest(), terms.horizon.interval_count + 1
+    clients = {client_name(digest, _SUBSTATION): Enrolled(operator_key, size)}
+    for member in terms.members:
+        key = member_keys[member.name]
+        clients[client_name(digest, _READINGS, member.name)] = Enrolled(key, size)
+        clients[client_name(digest, _TOTALS, member.name)] = Enrolled(operator_key, 1)
+    return clients
+
+
+def _submit(
+    round_: Round, client: str, values: Integers, signer: Signs, randomness: Randomness
+) -> tuple[Submission, Seeds]:
+    return submit_with_seeds(
+        round_.session,
+        client,
+        values,
+        degree=round_.degree,
+        box_keys=round_.box_keys,
+        signer=signer,
+        randomness=randomness,
+    )
+
+
+def submit_readings(
+    terms: BillingTerms,
+    member: str,
+    series: MeterSeries,
+    round_: Round,
+    signer: Signs,
+    randomness: Randomness,
+) -> Submission:
+    """Turn a member's readings into the one message that it sends to every party."""
+    values = np.append(to_micro(series.net_kwh), series.estimated_intervals)
+    return _submit(round_, readings_client(terms, member), values, signer, randomness)[0]
+
+
+def submit_operator(
+    terms: BillingTerms,
+    substation_kwh: Floats | None,
+    round_: Round,
+    signer: Signs,
+    randomness: Randomness,
+) -> tuple[list[Submission], dict[str, Seeds]]:
+    """Return the operator's messages, and by client the seeds that it keeps for `open_result`."""
+    digest = terms.digest()
+    inputs = {client_name(digest, _TOTALS, m.name): np.zeros(1, np.int64) for m in terms.members}
+    inputs[client_name(digest, _SUBSTATION)] = (
+        np.zeros(terms.horizon.interval_count + 1, np.int64)
+        if substation_kwh is None
+        else np.append(to_micro(substation_kwh), 1)
+    )
+    made = {name: _submit(round_, name, one, signer, randomness) for name, one in inputs.items()}
+    return [pair[0] for pair in made.values()], {name: pair[1] for name, pair in made.items()}
+
+
+def billing_program(terms: BillingTerms, mailbox: Mailbox) -> Program:
+    """Return a party's program. Its result is the list of entries, the same for all parties."""
+    return partial(_compute, terms, mailbox)
+
+
+def _input_shares(mailbox: Mailbox, client: str) -> Words:
+    correction = words_of(mailbox.received[client].submission.correction)
+    return mailbox.with_seeds(correction, {client: correction.size // 2})
+
+
+def _accept_inputs(
+    mpc: Engine, terms: BillingTerms, mailbox: Mailbox, flags: dict[str, str]
+) -> Steps[dict[str, Shares]]:
+    """Return the agreed series that pass the coarse range proof; ``flags`` explains the others."""
+    digest, intervals = terms.digest(), terms.horizon.interval_count
+    chosen = yield from agree_on_submissions(mpc, mailbox, sorted(mailbox.clients), flags)
+    limit = max(program.reading_limit(terms), intervals)
+    limits = {client_name(digest, _READINGS, member.name): limit for member in terms.members}
+    limits[client_name(digest, _SUBSTATION)] = limit * len(terms.members)
+    vectors = {
+        name: BoundedVector(_input_shares(mailbox, name), [(intervals + 1, 2 * bound)])
+        for name, bound in limits.items()
+        if name in chosen
+    }
+    flags |= dict.fromkeys((yield from out_of_range(mpc, vectors)), OUT_OF_RANGE)
+    return {
+        name: mpc.wrap(vector.data, 4 * GROUP_MAX * limits[name])
+        for name, vector in vectors.items()
+        if name not in flags
+    }
+
+
+def _compute(terms: BillingTerms, mailbox: Mailbox, mpc: Engine) -> Steps[list[Entry]]:
+    digest, flags = terms.digest(), dict[str, str]()
+    yield from mpc.same(digest.encode())
+    inputs = yield from _accept_inputs(mpc, terms, mailbox, flags)
+    substation = client_name(digest, _SUBSTATION)
+    outputs = [*(client_name(digest, _TOTALS, member.name) for member in terms.members), substation]
+    if unusable := [flags[name] for name in outputs if name in flags]:
+        raise RunAborted(f"a submission of the operator is {unusable[0]}")
+    clients = {m.name: client_name(digest, _READINGS, m.name) for m in terms.members}
+    readings = {name: inputs[client][:-1] for name, client in clients.items() if client in inputs}
+    shared = yield from program.shared_totals(mpc, terms, readings)
+    flags |= {clients[name]: OUT_OF_RANGE for name in shared.rejected}
+    if all(client in flags for client in clients.values()):
+        raise RunAborted("no member has submitted valid readings")
+    totals = yield from program.blur(mpc, shared.totals, program.total_scale(terms))
+    values = []
+    for row, member in enumerate(terms.members):
+        client, first = clients[member.name], row * program.TOTAL_COUNT
+        count = mpc.constant([member.end - member.first]) if client in flags else inputs[client][-1]
+        values.append(concatenate([totals[first : first + program.TOTAL_COUNT], count]).data)
+    differences = yield from program.reconcile(mpc, shared.net, inputs[substation][:-1])
+    has_meter = 1 - (yield from mpc.is_zero(inputs[substation][-1]))
+    differences = yield from mpc.multiply(differences, has_meter)
+    values.append(concatenate([differences, has_meter]).data)
+    opened = yield from mpc.open_words(padded(mpc, mailbox, outputs, values, _PADS))
+    parts = np.split(opened, np.cumsum([len(part) for part in values])[:-1])
+    reasons = [*(flags.get(client, "") for client in clients.values()), ""]
+    return [
+        Entry(
+            client=client,
+            session=mailbox.session,
+            party_count=mpc.n,
+            degree=mpc.degree,
+            commitments=list(mailbox.received[client].submission.commitments),
+            padded=bytes(octets_of(part)),
+            missing=reason,
+        )
+        for client, part, reason in zip(outputs, parts, reasons, strict=True)
+    ]
+
+
+def sign_result(entries: list[Entry], signer: Signs) -> SignedResult:
+    """Sign each entry separately, so that a statement needs only its member's entry."""
+    signatures = [signer.sign(DOMAIN, msgspec.msgpack.encode(entry)) for entry in entries]
+    return SignedResult(signer.verify_key, entries, signatures)
+
+
+def signatures_needed(terms: BillingTerms) -> int:
+    """Return how many parties must sign so that at least one of them is honest."""
+    return product_degree(len(terms.party_keys)) + 1
+
+
+def is_authentic(terms: BillingTerms, result: SignedResult) -> bool:
+    """Return whether a party of these terms has signed every entry of a result."""
+    return (
+        result.verify_key in terms.party_keys
+        and len(result.entries) == len(result.signatures) == len(terms.members) + 1
+        and all(
+            verify(result.verify_key, DOMAIN, msgspec.msgpack.encode(entry), signature)
+            for entry, signature in zip(result.entries, result.signatures, strict=True)
+        )
+    )
+
+
+def open_result(
+    terms: BillingTerms, results: Sequence[SignedResult], seeds: Mapping[str, Seeds]
+) -> OpenedResult:
+    """Remove the pads from equal, authentic results of at least `signatures_needed` parties."""
+    *entries, last = results[0].entries
+    proofs = [
+        Proof(
+            entry,
+            {result.verify_key.hex(): result.signatures[row] for result in results},
+            seeds[entry.client].octets.reveal_to("the member's statement"),
+        )
+        for row, entry in enumerate(entries)
+    ]
+    *differences, has_meter = seeds[last.client].unpadded(last.padded, _PADS)
+    totals = PeriodTotals(
+        tuple(_unpad(terms, entry, seeds[entry.client]) for entry in entries),
+        {m.name: e.missing for m, e in zip(terms.members, entries, strict=True) if e.missing},
+        Reconciliation(*differences) if has_meter else None,
+    )
+    return OpenedResult(totals, proofs)
+
+
+def _unpad(terms: BillingTerms, entry: Entry, seeds: Seeds) -> Totals:
+    scale = program.total_scale(terms)
+    *values, count = seeds.unpadded(entry.padded, _PADS)
+    estimated = min(max(count, 0), terms.horizon.interval_count)
+    return Totals(*[*((2 * value + scale) // (2 * scale) for value in values), estimated])
+
+
+def open_proof(terms: BillingTerms, member: str, proof: Proof) -> Totals:
+    """Return the totals that enough parties have signed for a member under these terms.
+
+    Raises
+    ------
+    InputError
+        If the proof is for other terms or another member, lacks signatures, or has other seeds.
+    """
+    entry, payload = proof.entry, msgspec.msgpack.encode(proof.entry)
+    signers = {
+        key
+        for key in terms.party_keys
+        if verify(key, DOMAIN, payload, proof.signatures.get(key.hex(), b""))
+    }
+    seeds = Seeds(entry.party_count, entry.degree, Secret(proof.seeds))
+    if len(signers) < signatures_needed(terms):
+        problem = f"has valid signatures of {len(signers)} parties, not {signatures_needed(terms)}"
+    elif entry.client != client_name(terms.digest(), _TOTALS, member):
+        problem = "belongs to another member or to other terms"
+    elif (
+        len(proof.seeds) != _SEED_BYTES * len(key_sets(entry.party_count, entry.degree))
+        or seeds.commitments(entry.session, entry.client) != entry.commitments
+    ):
+        problem = "is not opened by the seeds that the parties have signed for"
+    else:
+        return _unpad(terms, entry, seeds)
+    raise InputError([Finding("signed result", problem)])

@@ -1,0 +1,214 @@
+"""Read and check meter readings, and estimate the gaps in a member's own series."""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.billing.totals import MeterSeries
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.discovery import File
+from veilgrid.scenario.partial import PartialScenario
+from veilgrid.scenario.resample import ROW_COLUMNS
+from veilgrid.tables.reader import TOTALS, Notes, Table, likewise, number, told_once
+from veilgrid.tables.units import stem_and_unit, written
+
+_GAP: Final = re.compile(r"|-|–|n/?a|#n/a|nan|null", re.IGNORECASE)
+_REGISTER_ROWS_MIN: Final = 20
+_USUAL_KW: Final = (0.005, 50.0)
+"""A community whose median member lies outside this range of average power gets a warning."""
+_UNIT_ADVICE: Final = "end the file's name with its unit, as in readings_kwh.csv"
+
+
+@dataclass(frozen=True)
+class Readings:
+    """Net demand in kWh by column and interval, NaN in gaps, and each interval's row number."""
+
+    file: str
+    net_kwh: dict[str, Floats]
+    lines: Sequence[int]
+
+    def at(self, interval: int, column: str) -> str:
+        """Name a cell for an error message."""
+        return f"{self.file} row {self.lines[interval]}, column {column}"
+
+
+def raise_errors(notes: Notes) -> None:
+    """Raise an `InputError` with all errors noted so far, if there are any."""
+    if notes.findings:
+        raise InputError(told_once(notes.findings))
+
+
+def readings_file(name: str, data: bytes, unit: str = "") -> File:
+    """Return a file with the given unit, or else with the unit that its name contains."""
+    words = re.split(r"[\W_]+", name)[1:]
+    units = {written(stem_and_unit(f"readings_{word}")[1]) for word in words} - {""}
+    return File(name, data, unit or (units.pop() if len(units) == 1 else ""))
+
+
+def read_header(file: File) -> Table:
+    """Read the table without knowing its members or its period.
+
+    Raises
+    ------
+    InputError
+        If the file is not a table.
+    """
+    scenario = PartialScenario({file.name: file})
+    table = scenario.by_interval(file.name, ())
+    if table is None:
+        raise InputError(told_once(scenario.notes.findings))
+    return table
+
+
+def meter_columns(table: Table, notes: Notes) -> list[str]:
+    """Return the names of the columns of readings without their units, and report the others."""
+    names = []
+    for column in [column for column in table.header if column not in ROW_COLUMNS]:
+        cells = {row.cells[column] for row in table.rows}
+        filled = [cell for cell in cells if not _GAP.fullmatch(cell)]
+        where = f"{table.file} row {table.head}, column {column}"
+        stem, unit = stem_and_unit(column)
+        name = re.sub(r"[\s_,]*[\[(]?\w+[\])]?$", "", column) if written(unit) else column
+        if TOTALS.fullmatch(name):
+            notes.remark(where, "is not read because it holds totals")
+        elif filled and not any(re.match(r"\W*\d", cell) for cell in filled):
+            notes.remark(where, "is not read because it holds no numbers")
+        else:
+            names.append(name or stem)
+    return names
+
+
+def read_readings(
+    file: File,
+    names: Sequence[str],
+    horizon: Horizon,
+    notes: Notes,
+    *,
+    required: Sequence[str] = (),
+    default_unit: str = "",
+) -> Readings:
+    """Read those of the named columns that the file has; it must have the ``required`` ones.
+
+    Numbers without a unit are rejected, or read in ``default_unit`` with a warning.
+
+    Raises
+    ------
+    InputError
+        If the unit is unknown, a row is missing or repeated, or a cell holds no number.
+    """
+    readings = _read(
+        replace(file, unit=file.unit or default_unit or "kWh"), names, horizon, notes, required
+    )
+    if not file.unit:
+        # The assumed unit makes no difference if the header or the cells state their own.
+        other = _read(replace(file, unit="Wh"), names, horizon, Notes())
+        values = [np.array(list(one.net_kwh.values())) for one in (readings, other)]
+        is_assumed = not np.array_equal(values[0], values[1], equal_nan=True)
+        if is_assumed and default_unit:
+            notes.remark(file.name, f"states no unit and is read in {default_unit}", _UNIT_ADVICE)
+        elif is_assumed:
+            notes.fault(file.name, "does not state its unit", f"{_UNIT_ADVICE}, or pass --unit")
+    raise_errors(notes)
+    return readings
+
+
+def explain_for_billing(findings: Sequence[Finding], horizon: Horizon) -> list[Finding]:
+    """Replace the table reader's advice about scenario settings with advice about billing."""
+    advice = "give every interval of the billing period exactly one row"
+    if not horizon.time_zone:
+        advice += "; if the clocks change in it, name the time zone with --zone"
+    return [
+        Finding(one.where, one.problem.replace("the scenario", "the billing period"), advice)
+        if "scenario.toml" in one.advice or "has one row" in one.advice
+        else one
+        for one in findings
+    ]
+
+
+def _read(
+    file: File, names: Sequence[str], horizon: Horizon, notes: Notes, required: Sequence[str] = ()
+) -> Readings:
+    scenario = PartialScenario({file.name: file}, horizon=horizon)
+    table = scenario.by_interval(file.name, names, "kW")
+    notes.findings += explain_for_billing(scenario.notes.findings, horizon)
+    notes.remarks += scenario.notes.remarks
+    for name in [name for name in required if table is not None and name not in table.header]:
+        notes.fault(file.name, f"has no column {name}", "add its net demand")
+    placed = scenario.places.get(file.name)
+    if table is None or placed is None:
+        raise InputError(told_once(notes.findings))
+    columns = {}
+    for name in [name for name in names if name in table.header]:
+        power_kw = table.numbers(name)
+        unread = [
+            table.rows[row] for row in np.intersect1d(placed.rows, np.isnan(power_kw).nonzero())
+        ]
+        if wrong := [row for row in unread if not _GAP.fullmatch(row.cells[name])]:
+            problem = number(wrong[0].cells[name])[1] + likewise(len(wrong) - 1)
+            where = f"{file.name} row {wrong[0].line}, column {name}"
+            notes.fault(where, problem, "leave the cell empty if the reading is missing")
+        columns[name] = power_kw[placed.rows].mean(axis=1) * horizon.hours
+    return Readings(file.name, columns, placed.lines)
+
+
+def check_plausible(
+    readings: Readings, names: Sequence[str], hours: float, power_max_kw: float, notes: Notes
+) -> None:
+    """Note running registers, and readings that are too large to be in the stated unit."""
+    for name in names:
+        net_kwh = readings.net_kwh[name]
+        known = np.flatnonzero(~np.isnan(net_kwh))
+        too_large = np.flatnonzero(np.abs(net_kwh) > power_max_kw * hours)
+        if _is_register(np.abs(net_kwh[known]), hours):
+            problem = "never falls, so it looks like the running register of a meter"
+            advice = "enter the energy of each interval: the difference from row to row"
+            notes.fault(readings.at(known[0], name), problem, advice)
+        elif len(too_large):
+            energy = net_kwh[too_large[0]]
+            problem = (
+                f"is read as {energy:g} kWh, an average of {abs(energy) / hours:g} kW, but at most "
+                f"{power_max_kw:g} kW is plausible{likewise(len(too_large) - 1)}"
+            )
+            advice = f"if the unit is wrong, {_UNIT_ADVICE}"
+            notes.fault(readings.at(too_large[0], name), problem, advice)
+
+
+def warn_of_unusual_size(readings: Readings, hours: float, notes: Notes) -> None:
+    """Warn if the typical member is a thousand times larger or smaller than a household."""
+    columns = [np.abs(one) for one in readings.net_kwh.values() if np.nan_to_num(one).any()]
+    typical_kw = float(np.median([float(np.nanmean(one)) for one in columns] or [0.0])) / hours
+    if columns and not _USUAL_KW[0] <= typical_kw <= _USUAL_KW[1]:
+        problem = f"gives the median member an average power of {typical_kw:.3g} kW"
+        notes.remark(readings.file, problem, "check that the unit is right")
+
+
+def _is_register(values: Floats, hours: float) -> bool:
+    steps = np.diff(values)
+    if len(values) < _REGISTER_ROWS_MIN or (steps < 0).any():
+        return False
+    is_rising = np.count_nonzero(steps) > 0.2 * len(steps)
+    return bool(is_rising and (values[0] > 5 * steps.sum() or len(values) * hours > 36))
+
+
+def fill_gaps(net_kwh: Floats, present: NDArray[np.bool_], horizon: Horizon) -> MeterSeries | None:
+    """Estimate the gaps in a membership from the member's other readings; None if it has none.
+
+    A gap gets the mean of the same time on other days, or else a linear interpolation. Intervals
+    outside the membership are set to zero.
+    """
+    known = present & ~np.isnan(net_kwh)
+    gaps, filled = np.flatnonzero(present & ~known), np.where(known, net_kwh, 0.0)
+    if not known.any():
+        return None
+    if len(gaps):
+        minute = np.array([60 * time.hour + time.minute for time in horizon.local_times()])
+        counts, sums = (np.bincount(minute, values)[minute[gaps]] for values in (known, filled))
+        between = np.interp(gaps, np.flatnonzero(known), net_kwh[known])
+        filled[gaps] = np.where(counts > 0, sums / counts.clip(min=1), between)
+    return MeterSeries(filled, len(gaps))

@@ -1,0 +1,255 @@
+"""Bill a community from tables: read and check the input, compute totals, write statements."""
+
+import math
+from collections.abc import Sequence
+from datetime import date
+from os import PathLike
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import numpy as np
+
+from veilgrid.billing import terms_input
+from veilgrid.billing.readings import (
+    Readings,
+    check_plausible,
+    fill_gaps,
+    meter_columns,
+    raise_errors,
+    read_header,
+    read_readings,
+    readings_file,
+    warn_of_unusual_size,
+)
+from veilgrid.billing.sharing import KEYS, Key
+from veilgrid.billing.statements import Bill, make_bill
+from veilgrid.billing.terms import POWER_MAX_KW, BillingTerms, Member
+from veilgrid.billing.time_axis import has_offsets, infer_horizon
+from veilgrid.billing.totals import MeterSeries, compute_totals
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.discovery import File
+from veilgrid.tables.reader import Notes, meant, told_once
+from veilgrid.tables.units import unit_of
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+Source: TypeAlias = "str | PathLike[str] | pd.DataFrame"
+SUBSTATION: Final = "substation"
+_POWER_LIMIT_KW: Final = 100_000.0
+
+
+def bill(
+    readings: Source,
+    tariff: Source,
+    *,
+    community_price: str,
+    key: Key = "pro-rata",
+    members: "Source | None" = None,
+    network_fee: str = "",
+    membership_fee: str = "",
+    vat_percent: float = 0.0,
+    first_day: date | str | None = None,
+    last_day: date | str | None = None,
+    zone: str = "",
+    unit: str = "",
+    currency: str = "",
+    substation: str = "",
+    power_max_kw: float = POWER_MAX_KW,
+    community: str = "Energy community",
+    parties: int = 0,
+    seed: int | None = None,
+) -> Bill:
+    """Bill the members of a community for one period. Nothing is written; see `save_bill`.
+
+    Parameters
+    ----------
+    readings, tariff, members
+        Files or DataFrames, as docs/billing.md describes them. Without ``members``, every column
+        of the readings is a member with an equal share for the whole period.
+    community_price, network_fee, membership_fee
+        Amounts with units: ``"0.12 EUR/kWh"`` for shared energy, ``"2 EUR"`` per month.
+    key
+        ``pro-rata``, ``static``, ``hybrid`` or ``repeated``.
+    vat_percent
+        The tax on all charges; credits for feed-in carry none.
+    first_day, last_day
+        The period, with both days included. The default is the span of the readings.
+    zone, unit, currency
+        The time zone and unit of the readings and the currency, where the input does not say.
+    substation
+        The column of the substation's meter. The default is the column ``substation``, if any.
+    power_max_kw
+        Readings above this average power are rejected.
+    community
+        The name on the statements.
+    parties, seed
+        With 3 to 7 parties, the totals are computed on shares by local processes and signed. A
+        seed runs them reproducibly in this process instead.
+
+    Raises
+    ------
+    InputError
+        With every error in the input.
+    RunAborted
+        If the parties end without a result.
+    """
+    notes = Notes()
+    _check_options(key, vat_percent, power_max_kw, parties, unit)
+    currency = terms_input.currency_of(community_price, currency)
+    file = readings_file(*_content(readings, "readings"), unit)
+    header = read_header(file)
+    days = _day(first_day, "--from"), _day(last_day, "--to")
+    horizon = infer_horizon(header, zone, *days, notes)
+    columns = meter_columns(header, notes)
+    table = read_readings(file, columns, horizon, notes)
+    meter = _substation_readings(table, substation, notes)
+    roster = _members(members, table, horizon, key, notes)
+    is_zone_known = bool(zone) or has_offsets(header)
+    buy, sell = terms_input.read_prices(
+        File(*_content(tariff, "tariff")), horizon, currency, notes, is_zone_known=is_zone_known
+    )
+    parse = terms_input.parse_amount
+    terms = BillingTerms(
+        community=community,
+        currency=currency,
+        horizon=horizon,
+        key=key,
+        members=tuple(roster),
+        buy=tuple(buy.tolist()),
+        sell=tuple(sell.tolist()),
+        community_price=parse(community_price, "--community-price", currency, per_kwh=True),
+        network_fee=parse(network_fee, "--network-fee", currency, per_kwh=True),
+        membership_fee=parse(membership_fee, "--membership-fee", currency, per_kwh=False),
+        vat_percent=float(vat_percent),
+        power_max_kw=float(power_max_kw),
+    )
+    warn_of_unusual_size(table, horizon.hours, notes)
+    if meter is not None and np.abs(meter).max() > power_max_kw * horizon.hours * len(roster):
+        notes.fault(table.file, "has substation readings above the limit of all members together")
+    series = _member_series(table, terms, notes)
+    if not series:
+        raise InputError([Finding(table.file, "has no readings of any member in the period")])
+    remarks = list(dict.fromkeys(told_once(notes.remarks)))
+    if not parties:
+        return make_bill(terms, compute_totals(terms, series, meter), remarks=remarks)
+    from veilgrid.billing.run_local import run_on_shares
+
+    run = run_on_shares(terms, series, meter, parties, seed)
+    return make_bill(run.terms, run.result.totals, run.result.proofs, remarks)
+
+
+def read_own_readings(
+    source: Source, terms: BillingTerms, members: Sequence[str], notes: Notes, unit: str = ""
+) -> dict[str, MeterSeries]:
+    """Read, check and complete the readings of some members for the period of the terms.
+
+    A member without any reading is left out. If one member is asked for and the table has one
+    column of readings, that column is the member's, whatever its name.
+
+    Raises
+    ------
+    InputError
+        With every error in the table.
+    """
+    file = readings_file(*_content(source, "readings"), unit)
+    columns = meter_columns(read_header(file), notes)
+    names = {name: name for name in members}
+    others = {member.name for member in terms.members} | {SUBSTATION}
+    if len(members) == len(columns) == 1 and columns[0] not in others:
+        names = {columns[0]: members[0]}
+    table = read_readings(file, list(names), terms.horizon, notes)
+    own = {names[column]: values for column, values in table.net_kwh.items()}
+    return _member_series(Readings(table.file, own, table.lines), terms, notes)
+
+
+def _check_options(key: str, vat: float, power_max_kw: float, parties: int, unit: str) -> None:
+    notes = Notes()
+    if key not in KEYS:
+        notes.fault("--key", f"is {key!r}", f"choose one of {', '.join(KEYS)}")
+    if math.isnan(vat) or not (vat == 0 or 1 <= vat <= 100):
+        notes.fault("--vat", f"is {vat:g}", "give a percentage from 1 to 100, such as 20, or 0")
+    if not 1 <= power_max_kw <= _POWER_LIMIT_KW:
+        notes.fault("--max-power", f"is {power_max_kw:g}", f"give 1 to {_POWER_LIMIT_KW:g} kW")
+    if parties and not 3 <= parties <= 7:
+        notes.fault("--parties", f"is {parties}", "give 3 to 7")
+    if unit and getattr(unit_of(unit), "kind", "") not in ("energy", "power"):
+        notes.fault("--unit", f"is {unit!r}", "give a unit of energy or power, such as kWh")
+    raise_errors(notes)
+
+
+def _content(source: Source, label: str) -> tuple[str, bytes]:
+    """Return the name and the bytes of a file, or of a DataFrame written as CSV."""
+    if not isinstance(source, str | PathLike):
+        import pandas as pd
+
+        is_dated = isinstance(source.index, pd.DatetimeIndex)
+        has_index = is_dated or source.index.name is not None
+        text = source.to_csv(index=has_index, index_label="time" if is_dated else None)
+        return label, text.encode()
+    try:
+        return Path(source).name, Path(source).read_bytes()
+    except OSError as error:
+        raise InputError([Finding(str(source), f"cannot be read: {error.strerror}")]) from None
+
+
+def _day(value: date | str | None, option: str) -> date | None:
+    try:
+        return None if value is None else date.fromisoformat(str(value)[:10])
+    except ValueError:
+        raise InputError([Finding(option, f"is {value!r}", "write it as 2026-06-01")]) from None
+
+
+def _substation_readings(table: Readings, column: str, notes: Notes) -> Floats | None:
+    """Take the substation's column out of the table."""
+    default = next((name for name in table.net_kwh if name.casefold() == SUBSTATION), "")
+    meter = table.net_kwh.pop(column or default, None)
+    if meter is None and column:
+        notes.fault(table.file, f"has no column {column}", meant(column, table.net_kwh))
+    if meter is not None and np.isnan(meter).any():
+        where = table.at(int(np.isnan(meter).argmax()), column or default)
+        notes.remark(where, "is empty, so the bill is not reconciled with the substation")
+        return None
+    return meter
+
+
+def _members(
+    source: "Source | None", table: Readings, horizon: Horizon, key: Key, notes: Notes
+) -> list[Member]:
+    """Return the members of the period, and check that every column belongs to a member."""
+    if source is None:
+        members = [Member(name, 1.0, 0, horizon.interval_count) for name in table.net_kwh]
+    else:
+        file = File(*_content(source, "members"))
+        members = terms_input.read_members(file, horizon, notes)
+        names = [member.name for member in members]
+        for column in [column for column in table.net_kwh if column not in names]:
+            advice = meant(column, set(names) - table.net_kwh.keys()) or f"add it to {file.name}"
+            notes.fault(f"{table.file} column {column}", "is not a member", advice)
+        for member in [member for member in members if member.first == member.end]:
+            notes.remark(file.name, f"{member.name} is not a member in this period")
+        members = [member for member in members if member.first < member.end]
+        if members and key != "pro-rata":
+            terms_input.check_shares(members, file.name, notes)
+    if not members:
+        notes.fault(table.file, "has no column for any member of this period")
+    raise_errors(notes)
+    return members
+
+
+def _member_series(table: Readings, terms: BillingTerms, notes: Notes) -> dict[str, MeterSeries]:
+    """Check the members' columns and fill their gaps."""
+    presence = dict(zip([m.name for m in terms.members], terms.presence(), strict=True))
+    names = [name for name in presence if name in table.net_kwh]
+    check_plausible(table, names, terms.horizon.hours, terms.power_max_kw, notes)
+    raise_errors(notes)
+    series = {}
+    for name in names:
+        if np.nan_to_num(table.net_kwh[name][~presence[name]]).any():
+            problem = "has readings outside the membership, which are not billed"
+            notes.remark(f"{table.file} column {name}", problem)
+        if filled := fill_gaps(table.net_kwh[name], presence[name], terms.horizon):
+            series[name] = filled
+    return series

@@ -1,0 +1,203 @@
+"""Run the roles of a billing run on this machine, as processes or in memory."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+from nacl.public import PrivateKey
+
+from veilgrid.billing.machines import (
+    Message,
+    OperatorMachine,
+    OperatorRecord,
+    PartyMachine,
+    Roster,
+    member_machine,
+)
+from veilgrid.billing.protocol import OpenedResult
+from veilgrid.billing.terms import BillingTerms
+from veilgrid.billing.totals import MeterSeries
+from veilgrid.errors import RunAborted
+from veilgrid.grid.network import Floats
+from veilgrid.machine import Machine, NodeId
+from veilgrid.mpc.session.coordinator import CommitteeReport
+from veilgrid.mpc.session.messages import MEMBERS_MIN, Outcome, Record
+from veilgrid.mpc.session.workload import warm_up
+from veilgrid.runtime.codec import Codec
+from veilgrid.runtime.supervisor.supervisor import (
+    Deployment,
+    ProcessResult,
+    ProcessSpec,
+    run_machines,
+)
+from veilgrid.secret import Randomness, Secret, SeededRandomness, SystemRandomness
+from veilgrid.signature import Signer
+
+OPERATOR: Final = NodeId("operator")
+MEMBERS: Final = NodeId("members")
+OUTCOMES: Final = OpenedResult | CommitteeReport | Outcome | str
+_RUN_S: Final = 3600
+
+
+class RoleArguments(msgspec.Struct, frozen=True):
+    """What one process is given: the public terms, its own keys, and only its own readings."""
+
+    terms: BillingTerms
+    roster: Roster
+    signing_key: bytes
+    box_key: bytes = b""
+    readings: dict[str, tuple[bytes, int]] = {}
+    substation: bytes | None = None
+
+
+@dataclass(frozen=True)
+class LocalRun:
+    """The terms with the parties' keys, the operator's result, and each process's resource use."""
+
+    terms: BillingTerms
+    result: OpenedResult
+    processes: Sequence[ProcessResult]
+
+
+def build_role(
+    me: NodeId,
+    arguments: RoleArguments,
+    records: Sequence[Record | OperatorRecord],
+    randomness: Randomness,
+) -> Machine:
+    """Build the machine of one role. The process supervisor calls this factory."""
+    terms, roster = arguments.terms, arguments.roster
+    own: dict[str, Any] = {
+        "signer": Signer(Secret(arguments.signing_key)),
+        "randomness": randomness,
+    }
+    if me == MEMBERS:
+        readings = {
+            member: MeterSeries(np.frombuffer(data), estimated)
+            for member, (data, estimated) in arguments.readings.items()
+        }
+        missing = [member.name for member in terms.members if member.name not in readings]
+        return member_machine(terms, roster, readings, missing=missing, **own)
+    own["records"] = records
+    if me == OPERATOR:
+        substation = None if arguments.substation is None else np.frombuffer(arguments.substation)
+        return OperatorMachine(terms, roster, substation, run_s=_RUN_S, **own)
+    if not randomness.is_deterministic:
+        warm_up()  # Compiling kernels must not count against the timeout of a message.
+    box_key = Secret(arguments.box_key)
+    return PartyMachine(me, terms, roster, box_key=box_key, trusted_nodes=[MEMBERS], **own)
+
+
+def assign_roles(
+    terms: BillingTerms,
+    readings: Mapping[str, MeterSeries],
+    substation_kwh: Floats | None,
+    party_count: int,
+    randomness: Randomness,
+) -> dict[NodeId, RoleArguments]:
+    """Make fresh keys and return the arguments of every role."""
+    parties = tuple(NodeId(f"party-{index}") for index in range(1, party_count + 1))
+    signing = {node: randomness.octets(32) for node in (*parties, OPERATOR, MEMBERS)}
+    public = {node: Signer(Secret(key)).verify_key for node, key in signing.items()}
+    boxes = {party: randomness.octets(32) for party in parties}
+    terms = msgspec.structs.replace(terms, party_keys=tuple(public[party] for party in parties))
+    roster = Roster(
+        run=randomness.octets(16),
+        operator=OPERATOR,
+        operator_key=public[OPERATOR],
+        parties=parties,
+        box_keys=tuple(bytes(PrivateKey(key).public_key) for key in boxes.values()),
+        member_nodes=(MEMBERS,),
+        member_keys={member.name: public[MEMBERS] for member in terms.members},
+        intake_s=600,
+    )
+    series = {
+        member: (np.asarray(one.net_kwh, np.float64).tobytes(), one.estimated_intervals)
+        for member, one in readings.items()
+    }
+    meter = None if substation_kwh is None else np.asarray(substation_kwh, np.float64).tobytes()
+    return {
+        **{party: RoleArguments(terms, roster, signing[party], boxes[party]) for party in parties},
+        OPERATOR: RoleArguments(terms, roster, signing[OPERATOR], substation=meter),
+        MEMBERS: RoleArguments(terms, roster, signing[MEMBERS], readings=series),
+    }
+
+
+def process_specs(roles: Mapping[NodeId, RoleArguments]) -> list[ProcessSpec]:
+    """Return one process for each role."""
+    records = {OPERATOR: "veilgrid.billing.machines:OperatorRecord"}
+    return [
+        ProcessSpec(
+            node=node,
+            role={OPERATOR: "coordinator", MEMBERS: "site"}.get(node, "party"),
+            factory="veilgrid.billing.run_local:build_role",
+            messages="veilgrid.billing.machines:Message",
+            records=records.get(node, "veilgrid.mpc.session.messages:Record"),
+            arguments=arguments,
+        )
+        for node, arguments in roles.items()
+    ]
+
+
+def run_to_end(deployment: Deployment, parties: Sequence[NodeId]) -> list[ProcessResult]:
+    """Start the processes, wait for the operator's report, and stop them."""
+
+    def is_over() -> bool:
+        outcomes = deployment.outcomes(OPERATOR, OUTCOMES)
+        is_alive = deployment.is_running(OPERATOR) and deployment.is_running(MEMBERS)
+        is_alive &= sum(map(deployment.is_running, parties)) >= MEMBERS_MIN
+        return not is_alive or any(isinstance(outcome, CommitteeReport) for outcome in outcomes)
+
+    deployment.start()
+    deployment.wait_until(is_over, _RUN_S)
+    return deployment.stop(OUTCOMES)
+
+
+def run_on_shares(
+    terms: BillingTerms,
+    readings: Mapping[str, MeterSeries],
+    substation_kwh: Floats | None,
+    party_count: int,
+    seed: int | None = None,
+) -> LocalRun:
+    """Compute the totals with local processes, or reproducibly in memory if a seed is given.
+
+    Raises
+    ------
+    RunAborted
+        If the parties end without a result.
+    """
+    randomness = SystemRandomness() if seed is None else SeededRandomness(seed)
+    roles = assign_roles(terms, readings, substation_kwh, party_count, randomness)
+    if seed is None:
+        with Deployment(process_specs(roles)) as deployment:
+            processes = run_to_end(deployment, roles[OPERATOR].roster.parties)
+    else:
+        machines = {node: build_role(node, own, (), randomness) for node, own in roles.items()}
+        processes = run_machines(machines, codecs={node: Codec(Message) for node in machines})
+    return LocalRun(roles[OPERATOR].terms, opened_result(processes), processes)
+
+
+def opened_result(processes: Sequence[ProcessResult]) -> OpenedResult:
+    """Return the operator's result.
+
+    Raises
+    ------
+    RunAborted
+        If there is none, with the reasons that the processes gave and any proven culprits.
+    """
+    reasons, culprits = ["billing on shares ended without a result"], set[str]()
+    for process in processes:
+        for outcome in process.outcomes:
+            if isinstance(outcome, OpenedResult):
+                return outcome
+            if isinstance(outcome, Outcome):
+                reasons.append(outcome.reason)
+            elif isinstance(outcome, CommitteeReport):
+                reasons.append(outcome.stopped)
+                culprits.update(name for report in outcome.rounds for name in report.culprits)
+        reasons.append(process.stderr)
+    message = "; ".join(dict.fromkeys(filter(None, reasons)))
+    raise RunAborted(message, ", ".join(sorted(culprits)) or None)

@@ -1,0 +1,177 @@
+"""Read the parts of the billing terms: prices with units, the tariff, and the table of members."""
+
+import math
+import re
+from collections.abc import Sequence
+from datetime import UTC, date, datetime, timedelta
+from typing import Final
+
+import numpy as np
+
+from veilgrid.billing.readings import explain_for_billing, raise_errors
+from veilgrid.billing.terms import PRICE_DECIMALS, Member
+from veilgrid.billing.time_axis import has_offsets
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.discovery import File
+from veilgrid.scenario.files.time_series import read_tariff
+from veilgrid.scenario.partial import PartialScenario
+from veilgrid.scenario.plausibility import HARD_CURRENCIES
+from veilgrid.scenario.timestamps import times_of
+from veilgrid.tables.reader import Notes, Row, Table, Wanted, check_strangers, number, read_table
+from veilgrid.tables.units import Unit, unit_of
+
+_AMOUNT: Final = re.compile(r"\s*([-+]?(?:\d+(?:[.,]\d*)?|[.,]\d+))\s*(.*?)\s*")
+_HARD_PRICE_MAX: Final = 10.0
+"""No typical price per kWh is higher than this in one of the hard currencies."""
+_PRICE_MAX: Final = 50_000.0
+_MEMBER_COLUMNS: Final = {
+    "name": ("member", "site", "bus", "participant", "mitglied"),
+    "share": ("shares", "weight", "key", "anteil"),
+    "start": ("joins", "joined", "from", "first day", "eintritt"),
+    "end": ("leaves", "left", "to", "until", "last day", "austritt"),
+}
+
+
+def _split_amount(text: str, option: str, kind: str, example: str) -> tuple[float, Unit]:
+    match = _AMOUNT.fullmatch(text)
+    unit = unit_of(match[2]) if match else None
+    if match is None or unit is None or unit.kind != kind:
+        problem = f"is {text!r}, but a number with a unit is needed"
+        raise InputError([Finding(option, problem, f'for example "{example}"')])
+    return float(match[1].replace(",", ".")), unit
+
+
+def currency_of(price: str, stated: str) -> str:
+    """Return the currency that the community price names, unless it is stated separately."""
+    codes = _split_amount(price, "--community-price", "price", "0.12 EUR/kWh")[1].currencies
+    if not stated and len(codes) != 1:
+        problem = f"is {price!r}, which does not name one currency"
+        advice = 'write "0.12 EUR/kWh", or add --currency EUR'
+        raise InputError([Finding("--community-price", problem, advice)])
+    return stated.upper() or next(iter(codes))
+
+
+def parse_amount(text: str, option: str, currency: str, *, per_kwh: bool) -> float:
+    """Return a price in currency per kWh, or a sum of money in currency; empty text is zero.
+
+    Raises
+    ------
+    InputError
+        If the unit is missing or of another currency, or the amount is out of range.
+    """
+    if not text:
+        return 0.0
+    kind, example = ("price", f"0.12 {currency}/kWh") if per_kwh else ("money", f"2 {currency}")
+    value, unit = _split_amount(text, option, kind, example)
+    if unit.currencies and currency not in unit.currencies:
+        raise InputError([Finding(option, f"is {text!r}, but the bill is in {currency}")])
+    amount = round(value * float(unit.size) / (1000 if per_kwh else 1), PRICE_DECIMALS)
+    if amount < 0 or (per_kwh and amount > _price_max(currency)):
+        problem = f"is {text!r}, which is {'negative' if amount < 0 else 'implausibly high'}"
+        raise InputError([Finding(option, problem, f'for example "{example}"')])
+    return amount
+
+
+def _price_max(currency: str) -> float:
+    return _HARD_PRICE_MAX if currency in HARD_CURRENCIES else _PRICE_MAX
+
+
+def read_prices(
+    file: File, horizon: Horizon, currency: str, notes: Notes, *, is_zone_known: bool
+) -> Floats:
+    """Return the tariff's buying and selling prices in currency per kWh, shape (2, intervals).
+
+    Raises
+    ------
+    InputError
+        If the tariff does not cover the period, or has another currency or an implausible unit.
+    """
+
+    def reader(unit: str) -> PartialScenario:
+        settings = {"currency": currency, "price_unit": f"{currency}/{unit}"}
+        return PartialScenario({"tariff.csv": file}, settings=settings, horizon=horizon)
+
+    table = None if is_zone_known else reader("kWh").by_interval("tariff.csv", ())
+    if table is not None and has_offsets(table):
+        problem = "has times with an offset from UTC, but the readings have none"
+        raise InputError([Finding(file.name, problem, "name the readings' zone with --zone")])
+    scenario = reader("kWh")
+    per_mwh = read_tariff(scenario)
+    notes.findings += explain_for_billing(scenario.notes.findings, horizon)
+    notes.remarks += [one for one in scenario.notes.remarks if "outside the" not in one.problem]
+    raise_errors(notes)
+    prices: Floats = (np.array(per_mwh) / 1000).round(PRICE_DECIMALS)
+    advice = f"state the unit in the header, as in buy [{currency}/MWh]"
+    if not np.array_equal(np.array(per_mwh), np.array(read_tariff(reader("MWh")))):
+        notes.remark(file.name, f"states no unit and is read in {currency}/kWh", advice)
+    typical = float(np.median(np.abs(prices[0])))
+    if typical > _price_max(currency) or np.abs(prices).max() > _PRICE_MAX:
+        highest = np.abs(prices).max()
+        notes.fault(file.name, f"has prices of up to {highest:g} {currency}/kWh", advice)
+    return prices
+
+
+def read_members(file: File, horizon: Horizon, notes: Notes) -> list[Member]:
+    """Read the table of members. Those outside the period have no intervals.
+
+    Raises
+    ------
+    InputError
+        With all errors in the table.
+    """
+    wanted = Wanted(required=("name",), optional=("share", "start", "end"), also=_MEMBER_COLUMNS)
+    table = read_table(file.name, file.data, wanted, notes)
+    if table is None:
+        raise InputError(notes.findings)
+    check_strangers(table, tuple(_MEMBER_COLUMNS), notes)
+    members: dict[str, Member] = {}
+    for row in table.rows:
+        name = row.cells["name"]
+        if not name or name in members:
+            problem = f"repeats {name}" if name else "is empty"
+            notes.fault(table.at(row.line, "member"), problem, "give each member one row")
+        share, problem = number(row.cells.get("share", "1"))
+        if problem or not 0 <= share <= 1e9:
+            problem = problem or f"is {share:g}, but must be between 0 and 1e9"
+            notes.fault(table.at(row.line, "share"), problem, "write 0 for no share")
+        first = _boundary(table, row, "start", horizon, notes, default=0)
+        end = _boundary(
+            table, row, "end", horizon, notes, default=max(horizon.interval_count, first)
+        )
+        if end < first and row.cells.get("start"):
+            notes.fault(table.at(row.line, "end"), "is before the start of the membership")
+        first, end = np.clip([first, end], 0, horizon.interval_count).tolist()
+        members[name] = Member(name, share, first, max(first, end))
+    raise_errors(notes)
+    return list(members.values())
+
+
+def _boundary(
+    table: Table, row: Row, column: str, horizon: Horizon, notes: Notes, *, default: int
+) -> int:
+    """Return the interval at which a membership starts or ends. A last day is included."""
+    text = row.cells.get(column, "")
+    if not text:
+        return default
+    candidates = set(times_of(text, date.min)) - {None}
+    moment = candidates.pop() if len(candidates) == 1 else None
+    if moment is None or moment.year == date.min.year:
+        problem = f"is {text!r}, which is not one definite date"
+        notes.fault(table.at(row.line, column), problem, "write it as 2026-06-15")
+        return default
+    if column == "end" and f"{moment:%H%M}" == "0000" and "24:00" not in text and "T" not in text:
+        moment += timedelta(days=1)
+    moment = (moment if moment.tzinfo else moment.replace(tzinfo=horizon.zone)).astimezone(UTC)
+    elapsed = moment - datetime.fromisoformat(horizon.start)
+    return math.ceil(elapsed / timedelta(minutes=horizon.interval_minutes))
+
+
+def check_shares(members: Sequence[Member], where: str, notes: Notes) -> None:
+    """Reject shares that are all zero, and report shares that are scaled to sum to one."""
+    total = sum(member.share for member in members)
+    if total == 0:
+        notes.fault(where, "gives no member a share", "this key needs a share above zero")
+    elif len({member.share for member in members}) > 1 and round(total, 6) not in (1, 100):
+        notes.remark(where, f"has shares that sum to {total:g}; they are scaled to sum to 100 %")

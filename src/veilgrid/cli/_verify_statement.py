@@ -1,0 +1,58 @@
+"""The part of ``veilgrid verify`` that checks a member's statement."""
+
+import json
+from pathlib import Path
+
+import click
+
+from veilgrid.billing.archive import TERMS_FILE, load, load_terms
+from veilgrid.billing.run import read_own_readings
+from veilgrid.billing.statements import STATEMENT_FORMAT, Statement
+from veilgrid.billing.verification import verify_statement
+from veilgrid.cli.warnings import tell
+from veilgrid.errors import Finding, InputError
+from veilgrid.tables.reader import Notes
+
+
+def check_statement(
+    path: Path, terms_path: Path | None, readings: Path | None, unit: str, *, as_json: bool
+) -> int:
+    """Check a statement, print the outcome, and return the exit code."""
+    statement = load(path, Statement, STATEMENT_FORMAT)
+    nearby = [folder / TERMS_FILE for folder in path.resolve().parents[:2]]
+    terms_file = terms_path or next((one for one in nearby if one.is_file()), None)
+    if terms_file is None:
+        advice = f"get the period's {TERMS_FILE} from the operator and pass it with --terms"
+        raise InputError([Finding(str(path), f"has no {TERMS_FILE} next to it", advice)])
+    terms, series, notes = load_terms(terms_file), None, Notes()
+    if readings is not None and statement.member in [member.name for member in terms.members]:
+        own = read_own_readings(readings, terms, [statement.member], notes, unit)
+        tell(notes.remarks)
+        if not own:
+            raise InputError([Finding(readings.name, f"has no readings of {statement.member}")])
+        series = own[statement.member]
+    result = verify_statement(statement, terms, series)
+    if terms_path is None:
+        result.unchecked.append(
+            "the prices and the parties' keys: pass your own copy of the terms with --terms"
+        )
+    summary = {
+        "accepted": not result.problems,
+        "number": statement.number,
+        "member": statement.member,
+        "total": statement.total_cents / 100,
+        "terms": statement.terms,
+        **vars(result),
+    }
+    if as_json:
+        click.echo(json.dumps(summary))
+    else:
+        click.echo(
+            f"{'NOT accepted' if result.problems else 'accepted'}: statement {statement.number} "
+            f"for {statement.member}, total {summary['total']:.2f} {terms.currency}"
+        )
+        labels = {"problems": "wrong", "confirmed": "confirmed", "unchecked": "not checked"}
+        for name, label in labels.items():
+            for line in getattr(result, name):
+                click.echo(f"  {label}: {line}")
+    return 1 if result.problems else 0

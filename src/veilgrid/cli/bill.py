@@ -1,0 +1,131 @@
+"""``veilgrid bill``: bill a community's members from their meter readings."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import click
+from rich.console import Console
+from rich.table import Table
+from rich.text import Text
+
+from veilgrid.billing import run
+from veilgrid.billing.sharing import KEYS
+from veilgrid.billing.statements import Bill
+from veilgrid.billing.terms import POWER_MAX_KW
+from veilgrid.cli.warnings import tell
+from veilgrid.report.statements import period_text, save_bill
+
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+
+@click.command()
+@click.argument("readings", type=_FILE)
+@click.option(
+    "--tariff", type=_FILE, required=True, help="Table of the grid's buy and sell prices."
+)
+@click.option(
+    "--community-price",
+    required=True,
+    metavar="PRICE",
+    help='Price of shared energy with its unit, such as "0.12 EUR/kWh".',
+)
+@click.option(
+    "--key",
+    type=click.Choice(KEYS),
+    default="pro-rata",
+    show_default=True,
+    help="Rule by which the feed-in is allocated.",
+)
+@click.option(
+    "--members",
+    "--shares",
+    type=_FILE,
+    help="Table of members with their shares and their first and last days. Default: equal shares.",
+)
+@click.option(
+    "--network-fee",
+    default="",
+    metavar="PRICE",
+    help='Network fee on the shared energy that a member receives, such as "3 ct/kWh".',
+)
+@click.option(
+    "--membership-fee",
+    default="",
+    metavar="AMOUNT",
+    help='Fee per member and calendar month, such as "2 EUR".',
+)
+@click.option("--vat", "vat_percent", default=0.0, metavar="PERCENT", help="VAT on all charges.")
+@click.option("--from", "first_day", metavar="DATE", help="First day. Default: first reading.")
+@click.option("--to", "last_day", metavar="DATE", help="Last day, included. Default: last reading.")
+@click.option("--zone", default="", help="Time zone of the readings, such as Europe/Vienna.")
+@click.option("--unit", default="", help="Unit of the readings, if the file does not state it.")
+@click.option("--currency", default="", help="Currency, if the community price does not name it.")
+@click.option(
+    "--substation",
+    default="",
+    metavar="COLUMN",
+    help="Column of the substation's meter. Default: the column named substation, if any.",
+)
+@click.option(
+    "--max-power",
+    "power_max_kw",
+    default=POWER_MAX_KW,
+    show_default=True,
+    metavar="KW",
+    help="Readings above this average power are rejected.",
+)
+@click.option("--name", "community", default="Energy community", help="Name on the statements.")
+@click.option(
+    "--parties",
+    type=click.IntRange(3, 7),
+    help="Compute on secret shares with this many local MPC parties, which sign the result.",
+)
+@click.option(
+    "--out",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Archive folder. Closes the period and writes statements, or a correction.",
+)
+@click.option("--seed", type=int, help="With --parties: run reproducibly in one process.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def bill(out: Path | None, as_json: bool, parties: int | None, **options: Any) -> int:
+    """Bill the members of an energy community from their meter readings.
+
+    READINGS has a time column and each member's net demand; feed-in is negative. Its name or its
+    header states the unit, as in readings_kwh.csv.
+    """
+    result = run.bill(parties=parties or 0, **options)
+    tell(result.remarks)
+    folder, message = None, "This is a preview. Add --out DIR to close the period."
+    if out is not None:
+        closed = save_bill(result, out)
+        result, folder = closed.bill, closed.folder
+        if not closed.is_new:
+            message = f"The period is closed and nothing has changed: {folder}"
+        elif result.revision:
+            message = f"The period was closed before. Wrote correction {result.revision}: {folder}"
+        else:
+            message = f"Closed the period. Statements: {folder / 'accounts.html'}"
+    if as_json:
+        click.echo(json.dumps(result.to_dict() | {"folder": folder and str(folder)}))
+    else:
+        _print(result)
+    if out is not None or not as_json:
+        click.echo(message, err=as_json)
+    return 0
+
+
+def _print(result: Bill) -> None:
+    terms = result.terms
+    columns = {"received_kwh": "received kWh", "supplied_kwh": "supplied kWh"}
+    amounts = ("total", "saving", "due") if result.revision else ("total", "saving")
+    columns |= {name: f"{name} {terms.currency}" for name in amounts}
+    rows = [statement.to_dict() for statement in result.statements]
+    table = Table(title=f"{period_text(terms.horizon)}, {terms.key} key", show_footer=True)
+    table.add_column("member", "all", overflow="fold")
+    for name, title in columns.items():
+        table.add_column(title, f"{sum(row[name] for row in rows):z,.2f}", justify="right")
+    for row in rows:
+        member = row["member"] + (" (estimated)" if row["estimated_intervals"] else "")
+        table.add_row(Text(member), *(f"{row[name]:z,.2f}" for name in columns))
+    Console(highlight=False).print(table)

@@ -1,0 +1,149 @@
+"""Members' statements and the operator's table as printable HTML and as CSV."""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from functools import cache
+from os import PathLike
+from pathlib import Path
+from typing import Any, Final
+
+from jinja2 import Environment, PackageLoader, StrictUndefined
+
+from veilgrid.billing.archive import ClosedBill, close_period
+from veilgrid.billing.statements import ITEMS, TAXED_ITEMS, Bill, Statement
+from veilgrid.billing.terms import BillingTerms
+from veilgrid.billing.totals import MICRO
+from veilgrid.grid.horizon import Horizon
+from veilgrid.tables.reader import csv_text
+
+LABELS: Final = {
+    "grid_import": "Bought from the grid",
+    "received": "Bought from the community",
+    "supplied": "Sold to the community",
+    "grid_export": "Sold to the grid",
+    "network_fee": "Network fee on shared energy",
+    "membership_fee": "Membership fee",
+    "rounding": "Rounding",
+}
+KEY_DESCRIPTIONS: Final = {
+    "pro-rata": "in proportion to what each member drew",
+    "static": "by the agreed shares, and what a member could not use went to the grid",
+    "hybrid": "by the agreed shares, and the rest in proportion to unmet demand",
+    "repeated": "by the agreed shares, repeatedly, until it was used up or all demand was met",
+}
+
+
+def save_bill(bill: Bill, folder: str | PathLike[str]) -> ClosedBill:
+    """Close the bill's period in an archive folder, with statements and the operator's table.
+
+    A closed period never changes. If the bill differs from the stored one, it is saved as a
+    correction. The result has the ``bill`` that is now in force and its ``folder``.
+
+    Raises
+    ------
+    InputError
+        If the period overlaps another closed period, or a correction leaves out a billed member.
+    """
+    return close_period(bill, Path(folder), render_files)
+
+
+def render_files(bill: Bill) -> dict[str, bytes]:
+    """Return the HTML and CSV files of a bill by relative path."""
+    files = {"accounts.html": accounts_html(bill), "accounts.csv": accounts_csv(bill)}
+    for statement in bill.statements:
+        files[f"statements/{statement.file_stem}.html"] = statement_html(statement, bill.terms)
+        files[f"statements/{statement.file_stem}.csv"] = statement_csv(statement, bill.terms)
+    return {name: text.encode() for name, text in files.items()}
+
+
+def period_text(horizon: Horizon, first: int = 0, end: int | None = None) -> str:
+    """Return a span of intervals in words, for example ``1 June 2026 to 30 June 2026``."""
+    times = [horizon.local_time(at) for at in (first, end or horizon.interval_count)]
+    if any(f"{time:%H%M}" != "0000" for time in times):
+        return " to ".join(f"{time.day} {time:%B %Y, %H:%M}" for time in times)
+    days = dict.fromkeys([times[0].date(), times[1].date() - timedelta(days=1)])
+    return " to ".join(f"{day.day} {day:%B %Y}" for day in days)
+
+
+def _minus(text: str) -> str:
+    return text.replace("-", "\N{MINUS SIGN}")
+
+
+@cache
+def _environment() -> Environment:
+    environment = Environment(
+        loader=PackageLoader("veilgrid.report"),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+    environment.filters["money"] = lambda cents: _minus(f"{cents / 100:z,.2f}")
+    environment.filters["kwh"] = lambda millionths: _minus(f"{millionths / MICRO:z,.2f}")
+    environment.filters["price"] = lambda price: _minus(f"{price:z,.4f}")
+    return environment
+
+
+def statement_html(statement: Statement, terms: BillingTerms) -> str:
+    """Return a member's statement as one self-contained page."""
+    member = next(member for member in terms.members if member.name == statement.member)
+    is_partial = member.end - member.first < terms.horizon.interval_count
+    template = _environment().get_template("statement.html.j2")
+    return template.render(
+        statement=statement,
+        terms=terms,
+        period=period_text(terms.horizon),
+        membership=period_text(terms.horizon, member.first, member.end) if is_partial else "",
+        lines=[line for line in statement.lines if line.cents or line.quantity >= 0.005],
+        taxed_cents=sum(map(statement.cents, TAXED_ITEMS)),
+        is_tariff_variable=len(set(terms.buy)) > 1 or len(set(terms.sell)) > 1,
+        labels=LABELS,
+        key_description=KEY_DESCRIPTIONS[terms.key],
+    )
+
+
+def accounts_html(bill: Bill) -> str:
+    """Return the operator's table as one self-contained page."""
+    sums = {item: sum(one.cents(item) for one in bill.statements) for item in ITEMS}
+    template = _environment().get_template("accounts.html.j2")
+    return template.render(
+        bill=bill,
+        terms=bill.terms,
+        period=period_text(bill.terms.horizon),
+        sums=sums,
+        labels=LABELS,
+    )
+
+
+def statement_csv(statement: Statement, terms: BillingTerms) -> str:
+    """Return a statement with one row for each metered energy, line and sum."""
+    totals = statement.totals
+    rows: list[Sequence[object]] = [
+        ("drawn", f"{totals.drawn / MICRO:.6f}", "kWh", "", ""),
+        ("fed_in", f"{totals.fed_in / MICRO:.6f}", "kWh", "", ""),
+        ("estimated", totals.estimated_intervals, "intervals", "", ""),
+    ]
+    for line in statement.lines:
+        unit = "months" if line.item == "membership_fee" else "kWh"
+        details = (f"{line.quantity:.6f}", unit, f"{line.price:.6f}")
+        details = ("", "", "") if line.item == "rounding" else details
+        rows.append((line.item, *details, f"{line.cents / 100:.2f}"))
+    amounts = statement.to_dict()
+    for name in ("net", "vat", "total", "previously_billed", "due", "total_alone", "saving"):
+        rate = (f"{terms.vat_percent:g}", "%") if name == "vat" else ("", "")
+        rows.append((name, *rate, "", f"{amounts[name]:.2f}"))
+    header = ("number", "member", "period", "item", "quantity", "unit", "price", "amount")
+    head = (statement.number, statement.member, terms.period())
+    return csv_text((*header, "currency"), [(*head, *row, terms.currency) for row in rows])
+
+
+def accounts_csv(bill: Bill) -> str:
+    """Return the operator's table with one row for each member."""
+
+    def cell(name: str, value: Any) -> object:
+        places = 6 if name.endswith("_kwh") else 2
+        return f"{value:.{places}f}" if isinstance(value, float) else value
+
+    common = {"period": bill.terms.period(), "currency": bill.terms.currency}
+    rows = [statement.to_dict() | common for statement in bill.statements]
+    return csv_text(list(rows[0]), [[cell(*pair) for pair in row.items()] for row in rows])

@@ -1,0 +1,184 @@
+"""Bills from files: the command, the checks of its input, statements, corrections, and verify."""
+
+import csv
+import json
+from decimal import Decimal
+
+import numpy as np
+import pandas as pd
+import pytest
+from click.testing import CliRunner
+
+from tests.support.billing_oracle import community_terms, expected_totals, random_community
+from veilgrid.billing.run import bill
+from veilgrid.billing.sharing import KEYS
+from veilgrid.billing.statements import ITEMS, make_bill
+from veilgrid.billing.totals import compute_totals
+from veilgrid.cli.bill import bill as bill_command
+from veilgrid.cli.verify import verify
+from veilgrid.errors import InputError
+from veilgrid.report.statements import save_bill
+
+TARIFF = pd.DataFrame({"buy [EUR/kWh]": [0.30], "sell [EUR/kWh]": [0.06]})
+PRICE = "0.15 EUR/kWh"
+
+
+def june(days=30):
+    """The example of the manual: each noon, the school feeds in 6 kWh and three homes draw 10."""
+    times = pd.date_range("2026-06-01", periods=24 * days, freq="h", tz="Europe/Vienna")
+    noon = (times.hour == 12)[:, None]
+    return pd.DataFrame(noon * [1.0, 3, 6, -6], times, ["anna", "ben", "cafe", "school"])
+
+
+def bill_of(frame, **options):
+    return bill(frame, TARIFF, community_price=PRICE, **{"unit": "kWh", **options})
+
+
+def invoke(command, *arguments):
+    done = CliRunner().invoke(command, [*map(str, arguments)], standalone_mode=False)
+    if done.exception is not None:
+        raise done.exception
+    return done.return_value, json.loads(done.stdout) if "--json" in arguments else done.stdout
+
+
+@pytest.fixture
+def files(tmp_path):
+    june().to_csv(tmp_path / "readings_kwh.csv", index_label="time")
+    TARIFF.to_csv(tmp_path / "tariff.csv", index=False)
+    return [tmp_path / "readings_kwh.csv", "--tariff", tmp_path / "tariff.csv"]
+
+
+def test_the_worked_bill_of_the_manual(files, tmp_path):
+    fees = ["--network-fee", "2 ct/kWh", "--membership-fee", "1 EUR", "--vat", 20]
+    arguments = [*files, "--community-price", PRICE, *fees, "--out", tmp_path / "bills"]
+    _, result = invoke(bill_command, *arguments, "--json")
+    cafe, school = result["members"][2:]
+    assert (cafe["received_kwh"], cafe["vat"], cafe["total"]) == (108, 8.19, 49.15)
+    assert (cafe["total_alone"], cafe["saving"]) == (64.8, 15.65)
+    assert (school["supplied_kwh"], school["total"]) == (180, -25.8)
+    page = (tmp_path / "bills/2026-06/statements/2026-06-003_cafe.html").read_text("utf-8")
+    assert "49.15 EUR" in page
+    assert "anna" not in page
+    with (tmp_path / "bills/2026-06/accounts.csv").open() as file:
+        for row in csv.DictReader(file):
+            assert sum(Decimal(row[item]) for item in (*ITEMS, "vat")) == Decimal(row["total"])
+    assert "49.15" in invoke(bill_command, *arguments)[1]
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_cents_add_up_to_the_bill_of_the_community(key):
+    for seed in range(15):
+        net, shares = random_community(seed, members=3 + 2 * seed)
+        terms, readings = community_terms(net, key, shares)
+        statements = make_bill(terms, compute_totals(terms, readings)).statements
+        totals = expected_totals(terms, net).T
+        grid = totals[4] - totals[6] - totals[5] + totals[7]
+        cents = np.array([statement.total_cents for statement in statements])
+        assert np.abs(cents - 100 * (grid + 0.12 * (totals[2] - totals[3]))).max() < 1
+        assert abs(cents.sum() - 100 * grid.sum()) <= 0.501
+        assert cents.tolist() == [sum(line.cents for line in one.lines) for one in statements]
+
+
+def test_a_closed_period_never_changes_and_late_readings_give_a_correction(tmp_path):
+    first = save_bill(bill_of(june().assign(ben=np.nan)), tmp_path)
+    assert first.bill.statements[1].missing == "missing"
+    assert "member ben" in first.bill.to_dict()["remarks"][-1]
+    closed = {path: path.read_bytes() for path in tmp_path.rglob("*.*")}
+    correction = save_bill(bill_of(june()), tmp_path)
+    assert {path: path.read_bytes() for path in closed} == closed
+    assert correction.folder == tmp_path / "2026-06" / "correction-1"
+    billed = [one.members["due"].to_numpy() for one in (first.bill, correction.bill)]
+    assert sum(billed) == pytest.approx(bill_of(june()).members["total"].to_numpy())
+    again = save_bill(bill_of(june()), tmp_path)
+    assert (again.is_new, again.folder) == (False, correction.folder)
+    with pytest.raises(InputError, match="overlaps"):
+        save_bill(bill_of(june(), last_day="2026-06-10"), tmp_path)
+    with pytest.raises(InputError, match="ben, whom the correction leaves out"):
+        save_bill(bill_of(june().drop(columns="ben")), tmp_path)
+
+
+def test_members_join_and_leave_and_pay_the_fee_for_their_days():
+    members = pd.DataFrame(
+        {
+            "member": ["anna", "ben", "cafe", "school", "dora"],
+            "share": ["25 %", "25 %", "50 %", "0 %", "0 %"],
+            "start": ["2026-06-16", "", "", "2020-01-01", "2026-07-01"],
+            "end": ["", "2026-06-15", "", "", ""],
+        }
+    )
+    result = bill_of(june(), members=members, key="static", membership_fee="3 EUR").members
+    assert result["received_kwh"].tolist() == [15, 30, 120, 0]
+    assert result["membership_fee"].tolist() == [1.5, 1.5, 3, 3]
+
+
+@pytest.mark.parametrize(("day", "hours"), [("2026-03-29", 23), ("2026-10-25", 25)])
+def test_days_on_which_the_clocks_change(day, hours):
+    times = pd.date_range(day, periods=4 * hours, freq="15min", tz="Europe/Vienna")
+    frame = pd.DataFrame({"a": 0.25, "b": -0.5}, times)
+    for result in (bill_of(frame), bill_of(frame.tz_localize(None), zone="Europe/Vienna")):
+        assert (result.terms.period(), result.members["received_kwh"][0]) == (day, hours)
+    with pytest.raises(InputError, match="--zone"):
+        bill_of(frame.tz_localize(None))
+
+
+def test_units_labels_and_gaps_give_the_same_bill():
+    expected = bill_of(june(3)).members["total"].tolist()
+    with_gap = june(3)
+    with_gap.iloc[36, 1] = np.nan
+    assert bill_of(with_gap).members["estimated_intervals"].tolist() == [0, 1, 0, 0]
+    for result in (
+        bill_of((june(3) * 1000).add_suffix(" [Wh]"), unit=""),
+        bill_of(june(3).resample("15min").ffill().iloc[:-1], unit="kW"),
+        bill_of(june(3).shift(freq="h")),
+        bill_of(june(3).assign(Total=1.0, quality="L1")),
+        bill_of(with_gap),
+    ):
+        assert result.members["total"].tolist() == expected
+        assert result.members["member"].tolist() == ["anna", "ben", "cafe", "school"]
+
+
+def test_a_difference_at_the_substation_is_reported():
+    frame = june(2).assign(substation=lambda frame: frame.sum(axis=1) + 0.5)
+    result = bill_of(frame).to_dict()
+    assert result["substation"] == {"difference_kwh": 24, "absolute_difference_kwh": 24}
+    assert "+24.000 kWh" in result["remarks"][-1]
+
+
+@pytest.mark.parametrize(
+    ("frame", "options", "message"),
+    [
+        (june(2), {"unit": ""}, "does not state its unit"),
+        (june(2), {"unit": "MWh"}, "row 14, column ben: .* is plausible"),
+        (june(2).assign(ben=np.arange(48) * 0.4), {}, "running register"),
+        (june(2).drop(june(2).index[5]), {}, "missing: 2026-06-01 05:00"),
+        (pd.concat([june(2), june(1)[3:4]]), {}, "already in row 5"),
+        (june(1).assign(ben=["1..2"] + ["1"] * 23), {}, "row 2, column ben"),
+        (june(1), {"members": pd.DataFrame({"member": ["anna"]})}, "ben: is not a member"),
+        (june(1), {"vat_percent": 0.2}, "percentage"),
+        (june(1), {"network_fee": "0.02"}, "with a unit"),
+        (june(1), {"network_fee": "0.02 USD/kWh"}, "the bill is in EUR"),
+        (june(1), {"first_day": "2026-07-01"}, "do not give a period"),
+        (june(1) * np.nan, {}, "no readings of any member"),
+    ],
+)
+def test_bad_input_is_rejected_with_its_cause(frame, options, message):
+    with pytest.raises(InputError, match=message):
+        bill_of(frame, **options)
+
+
+def test_a_member_verifies_its_statement(files, tmp_path):
+    options = ["--community-price", PRICE, "--to", "2026-06-01", "--parties", 3, "--seed", 1]
+    invoke(bill_command, *files, *options, "--out", tmp_path)
+    path, own = tmp_path / "2026-06-01/statements/2026-06-01-002_ben.json", tmp_path / "my_kwh.csv"
+    june()["ben"].rename("meter").to_csv(own, index_label="time")
+    code, result = invoke(verify, path, "--readings", own, "--json")
+    assert (code, len(result["confirmed"])) == (0, 3)
+    june()["anna"].rename("meter").to_csv(own, index_label="time")
+    code, text = invoke(verify, path, "--readings", own)
+    assert code == 1
+    assert "your readings give 1.000000" in text
+    statement = json.loads(path.read_text())
+    path.write_text(json.dumps(statement | {"total_cents": statement["total_cents"] + 1}))
+    assert invoke(verify, path, "--json")[1]["problems"] == [
+        "the amount total is 0.64, but should be 0.63"
+    ]

@@ -1,0 +1,93 @@
+"""Deviations from the plan: netting, checks of the readings, and prompt settlement."""
+
+import json
+import threading
+
+import numpy as np
+import pytest
+
+from veilgrid.deploy import scaffold
+from veilgrid.deploy.day_files import at_gate_closure, keep_plan
+from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.node import imbalance_settlement
+from veilgrid.deploy.node.imbalance_settlement import settle_past_days, settling_in_background
+from veilgrid.deploy.node.role import planned
+from veilgrid.deploy.settings import read_settings
+from veilgrid.errors import InputError
+from veilgrid.plan.settlement import deviation_payment
+from veilgrid.scenario.folders import open_scenario
+
+DAY = "2026-06-01"
+
+
+def test_opposite_deviations_cancel_and_a_site_that_drew_nothing_pays_nothing():
+    day = open_scenario("six-bus").day()
+    plan, more = np.full(24, 0.01), 0.001 * np.eye(24)[18]
+    first = deviation_payment(day, plan, plan + more, 2.25)
+    assert first > 0
+    assert first + deviation_payment(day, 2 * plan, 2 * plan - more, 3.5) == 0
+    assert deviation_payment(day, plan, 0 * plan, 2.25) == -2_250_000
+
+
+@pytest.fixture
+def site(tmp_path):
+    scenario = open_scenario("six-bus")
+    (tmp_path / "mine").mkdir()
+    scenario.write(tmp_path / "mine")
+    day = scenario.day()
+    plan = scaffold.DeploymentPlan(
+        name="grid",
+        scenario="../mine",
+        buses=tuple(str(site.name) for site in day.sites),
+        counts={"operator": 1, "validator": 4, "worker": 1, "site": 1},
+        is_software_accepted=False,
+        closes="12:00",
+    )
+    scaffold.create(tmp_path / "grid", plan)
+    settings = read_settings(tmp_path / "grid" / "nodes" / "site-1.toml")
+    base_mva = scenario.network.base_mva
+    sites = [planned(s, s.uncontrolled, base_mva, payment=0.0, cost_alone=0.0) for s in day.sites]
+    keep_plan(at_gate_closure(settings, Turn(0.0, DAY)), sites)
+    (settings.own_folder / DAY).mkdir()
+    return settings
+
+
+def write_readings(site, name, value_at):
+    """Write a column for each customer, and none for the buses without a meter."""
+    buses = [str(b.name) for b in open_scenario("six-bus").network.buses if b.kind == "customer"]
+    rows = [f"{hour:02}:00" + f",{value_at(hour)}" * len(buses) for hour in range(24)]
+    (site.own_folder / DAY / name).write_text("\n".join([",".join(["time", *buses]), *rows]))
+
+
+@pytest.mark.parametrize(
+    ("name", "value_at", "message"),
+    [
+        ("readings.csv", lambda hour: 300 + hour % 5, "is plausible.*readings_kwh.csv"),
+        ("readings_kwh.csv", lambda hour: 10234 + hour, "running register"),
+        ("readings_kwh.csv", lambda hour: "" if hour == 3 else 300, "row 5.*has no reading"),
+    ],
+)
+def test_implausible_readings_are_not_settled(site, tmp_path, name, value_at, message):
+    write_readings(site, name, value_at)
+    with pytest.raises(InputError, match=message):
+        settle_past_days(site, tmp_path / "plans")
+    assert not (tmp_path / "plans").exists()
+
+
+def test_readings_are_settled_while_the_process_is_busy(site, tmp_path, monkeypatch):
+    monkeypatch.setattr(imbalance_settlement, "POLL_S", 0.01)
+    polls = threading.Semaphore(0)
+
+    def read():
+        polls.release()
+        return site
+
+    with settling_in_background(read, lambda _: tmp_path):
+        assert polls.acquire(timeout=60)
+        write_readings(site, "readings.csv", lambda _: 0.3)
+        while polls.acquire(blocking=False):
+            pass
+        assert polls.acquire(timeout=60)
+    result = json.loads((tmp_path / DAY / "site-1.settled.json").read_text())
+    assert result["sites"][-1]["metered_mwh"] == pytest.approx(7.2)
+    assert "states no unit and is read in MW" in result["remarks"][-1]
