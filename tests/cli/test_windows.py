@@ -5,7 +5,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support import without_posix
+from tests.support.command import call
 from veilgrid.cli import _PORTABLE, _VERBS
 
 
@@ -34,6 +37,19 @@ def test_single_process_commands_run_without_posix(tmp_path: Path) -> None:
     assert (tmp_path / "plan" / "report.html").is_file()
     assert sealed[0] == 3
     assert "needs Linux or macOS" in sealed[1]
+
+
+def test_a_backtest_runs_without_posix(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert call(capsys, "new", "street", tmp_path / "street", "--day", "2026-05-04")[0] == 0
+    for table in (tmp_path / "street").glob("*.csv"):
+        header, *rows = [line for line in table.read_text().splitlines() if line[:1] != "#"]
+        if header.startswith("time,"):
+            dated = [f"2026-05-0{day} {row}" for day in (4, 5) for row in rows]
+            table.write_text("\n".join([header, *dated, ""]))
+    command = ["backtest", "street", "--from", "2026-05-05", "--out", "replay"]
+    [(code, errors)] = run_without_posix(tmp_path, [command])
+    assert code == 0, errors
+    assert (tmp_path / "replay" / "report.html").is_file()
 
 
 def test_the_other_commands_say_that_they_need_linux_or_macos(tmp_path: Path) -> None:
