@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from veilgrid.errors import Finding, InputError, SetupError
-from veilgrid.runtime.pool import Workers, check_workers, each
+from veilgrid.errors import Finding, InputError, SetupError, Unreachable
+from veilgrid.runtime.pool import WAIT_VARIABLE, Workers, check_workers, each
 
 
 def squared(number: int) -> int:
@@ -83,3 +83,28 @@ def test_workers_that_cannot_be_are_refused() -> None:
     pytest.importorskip("distributed", reason="Dask is an extra: veilgrid[cluster]")
     with pytest.raises(SetupError, match="no Dask scheduler answers"):
         list(each(squared, [("one", 1)], Workers(cluster="nowhere://127.0.0.1:1")))
+
+
+def test_a_cluster_without_workers_is_reported(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    distributed = pytest.importorskip("distributed", reason="Dask is an extra: veilgrid[cluster]")
+    monkeypatch.setenv(WAIT_VARIABLE, "0")
+    with (
+        distributed.LocalCluster(n_workers=0, dashboard_address=None, host="127.0.0.1") as cluster,
+        pytest.raises(Unreachable, match="has no workers; start one"),
+    ):
+        list(each(squared, named([1]), Workers(cluster=cluster.scheduler_address)))
+    assert "has no workers; waiting" in caplog.text
+
+
+def test_a_lost_scheduler_ends_the_run_after_the_finished_pieces() -> None:
+    distributed = pytest.importorskip("distributed", reason="Dask is an extra: veilgrid[cluster]")
+    options = {"dashboard_address": None, "host": "127.0.0.1", "protocol": "tcp://"}
+    with distributed.LocalCluster(
+        n_workers=1, threads_per_worker=1, processes=False, **options
+    ) as cluster:
+        results = each(squared, named([1, 2, 5, 6, 7]), Workers(cluster=cluster.scheduler_address))
+        assert next(results).result is not None
+    with pytest.raises(Unreachable, match="was lost"):
+        list(results)

@@ -1,15 +1,18 @@
 """The one command ``veilgrid``: parse, call, print, exit."""
 
 import importlib
+import json
 import os
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
+from dataclasses import asdict
+from typing import Any, NoReturn
 
 import click
 
 from veilgrid.cli.interrupt import blocked
-from veilgrid.errors import InvariantError, SetupError, VeilgridError
+from veilgrid.errors import Finding, InputError, InvariantError, SetupError, VeilgridError
 from veilgrid.runtime.gc_tuning import tune
 from veilgrid.runtime.posix import require_posix
 
@@ -112,31 +115,52 @@ def cli() -> None:
 
 
 def main(arguments: list[str] | None = None) -> None:
-    """Run the command; every error of ours becomes one message and its exit code."""
+    """Run the command. Every error becomes one message, an exit code, and JSON if requested."""
     tune()
+    as_json = "--json" in (sys.argv[1:] if arguments is None else arguments)
     try:
         result: Any = cli.main(args=arguments, standalone_mode=False)
     except click.exceptions.Abort:
         click.echo("interrupted; nothing was written", err=True)
-        sys.exit(1)
+        _fail("interrupted; nothing was written", 1, as_json=as_json)
     except click.ClickException as error:
         error.show()
-        sys.exit(2)
+        _fail(error.format_message(), 2, as_json=as_json)
     except VeilgridError as error:
         click.echo(f"error: {error}", err=True)
-        sys.exit(error.exit_code)
+        findings = error.findings if isinstance(error, InputError) else ()
+        _fail(str(error), error.exit_code, findings, as_json=as_json)
     except InvariantError as error:
         click.echo(f"bug in veilgrid: {error}; please report it with the command", err=True)
-        sys.exit(70)
+        _fail(f"bug in veilgrid: {error}", 70, as_json=as_json)
+    except RecursionError as error:
+        if not any(word in str(error) for word in ("JSON", "deserializing")):
+            raise
+        click.echo("error: the input is JSON that is nested too deeply", err=True)
+        _fail("the input is JSON that is nested too deeply", InputError.exit_code, as_json=as_json)
+    except MemoryError:
+        click.echo("error: there is not enough memory for this input", err=True)
+        _fail("there is not enough memory for this input", SetupError.exit_code, as_json=as_json)
     except BrokenPipeError:
         _drop_output()
         sys.exit(1)
     except OSError as error:
-        where = f"{error.filename}: " if error.filename else ""
-        click.echo(f"error: {where}{error.strerror or error}", err=True)
-        _drop_output()
-        sys.exit(SetupError.exit_code)
+        message = f"{f'{error.filename}: ' if error.filename else ''}{error.strerror or error}"
+        click.echo(f"error: {message}", err=True)
+        try:
+            _fail(message, SetupError.exit_code, as_json=as_json)
+        finally:
+            _drop_output()
     sys.exit(result if isinstance(result, int) else 0)
+
+
+def _fail(message: str, code: int, findings: Sequence[Finding] = (), *, as_json: bool) -> NoReturn:
+    """Exit with ``code``, after printing the error as one JSON object if that was requested."""
+    if as_json:
+        details = [asdict(finding) for finding in findings]
+        with suppress(OSError):
+            click.echo(json.dumps({"error": message, "exit_code": code, "findings": details}))
+    sys.exit(code)
 
 
 def _drop_output() -> None:

@@ -5,9 +5,10 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from rich.console import Console
 from rich.status import Status
+from rich.text import Text
 
+from veilgrid.cli._console import plain_console
 from veilgrid.cli.interrupt import on_first_interrupt
 from veilgrid.coordination.outcome import Interrupted, Progress, ProgressSink
 
@@ -18,15 +19,15 @@ LINE_INTERVAL_S = 5.0
 @contextmanager
 def shown(title: str) -> Iterator[ProgressSink]:
     """Show iterations as they come; Ctrl-C once raises :class:`Interrupted` at the next one."""
-    console = Console(stderr=True)
+    console = plain_console(stderr=True)
     asked = False
 
     def request_stop() -> None:
         nonlocal asked
         asked = True
-        console.print("[yellow]stopping after this iteration; Ctrl-C again to drop the run[/]")
+        console.print("stopping after this iteration; Ctrl-C again to drop the run")
 
-    status: Status | None = console.status(title) if console.is_terminal else None
+    status: Status | None = console.status(Text(title)) if console.is_terminal else None
     last = time.monotonic()
 
     def sink(entry: Progress) -> None:
@@ -37,7 +38,7 @@ def shown(title: str) -> Iterator[ProgressSink]:
             f"dual {entry.dual:.1e}, cost so far {entry.cost:,.2f}"
         )
         if status is not None:
-            status.update(text)
+            status.update(Text(text))
         elif time.monotonic() - last > LINE_INTERVAL_S:
             last = time.monotonic()
             console.print(text, highlight=False)

@@ -2,17 +2,21 @@
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
 import click
 
+from veilgrid.cli.warnings import tell
 from veilgrid.cli.workers import counted
-from veilgrid.errors import Finding, InputError
+from veilgrid.deploy.telemetry import report_files
+from veilgrid.errors import Finding, InputError, Unreachable
+from veilgrid.plan.run_options import RunOptions
 from veilgrid.report.feeders_page import render_feeders, summary_of_feeders
 from veilgrid.report.parquet import PAGE, SUMMARY, DataSet
 from veilgrid.report.results import write_page
-from veilgrid.report.text import money
+from veilgrid.report.text import EXACT_FORECASTS, money
 from veilgrid.runtime.pool import Workers, check_workers, each
 from veilgrid.study.many_feeders import TABLES, Feeder, days_in, files_in, plan_feeder
 
@@ -21,63 +25,112 @@ def run_each(
     names: Sequence[str],
     out: Path | None,
     workers: Workers,
+    options: RunOptions,
     *,
+    reported: Path | None,
     is_resumed: bool,
     as_json: bool,
-    **asked: Any,
 ) -> int:
-    """Plan each feeder by itself; write all results into one folder; return the exit code.
-
-    ``asked`` is what else a :class:`~veilgrid.study.many_feeders.Feeder` says.
-    """
+    """Plan each feeder separately, write all results into one folder, and return the exit code."""
     check_workers(workers)
     if out is None:
         problem = "writes the results of all feeders into one folder"
         raise InputError([Finding("--each", problem, "name it with --out")])
     days = _found(names)
+    reports = _reports_by_feeder(reported, list(days))
     results = DataSet(out, list(days), TABLES, is_resumed=is_resumed)
-    digests: dict[str, str] = {}
-    failed: dict[str, str] = {}
-    with counted(len(days), "feeders") as one_more:
+    feeders = (
+        (name, own, {**asdict(options), "reported": reports.get(name)})
+        for name, own in days.items()
+    )
+    outcome = _Outcome()
+    try:
+        _plan_all(feeders, len(days), results, workers, outcome, is_resumed=is_resumed)
+    except Unreachable as error:
+        click.echo(f"error: {error}; finished feeders are kept, --resume plans the rest", err=True)
+        unfinished = [name for name in days if name not in outcome.finished]
+        outcome.failed = dict.fromkeys(unfinished, f"not planned: {error}") | outcome.failed
+        outcome.exit_code = error.exit_code
+    every = results.days()
+    summary = summary_of_feeders(every, outcome.failed) | {"remarks": outcome.remarks}
+    write_page(out / SUMMARY, json.dumps(summary, indent=1, ensure_ascii=False) + "\n")
+    write_page(out / PAGE, render_feeders(out.name, summary))
+    if as_json:
+        click.echo(json.dumps(summary))
+    else:
+        _show(summary, out)
+    is_sound = every["is_sound"].eq(True) | (options.scheme == "alone")
+    is_wanted = every["status"].eq("converged") & every["is_certified"].eq(True) & is_sound
+    return outcome.exit_code or (0 if bool(is_wanted.all()) and not outcome.failed else 1)
 
-        def pieces() -> Iterable[tuple[str, Feeder]]:
-            for name, own in days.items():
+
+@dataclass
+class _Outcome:
+    """The feeders that are finished, the reasons of those that failed, and all warnings."""
+
+    finished: set[str] = field(default_factory=set)
+    failed: dict[str, str] = field(default_factory=dict)
+    remarks: list[str] = field(default_factory=list)
+    exit_code: int = 0
+
+
+def _plan_all(
+    feeders: Iterable[tuple[str, Mapping[str, Path], Mapping[str, Any]]],
+    count: int,
+    results: DataSet,
+    workers: Workers,
+    outcome: _Outcome,
+    *,
+    is_resumed: bool,
+) -> None:
+    """Plan feeders, given as name, days and further fields, and store each result at once."""
+    digests: dict[str, str] = {}
+    with counted(count, "feeders") as advance:
+
+        def tasks() -> Iterable[tuple[str, Feeder]]:
+            for name, paths, more in feeders:
                 try:
-                    files = {day: files_in(path) for day, path in own.items()}
+                    files = {day: files_in(path) for day, path in paths.items()}
                 except OSError as error:
-                    failed[name] = f"cannot be read: {error.strerror or error}"
-                    one_more()
+                    outcome.failed[name] = f"cannot be read: {error.strerror or error}"
+                    advance()
                     continue
-                feeder = Feeder(name=name, days=files, **asked)
+                feeder = Feeder(name=name, days=files, **more)
                 digests[name] = feeder.digest
-                if is_resumed and results.has(name, feeder.digest):
-                    one_more()
+                if is_resumed and results.has(name, digests[name]):
+                    outcome.finished.add(name)
+                    advance()
                     continue
                 yield name, feeder
 
-        for done in each(plan_feeder, pieces(), workers):
-            if done.result is None:
-                failed[done.name] = done.fault
-                click.echo(f"{done.name} failed: {done.fault}", err=True)
+        for job in each(plan_feeder, tasks(), workers):
+            if job.result is None:
+                outcome.failed[job.name] = job.fault
+                click.echo(f"{job.name} failed: {job.fault}", err=True)
             else:
-                planned = done.result
-                results.put(done.name, digests.pop(done.name), planned.days, planned.tables)
-            one_more()
-    every = results.days()
-    found = summary_of_feeders(every, failed)
-    write_page(out / SUMMARY, json.dumps(found, indent=1, ensure_ascii=False) + "\n")
-    write_page(out / PAGE, render_feeders(out.name, found))
-    if as_json:
-        click.echo(json.dumps(found))
-    else:
-        _show(found, out)
-    is_sound = every["is_sound"].eq(True) | (asked["scheme"] == "alone")
-    is_wanted = every["status"].eq("converged") & every["is_certified"].eq(True) & is_sound
-    return 0 if bool(is_wanted.all()) and not failed else 1
+                results.put(job.name, digests.pop(job.name), job.result.days, job.result.tables)
+                outcome.finished.add(job.name)
+                outcome.remarks += tell(Finding(job.name, line) for line in job.result.remarks)
+            advance()
+
+
+def _reports_by_feeder(path: Path | None, names: Sequence[str]) -> dict[str, dict[str, bytes]]:
+    """Return the device reports of each feeder: its own subfolder, or else the common tables."""
+    if path is None:
+        return {}
+    common = report_files(path)
+    folders = [entry for entry in sorted(path.iterdir()) if entry.is_dir()] if path.is_dir() else []
+    tell(
+        Finding(str(folder), "is not read: no feeder has this name")
+        for folder in folders
+        if folder.name not in names
+    )
+    own = {folder.name: report_files(folder) for folder in folders if folder.name in names}
+    return {name: own.get(name, common) for name in names}
 
 
 def _found(names: Sequence[str]) -> dict[str, dict[str, Path]]:
-    """Return the days of each feeder by its name; findings of all that have none come together."""
+    """Return the days of each feeder by its name, or raise the errors of all feeders at once."""
     found: dict[str, dict[str, Path]] = {}
     findings: list[Finding] = []
     for path in names:
@@ -97,12 +150,12 @@ def _found(names: Sequence[str]) -> dict[str, dict[str, Path]]:
 
 
 def _show(found: Mapping[str, Any], out: Path) -> None:
-    """Print what all feeders come to."""
+    """Print the totals of all feeders."""
     currency = found["currency"] or ""
     click.echo(
         f"{found['feeders']} feeders, {found['days_planned']} of {found['days']} days planned: "
         f"cost {money(found['cost'], currency)}, planning together saves "
-        f"{money(found['saving'], currency)}"
+        f"{money(found['saving'], currency)}; {EXACT_FORECASTS}"
     )
     for title, rows in (
         (

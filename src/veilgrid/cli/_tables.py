@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import click
-from rich.console import Console
 from rich.table import Table
 
+from veilgrid.cli._console import plain_console
 from veilgrid.cli.attack import show_attacks
 from veilgrid.report import text
 from veilgrid.report.plots.feeder_layout import common_limits
@@ -21,7 +21,7 @@ _TOGETHER = "one process, so that --seed repeats the run: whoever runs it could 
 
 def show_day(scenario: Scenario, summary: Summary, where: Path | None) -> None:
     """Print what came out of a day, why there is no plan, and what to do next."""
-    console = Console(highlight=False)
+    console = plain_console()
     title = f"{scenario.name}: scheme {summary['scheme']}, {summary['status']}"
     table = Table(title=title, show_header=False, min_width=64)
     table.add_column(style="bold", max_width=24)
@@ -101,7 +101,7 @@ def show_totals(totals: Summary, currency: str) -> None:
     share = "" if percent is None else f" ({percent:.2f} %)"
     click.echo(
         f"{len(days)} days cost {text.money(totals['cost'], currency)}, planning together saves "
-        f"{text.money(saved, currency)}{share}"
+        f"{text.money(saved, currency)}{share}; {text.EXACT_FORECASTS}"
     )
 
 
@@ -133,9 +133,9 @@ def show_comparison(comparison: Summary) -> None:
             told(row["seconds"], ".1f", " s"),
             row["status"],
         )
-    console = Console(highlight=False)
+    console = plain_console()
     console.print(table)
-    console.print("saved: against everybody planning alone; best: what central finds")
+    console.print("saved: against everybody planning alone, with exact forecasts; best: central")
     console.print("who sees what:")
     for row in comparison["schemes"]:
         console.print(f"  {row['scheme']}: {row['exposed']}")

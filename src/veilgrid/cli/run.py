@@ -22,12 +22,11 @@ from veilgrid.cli.workers import with_workers
 from veilgrid.coordination.optimality_gap import TURNOVER_MIN
 from veilgrid.deploy.local.resume import check_kept, drop, kept, left_behind
 from veilgrid.deploy.local.sealed import ByProcesses
-from veilgrid.deploy.telemetry import laid_over, read_reports
+from veilgrid.deploy.telemetry import report_files, with_reports
 from veilgrid.errors import Finding, InputError, RunAborted
-from veilgrid.plan.best_effort import Shortfall, plan_best_effort
-from veilgrid.plan.carry_over import KEEP_OPTION, begun_after, stored_at_end
+from veilgrid.plan.carry_over import KEEP_OPTION, DayEnd
 from veilgrid.plan.day_plan import DayPlan
-from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.run_options import RunOptions
 from veilgrid.plan.schemes import COORDINATIONS, SCHEMES
 from veilgrid.report.page import render_compare
 from veilgrid.report.results import (
@@ -49,7 +48,7 @@ from veilgrid.report.text import saving_percent
 from veilgrid.runtime.pool import Workers, check_workers, each
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
-from veilgrid.sealed.size_limits import check_size, shortcomings
+from veilgrid.sealed.size_limits import shortcomings
 from veilgrid.sealed.warm_start import Start
 from veilgrid.secret import Randomness
 
@@ -63,19 +62,25 @@ Examples:
   veilgrid run my-feeder/2026-06-0? --out runs/june
   veilgrid run --each feeders/* --jobs 4 --out runs/all
 """
-_KEEP_HELP = "Begin each day with the stored energy of its files, not with what the last one left."
+_KEEP_HELP = (
+    "Start each day with the stored energy of its own files, not with what the previous day left."
+)
 _REPORTED_HELP = (
-    "Folder with what devices reported: stored energy and forecasts, for the first day."
+    "Folder or file with device reports (states.csv, forecasts.csv) for the first day. With "
+    "--each, a subfolder named after a feeder holds that feeder's reports."
 )
-_SEED_HELP = "Of keys, masks and shares, where the scheme has any; plans do not depend on it."
-_EFFORT_HELP = "Where not everything can be had, plan as much as is possible; say what is missing."
+_SEED_HELP = "Seed of keys, masks and shares, if the scheme has any. Plans do not depend on it."
+_EFFORT_HELP = "If not every need can be met, minimise the shortfall and report it."
 _ALONE_HELP = (
-    "What gains are measured against: what each does alone at the tariff, or only what the network "
-    "carries of it. Default: tariff."
+    "Baseline of the savings: each site alone at the tariff, or alone within the limits of the "
+    "network. Default: tariff."
 )
-_RESUME_HELP = "Go on from what an interrupted run left at --out; finished days are kept."
-_EACH_HELP = "Each SCENARIO is a feeder of its own; a folder of scenarios, one with days in a row."
-_REPORT_SEED_HELP = "Accepted by every verb; a report draws nothing at random."
+_RESUME_HELP = "Resume an interrupted run in the folder --out; finished days are kept."
+_EACH_HELP = (
+    "Plan each SCENARIO as a separate feeder. A folder of scenarios is one feeder with consecutive "
+    "days."
+)
+_REPORT_SEED_HELP = "Accepted by every command; it has no effect here."
 
 _SLOW = {
     "neighbour-ledger": "plans as neighbour does and records it: the same table a minute later",
@@ -89,11 +94,13 @@ _SETPOINTS_MAX = 10_000
 
 @click.command(epilog=_EXAMPLES)
 @click.argument("scenarios", nargs=-1, metavar="[SCENARIO]...")
-@click.option("--scheme", type=click.Choice(list(SCHEMES)), help="Who decides. Default: exchange.")
+@click.option(
+    "--scheme", type=click.Choice(list(SCHEMES)), help="Planning scheme. Default: exchange."
+)
 @click.option(
     "--coordination",
     type=click.Choice(_COORDINATIONS),
-    help="How sites agree; published = neighbours edge by edge. Default: the scheme's own.",
+    help="ADMM variant; published is consensus ADMM along the edges. Default: the scheme's.",
 )
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for results and report.")
 @click.option("--resume", "is_resumed", is_flag=True, help=_RESUME_HELP)
@@ -121,59 +128,72 @@ def run(
     seed: int | None,
     as_json: bool,
 ) -> int:
-    """Plan SCENARIO, a folder or the name of a bundled day; without one, the default day.
+    """Plan SCENARIO, a folder or the name of a bundled day. Without one, plan the default day.
 
-    Several SCENARIOs run in order: each begins with the energy that the last one left stored. With
-    --each they are feeders that have nothing to do with each other, planned side by side.
+    Several SCENARIOs are planned in order: each starts with the stored energy and the monthly peak
+    that the previous one left. With --each they are independent feeders, planned in parallel.
     """
+    names = scenarios or (BUNDLED_DAY,)
+
+    def options_for(scheme: str | None) -> RunOptions:
+        chosen, variant = _scheme(scheme, coordination)
+        return RunOptions(
+            scheme=chosen,
+            coordination=variant,
+            is_energy_kept=is_energy_kept,
+            is_best_effort=is_best_effort,
+            is_alone_in_network=alone == "network",
+            seed=seed,
+        )
+
     if is_each:
         from veilgrid.cli._run_each import run_each
 
-        chosen, coordination = _scheme(scheme, coordination)
-        return run_each(
-            scenarios or (BUNDLED_DAY,),
-            out,
-            Workers(jobs=jobs, cluster=cluster),
-            is_resumed=is_resumed,
-            as_json=as_json,
-            scheme=chosen,
-            coordination=coordination,
-            is_energy_kept=is_energy_kept,
-            is_best_effort=is_best_effort,
-            seed=seed,
-        )
+        workers, options = Workers(jobs=jobs, cluster=cluster), options_for(scheme)
+        flags = {"is_resumed": is_resumed, "as_json": as_json}
+        return run_each(names, out, workers, options, reported=reported, **flags)
     _check_row_of_days(jobs, cluster)
-    opened = _open_all(scenarios or (BUNDLED_DAY,), is_best_effort=is_best_effort)
+    days = _open_all(names, is_best_effort=is_best_effort)
     if reported is not None:
-        opened[0] = laid_over(opened[0], read_reports(reported))
-    targets = _targets(out, opened)
-    if is_resumed and scheme is None:
-        scheme = begun_with(targets)
-    chosen, coordination = _scheme(scheme, coordination)
-    for one in opened if chosen == "sealed" else ():
-        check_size(one)
+        days[0] = with_reports(days[0], report_files(reported))
+    targets = _targets(out, days)
+    options = options_for(begun_with(targets) if is_resumed and scheme is None else scheme)
+    return _run_days(days, targets, options, is_resumed=is_resumed, as_json=as_json)
+
+
+def _run_days(
+    opened: list[Scenario],
+    targets: list[Path],
+    options: RunOptions,
+    *,
+    is_resumed: bool,
+    as_json: bool,
+) -> int:
+    """Plan consecutive days, write and print their results, and return the exit code."""
+    chosen = options.scheme
+    for scenario in opened:
+        options.check_size(scenario)
     _check_targets(targets)
     _check_kept(targets, chosen, is_resumed=is_resumed)
     tell_of_days(opened)
     summaries: list[Summary] = []
     warm: object = None
-    last: tuple[dict[str, float], str] | None = None
+    last: DayEnd | None = None
     for place, own in enumerate(opened):
         target = targets[place] if targets else None
-        scenario = own if last is None or is_energy_kept else begun_after(own, *last)
+        scenario = last.continued_by(own, is_energy_kept=options.is_energy_kept) if last else own
         tell(scenario.remarks[len(own.remarks) :])
         record = None
         if is_resumed and target is not None:
-            dropped = {"aborted", "infeasible"} if is_best_effort else {"aborted"}
-            record = _finished(target, scenario, chosen, coordination, dropped)
+            dropped = {"aborted", "infeasible"} if options.is_best_effort else {"aborted"}
+            record = _finished(target, scenario, chosen, options.coordination, dropped)
         if record is None:
             _tell_cold(scenario, chosen, warm, is_first=not summaries)
-            flags = is_resumed, is_best_effort, alone == "network"
-            order = _Order(scenario, chosen, coordination, target, seed, *flags)
+            order = _Order(scenario, options, target, is_resumed)
             plan, record = _planned(order, warm, as_json=as_json)
             warm = plan.outcome.warm
         summaries.append(record.summary)
-        last = stored_at_end(record.tables.devices), scenario.name
+        last = DayEnd.of(scenario, record.tables.devices, record.tables.buses)
         if record.summary["status"] == "aborted":
             break
     if as_json:
@@ -197,40 +217,33 @@ class _Order:
     """One day to plan, and where its results go."""
 
     scenario: Scenario
-    scheme: str
-    coordination: str | None
+    options: RunOptions
     target: Path | None
-    seed: int | None
     is_resumed: bool
-    is_best_effort: bool
-    is_alone_in_network: bool
 
 
 def _planned(order: _Order, warm: object, *, as_json: bool) -> tuple[DayPlan, RunRecord]:
     """Plan a day, write and show it; what it needs to go on is kept until that is done."""
-    scenario, target = order.scenario, order.target
-    draw, where, is_kept = randomness_of(order.seed), None, False
+    scenario, target, options = order.scenario, order.target, order.options
+    draw, where, is_kept = randomness_of(options.seed), None, False
     with ExitStack() as stack:
-        more: dict[str, Any] = {"start": warm, "coordination": order.coordination}
-        more["is_alone_in_network"] = order.is_alone_in_network
-        is_sealed = order.scheme == "sealed"
+        more: dict[str, Any] = {"start": warm}
+        is_sealed = options.scheme == "sealed"
         for line in shortcomings(scenario.day()) if is_sealed else ():
             _tell(line)
-        if is_sealed and order.is_alone_in_network:
+        if is_sealed and options.is_alone_in_network:
             _tell("what the network carries of sites alone is worked out here, from all data")
         if is_sealed and target is not None:
-            flags = {"is_resumed": order.is_resumed, "is_by_processes": order.seed is None}
-            flags["is_alone_in_network"] = order.is_alone_in_network
+            flags = {"is_resumed": order.is_resumed, "is_by_processes": options.seed is None}
+            flags["is_alone_in_network"] = options.is_alone_in_network
             unfinished = stack.enter_context(kept(target, scenario, draw, _tell, **flags))
             if unfinished.is_by_processes:
                 more["drive"] = unfinished.drive()
             else:
                 more["life"] = unfinished.incarnation()
-        elif is_sealed and order.seed is None:
+        elif is_sealed and options.seed is None:
             more["drive"] = ByProcesses(tell=_tell)
-        plan, summary = _plan(
-            scenario, order.scheme, draw, is_best_effort=order.is_best_effort, **more
-        )
+        plan, summary = _plan(scenario, options, draw, **more)
         record = record_of(plan, scenario, summary)
         if target is not None:
             where = write_run(target, record)
@@ -365,25 +378,20 @@ def _open_all(names: tuple[str, ...], *, is_best_effort: bool) -> list[Scenario]
 
 
 def _plan(
-    scenario: Scenario, scheme: str, draw: Randomness, *, is_best_effort: bool, **more: Any
+    scenario: Scenario, options: RunOptions, draw: Randomness, **more: Any
 ) -> tuple[DayPlan, Summary]:
-    """Plan a day; ``more`` is what else :func:`plan_day` takes."""
+    """Plan a day while showing progress; ``more`` is passed to ``plan_day``."""
+    scheme = options.scheme
     if scheme == "sealed":
         count = len(scenario.network.buses)
         _tell(f"{scenario.name}: {count} sites share their bids with three parties")
         if "drive" not in more:
             _tell("with --seed one process plays them all, so that the run can be repeated")
-    lacking: tuple[Shortfall, ...] = ()
     with shown(f"{scenario.name}, {scheme}") as progress:
         begin = time.perf_counter()
-        given = {"progress": progress, "randomness": draw, **more}
-        if is_best_effort:
-            found = plan_best_effort(scenario, scheme, **given)
-            plan, lacking = found.plan, found.lacking
-        else:
-            plan = plan_day(scenario, scheme, **given)
+        plan, lacking = options.plan(scenario, progress=progress, randomness=draw, **more)
         seconds = time.perf_counter() - begin
-    summary = summary_of(plan, scenario, seconds, more.get("coordination"), lacking)
+    summary = summary_of(plan, scenario, seconds, options.coordination, lacking)
     if scheme == "sealed":
         summary["apart"] = "drive" in more
     return plan, summary
@@ -431,12 +439,14 @@ def compare(
     seed: int | None,
     as_json: bool,
 ) -> int:
-    """Run several schemes on one SCENARIO and set them side by side."""
+    """Plan one SCENARIO under several schemes and compare the results."""
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
     asked = None if schemes is None else _schemes(schemes)
     opened = open_scenario(scenario, best_effort=is_best_effort)
     names = asked or _affordable(opened)
+    for name in names:
+        RunOptions(scheme=name).check_size(opened)
     _check_targets([] if out is None else [out / name for name in names])
     left_out = [name for name in SCHEMES if name not in names] if asked is None else []
     _tell_left_out(left_out)
@@ -513,7 +523,8 @@ def _tried(trial: _Trial) -> _Compared:
     scheme, scenario = trial.scheme, trial.scenario
     draw = randomness_of(trial.seed)
     more = {"drive": ByProcesses(tell=_tell)} if scheme == "sealed" and trial.seed is None else {}
-    plan, summary = _plan(scenario, scheme, draw, is_best_effort=trial.is_best_effort, **more)
+    options = RunOptions(scheme=scheme, is_best_effort=trial.is_best_effort)
+    plan, summary = _plan(scenario, options, draw, **more)
     if summary["status"] == "aborted":
         raise RunAborted(f"stopped by Ctrl-C during {scheme}; nothing was compared")
     if trial.is_attacked:
@@ -575,7 +586,7 @@ def _tell_left_out(names: list[str]) -> None:
 @click.option("--seed", type=int, help=_REPORT_SEED_HELP)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def report(run_folder: Path, seed: int | None, as_json: bool) -> int:  # noqa: ARG001 - contract
-    """Render the report of RUN, the --out folder of a run, anew."""
+    """Render the report of RUN again; RUN is the --out folder of an earlier run."""
     path = write_report(run_folder)
     remarks = json.loads((run_folder / SUMMARY).read_text(encoding="utf-8")).get("remarks", [])
     for remark in remarks:

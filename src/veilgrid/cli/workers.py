@@ -1,4 +1,4 @@
-"""Options of verbs that work side by side, and how far such work is."""
+"""Options for parallel work, and progress displays for it."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import click
 
-JOBS_HELP: Final = "Processes of this machine that work side by side. Default: 1."
-CLUSTER_HELP: Final = "Address of a Dask scheduler whose workers compute, e.g. tcp://10.0.0.5:8786."
+JOBS_HELP: Final = "Number of parallel processes on this machine. Default: 1."
+CLUSTER_HELP: Final = "Address of a Dask scheduler to run the work on, e.g. tcp://10.0.0.5:8786."
 LINE_INTERVAL_S: Final = 10.0
 """Where stderr is no terminal, a line is printed at most so often."""
 
@@ -57,6 +57,7 @@ def counted(total: int, what: str) -> Iterator[Callable[[], None]]:
 def stages(title: str) -> Iterator[Callable[[str], None]]:
     """Show what a long round is at; call with a few words for each stage."""
     from rich.console import Console
+    from rich.text import Text
 
     console = Console(stderr=True)
     last = time.monotonic()
@@ -64,12 +65,12 @@ def stages(title: str) -> Iterator[Callable[[str], None]]:
     def told(text: str) -> None:
         nonlocal last
         if console.is_terminal:
-            status.update(f"{title}: {text}")
+            status.update(Text(f"{title}: {text}"))
         elif time.monotonic() - last > LINE_INTERVAL_S:
             last = time.monotonic()
             click.echo(f"{title}: {text}", err=True)
 
-    with console.status(title) as status:
+    with console.status(Text(title)) as status:
         yield told
 
 

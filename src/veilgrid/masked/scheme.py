@@ -4,11 +4,13 @@ The machines of a deployment plan it, in this process. What is added here is wha
 all data can do: collect the set-points, and say why a day has no plan.
 """
 
+import os
+import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import reduce
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import numpy as np
 from threadpoolctl import threadpool_limits
@@ -18,7 +20,7 @@ from veilgrid.coordination.coordinator import ExchangeState
 from veilgrid.coordination.loop import Ask, Coordinated, without
 from veilgrid.coordination.neighbour.scheme import NeighbourSettings, counted
 from veilgrid.coordination.outcome import Coordination, Interrupted, ProgressSink, RunStatus
-from veilgrid.errors import InvariantError
+from veilgrid.errors import Finding, InputError, InvariantError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
@@ -30,6 +32,14 @@ from veilgrid.masked.session import Session
 from veilgrid.secret import Randomness
 
 _Held = TypeVar("_Held")
+
+BYTES_PER_ENTRY: Final = 200
+"""Memory for each entry of a site's dense mask, which has as many as its variables squared.
+
+Measured as 170 on the street of ``veilgrid new`` over 240 intervals.
+"""
+MEMORY_MAX: Final = 32 * 2**30
+"""Days that need more take hours on any machine."""
 
 
 class MaskedOutcome(NamedTuple):
@@ -74,6 +84,31 @@ class Watched(NamedTuple):
     solutions: tuple[Floats, ...]
 
 
+def check_size(day: Day) -> None:
+    """Raise :class:`InputError` if the dense masks of a day do not fit into the memory."""
+    sizes = [len(site.linear) for site in day.sites]
+    needed, available = BYTES_PER_ENTRY * sum(size**2 for size in sizes), _memory_limit()
+    if needed > available and len(sizes) > 1:
+        problem = (
+            f"is too large for the scheme masked: {len(sizes):,} buses over "
+            f"{day.horizon.interval_count:,} intervals need about {needed / 2**30:,.1f} GB, and "
+            f"the limit is {available / 2**30:.1f} GB"
+        )
+        advice = "plan fewer intervals or feeders at a time, or use --scheme exchange"
+        raise InputError([Finding(day.name, problem, advice)])
+
+
+def _memory_limit() -> int:
+    """Return the smallest of :data:`MEMORY_MAX`, the physical memory and the process's limit."""
+    limits = [MEMORY_MAX]
+    if sys.platform != "win32":
+        import resource
+
+        limits.append(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
+        limits.append(resource.getrlimit(resource.RLIMIT_AS)[0])
+    return min(limit for limit in limits if limit > 0)
+
+
 def plan_masked(
     day: Day,
     limits: Limits,
@@ -105,9 +140,12 @@ def plan_masked(
 
     Raises
     ------
+    InputError
+        The day is too large; see :func:`check_size`.
     RunAborted
         Validators refused a step, or every worker.
     """
+    check_size(day)
     if len(day.sites) == 1:
         return MaskedOutcome(central(day, limits))
     if isinstance(settings.exchange, NeighbourSettings):

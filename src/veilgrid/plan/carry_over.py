@@ -1,4 +1,4 @@
-"""Stored energy at the ends of a day, and the next day that begins with it."""
+"""Carry stored energy and the peak reached from one planned day to the next."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -9,18 +9,20 @@ from veilgrid.errors import Finding
 from veilgrid.grid.devices import Device
 from veilgrid.grid.site import Site
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.tables.diagnostics import several
+from veilgrid.tables.units import shown_power
 
 if TYPE_CHECKING:
     import pandas as pd
 
 KEEP_OPTION = "--energy-from-files"
-"""With which ``veilgrid run`` lets each day begin as its own files say."""
+"""The option of ``veilgrid run`` that lets each day start with the energy of its own files."""
 _INITIAL = "energy_initial_mwh"
 
 
 @dataclass(frozen=True, slots=True)
 class Store:
-    """A battery: what it can hold and what it begins with, per-unit of power times hours."""
+    """The capacity and initial energy of a battery, in per-unit power times hours."""
 
     device: str
     capacity: float
@@ -53,8 +55,65 @@ def stored_at_end(devices: "pd.DataFrame") -> dict[str, float]:
     return dict(zip(last["device"], last["energy_mwh"].astype(float), strict=True))
 
 
+@dataclass(frozen=True, slots=True)
+class DayEnd:
+    """The state that a day hands to the next one.
+
+    Attributes
+    ----------
+    name, month
+        Name of the day's scenario, and the month in which it starts, as ``2026-05``.
+    stored
+        MWh by device; empty if the day has no plan.
+    peaks
+        Highest import of the month so far, MW by bus, for sites with a peak charge.
+    """
+
+    name: str
+    month: str
+    stored: Mapping[str, float]
+    peaks: Mapping[str, float]
+
+    @classmethod
+    def of(cls, scenario: Scenario, devices: "pd.DataFrame", buses: "pd.DataFrame") -> "DayEnd":
+        """Return the end of a day from the tables of its plan."""
+        planned = buses.groupby("bus")["net_demand_mw"].max().dropna()
+        peaks = {
+            str(own.bus): max(own.peak_reached_mw, round(float(planned.get(own.bus, 0.0)), 9))
+            for own in scenario.contracts
+            if own.peak_price > 0.0
+        }
+        return cls(scenario.name, _month(scenario), stored_at_end(devices), peaks)
+
+    def continued_by(self, scenario: Scenario, *, is_energy_kept: bool = False) -> Scenario:
+        """Return the next day, starting from this state, with a warning on what was carried."""
+        if not is_energy_kept:
+            scenario = begun_after(scenario, self.stored, self.name)
+        higher = {
+            str(own.bus): self.peaks[own.bus]
+            for own in scenario.contracts
+            if self.peaks.get(own.bus, 0.0) > own.peak_reached_mw
+        }
+        if not higher:
+            return scenario
+        contracts, problem = scenario.contracts, "is that of the files, as a new month begins"
+        if _month(scenario) == self.month:
+            contracts = tuple(
+                replace(own, peak_reached_mw=higher.get(own.bus, own.peak_reached_mw))
+                for own in contracts
+            )
+            peaks = several(f"{bus} {shown_power(peak)}" for bus, peak in higher.items())
+            problem = f"is carried over from {self.name} and not charged again: {peaks}"
+        remarks = (*scenario.remarks, Finding("peak reached", problem))
+        return replace(scenario, contracts=contracts, remarks=remarks)
+
+
+def _month(scenario: Scenario) -> str:
+    return f"{scenario.horizon.local_time(0):%Y-%m}"
+
+
 def begun_after(scenario: Scenario, stored: Mapping[str, float], before: str) -> Scenario:
-    """Return a day that begins with what the day ``before`` ended with, and says so in a remark."""
+    """Return a day that starts with the final energy of the day ``before``, with a warning."""
     if not stored and any(hasattr(device, _INITIAL) for device in scenario.devices):
         problem = f"is that of the files: {before} ended without a plan"
         remarks = (*scenario.remarks, Finding("stored energy", problem))
@@ -65,7 +124,7 @@ def begun_after(scenario: Scenario, stored: Mapping[str, float], before: str) ->
 def begun_with(
     scenario: Scenario, stored: Mapping[str, float], source: str, advice: str = ""
 ) -> Scenario:
-    """Return a day that begins with what is stored, and says so in a remark.
+    """Return a day that starts with the given stored energy, with a warning that says so.
 
     Parameters
     ----------
@@ -74,8 +133,8 @@ def begun_with(
     stored : MWh by device
         Devices that it does not name keep their files' value.
     source, advice
-        Where the energy comes from, as in "the 3 kWh that six-bus ended with"; what else is to be
-        had.
+        Where the energy comes from, as in "the 3 kWh that six-bus ended with", and how to avoid
+        using it.
     """
     devices: list[Device] = []
     remarks: list[Finding] = []

@@ -30,7 +30,7 @@ from veilgrid.errors import Finding, InputError, SetupError, invariant
 from veilgrid.plan.tables import COLUMNS, Tables, starts_of
 from veilgrid.report import page
 from veilgrid.report.file_names import file_names
-from veilgrid.report.schedules import device_schedule, site_schedules
+from veilgrid.report.schedules import device_schedule, site_schedules, spreadsheet_csv
 from veilgrid.scenario.scenario import Scenario
 
 FORMAT = "veilgrid run folder"
@@ -289,7 +289,7 @@ def _write_schedules(folder: Path, record: RunRecord) -> None:
 
 
 def _write_csv(file: Path, table: pd.DataFrame) -> None:
-    table.to_csv(file, index=False, lineterminator="\n")
+    file.write_text(spreadsheet_csv(table), encoding="utf-8", newline="")
 
 
 def _digests(folder: Path) -> dict[str, str]:
@@ -314,7 +314,7 @@ def _manifest(path: Path) -> dict[str, Any]:
         raise InputError([Finding(str(path), f"is not a run folder: {MARKER} is missing", advice)])
     try:
         manifest = json.loads(marker.read_text(encoding="utf-8"))
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, RecursionError) as error:
         raise InputError([Finding(str(marker), f"cannot be read: {error}", RUN_AGAIN)]) from error
     if not isinstance(manifest, dict) or manifest.get("format") != FORMAT:
         raise InputError([Finding(str(marker), "does not belong to a run folder", advice)])

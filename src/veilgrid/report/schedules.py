@@ -1,7 +1,7 @@
-"""What each device has to do and when, as tables that people and their devices read on.
+"""Schedules of devices and sites as CSV tables for people and their devices.
 
-Power is positive where a device feeds in and negative where it draws; the unit stands in each
-column's name. Unlike the Parquet tables these are in kW and kWh.
+Power is positive where a device feeds in and negative where it draws. The unit is part of each
+column's name. Unlike the Parquet tables, these are in kW and kWh.
 """
 
 from collections.abc import Iterator
@@ -12,6 +12,7 @@ import pandas as pd
 
 from veilgrid.plan.tables import Tables
 from veilgrid.report.units import SITE
+from veilgrid.tables.cells import escape_formula
 
 _DECIMALS = 6
 """A milliwatt: what is less is a solver's rounding."""
@@ -20,15 +21,15 @@ _DECIMALS = 6
 def device_schedule(tables: Tables) -> pd.DataFrame:
     """Return one row a device and interval: set-points, stored energy, what could be fed in."""
     devices = tables.devices
-    told = devices[["device", "kind", "bus", "interval", "start"]].copy()
+    schedule = devices[["device", "kind", "bus", "interval", "start"]].copy()
     for column, name in (
         ("p_mw", "p_kw"),
         ("q_mvar", "q_kvar"),
         ("energy_mwh", "energy_kwh"),
         ("available_mw", "available_kw"),
     ):
-        told[name] = _told(devices[column])
-    return told
+        schedule[name] = _in_kilo(devices[column])
+    return schedule
 
 
 def site_schedules(tables: Tables, currency: str) -> Iterator[tuple[str, Any]]:
@@ -49,16 +50,30 @@ def site_schedules(tables: Tables, currency: str) -> Iterator[tuple[str, Any]]:
         columns = {
             "interval": rows["interval"].to_numpy(),
             "start": rows["start"].array,
-            "load_kw": _told(rows["load_mw"]).to_numpy(),
-            "net_demand_kw": _told(rows["net_demand_mw"]).to_numpy(),
+            "load_kw": _in_kilo(rows["load_mw"]).to_numpy(),
+            "net_demand_kw": _in_kilo(rows["net_demand_mw"]).to_numpy(),
             price: np.round(rows["price"].to_numpy(np.float64) / SITE.factor, 6),
         }
         for name in names:
-            columns[f"{name}_kw"] = _told(own[name]["p_mw"]).to_numpy()
+            title = name
+            while f"{title}_kw" in columns or (title != name and title in names):
+                title += "_device"  # A device may be called load or net_demand.
+            columns[f"{title}_kw"] = _in_kilo(own[name]["p_mw"]).to_numpy()
             if own[name]["energy_mwh"].notna().all():
-                stored = _told(own[name]["energy_mwh"]).to_numpy()
-                columns[f"{name}_stored_kwh"] = stored
+                stored = _in_kilo(own[name]["energy_mwh"]).to_numpy()
+                columns[f"{title}_stored_kwh"] = stored
         yield str(bus), pd.DataFrame(columns)
+
+
+def spreadsheet_csv(table: pd.DataFrame) -> str:
+    """Return a table as CSV text in which no name is a spreadsheet formula."""
+
+    def escape(cell: Any) -> Any:
+        return escape_formula(cell) if isinstance(cell, str) else cell
+
+    texts = [name for name, kind in table.dtypes.items() if kind.kind in "OUT"]
+    safe = table.assign(**{str(name): table[name].map(escape) for name in texts})
+    return str(safe.rename(columns=escape).to_csv(index=False, lineterminator="\n"))
 
 
 def heading(column: str, currency: str) -> str:
@@ -70,6 +85,6 @@ def heading(column: str, currency: str) -> str:
     return column
 
 
-def _told(column: "pd.Series[Any]") -> "pd.Series[Any]":
+def _in_kilo(column: "pd.Series[Any]") -> "pd.Series[Any]":
     """Convert from MW or MWh."""
     return (column * SITE.factor).round(_DECIMALS) + 0.0

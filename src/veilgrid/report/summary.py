@@ -47,6 +47,7 @@ def summary_of(
         "currency": scenario.currency,
         "cost_alone": finite(plan.cost_alone),
         "saving_percent": saving_percent(plan.cost, costs_alone),
+        "saving_assumes": "exact forecasts",
         "iterations": outcome.iteration_count,
         "iterations_total": plan.iteration_count_total,
         "primal_residual": _residual(last.primal if last else None, certificate["primal"]),

@@ -106,6 +106,8 @@ HELP = {
 
 BEST_EFFORT = "veilgrid run --best-effort plans as much as is possible and says what is missing"
 
+EXACT_FORECASTS = "the saving assumes exact forecasts"
+
 PLACES_MAX = 6
 """So many buses and branches are named; the rest is counted."""
 
@@ -240,7 +242,7 @@ def _saved(summary: Mapping[str, Any], currency: str) -> Fact | None:
         if abs(alone - cost) >= HALF_A_CENT
         else "nothing",
         detail=f"if everybody plans alone, {_alone(summary)}, it {word} "
-        + money(abs(alone), currency),
+        f"{money(abs(alone), currency)}; {EXACT_FORECASTS}",
         verdict="good" if alone - cost > -HALF_A_CENT else "bad",
     )
 

@@ -1,19 +1,24 @@
-"""The same function on many pieces of data: by processes of this machine, or on a Dask cluster.
+"""Apply one function to many pieces of data, in local processes or on a Dask cluster.
 
-What a piece comes to arrives as soon as it is there, in any order. Where the function fails or the
-process of a piece ends again and again, that piece is named and the others go on.
+Results arrive as soon as they are ready, in any order. If the function fails for a piece, or its
+process dies repeatedly, that piece is reported and the others continue.
 """
 
+import logging
+import os
+import queue
+import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from concurrent.futures.process import BrokenProcessPool
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 from multiprocessing import get_context
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
-from veilgrid.errors import Finding, InputError, SetupError, VeilgridError
+from veilgrid.errors import Finding, InputError, SetupError, Unreachable, VeilgridError
 from veilgrid.runtime.gc_tuning import tune
 
 Piece = TypeVar("Piece")
@@ -26,6 +31,10 @@ _AHEAD: Final = 2
 """Pieces that a cluster has for each thread of a worker, so that none waits for the next one."""
 
 _CONNECT_S: Final = 10
+_POLL_S: Final = 0.5
+WAIT_VARIABLE: Final = "VEILGRID_CLUSTER_WAIT_S"
+"""Environment variable with the seconds for which a cluster may be without workers."""
+_WAIT_S: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,6 +86,8 @@ def each(
     ------
     SetupError
         The cluster cannot be reached, or its client is not installed.
+    Unreachable
+        The scheduler was lost, or the cluster stayed without workers.
     """
     if workers.cluster is not None:
         yield from _on_cluster(function, pieces, workers.cluster, workers.modules)
@@ -186,7 +197,7 @@ def _on_cluster(
 ) -> Iterator[JobResult[Result]]:
     """Hand pieces to a cluster, a few ahead; Dask gives those of a lost worker to another one."""
     try:
-        from distributed import Client, as_completed
+        from distributed import Client
     except ImportError:
         problem = "Dask distributed is not installed: pip install 'veilgrid[cluster]'"
         raise SetupError(problem) from None
@@ -194,26 +205,72 @@ def _on_cluster(
         client = Client(address, timeout=_CONNECT_S, set_as_default=False)
     except (OSError, ValueError, TimeoutError) as error:
         raise SetupError(f"--cluster: no Dask scheduler answers at {address}: {error}") from None
-    waiting, names = iter(pieces), dict[str, str]()
-    with client:
+    try:
         for path in modules:
             client.upload_file(str(path))
-        results = as_completed(loop=client.loop)
+        yield from _ClusterRun(client, address).results(function, iter(pieces))
+    finally:
+        with suppress(OSError, TimeoutError):
+            client.close(timeout=_CONNECT_S)
 
-        def hand_out() -> None:
-            width = _AHEAD * max(sum(client.nthreads().values()), 1)
-            for name, piece in islice(waiting, max(width - len(names), 0)):
-                future = client.submit(_tried, function, name, piece, pure=False)
-                names[future.key] = name
-                results.add(future)
 
-        hand_out()
-        for future in results:
-            name = names.pop(future.key)
-            try:
-                done = future.result()
-            except Exception as error:  # noqa: BLE001 - a worker that is killed again and again
-                done = JobResult(name, None, f"{type(error).__name__}: {error}")
-            future.release()
-            yield done
-            hand_out()
+class _ClusterRun:
+    """Keeps a cluster busy, and notices when it has no workers or its scheduler is gone."""
+
+    def __init__(self, client: Any, address: str) -> None:
+        self._client, self._address = client, address
+        self._idle_since: float | None = None
+        try:
+            self._wait_s = float(os.environ.get(WAIT_VARIABLE, _WAIT_S))
+        except ValueError:
+            raise InputError([Finding(WAIT_VARIABLE, "is not a number of seconds")]) from None
+
+    def results(
+        self, function: Callable[[Piece], Result], pieces: Iterator[tuple[str, Piece]]
+    ) -> Iterator[JobResult[Result]]:
+        """Yield the result of each piece as soon as it is ready."""
+        running: dict[str, tuple[str, Any]] = {}
+        finished = queue.SimpleQueue[Any]()
+        while True:
+            width = _AHEAD * max(self._thread_count(), 1)
+            for name, piece in islice(pieces, max(width - len(running), 0)):
+                future = self._ask(self._client.submit, _tried, function, name, piece, pure=False)
+                running[future.key] = name, future
+                future.add_done_callback(finished.put)
+            if not running:
+                return
+            with suppress(queue.Empty):
+                name, future = running.pop(finished.get(timeout=_POLL_S).key)
+                yield self._result(name, future)
+
+    def _result(self, name: str, future: Any) -> JobResult[Any]:
+        try:
+            result: JobResult[Any] = future.result(timeout=self._wait_s + _CONNECT_S)
+        except Exception as error:  # noqa: BLE001 - a worker that is killed again and again
+            self._thread_count()  # If the scheduler is gone, the piece is not at fault.
+            result = JobResult(name, None, f"{type(error).__name__}: {error}")
+        future.release()
+        return result
+
+    def _ask(self, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        try:
+            if self._client.status == "running":
+                return method(*arguments, **options)
+        except Exception as error:
+            if self._client.status == "running" and not isinstance(error, OSError):
+                raise
+        raise Unreachable(f"the Dask scheduler at {self._address} was lost")
+
+    def _thread_count(self) -> int:
+        """Return the threads of all workers. Without any, warn at first and give up later."""
+        count = sum(self._ask(self._client.nthreads, callback_timeout=3 * _CONNECT_S).values())
+        problem = f"the Dask cluster at {self._address} has no workers"
+        if count:
+            self._idle_since = None
+        elif self._idle_since is None:
+            self._idle_since = time.monotonic()
+            message = "%s; waiting %g s for one (%s sets this time)"
+            logging.getLogger(__name__).warning(message, problem, self._wait_s, WAIT_VARIABLE)
+        elif time.monotonic() - self._idle_since > self._wait_s:
+            raise Unreachable(f"{problem}; start one with `dask worker {self._address}`")
+        return int(count)

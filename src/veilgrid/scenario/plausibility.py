@@ -32,6 +32,8 @@ LOW_VOLTAGE_MEAN_MW = 0.05
 LOW_VOLTAGE_PEAK_MW = 0.25
 LOW_VOLTAGE_STORAGE_MWH = 1.0
 """Mean load, peak power and storage that few sites on a low-voltage network exceed."""
+OVERSIZE = 2.0
+"""Factor by which a forecast can exceed the rating of a plant at most."""
 REGISTER_MIN = 20
 """Intervals in which the load of a site falls at least once."""
 HOURS_MAX = 500.0
@@ -63,6 +65,17 @@ def check_plausible(parts: dict[str, Any], reading: PartialScenario) -> None:
         _check_voltages(parts, reading)
         _check_low_voltage_sizes(parts, reading)
         _check_peak_charges(parts, reading)
+
+
+def power_ceiling(device: Device, network: Network) -> float:
+    """Return the power in MW above which a reported forecast of a device cannot be right."""
+    rating = float(getattr(device, "p_max_mw", np.inf))
+    if 0.0 < rating < np.inf:
+        return OVERSIZE * rating
+    kilovolt = float(network.nominal_kv[[bus.name for bus in network.buses].index(device.bus)])
+    usual = OVERSIZE * float(np.max(getattr(device, "available_mw", 0.0)))
+    is_low = kilovolt <= LOW_VOLTAGE_MAX_KV
+    return max(usual, LOW_VOLTAGE_PEAK_MW) if is_low else POWER_PER_KV * kilovolt
 
 
 def _check_low_voltage_sizes(parts: dict[str, Any], reading: PartialScenario) -> None:

@@ -1,4 +1,4 @@
-"""A feeder with its days in a row, planned by itself: many of them are planned side by side."""
+"""Plan the consecutive days of one feeder, as a task of which many can run in parallel."""
 
 import hashlib
 from collections.abc import Iterable, Mapping
@@ -9,12 +9,12 @@ from typing import Any, Final
 import numpy as np
 import pandas as pd
 
+from veilgrid.deploy.telemetry import with_reports
 from veilgrid.errors import Finding, InputError
-from veilgrid.plan.best_effort import plan_best_effort
-from veilgrid.plan.carry_over import begun_after, stored_at_end
+from veilgrid.plan.carry_over import DayEnd
 from veilgrid.plan.day_plan import DayPlan
-from veilgrid.plan.pipeline import plan_day
-from veilgrid.scenario.discovery import concerns
+from veilgrid.plan.run_options import RunOptions
+from veilgrid.scenario.discovery import concerns, may_be_input
 from veilgrid.scenario.folders import bundled_scenarios
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.scenario import Scenario
@@ -28,34 +28,31 @@ REACHED: Final = 1e-5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Feeder:
-    """What to plan: nothing but data, so that it can be planned anywhere.
+class Feeder(RunOptions):
+    """A feeder with the options for planning it. It is plain data, so any worker can plan it.
 
     Attributes
     ----------
     days
-        By name, in order, the files of a scenario by their names.
-    is_energy_kept
-        Whether each day begins with what its own files say is stored, not with what is left.
+        The files of each day's scenario, by the name of the day and in order.
+    reported
+        The files with device reports for the first day; ``None`` if the user named none.
     """
 
     name: str
     days: Mapping[str, Mapping[str, bytes]] = field(repr=False)
-    scheme: str = "exchange"
-    coordination: str | None = None
-    is_energy_kept: bool = False
-    is_best_effort: bool = False
-    seed: int | None = None
+    reported: Mapping[str, bytes] | None = field(default=None, repr=False)
 
     @property
     def digest(self) -> str:
-        """What identifies the task: the same files planned in the same way."""
-        asked = (self.scheme, self.coordination, self.is_energy_kept, self.is_best_effort)
-        found = hashlib.sha256(repr(asked).encode())
-        for day, files in self.days.items():
+        """A hash that identifies the task: the same files planned with the same options."""
+        options = (self.scheme, self.coordination, self.is_energy_kept, self.is_best_effort)
+        # Later options are hashed only when set, so that earlier runs can be resumed.
+        digest = hashlib.sha256(repr(options).encode() + b"|network" * self.is_alone_in_network)
+        for day, files in (*self.days.items(), ("--reported", self.reported or {})):
             for name, data in sorted(files.items()):
-                found.update(f"|{day}|{name}|{len(data)}|".encode() + data)
-        return found.hexdigest()
+                digest.update(f"|{day}|{name}|{len(data)}|".encode() + data)
+        return digest.hexdigest()
 
 
 def days_in(path: str) -> dict[str, Path]:
@@ -86,7 +83,11 @@ def days_in(path: str) -> dict[str, Path]:
 def files_in(day: Path) -> dict[str, bytes]:
     """Return the contents of a scenario's files, as :meth:`Scenario.from_files` takes them."""
     files = [day] if day.is_file() else sorted(day.iterdir())
-    return {one.name: one.read_bytes() for one in files if one.is_file() and _concerns(one)}
+    return {
+        file.name: file.read_bytes()
+        for file in files
+        if file.is_file() and (_concerns(file) or may_be_input(file.name))
+    }
 
 
 def _is_scenario(folder: Path) -> bool:
@@ -107,45 +108,46 @@ class Planned:
         One row a day: see :func:`row_of`.
     tables
         By name, of all days together; without rows where no day has a plan.
+    remarks
+        Warnings about the input, each once.
     """
 
     days: list[dict[str, Any]]
     tables: dict[str, pd.DataFrame] = field(repr=False)
+    remarks: tuple[str, ...] = ()
 
 
 def plan_feeder(feeder: Feeder) -> Planned:
-    """Plan the days of a feeder one after the other; a day that cannot be read is told as such."""
+    """Plan the days of a feeder in order. A day with bad input gets the status ``refused``."""
     days: list[dict[str, Any]] = []
     tables: dict[str, list[pd.DataFrame]] = {name: [] for name in TABLES}
-    last: tuple[dict[str, float], str] | None = None
-    warm: object = None
+    remarks: dict[str, None] = {}
+    previous: DayEnd | None = None
+    more: dict[str, Any] = {}
     for name, files in feeder.days.items():
+        if feeder.seed is not None:
+            more["randomness"] = SeededRandomness(feeder.seed)
         try:
             scenario = Scenario.from_files(files, best_effort=feeder.is_best_effort)
-            if last is not None and not feeder.is_energy_kept:
-                scenario = begun_after(scenario, *last)
-            plan = _plan(feeder, scenario, warm)
+            if previous is not None:
+                scenario = previous.continued_by(scenario, is_energy_kept=feeder.is_energy_kept)
+            elif feeder.reported is not None and not days:
+                scenario = with_reports(scenario, feeder.reported)
+            feeder.check_size(scenario)
+            plan, _ = feeder.plan(scenario, **more)
         except InputError as error:
             days.append(
                 {"feeder": feeder.name, "day": name, "status": "refused", "why": str(error)}
             )
             continue
-        warm = plan.outcome.warm
-        found = plan.tables()
-        last = stored_at_end(found["devices"]), scenario.name
+        more["start"] = plan.outcome.warm
+        results = plan.tables()
+        previous = DayEnd.of(scenario, results["devices"], results["buses"])
+        remarks |= dict.fromkeys(map(str, scenario.remarks))
         days.append({"feeder": feeder.name, "day": name} | row_of(plan))
         for table in TABLES:
-            tables[table].append(_labelled(found[table], feeder.name, name))
-    return Planned(days, {name: _joined(parts) for name, parts in tables.items()})
-
-
-def _plan(feeder: Feeder, scenario: Scenario, warm: object) -> DayPlan:
-    more: dict[str, Any] = {"start": warm, "coordination": feeder.coordination}
-    if feeder.seed is not None:
-        more["randomness"] = SeededRandomness(feeder.seed)
-    if feeder.is_best_effort:
-        return plan_best_effort(scenario, feeder.scheme, **more).plan
-    return plan_day(scenario, feeder.scheme, **more)
+            tables[table].append(_labelled(results[table], feeder.name, name))
+    return Planned(days, {name: _joined(parts) for name, parts in tables.items()}, tuple(remarks))
 
 
 def row_of(plan: DayPlan) -> dict[str, Any]:
@@ -188,13 +190,13 @@ def limits_of(plan: DayPlan) -> list[str]:
 
 
 def _labelled(table: pd.DataFrame, feeder: str, day: str) -> pd.DataFrame:
-    """Say whose rows these are; times become UTC, as feeders may stand in several zones."""
-    told = table.copy()
-    if "start" in told and len(told):
-        told["start"] = pd.DatetimeIndex(told["start"]).tz_convert("UTC")
-    told.insert(0, "feeder", feeder)
-    told.insert(1, "day", day)
-    return told
+    """Add the feeder and the day to each row. Times become UTC, as feeders may differ in zone."""
+    labelled = table.copy()
+    if "start" in labelled and len(labelled):
+        labelled["start"] = pd.DatetimeIndex(labelled["start"]).tz_convert("UTC")
+    labelled.insert(0, "feeder", feeder)
+    labelled.insert(1, "day", day)
+    return labelled
 
 
 def _joined(parts: Iterable[pd.DataFrame]) -> pd.DataFrame:

@@ -36,6 +36,7 @@ AUCTION: Final = re.compile(r"sequence|auction|auktion")
 NO_CONSUMPTION: Final = re.compile(
     r"geen verbruik|no consumption|pas de consommation|kein verbrauch", re.IGNORECASE
 )
+TARIFF_REGISTER: Final = re.compile(r"\b(tariff?|[tl][123]|ht|nt|dal|piek|day|night|phase)\b")
 OTHER_COMMODITIES: Final = frozenset({"gas", "water", "wasser"})
 PERIOD_ENERGY: Final = "watt_hours_period"
 """Forecast.Solar's energy of the period that ends at the given time."""

@@ -75,7 +75,9 @@ def member_names(raw: RawTable) -> list[str] | None:
     quantities = (headers.CONSUMPTION, headers.IMPORT, headers.GENERIC, headers.PRODUCTION)
     stems = [stem_and_unit(label)[0] for label in kept if not TOTALS.fullmatch(label)]
     is_quantity = [any(form.search(words_of(stem)) for form in quantities) for stem in stems]
-    if all(is_quantity) and len(headers.load_columns(labels)) == 1:
+    chosen = headers.load_columns(labels)
+    has_registers = all(headers.TARIFF_REGISTER.search(words_of(labels[at])) for at in chosen)
+    if all(is_quantity) and chosen and (len(chosen) == 1 or has_registers):
         return None
     return list(dict.fromkeys(stems))
 

@@ -67,7 +67,7 @@ class RawTable:
 
     def _split(self, rows: list[Line]) -> None:
         """Locate the header: by known names, or else above the first rows with times."""
-        at, _ = self.finder.header_row(rows)
+        at, (_, known) = self.finder.header_row(rows)
         first = None
         if not any(map(self._data_columns, rows[at][1])):
             first = _first_dated_row(rows)
@@ -76,7 +76,7 @@ class RawTable:
             above = [index for index in range(first) if sum(map(bool, rows[index][1])) >= width - 1]
             at = (
                 at
-                if at in above[-2:]
+                if known and at in above[-2:]
                 else max(above[-2:], default=-1, key=lambda index: _header_rank(rows[index][1]))
             )
         self.titles = rows[: max(at, 0)]
@@ -182,9 +182,9 @@ def _sample(rows: Sequence[Line]) -> list[Line]:
     return [row for row in (*rows[:_SAMPLE_ROWS], *spread) if not row[1][0].startswith("#")]
 
 
-def _header_rank(cells: Sequence[str]) -> int:
-    """Rank a row as a header by the amount of text in it, which a row of units lacks."""
-    return sum(map(len, cells))
+def _header_rank(cells: Sequence[str]) -> tuple[int, int]:
+    """Rank a row as a header by its cells and its text, which titles and rows of units lack."""
+    return sum(map(bool, cells)), sum(map(len, cells))
 
 
 def _first_dated_row(rows: Sequence[Line]) -> int | None:

@@ -1,0 +1,53 @@
+"""The options of ``veilgrid run`` that decide how each day is planned."""
+
+from dataclasses import dataclass
+from typing import Any
+
+from veilgrid.masked.scheme import check_size as check_masked_size
+from veilgrid.plan.best_effort import Shortfall, plan_best_effort
+from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.size_limits import check_size as check_sealed_size
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunOptions:
+    """How days are planned, whether they follow each other or belong to separate feeders.
+
+    Attributes
+    ----------
+    scheme, coordination
+        See :func:`~veilgrid.plan.pipeline.plan_day`.
+    is_energy_kept
+        Whether each day starts with the stored energy of its own files, rather than with what the
+        previous day left.
+    is_best_effort
+        Whether a shortfall is minimised where not every need can be met.
+    is_alone_in_network
+        Whether the stand-alone baseline has to respect the limits of the network.
+    seed
+        Seed of keys, masks and shares; ``None`` for fresh randomness.
+    """
+
+    scheme: str = "exchange"
+    coordination: str | None = None
+    is_energy_kept: bool = False
+    is_best_effort: bool = False
+    is_alone_in_network: bool = False
+    seed: int | None = None
+
+    def check_size(self, scenario: Scenario) -> None:
+        """Raise :class:`~veilgrid.errors.InputError` if the day is too large for the scheme."""
+        if self.scheme == "sealed":
+            check_sealed_size(scenario)
+        elif self.scheme == "masked":
+            check_masked_size(scenario.day())
+
+    def plan(self, scenario: Scenario, **more: Any) -> tuple[DayPlan, tuple[Shortfall, ...]]:
+        """Plan one day and return it with its shortfalls; ``more`` is passed to ``plan_day``."""
+        more |= {"coordination": self.coordination, "is_alone_in_network": self.is_alone_in_network}
+        if self.is_best_effort:
+            result = plan_best_effort(scenario, self.scheme, **more)
+            return result.plan, result.lacking
+        return plan_day(scenario, self.scheme, **more), ()
