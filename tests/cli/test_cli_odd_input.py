@@ -41,7 +41,7 @@ def call(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, s
 def test_a_negative_seed_is_refused_in_words(capsys, arguments) -> None:
     """A seed starts a generator, which takes none below zero: a person got a traceback."""
     code, out, err = call(capsys, *arguments, "--seed", -1, "--json")
-    assert (code, out) == (2, "")
+    assert (code, json.loads(out)["exit_code"]) == (2, 2)
     assert "--seed" in err
 
 
@@ -169,12 +169,12 @@ def test_a_path_that_cannot_be_looked_at_is_named_in_words(capsys, tmp_path) -> 
     odd = tmp_path / ("x" * 300)
     for arguments in (("run", odd), ("compare", odd), ("report", odd), ("run", odd, "six-bus")):
         code, out, err = call(capsys, *arguments, "--json")
-        assert (code, out) == (2, "")
+        assert (code, json.loads(out)["exit_code"]) == (2, 2)
         assert "xxx" in err
         assert "too long" in err
     for verb in ("run", "compare"):
         code, out, err = call(capsys, verb, "six-bus", "--json", "--out", odd)
-        assert (code, out) == (3, "")
+        assert (code, json.loads(out)["exit_code"]) == (3, 3)
         assert "--out" in err
         assert "converged" not in err
 
@@ -199,13 +199,13 @@ def test_a_full_disk_behind_stdout_is_told_in_words() -> None:
 def test_resume_needs_a_folder_and_leaves_others_alone(capsys, tmp_path) -> None:
     """What is there may be somebody's work, not what a run of ours left."""
     code, out, err = call(capsys, "run", "six-bus", "--resume", "--json")
-    assert (code, out) == (2, "")
+    assert (code, json.loads(out)["exit_code"]) == (2, 2)
     assert "--out" in err
     beside = tmp_path / "day.unfinished"
     beside.mkdir()
     (beside / "thesis.tex").write_text("years of work")
     for more in (("--scheme", "sealed"), ("--resume",)):
         code, out, err = call(capsys, "run", "six-bus", "--json", "--out", tmp_path / "day", *more)
-        assert (code, out) == (2, "")
+        assert (code, json.loads(out)["exit_code"]) == (2, 2)
         assert "day.unfinished" in err
     assert (beside / "thesis.tex").read_text() == "years of work"

@@ -174,7 +174,7 @@ def test_a_coordination_that_contradicts_the_scheme_is_refused(capsys) -> None:
         capsys, "run", "six-bus", "--scheme", "central", "--coordination", "neighbour", "--json"
     )
     assert code == 2
-    assert out == ""
+    assert parsed(out)["exit_code"] == code
     assert "--coordination" in err
 
 
@@ -207,7 +207,7 @@ def test_a_broken_folder_ends_with_two_and_every_finding(capsys, broken, tmp_pat
     target = tmp_path / "out"
     code, out, err = call(capsys, "run", broken, "--json", "--out", target)
     assert code == 2
-    assert out == ""
+    assert parsed(out)["exit_code"] == code
     for name in ("devices.csv", "buses.csv", "scenario.toml"):
         assert name in err, err
     assert "Traceback" not in err
@@ -216,7 +216,7 @@ def test_a_broken_folder_ends_with_two_and_every_finding(capsys, broken, tmp_pat
 
 def test_findings_of_several_folders_come_together_with_their_names(capsys, broken) -> None:
     code, out, err = call(capsys, "run", "six-bus", broken, "no-such-day", "--json")
-    assert (code, out) == (2, "")
+    assert (code, parsed(out)["exit_code"]) == (2, 2)
     assert "no-such-day" in err
     assert str(broken) in err
 
@@ -224,7 +224,7 @@ def test_findings_of_several_folders_come_together_with_their_names(capsys, brok
 @pytest.mark.parametrize("verb", ["run", "compare", "report"])
 def test_a_folder_that_is_not_there_ends_with_two(capsys, tmp_path, verb: str) -> None:
     code, out, err = call(capsys, verb, tmp_path / "nowhere", "--json")
-    assert (code, out) == (2, "")
+    assert (code, parsed(out)["exit_code"]) == (2, 2)
     assert "nowhere" in err
     assert list(tmp_path.iterdir()) == []
 
@@ -322,7 +322,7 @@ def test_a_folder_of_others_is_left_as_it_is(capsys, tmp_path) -> None:
     (target / "thesis.tex").write_text("years of work")
     arguments = ("run", "six-bus", "--scheme", "alone", "--json", "--out", target)
     code, out, err = call(capsys, *arguments)
-    assert (code, out) == (2, "")
+    assert (code, parsed(out)["exit_code"]) == (2, 2)
     assert "thesis.tex" in err
     assert sorted(p.name for p in tmp_path.rglob("*")) == ["papers", "thesis.tex"]
 
@@ -333,7 +333,7 @@ def test_a_file_where_the_folder_should_be_is_left_as_it_is(capsys, tmp_path) ->
     arguments = ("run", "six-bus", "--scheme", "alone", "--json", "--out", target)
     code, out, _ = call(capsys, *arguments)
     assert code in (2, 3)
-    assert out == ""
+    assert parsed(out)["exit_code"] == code
     assert target.read_text() == "not yours"
     assert list(tmp_path.iterdir()) == [target]
 
@@ -510,7 +510,7 @@ def test_a_car_that_cannot_be_full_gets_what_is_possible(capsys, tmp_path) -> No
     cells[columns.index("energy_max_mwh")] = "100"
     (folder / "devices.csv").write_text(text.replace(row, ",".join(cells)))
     code, out, _ = call(capsys, "run", folder, "--scheme", "central", "--json")
-    assert (code, out) == (2, "")
+    assert (code, parsed(out)["exit_code"]) == (2, 2)
     target = tmp_path / "out"
     arguments = ("run", folder, "--scheme", "central", "--json", "--out", target)
     code, out, _ = call(capsys, *arguments, "--best-effort")

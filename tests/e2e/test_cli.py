@@ -116,7 +116,7 @@ def test_a_second_ctrl_c_drops_the_run_and_leaves_nothing(tmp_path: Path) -> Non
 
 def test_bad_input_ends_with_two_and_says_why_on_stderr(tmp_path: Path) -> None:
     code, out, err = finished("run", tmp_path / "nowhere", "--json")
-    assert (code, out) == (2, "")
+    assert (code, json.loads(out)["exit_code"]) == (2, 2)
     assert "nowhere" in err
     assert "Traceback" not in err
 

@@ -407,7 +407,7 @@ def _forecast(
         return None
     if peak > _ROUNDING * rating > 0.0:
         notes.remark(where, problem, "the forecast counts, p_max does not cut it")
-    return np.where(is_covered, means, own)
+    return np.asarray(np.where(is_covered, means, own))
 
 
 def _timeline(
