@@ -90,7 +90,7 @@ def test_a_folder_that_cannot_take_results_is_refused_before_planning(capsys, tm
     for verb in ("run", "compare"):
         folder = target if verb == "run" else target / "thesis.tex"
         code, out, err = call(capsys, verb, "six-bus", "--json", "--out", folder)
-        assert (code, out) == (2 if verb == "run" else 3, "")
+        assert code == json.loads(out)["exit_code"] == (2 if verb == "run" else 3)
         assert "converged" not in err
         assert "thesis.tex" in err
 

@@ -48,7 +48,7 @@ def find_parts(raw: RawTable, needed: Sequence[str]) -> list[Part]:
     """Return the parts of a file; ``needed`` are the members or devices that must have a series."""
     rows = _selected_rows(raw)
     if raw.table == TARIFF:
-        return _price_parts(raw, rows)
+        return _price_parts(raw, rows) if "buy" in raw.finder.wanted.required else [Part(rows)]
     if raw.source.columns:
         return _mapped_parts(raw, rows)
     if not raw.named and rows:
