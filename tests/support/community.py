@@ -37,7 +37,8 @@ class Community:
 
     def __init__(self, home: Path, *, is_new: bool = True) -> None:
         self.home, self.dso = home, home / "dso"
-        self.service = BulletinService(lambda: self.settings("operator"))
+        self._now_s = 0.0
+        self.service = BulletinService(lambda: self.settings("operator"), lambda: self._now_s)
         if not is_new:
             return
         veilgrid("new", "street", home / "street")
@@ -49,7 +50,7 @@ class Community:
         veilgrid("init", self.dso, "--scenario", home / "street", *options)
         with socket.socket() as free:
             free.bind(("127.0.0.1", 0))
-            keys = {"bulletin_port": str(free.getsockname()[1]), "patience_s": "1"}
+            keys = {"bulletin_port": str(free.getsockname()[1])}
         directory = self.dso / "deployment.toml"
         directory.write_text(with_keys(directory.read_text(), keys))
         veilgrid("key", "rotate", self.dso)
@@ -66,13 +67,19 @@ class Community:
 
         def pause(_seconds: float, waiting_for: dict[str, str]) -> None:
             assert time.monotonic() < deadline, waiting_for
-            assert not failed.wait(0.1)
+            assert not failed.wait(0.2)
+
+        def let_time_pass(seconds: float, waiting_for: dict[str, str]) -> None:
+            """Reach the operator's timeout only when all who take part have reported."""
+            if not any("has not" in waiting_for.get(node, "") for node in nodes):
+                self._now_s += 3600
+            pause(seconds, waiting_for)
 
         nodes = [*PARTIES, *sites]
         with ThreadPoolExecutor(len(nodes)) as pool:
             fetches = [pool.submit(fetch_bulletin, self.settings(n), turn, pause) for n in nodes]
             try:
-                bulletin = self.service.open(turn, pause, retries=retries)
+                bulletin = self.service.open(turn, let_time_pass, retries=retries)
                 assert all(fetch.result() == bulletin for fetch in fetches)
             finally:
                 failed.set()

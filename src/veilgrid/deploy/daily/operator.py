@@ -1,6 +1,7 @@
 """The operator's side of the bulletin: publish inputs, collect declarations, close the register."""
 
 import logging
+import math
 import re
 import threading
 import time
@@ -51,10 +52,14 @@ class BulletinService:
     ----------
     read
         Returns the current settings, so that a change of membership counts without a restart.
+    clock
+        Measures the timeout for declarations, in seconds.
     """
 
-    def __init__(self, read: Callable[[], Settings]) -> None:
-        self._read, self._lock = read, threading.Lock()
+    def __init__(
+        self, read: Callable[[], Settings], clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._read, self._clock, self._lock = read, clock, threading.Lock()
         self._turn = ""
         self._callers: dict[str, Declaration | None] = {}
 
@@ -114,7 +119,7 @@ class BulletinService:
         deployment = announced_deployment(settings, inputs)
         sites = [one for one in deployment.process if one.role == "site"]
         parties = {one.node for one in deployment.process if one.role == "party"}
-        deadline = None
+        deadline = math.inf
         while True:
             with self._lock:
                 callers = dict(self._callers)
@@ -126,9 +131,9 @@ class BulletinService:
             valid = [d for site in sites if site.node not in problems and (d := callers[site.node])]
             is_flexible = any(site.range_mw for one in valid for site in one.sites)
             has_parties = len(parties & callers.keys()) >= parties_needed(deployment)
-            if is_flexible and has_parties and deadline is None:
-                deadline = time.monotonic() + deployment.patience_s
-            if is_flexible and (not problems or time.monotonic() >= (deadline or float("inf"))):
+            if is_flexible and has_parties:
+                deadline = min(deadline, self._clock() + deployment.patience_s)
+            if is_flexible and (not problems or self._clock() >= deadline):
                 return valid, problems
             absent = dict.fromkeys(sorted(parties - callers.keys()), "it has not called")
             pause(_POLL_S, problems | absent or {"sites": "none has a flexible device"})
