@@ -31,16 +31,20 @@ class Household:
     tables: dict[str, dict[str, Sequence[float]]] = field(default_factory=dict)
     contract: dict[str, Any] = field(default_factory=dict)
 
-    def scenario(self) -> Scenario:
+    def scenario(self, neighbour_count: int = 1) -> Scenario:
+        """Return the scenario, with the neighbour's load divided among several buses."""
+        share = np.divide(self.neighbour, neighbour_count).tolist()
+        loads = {"home": self.load} | {f"next{k}": share for k in range(neighbour_count)}
         files = {name: series(**columns) for name, columns in self.tables.items()}
         if self.contract:
             files["contracts"] = table([{"bus": "home", **self.contract}])
         return home(
             self.devices,
             len(self.load),
-            buses="bus,kind\nstreet,slack\nhome,customer\nnext,customer\n",
-            branches="from_bus,to_bus,r_ohm,x_ohm\nstreet,home,0.01,0\nstreet,next,0.01,0\n",
-            load_p_kw=series(home=self.load, next=self.neighbour),
+            buses="bus,kind\nstreet,slack\n" + "".join(f"{bus},customer\n" for bus in loads),
+            branches="from_bus,to_bus,r_ohm,x_ohm\n"
+            + "".join(f"street,{bus},0.01,0\n" for bus in loads),
+            load_p_kw=series(**loads),
             tariff=series(buy=self.buy, sell=self.sell),
             **files,
         )
@@ -131,8 +135,12 @@ class Program:
             self.rows.append((dict.fromkeys(powers.values(), 1.0), energy, energy))
 
     def flexible_load(self, device: Mapping[str, Any], drawn: list[Terms]) -> None:
+        for window, _, _ in self.stays(device):
+            self.appliance(device, drawn, window)
+
+    def appliance(self, device: Mapping[str, Any], drawn: list[Terms], window: range) -> None:
         """Choose among all runs that are long enough; at most one covers an interval."""
-        ((window, _, _),), shortest = self.stays(device), device["min_run_minutes"] // 60
+        shortest = device["min_run_minutes"] // 60
         runs = {
             self.binary(): range(start, end)
             for start in window
@@ -147,7 +155,7 @@ class Program:
                 ({power: 1.0} | dict.fromkeys(covering, -device["p_max_kw"]), -np.inf, 0.0),
             ]
         energy = device["energy_required_kwh"]
-        self.rows.append(({power: 1.0 for own in drawn for power in own}, energy, energy))
+        self.rows.append(({power: 1.0 for t in window for power in drawn[t]}, energy, energy))
 
     def heat_pump(self, device: Mapping[str, Any], drawn: list[Terms]) -> None:
         heat, cops = (self.household.tables[name][device["device"]] for name in ("heat_kw", "cop"))
