@@ -137,6 +137,11 @@ def test_units_labels_and_gaps_give_the_same_bill():
         assert result.members["member"].tolist() == ["anna", "ben", "cafe", "school"]
 
 
+def test_a_row_of_units_below_the_header_is_read(tmp_path):
+    (tmp_path / "export.csv").write_text("time;a;b\n;Wh;Wh\n2026-06-01 12:00;500;-2000\n")
+    assert bill_of(tmp_path / "export.csv", unit="").members["received_kwh"].tolist() == [0.5, 0]
+
+
 def test_a_difference_at_the_substation_is_reported():
     frame = june(2).assign(substation=lambda frame: frame.sum(axis=1) + 0.5)
     result = bill_of(frame).to_dict()

@@ -16,7 +16,7 @@ from veilgrid.scenario.discovery import File
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.resample import ROW_COLUMNS
 from veilgrid.tables.reader import TOTALS, Notes, Table, likewise, number, told_once
-from veilgrid.tables.units import stem_and_unit, written
+from veilgrid.tables.units import stem_and_unit, unit_of, written
 
 _GAP: Final = re.compile(r"|-|–|n/?a|#n/a|nan|null", re.IGNORECASE)
 _REGISTER_ROWS_MIN: Final = 20
@@ -63,7 +63,10 @@ def read_header(file: File) -> Table:
     table = scenario.by_interval(file.name, ())
     if table is None:
         raise InputError(told_once(scenario.notes.findings))
-    return table
+    has_units_row = any(
+        written(unit_of(cell)) for row in table.rows[:1] for cell in row.cells.values()
+    )
+    return replace(table, rows=table.rows[1:]) if has_units_row else table
 
 
 def meter_columns(table: Table, notes: Notes) -> list[str]:

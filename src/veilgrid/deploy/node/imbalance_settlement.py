@@ -32,8 +32,8 @@ from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import Notes, likewise, told_once
 
 POLL_S: Final = 5.0
-_PLAUSIBLE_FACTOR: Final = 50.0
-"""A reading may exceed the largest planned power of the process's sites, or 1 kW, this much."""
+_PLAUSIBLE_FACTOR: Final = 20.0
+"""A reading may exceed the largest planned power of the process's sites, or 2.5 kW, this much."""
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -132,7 +132,7 @@ def _read_meters(
     for name, values in readings.net_kwh.items():
         if len(gaps := np.flatnonzero(np.isnan(values))):
             notes.fault(readings.at(gaps[0], name), "has no reading" + likewise(len(gaps) - 1))
-    peak_kw = max([1.0, *(1000 * power.max() for power in powers_mw.values())])
+    peak_kw = max([2.5, *(1000 * power.max() for power in powers_mw.values())])
     limit_kw = _PLAUSIBLE_FACTOR * peak_kw
     check_plausible(readings, list(readings.net_kwh), horizon.hours, limit_kw, notes)
     raise_errors(notes)
