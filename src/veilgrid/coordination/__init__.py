@@ -1,1 +1,1 @@
-"""How sites agree on a day by prices."""
+"""Distributed day-ahead dispatch by ADMM."""

@@ -1,4 +1,4 @@
-"""One pass along a store's energy: the exact answer of a site with at most one store.
+"""The exact subproblem solution of a site with at most one store, by dynamic programming.
 
 What a unit of energy is worth in a store stays the same from interval to interval until the store
 is full or empty. So the energy stored by the end of an interval is a non-decreasing, piecewise

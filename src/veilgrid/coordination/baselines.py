@@ -1,4 +1,4 @@
-"""The two oracles that every scheme is compared with: everybody alone, and one central operator."""
+"""The two baselines of every scheme: stand-alone operation and the central optimum."""
 
 from dataclasses import dataclass, replace
 from functools import cached_property

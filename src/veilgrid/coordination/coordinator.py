@@ -1,4 +1,4 @@
-"""Exchange ADMM: sites answer prices, one network step makes the answers fit together [model 4].
+"""The coordinator of exchange ADMM: its settings, penalties, iterates and stopping [model 4].
 
 Written as Douglas-Rachford splitting: the state is one array, the *state* of each flexible site and
 interval (net demand plus price over penalty). The network step turns states into targets and

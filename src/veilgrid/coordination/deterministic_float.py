@@ -1,4 +1,4 @@
-"""Floating point that comes out the same on every processor, to the last bit [sealed 2].
+"""Floating-point operations whose results are bit-identical on every processor [sealed 2].
 
 Parties hold shares of one polynomial only if their public matrices are equal. IEEE 754 fixes the
 result of ``+ - * /`` and of rounding; what differs between processors is the order in which

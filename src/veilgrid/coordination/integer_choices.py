@@ -1,4 +1,4 @@
-"""What devices choose: to charge or to discharge, to be off or to run at some power at least.
+"""Integer decisions of devices: charge or discharge, on or off, minimum runs and grid rules.
 
 Coordination works on the convex part of each site (:class:`veilgrid.grid.site.Site`); this module
 reads its integer decisions, says whether set-points keep them, and turns those of a plan into

@@ -1,4 +1,4 @@
-"""The one loop of coordination: offer, answer, take, stop [model 4].
+"""The ADMM loop that the schemes share: send prices, solve subproblems, update, stop [model 4].
 
 Who answers is an argument: sites that solve their own problems, workers that solve them masked, or
 whoever records what was said besides. :class:`Loop` itself asks nobody. It says what is to be asked

@@ -1,4 +1,4 @@
-"""The network's half of exchange ADMM: the nearest net demands that the network can carry.
+"""The network step of exchange ADMM: project net demands onto the network's limits.
 
 For each interval on its own: ``min cost(sum z) + sum penalty (w - z)^2 / 2`` subject to the
 network's rows. Its dual is a small box-constrained problem: the substation's price lies between

@@ -1,4 +1,4 @@
-"""The certificate of a whole day: verify the answer, not the work [model 5].
+"""The optimality certificate of a plan: its feasibility and its duality gap [model 5].
 
 For any prices that the network can have, the Lagrangian - each site's least cost at those prices
 plus the network's own least cost - bounds the optimum from below. With the cost of the balanced

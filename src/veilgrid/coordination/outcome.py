@@ -1,4 +1,4 @@
-"""What a coordination run hands back, whichever scheme ran."""
+"""The result of a coordination run, common to all schemes."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

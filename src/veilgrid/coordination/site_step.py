@@ -1,4 +1,4 @@
-"""The sites' half of exchange ADMM: each site's cheapest answer to a price near a target.
+"""The site step of exchange ADMM: each site's proximal subproblem at a price and a target.
 
 ``min cost(x) + price . d(x) + penalty |d(x) - target|^2 / 2`` over the site's own constraints, and
 the same for reactive power. Sites are independent; several are stacked into one solve.

@@ -1,4 +1,4 @@
-"""Exact answers of sites with at most one store, whatever else produces there.
+"""Exact subproblem solutions for sites with at most one store and any number of generators.
 
 A battery, a car or load with an energy to take, or a heat pump with its thermal store; beside it
 producers and a contract's own prices. :func:`form_of` says which sites that fits; the others keep

@@ -1,4 +1,4 @@
-"""Devices that are off or run between a least and a highest power: what they can reach.
+"""The energies that a device can reach if it is either off or above a minimum power.
 
 All energies are in MWh at the store or the vehicle, powers in MW.
 """

@@ -1,4 +1,4 @@
-"""A device as linear constraints and costs, and how the kinds of devices build it."""
+"""The linear constraints and costs of a device, and a builder for them."""
 
 import math
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""A site's contract: its own tariff, fees and a charge on its highest power, beside its devices.
+"""A site's contract: its own tariff, fees, a peak-demand charge and connection limits.
 
 What a site takes or gives is charged at its meter, whoever is at the other end. The network trades
 at the substation's tariff; the difference to the site's own, its fees included, is a cost of the

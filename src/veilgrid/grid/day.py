@@ -1,4 +1,4 @@
-"""A scenario as the algorithms see it: sites, network, tariff, all per-unit."""
+"""A scenario in the per-unit form that the algorithms use: sites, network and tariff."""
 
 from dataclasses import dataclass, field
 from functools import cached_property

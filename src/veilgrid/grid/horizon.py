@@ -1,4 +1,4 @@
-"""The time axis of a plan, and what the clocks on the wall show along it."""
+"""The time axis of a plan and its local wall-clock times."""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo

@@ -1,4 +1,4 @@
-"""What LinDistFlow leaves out of one plan, as narrower limits for the next one [model 7].
+"""Tighten limits by the error of LinDistFlow at a rejected plan [model 7].
 
 At a refused plan, LinDistFlow and the AC power flow are both known at every bus and in every
 interval. Their difference comes from losses, which grow with the square of what flows; so it is

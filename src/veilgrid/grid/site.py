@@ -1,4 +1,4 @@
-"""A site: all that hangs on one bus, as one constraint block and one cost block, per-unit."""
+"""A site: the load and devices of one bus as one optimisation problem, per-unit."""
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace

@@ -1,4 +1,4 @@
-"""The plan that lacks least, where devices or the network cannot do everything that is wanted.
+"""Best-effort planning: minimise the shortfall when not every demand can be met.
 
 First one central plan in which every wish may be missed at a price far above all others: the
 energy of a car, of a flexible load, of a battery's end, the heat of a building and, dearer still,

@@ -22,20 +22,20 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, kw_only=True)
 class Replan:
-    """One plan that the AC power flow refused.
+    """A plan that failed the AC power flow and was replaced.
 
     Attributes
     ----------
     margin_pu
-        Widest voltage margin of the refused plan.
+        The widest voltage margin that it kept.
     rating_share
-        Smallest share of any rating that the refused plan was allowed.
+        The smallest share of any rating that it was allowed to use.
     cost : currency
-        Of the refused plan.
+        The cost of the rejected plan.
     iteration_count
-        That the refused plan took.
+        The number of iterations that it took.
     findings
-        What the AC power flow found.
+        The limits that it exceeded.
     """
 
     margin_pu: float
@@ -54,13 +54,13 @@ class DayPlan:
     certificate, ac_check, settlement
         ``None`` where there is no plan.
     alone
-        What everybody would do without coordination.
+        The stand-alone baseline: each site plans for itself.
     is_alone_in_network
-        Whether that is only what the network carries, else all that the tariff makes worth while.
+        Whether that baseline keeps the network's limits.
     limits
-        What the plan was made within.
+        The limits of the linear network model that the plan keeps.
     replans
-        Plans that the AC power flow refused before this one.
+        Earlier plans that failed the AC power flow.
     ledger
         Export of the ledger that recorded the day, settlement and all, for ``veilgrid verify``;
         empty for schemes without a ledger, and without a plan.
@@ -90,7 +90,7 @@ class DayPlan:
 
     @property
     def iteration_count_total(self) -> int:
-        """Iterations of this plan and of all that the AC power flow refused before it."""
+        """The iterations of this plan and of all rejected plans before it."""
         refused = sum(replan.iteration_count for replan in self.replans)
         return refused + self.outcome.iteration_count
 
@@ -101,12 +101,12 @@ class DayPlan:
 
     @property
     def cost_alone(self) -> float:
-        """Sum of what all sites pay alone, currency."""
+        """The sum of the sites' stand-alone costs, currency."""
         return plan_cost("alone", self.day, self.alone)
 
     @property
     def is_as_wanted(self) -> bool:
-        """Converged, certified and electrically sound."""
+        """Whether the run converged, is certified and passes the AC power flow."""
         return (
             self.outcome.status is RunStatus.CONVERGED
             and self.certificate is not None

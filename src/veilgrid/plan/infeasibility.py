@@ -1,4 +1,4 @@
-"""Why a day is infeasible: the limits that no plan can meet together, in words of the network."""
+"""Explain an infeasible day by the voltage limits and ratings that no plan can meet together."""
 
 import math
 from dataclasses import dataclass

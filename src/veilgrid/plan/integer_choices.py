@@ -1,4 +1,4 @@
-"""Set-points that devices can carry out: sites choose directions, on and off, between two runs.
+"""Make the integer decisions of devices between convex coordination runs.
 
 Every scheme coordinates the convex part of a day. Where its plan breaks a device's choice, the
 sites concerned choose one after another: each by a mixed-integer program of its own against what

@@ -1,4 +1,4 @@
-"""What the network turns into heat: energy, money at the tariff, and which sites cause it.
+"""Network losses: their energy, their cost at the tariff, and their allocation to sites.
 
 Plans are made without losses, and neither the cost of a plan nor any payment holds them. The
 substation draws them in addition, so whoever has its contract pays them.

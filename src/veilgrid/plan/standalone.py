@@ -1,4 +1,4 @@
-"""What "alone" can mean: at the tariff whatever the network carries, or only what it carries.
+"""The stand-alone baseline, either ignoring the network's limits or keeping them.
 
 The first is :func:`veilgrid.coordination.baselines.alone`. The second is harder on those who now
 profit from a network that nobody looks at: limits hold, and nobody trades with a neighbour.

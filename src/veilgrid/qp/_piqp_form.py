@@ -1,4 +1,4 @@
-"""A program with its bounds apart and without what is decided, as PIQP takes it.
+"""Convert a quadratic program for PIQP: separate its bounds and eliminate fixed variables.
 
 PIQP [Schwan, Jiang, Kuhn and Jones 2023] keeps bounds of single variables out of the systems that
 it factors: with a battery's ranges as rows these systems are several times as large.

@@ -1,4 +1,4 @@
-"""Quadratic programs with choices: one of two variables is zero, one is zero or at least so much.
+"""Mixed-integer quadratic programs: exclusive pairs, minimum powers and runs, conditional rows.
 
 HiGHS solves them as mixed-integer linear programs. Quadratic costs are touched from below by
 tangents, and a choice becomes a binary variable where a solution without it breaks the rule; both

@@ -1,4 +1,4 @@
-"""One dispatcher over quadratic-programming back-ends, and a solver that is kept warm.
+"""A common interface to quadratic-programming solvers, with warm starts for repeated solves.
 
 Clarabel (interior point) serves single accurate solves and stands behind the others. PIQP (interior
 point, bounds apart) serves the same matrices again and again, as does OSQP (operator splitting),

@@ -1,4 +1,4 @@
-"""The register of a sealed day as a file, and what of a site's own data has to fit it [deploy 4].
+"""The file of a sealed day's public parameters, and the check of a site against it [deploy 4].
 
 The file holds what everybody knows before gate closure (:class:`PublicDay`) and the day's name.
 With it parties, validators and the settlement agent need no scenario, and a process of sites only

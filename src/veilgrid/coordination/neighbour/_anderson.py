@@ -1,4 +1,4 @@
-"""Anderson acceleration among neighbours: sites keep their past, only inner products add up.
+"""Distributed Anderson acceleration: sites keep their history and add up only inner products.
 
 Each site remembers its own part of past iterates. After an iteration it sends up the inner products
 of its newest residual with the past ones, added to its children's; the substation turns the sums

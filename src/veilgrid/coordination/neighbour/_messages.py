@@ -1,4 +1,4 @@
-"""What neighbours send each other in the published form; arrays are raw little-endian doubles."""
+"""The traffic of consensus ADMM, as a formula; arrays count as raw little-endian doubles."""
 
 import msgspec
 import numpy as np

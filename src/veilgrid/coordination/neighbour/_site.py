@@ -1,4 +1,4 @@
-"""The local problem of one site that has a choice: closed form, short program, or full program.
+"""The consensus subproblem of a flexible site, in closed form or as a quadratic program.
 
 While no limit of its own bus or branch binds, a site minimises its cost plus a quadratic in its net
 demand. Up to two variables an interval without rows have a closed form; anything else is a program

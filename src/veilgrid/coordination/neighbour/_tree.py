@@ -1,4 +1,4 @@
-"""The tree as neighbours see it: edges, who owns which end, sums over children and over the tree.
+"""The edges of the network tree, and sums over the children and subtrees of each bus.
 
 An edge has the index of its child in breadth-first order, less one; the edges of one parent lie
 next to each other. Sums run in a fixed order, so that machines that add message by message get the

@@ -1,4 +1,4 @@
-"""Neighbours' published form: copies are averaged edge by edge, by the two ends alone.
+"""Consensus ADMM as published: the two ends of each edge average their copies of its state.
 
 Each iteration a site solves its own problem, tells each neighbour its copies of the edge they
 share, and both ends take the mean: ``average = (copy_p + copy_c) / 2``, ``multiplier += penalty

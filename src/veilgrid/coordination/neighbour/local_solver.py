@@ -1,4 +1,4 @@
-"""Local problems of several sites at once: the array form gives all sites, a machine its own."""
+"""The solver for the consensus subproblems of a group of sites."""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

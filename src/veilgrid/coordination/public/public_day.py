@@ -1,4 +1,4 @@
-"""What everybody knows of a day before its sites bid, and what each site would pay alone."""
+"""The public parameters of a day before bidding, and each site's stand-alone cost."""
 
 import math
 from dataclasses import dataclass

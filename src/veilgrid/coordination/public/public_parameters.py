@@ -1,4 +1,4 @@
-"""What everybody knows before a sealed day: the network, the tariff, and scales [sealed 2].
+"""The public parameters of a sealed day: network, tariff and fixed-point scales [sealed 2].
 
 All numbers on shares are integers: power in steps of ``2**-32`` per-unit, prices in steps of
 ``2**-32`` price units, network coefficients in steps of ``2**-30``. What they are rounded from is

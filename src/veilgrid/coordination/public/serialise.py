@@ -1,4 +1,4 @@
-"""The public part of a day and the problem of one site as octets, for processes and files."""
+"""Serialisation of a day's public parameters and of one site's problem."""
 
 import io
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""What the operator's register says about a site's devices: where its problem has entries.
+"""The public sparsity pattern of a site's optimisation problem.
 
 Which devices there are is public; every number about them is the site's own.
 """

@@ -1,4 +1,4 @@
-"""The pictures of a run, but for the feeder itself; each returns ``None`` if it has no subject."""
+"""The charts of a run other than the feeder diagram; each is ``None`` without data to show."""
 
 import math
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""The feeder as a tree on paper: where each bus stands, so that nothing overlaps.
+"""The feeder diagram: a tree layout in which no buses or labels overlap.
 
 Buses stand at their depth (hops from the substation). The longest way through each subtree is a
 straight row; the ways that leave it are packed above and below, the farthest from the substation

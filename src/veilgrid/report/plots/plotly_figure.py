@@ -1,4 +1,4 @@
-"""A picture of the report as a plotly figure, for notebooks and programs."""
+"""A chart of the report as a plotly figure, for notebooks and programs."""
 
 import base64
 import re

@@ -1,4 +1,4 @@
-"""What every picture shares: the view of a run, number encoding, axes, colours by name.
+"""Shared parts of all charts: the view of a run, number encoding, axes and named colours.
 
 A picture is a plotly figure as plain data. Colours are names (``@pv``, ``@plan/0.2``) that the
 page resolves from its style sheet, so that light, dark and print need no second picture; large

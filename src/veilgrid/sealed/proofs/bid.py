@@ -1,4 +1,4 @@
-"""What a site commits to at gate closure, and how it proves its part of a plan [sealed 5].
+"""The bid that a site commits to at gate closure, and its optimality proof [sealed 5].
 
 A bid is the site's own problem (:class:`veilgrid.grid.site.Site`) as integers. Which devices there
 are, hence where its matrices have entries, stands in the operator's register; every number in it

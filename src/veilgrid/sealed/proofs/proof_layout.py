@@ -1,4 +1,4 @@
-"""Bids and proofs of all sites, one after the other: where each part lies [sealed 5]."""
+"""The layout of the concatenated bids and proofs of all sites [sealed 5]."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""What each site would pay alone, from the plan for it that it committed to [sealed 6.7].
+"""Each site's stand-alone cost, computed on shares from its committed plan [sealed 6.7].
 
 Who claims to pay little alone is made whole for more. So the cost follows from a plan that keeps
 the committed bid, at the substation's tariff: no plan but the cheapest serves its site better.
