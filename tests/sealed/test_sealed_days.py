@@ -33,11 +33,11 @@ YINGKOU = Path(__file__).parents[3] / "shared" / "scenarios" / "yingkou-2023-11-
 OPENED = {
     "bids": {"bids"},
     "state": {
-        *("binding", "passes", "kept", "square", "challenged"),
+        *("binding", "passes", "kept", "square"),
         *("stiffer", "softer"),
     },
     "challenge": {"strange"},
-    "answer": {"products", "cost", "gap", "fits", "exceeded"},
+    "answer": {"products", "hop_products", "coin", "cost", "gap", "fits", "exceeded"},
     "site_gap": {"site_gap"},
     "infeasibility": {"unproved", "is_unmet", "unmet"},
 }

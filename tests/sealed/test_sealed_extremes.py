@@ -2,19 +2,19 @@
 
 from dataclasses import replace
 
+import msgspec
 import pytest
 
 from tests.sealed.test_sealed_liars import ANSWER, on, plus
 from tests.support.sealed_days import run_day, small
-from veilgrid.coordination.coordinator import Retry
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
 from veilgrid.coordination.public.public_parameters import POWER_BITS, POWER_MAX
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.mpc.field.fields import BOUND_MAX
 from veilgrid.sealed import schedule
 from veilgrid.sealed.iteration.program import AMOUNT_BITS, CLAIM_MAX, NARROW_PRICE
+from veilgrid.sealed.messages import Notice
 from veilgrid.sealed.schedule import CONVERGED, TaskSchedule
-from veilgrid.sealed.task_kinds import SITE_GAP, Task
 
 SCENARIO = small(2, rating=0.55, low=0.97)
 DAY, LIMITS = SCENARIO.day(), Limits.of(SCENARIO.network)
@@ -23,28 +23,25 @@ LIAR = 2
 TIMES = 2 * DAY.interval_count
 
 
-@pytest.mark.parametrize("amount", [-(2**60), -(2**125)])
-def test_a_square_below_zero_stops_nobody(amount: int) -> None:
-    """Its root is no real number: every party's and site's machine ended with an error."""
-    lie = on(ANSWER, plus(slice(TIMES + 2, None), amount))
+@pytest.mark.parametrize("amount", [2**60, -(2**125) // 3])
+def test_an_image_whose_square_wraps_around_stops_nobody(amount: int) -> None:
+    """The squared step can then be negative, and its root is no real number."""
+    lie = on(ANSWER, plus(slice(TIMES + 1, None), amount))
     ended = run_day(DAY, LIMITS, {LIAR: lie}, settings=replace(SETTINGS, iteration_count_max=40))
-    assert ended.excluded == {}
+    assert ended.excluded == {LIAR: "a number out of range"}
     assert ended.public["status"] == CONVERGED
     assert all(isinstance(one[3], float) for one in ended.public["history"])
 
 
-def test_demands_claimed_on_the_way_neither_stop_a_day_nor_keep_it_from_its_end(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_demands_claimed_on_the_way_neither_stop_a_day_nor_keep_it_from_its_end() -> None:
     """They set the distance kept from limits, and machines stopped on it."""
-    monkeypatch.setattr(schedule, "STALLED_FROM", 10)
 
     def lie(kind: str, at: int, own: list[int]) -> list[int] | None:
         return plus(slice(0, TIMES), 2**60)(own) if kind == ANSWER and at < 9 else own
 
     settings = replace(SETTINGS, iteration_count_max=80)
     ended = run_day(DAY, LIMITS, {LIAR: lie}, settings=settings)
-    assert ended.excluded == {}
+    assert ended.excluded.keys() <= {LIAR}
     assert ended.public["status"] == CONVERGED
 
 
@@ -64,7 +61,7 @@ def test_a_gap_that_stays_too_wide_brings_limits_nearer_once() -> None:
     """24 January with a tighter voltage limit: the distance alone costs 2.7 times the tolerance."""
     now = TaskSchedule.of(PublicDay.of(DAY, LIMITS))
     first_at = {}
-    for iteration in range(1, schedule.STALLED_FROM):
+    for iteration in range(1, 120):
         # Within the tolerance once, too late for a first look back.
         gap = 0.0 if iteration == schedule.DEAR_FROM - 2 else 1e9
         now.history.append(schedule.Seen(iteration, 0.0, gap, 1.0, 1))
@@ -72,15 +69,6 @@ def test_a_gap_that_stays_too_wide_brings_limits_nearer_once() -> None:
         first_at.setdefault(now.register.inner, iteration)
     nearer = schedule.NEARER * schedule.INNER_PU
     assert first_at == {schedule.INNER_PU: 1, nearer: schedule.DEAR_FROM - 2 + schedule.DEAR_FOR}
-
-
-def test_a_residual_claimed_too_small_does_not_keep_site_gaps_from_being_asked_for() -> None:
-    """Once a day is watched the residual decides nothing: it is claimed as well."""
-    now = TaskSchedule.of(PublicDay.of(DAY, LIMITS))
-    now.is_watched, now._retry, now.task = True, Retry(0.0, 1.0), Task(300, ANSWER, 129)
-    found = {"products": [1.0], "cost": 1.0, "gap": 0.0, "fits": True}
-    now.advance(found)
-    assert now.task.kind == SITE_GAP
 
 
 def test_sums_over_thousands_of_sites_without_choice_are_let_pass() -> None:
@@ -95,13 +83,15 @@ def test_no_honest_payment_is_out_of_range() -> None:
     assert dear * most * 2.0**AMOUNT_BITS <= CLAIM_MAX
 
 
-def test_a_plan_that_exceeds_a_row_is_not_close_however_small_its_gap() -> None:
-    """Its certificate must not accept it, though here any gap is small enough."""
+def test_a_plan_that_exceeds_a_row_is_not_accepted_however_small_its_gap() -> None:
+    """Here any gap is small enough and answers may exceed rows, so only the certificate objects."""
     scenario = small(2, low=0.98)
     scenario = replace(scenario, load_p_mw=1.5 * scenario.load_p_mw)
-    settings = replace(SETTINGS, iteration_count_max=1, gap_max=1.0)
+    settings = replace(SETTINGS, iteration_count_max=1, gap_max=1.0, excess_max=1.0)
     ended = run_day(scenario.day(), Limits.of(scenario.network), settings=settings)
-    opened = ended.public["certificate"]
+    notice = [message for _, _, message in ended.sent if isinstance(message, Notice)][-1]
+    opened = msgspec.msgpack.decode(notice.result)
     assert opened["exceeded"]
     assert opened["gap"] <= opened["cost"]
     assert not opened["is_close"]
+    assert (ended.public["status"], ended.public["certificate"]) == (schedule.LIMIT, {})

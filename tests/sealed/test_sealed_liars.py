@@ -83,7 +83,7 @@ def silent(_: list[int]) -> None:
 NAMED = {
     "demand in every answer": on(ANSWER, plus(slice(0, TIMES), 2**28)),
     "own cost in every answer": on(ANSWER, plus(slice(TIMES, TIMES + 1), -(2**38))),
-    "payment in every answer": on(ANSWER, plus(slice(TIMES + 1, TIMES + 2), 2**38)),
+    "image in every answer": on(ANSWER, plus(slice(TIMES + 1, None), 2**28)),
     "set-point of the proof": on(PROOF, plus(slice(0, 1), 2**29)),
     "multiplier of the proof": on(PROOF, plus(slice(TIMES, TIMES + 1), 2**24)),
     "a bid of a giant": on(BIDS, plus(slice(0, 1), 2**100)),
@@ -115,7 +115,6 @@ def test_a_liar_is_named_and_the_day_goes_on_without_it(lie: str, honest: Ended)
 
 HARMLESS = {
     "state in one iteration": on(STATE, plus(slice(0, TIMES), 2**30), 3),
-    "products in every answer": on(ANSWER, plus(slice(TIMES + 2, None), 2**60)),
     "optimality gap of nothing": on(SITE_GAP, lambda own: [0] * len(own)),
 }
 
@@ -223,9 +222,9 @@ RELIEF = {
 def test_who_relieves_less_than_its_bid_lets_it_cannot_have_a_day_called_infeasible(
     lie: str,
 ) -> None:
-    """Payments claimed too high make prices look too high; the day must not end by that alone."""
+    """False reactive demands make prices look too high; that alone must not end the day."""
     change, word = RELIEF[lie]
-    overpaid, asked = plus(slice(TIMES + 1, TIMES + 2), 2**46), list[int]()
+    overpaid, asked = plus(slice(TIMES // 2, TIMES), 2**36), list[int]()
 
     def both(kind: str, at: int, own: list[int]) -> list[int] | None:
         if kind == "infeasibility":

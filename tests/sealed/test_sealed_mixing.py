@@ -10,7 +10,7 @@ from tests.support.sealed_days import small
 from veilgrid.coordination.anderson import GuardedAnderson
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.sealed.anderson import BACK, MIX, PLAIN, MixingMemory, MixingRule, Mixture
+from veilgrid.sealed.anderson import MixingRule, Mixture
 from veilgrid.sealed.schedule import TaskSchedule
 
 
@@ -23,17 +23,28 @@ def drifting(rng: np.random.Generator, size: int) -> tuple[np.ndarray, np.ndarra
     return turned @ np.diag(pace) @ turned.T, rng.normal(size=size)
 
 
-def asked(rule: MixingRule, past: MixingMemory, point: np.ndarray, step: np.ndarray) -> Mixture:
-    """Ask as the committee does: the length after a mixing, products where one is due."""
-    if rule.is_judged:
-        square = past.products(point, step, is_due=False)
-        assert square.shape == (len(point), 1)
-        rule.judge(float(square.sum()))
-    if not rule.is_due:
-        return rule.step_plainly()
-    products = past.products(point, step, is_due=True)
-    assert products.shape == (len(point), rule.product_count)
-    return rule.decide(products.sum(axis=0).tolist())
+class Mixer:
+    """The rule with inner products computed in the clear."""
+
+    def __init__(self, memory: int, interval: int) -> None:
+        self.rule, self.points, self.images = MixingRule(memory, interval), {}, {}
+
+    def next_point(self, point: np.ndarray, step: np.ndarray) -> np.ndarray:
+        rule, now = self.rule, len(self.points) + 1
+        self.points[now], self.images[now] = point, point + step
+        if rule.is_judged:
+            rule.judge(float(step @ step))
+        mixture = rule.begin(now)
+        if mixture.base == now and rule.is_due:
+            images = np.array([self.images[k] for k in rule.window])
+            steps, hops = images - [self.points[k] for k in rule.window], np.diff(images, axis=0)
+            places = [rule.window.index(k) for k in rule.unmeasured]
+            rule.learn(
+                [steps[: at + 1] @ steps[at] for at in places],
+                [hops[:at] @ hops[at - 1] if at else [] for at in places],
+            )
+            mixture = rule.mix(now)
+        return mixture.apply(self.points, self.images)
 
 
 @given(
@@ -49,41 +60,34 @@ def test_sites_with_their_own_past_move_as_one(
     rng = np.random.default_rng(seed)
     width = 4
     matrix, offset = drifting(rng, site_count * width)
-    whole, rule, past = (
-        GuardedAnderson(memory, interval),
-        MixingRule(memory, interval),
-        MixingMemory(memory),
-    )
+    whole, mixer = GuardedAnderson(memory, interval), Mixer(memory, interval)
     point = rng.normal(size=site_count * width)
-    kinds = set()
     for count in range(25):
         step = matrix @ point + offset - point
         if count and rng.random() < 0.15:
             step = step * 10.0  # As if a kink were crossed: the guard takes steps back.
-        own_point, own_step = point.reshape(site_count, -1), step.reshape(site_count, -1)
-        expected = whole.mix(point, step)
-        mixture = asked(rule, past, own_point, own_step)
-        kinds.add(mixture.kind)
-        mine = past.next_point(own_point, own_step, mixture).ravel()
+        expected, mine = whole.mix(point, step), mixer.next_point(point, step)
         scale = max(1.0, float(np.abs(expected).max()))
         np.testing.assert_allclose(mine, expected, rtol=0.0, atol=1e-4 * scale)
         point = expected
         if not np.isfinite(point).all() or np.abs(point).max() > 1e6:
             break
-    assert kinds <= {BACK, PLAIN, MIX}
-    if memory == 1:
-        assert kinds == {PLAIN}
 
 
 @pytest.mark.parametrize("memory", [2, 20])
 def test_a_step_that_made_the_residual_grow_is_taken_back(memory: int) -> None:
-    rule, past = MixingRule(memory, 1), MixingMemory(memory)
-    point, step = np.zeros((1, 2)), np.ones((1, 2))
-    first = past.next_point(point, step, asked(rule, past, point, step))
-    far = 100.0 * step
-    mixture = asked(rule, past, first, far)
-    assert mixture.kind == BACK
-    np.testing.assert_allclose(past.next_point(first, far, mixture), point + step)
+    mixer, point, step = Mixer(memory, 1), np.zeros(2), np.ones(2)
+    first = mixer.next_point(point, step)
+    np.testing.assert_allclose(mixer.next_point(first, 100.0 * step), point + step)
+
+
+@pytest.mark.parametrize("rows", [[[0.0], [0.0, 0.0]], [[1.0], [1.0 + 2e-10, 1.0 + 2e-10]]])
+def test_products_of_no_real_steps_give_bounded_coefficients(rows: list[list[float]]) -> None:
+    """States out of range can make the opened matrix singular or indefinite."""
+    rule = MixingRule(20, 2)
+    rule.begin(1), rule.begin(2)
+    rule.learn(rows, [[], [-1.0]])
+    assert all(abs(a) <= 2**50 and abs(b) <= 2**60 for _, a, b in rule.mix(2).terms)
 
 
 def test_what_judges_a_mixing_is_the_step_after_it() -> None:
@@ -91,21 +95,17 @@ def test_what_judges_a_mixing_is_the_step_after_it() -> None:
     scenario = small(2)
     schedule = TaskSchedule.of(PublicDay.of(scenario.day(), Limits.of(scenario.network)))
     schedule.advance({})
-    told, sent = [], []
-    while not told or told[-1] != BACK:
-        task = schedule.task
-        assert task.iteration < 9, "a step a hundred times as long was never taken back"
-        count = schedule.product_count
+    judged = []
+    while (task := schedule.task).iteration < 7:
         if task.kind == "answer":
-            past = {1: 0, 7: 3, 10: 2, 28: 4}.get(count, 0)
-            upper = np.eye(past)[np.triu_indices(past)].tolist()
-            products = [1.0, *upper, *[0.0] * (count - 1 - len(upper))] if count else []
-            schedule.advance({"products": products, "cost": 1.0, "gap": 1.0, "fits": False})
-            continue
-        result = {"binding": msgspec.to_builtins(schedule.binding), "passes": 1, "kept": b""}
-        told.append(schedule.mixture.kind)
-        sent.append(count)
-        schedule.advance(result | ({"square": 1e4} if count else {}))
-    mixed = told.index(MIX)
-    assert told[mixed:] == [MIX, PLAIN, BACK]
-    assert sent[mixed:] == [0, 1, 0]
+            rows = {"products": [[1.0], [0.0, 1.0]], "hop_products": [[], [1.0]]}
+            result = {"cost": 1.0, "gap": 1.0, "fits": False} | (rows if task.iteration > 1 else {})
+        else:
+            result = {"binding": msgspec.to_builtins(schedule.binding), "passes": 1, "kept": b""}
+            if schedule.is_judged:
+                judged.append(task.iteration)
+                result["square"] = 1e4
+        schedule.advance(result)
+    assert schedule.mixtures[4].terms
+    assert judged == [5]
+    assert [schedule.mixtures[k] for k in (5, 6)] == [Mixture(5), Mixture(4)]

@@ -10,9 +10,7 @@ from tests.support.sealed_days import Change, run_day, small
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.public_parameters import POWER_BITS, PRICE_ACCEPTED_MAX, STATE_MAX
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.sealed import schedule
-from veilgrid.sealed.anderson import MIX, Mixture
-from veilgrid.sealed.iteration import program
+from veilgrid.sealed.anderson import Mixture
 from veilgrid.sealed.site._private_state import OwnSites
 from veilgrid.sealed.task_kinds import STATE
 
@@ -22,6 +20,8 @@ TIMES = 2 * DAY.interval_count
 LIAR = 2
 """The bus with the battery."""
 OUT = {LIAR: "a number out of range"}
+FAR = Mixture(2, ((2, 0, 10**6 << 30),))
+"""A stride of a million steps."""
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def mine() -> Iterator[OwnSites]:
     """The flexible sites of the day."""
     public = PublicDay.of(DAY, LIMITS)
     with ThreadPoolExecutor(1) as pool:
-        yield OwnSites(dict(enumerate(DAY.sites)), list(public.flexible), public.register, 20, pool)
+        yield OwnSites(dict(enumerate(DAY.sites)), list(public.flexible), public.register, pool)
 
 
 def test_an_honest_state_stays_within_range_wherever_a_mixing_leads(mine: OwnSites) -> None:
@@ -37,9 +37,8 @@ def test_an_honest_state_stays_within_range_wherever_a_mixing_leads(mine: OwnSit
     mine.demand = np.ones((2, len(mine.own), 2))
     mine.state_first()
     mine.demand = mine.demand + 1.0
-    mine.measure(1.6)
-    far = Mixture(MIX, (1.0,), 1.0, 1e6)
-    vectors = mine.next_states([[] for _ in mine.own], far)
+    mine.update(2, 1.6)
+    vectors = mine.next_states(FAR)
     most = mine.register.state_max
     for place, bus in enumerate(mine.own):
         sent = np.abs(np.array(vectors[bus], dtype=np.int64))
@@ -58,10 +57,8 @@ def test_an_impossible_price_leads_no_honest_site_to_numbers_that_cannot_be_shar
         mine.hear(bus, np.full(TIMES, price), is_ray=False)
     mine.demand = np.ones((2, len(mine.own), 2))
     mine.setpoints = [0.5 * (site.lower + site.upper) for site in mine.members]
-    mine.measure(1.6)
-    products = mine.products(is_due=False)
-    answers = mine.answers(products)
-    states = mine.next_states(products, Mixture(MIX, (1.0,), 1.0, 1e6))
+    mine.update(2, 1.6)
+    answers, states = mine.answers(), mine.next_states(FAR)
     sent = [abs(int(value)) for vector in [*answers.values(), *states.values()] for value in vector]
     assert max(sent) < 2**126
     assert np.abs(mine.price_p).max() == PRICE_ACCEPTED_MAX * mine.register.unit
@@ -82,12 +79,8 @@ def test_a_state_out_of_range_names_nobody_but_its_site(size: int) -> None:
     assert ended.public["status"] == "converged"
 
 
-def test_the_largest_state_within_range_is_found_out_as_any_other(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_the_largest_state_within_range_is_found_out_as_any_other() -> None:
     """It spoils prices as long as nobody looks; the day must neither stop nor blame others."""
-    monkeypatch.setattr(schedule, "STALLED_FROM", 4)
-    monkeypatch.setattr(program, "CHALLENGED_OF", 2)
     ended = run_day(DAY, LIMITS, {LIAR: giant(2**36 - 1)})
     assert set(ended.excluded) == {LIAR}
     assert "its state is not" in ended.excluded[LIAR]

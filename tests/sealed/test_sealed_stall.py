@@ -1,145 +1,203 @@
-"""A site that keeps a day from ending by its states is found out by proofs drawn at random."""
+"""A site that stalls the day is found and excluded, and honest sites pass every spot check."""
 
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any, ClassVar
 
 import msgspec
+import numpy as np
 import pytest
 
 from tests.sealed.test_sealed_liars import LIAR, Pretender
-from tests.support.sealed_days import Change, LiarGroup, run_day, small
+from tests.support.sealed_days import (
+    SETTINGS,
+    Change,
+    Ended,
+    LiarGroup,
+    cast_for,
+    check_every_cycle,
+    run_cast,
+    run_day,
+    small,
+)
+from veilgrid.coordination.anderson import IntervalBalance
+from veilgrid.coordination.outcome import Interrupted, RunStatus
+from veilgrid.coordination.public.public_parameters import Register
+from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.scenario.folders import open_scenario
-from veilgrid.sealed import schedule
 from veilgrid.sealed import scheme as sealed_day
-from veilgrid.sealed.iteration import program
+from veilgrid.sealed.iteration.past_states import inverse_penalties
 from veilgrid.sealed.messages import Notice
+from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.site.site import SiteGroup
+from veilgrid.sealed.stall_watch import SpotCheck, StallWatch
 from veilgrid.sealed.task_kinds import ANSWER, STATE
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.attacks.sealed_adversaries import play_lie
-from veilgrid.study.leakage.insiders import play_up_to
+from veilgrid.study.attacks.stalling import STRATEGIES, stalling
 
 STRANGE = "its state is not what its bid makes of its prices"
-TIGHT = small(2, rating=0.55, low=0.97)
-PLAIN = small(2)
+TIGHT = small(2, rating=0.55, low=0.97).day()
+PLAIN = small(2).day()
 
 
-@pytest.fixture(autouse=True)
-def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Watch from early on, and ask for every second state."""
-    monkeypatch.setattr(schedule, "STALLED_FROM", 3)
-    monkeypatch.setattr(program, "CHALLENGED_OF", 2)
+def results_of(ended: Ended) -> list[dict[str, Any]]:
+    notices = {one.task: one for _, _, one in ended.sent if isinstance(one, Notice)}
+    return [msgspec.msgpack.decode(notice.result) for notice in notices.values()]
 
 
-def test_truthful_states_pass_the_day_still_ends_and_nothing_opens_but_who_failed() -> None:
-    """With reactive power, a battery, linear and quadratic costs; nobody may be blamed."""
-    ended = run_day(TIGHT.day(), Limits.of(TIGHT.network))
-    assert ended.public["status"] == "converged"
+def until_excluded(day: Day, lies: dict[int, Change]) -> TaskSchedule:
+    """Run a day until it ends or a site is excluded."""
+    cast = cast_for(day, Limits.of(day.network))
+    cast.group.__class__ = LiarGroup
+    cast.group.lies = lies
+
+    def watch() -> None:
+        if cast.group.schedule.excluded:
+            raise Interrupted
+
+    with cast.pool, suppress(Interrupted):
+        sealed_day.step_in_memory(cast.machines, watch)
+    return cast.group.schedule
+
+
+@pytest.fixture(scope="module")
+def honest_iterations() -> int:
+    return run_day(TIGHT, Limits.of(TIGHT.network)).public["iterations"]
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_a_stalling_site_is_excluded_within_twice_the_honest_iterations(
+    strategy: str, honest_iterations: int
+) -> None:
+    schedule = until_excluded(TIGHT, {LIAR: stalling(strategy, TIGHT.interval_count)})
+    assert set(schedule.excluded) == {LIAR}
+    assert len(schedule.history) <= 2 * honest_iterations
+
+
+def test_false_inner_products_cannot_be_reported_and_false_images_are_found() -> None:
+    """A site once stalled six-bus unnamed by false products, while all its states were true.
+
+    Images are now its only influence on the products. The honest day takes more than 30 iterations.
+    """
+    day = open_scenario("six-bus").day()
+    length, lengths = 2 * day.interval_count, set()
+
+    def lie(kind: str, iteration: int, own: list[int]) -> list[int]:
+        if kind in (STATE, ANSWER):
+            lengths.add((kind, len(own)))
+        if kind != ANSWER or iteration == 1:
+            return own
+        return own[:-length] + [value + 2**28 for value in own[-length:]]
+
+    schedule = until_excluded(day, {4: lie})
+    assert lengths == {(STATE, length), (ANSWER, 2 * length + 1)}
+    assert schedule.excluded == {4: STRANGE}
+    assert len(schedule.history) <= 60
+
+
+@pytest.mark.parametrize("is_clipped", [False, True])
+def test_honest_sites_pass_every_spot_check_and_only_the_verdict_opens(
+    monkeypatch: pytest.MonkeyPatch, is_clipped: bool
+) -> None:
+    """The day has reactive power, a battery, quadratic costs, mixing and changing penalties."""
+    check_every_cycle(monkeypatch)
+    if is_clipped:  # Once penalties change, states run into a bound; the check must allow for it.
+        usual = Register.state_max.func
+        low = property(
+            lambda self: usual(self) if self.stiffness is None else usual(self) * 0 + 2**29
+        )
+        monkeypatch.setattr(Register, "state_max", low)
+    settings = replace(SETTINGS, iteration_count_max=13 if is_clipped else 200)
+    cast = cast_for(TIGHT, Limits.of(TIGHT.network), settings=settings)
+    ended = run_cast(cast)
+    assert (np.abs(cast.group._mine.state).max() == 2.0**-3) == is_clipped
+    assert ended.public["status"] == ("iteration_limit" if is_clipped else "converged")
     assert ended.excluded == {}
-    notices = [message for _, _, message in ended.sent if isinstance(message, Notice)]
-    results = [msgspec.msgpack.decode(notice.result) for notice in notices]
-    asked = [result for result in results if "strange" in result]
-    assert asked
-    assert all(result == {"strange": []} for result in asked)
+    results = results_of(ended)
+    assert any(one.get("stiffer") or one.get("softer") for one in results)
+    verdicts = [result for result in results if "strange" in result]
+    assert verdicts
+    assert all(result == {"strange": []} for result in verdicts)
 
 
-def test_a_site_that_lies_in_its_states_is_named() -> None:
-    """Its answers are true, so no claim differs from its proof: only the state itself tells."""
-    limits = Limits.of(PLAIN.network)
-    ended = play_lie(PLAIN.day(), limits, SeededRandomness(3), LIAR, "state")
-    assert ended.coordination is not None
-    assert ended.coordination.status == "converged"
-    assert ended.excluded == {LIAR: STRANGE}
-
-
-def reporting(square: int, times: int) -> Change:
-    """Return a lie about nothing but the square of the site's step, where one is asked for."""
-
-    def lie(kind: str, _: int, own: list[int]) -> list[int]:
-        at = 2 * times + 2
-        return [*own[:at], square, *own[at + 1 :]] if kind == ANSWER and own[at:] else own
-
-    return lie
-
-
-@pytest.mark.parametrize("square", [2**90, -(2**90)])
-def test_a_site_that_misreports_its_step_does_not_keep_the_day_from_ending(
-    monkeypatch: pytest.MonkeyPatch, square: int
-) -> None:
-    """Prices stayed as coarse as at first, to the last iteration, and nobody was named."""
-    monkeypatch.setattr(schedule, "STALLED_FROM", 9)
-    day = small(4, low=0.982).day()
-    ended = run_day(day, Limits.of(day.network), {LIAR: reporting(square, day.interval_count)})
-    assert ended.public["status"] == "converged"
-
-
-def test_prices_of_a_long_day_get_finer_whatever_a_site_reports(
+def test_products_and_balance_on_shares_are_those_of_the_sites_own_numbers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(schedule, "STALLED_FROM", 120)
-    monkeypatch.setattr(schedule, "DEAR_FROM", 9)
-    day = open_scenario("six-bus").day()
-    lies = {4: reporting(2**90, day.interval_count)}
-    steps = play_up_to(
-        day, Limits.of(day.network), SeededRandomness(1), lies, 20
-    ).schedule.registers
-    assert steps[1].grain == steps[9].grain > steps[20].grain
-
-
-def test_a_square_below_zero_opens_no_exact_prices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It counted as no movement at all."""
-    monkeypatch.setattr(schedule, "STALLED_FROM", 120)
-    day = open_scenario("six-bus").day()
-    lying = {4: reporting(-(2**90), day.interval_count)}
-    honest, lied = (
-        play_up_to(day, Limits.of(day.network), SeededRandomness(1), lies, 8).schedule.registers
-        for lies in ({}, lying)
-    )
-    assert all(lied[step].grain >= honest[step].grain > 0 for step in range(1, 9))
-
-
-def test_the_step_that_parties_measure_is_the_one_that_sites_took(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    pairs: list[tuple[float, float]] = []
+    compared: list[str] = []
 
     class Comparing(SiteGroup):
+        past: ClassVar[dict[int, tuple[np.ndarray, np.ndarray, np.ndarray]]] = {}
+
         def _read(self, own: Any, result: Any) -> None:
-            if self.schedule.task.kind == STATE and self.schedule.is_measured:
-                square = ((self._mine._weight * self._mine.step) ** 2).sum()
-                pairs.append((result["square"], float(square)))
             super()._read(own, result)
+            schedule, mine = self.schedule, self._mine
+            inverses = inverse_penalties(schedule.register, mine.own)
+            if "products" in result:
+                window = schedule.rule.window
+                images = np.array([(mine._images[k] / inverses**0.5).ravel() for k in window])
+                steps = images - [(mine._points[k] / inverses**0.5).ravel() for k in window]
+                hops = np.diff(images, axis=0)
+                for key, vectors in (("products", steps), ("hop_products", hops)):
+                    np.testing.assert_allclose(result[key][-1], vectors @ vectors[-1], atol=1e-8)
+                compared.append("products")
+            if schedule.task.kind == STATE:
+                price = np.stack([mine.price_p, mine.price_q]) / schedule.register.unit
+                self.past[schedule.task.iteration] = price, mine.targets, inverses
+            if "stiffer" in result:
+                moved = np.zeros((2, TIGHT.interval_count))
+                for k in schedule.balanced_moves:
+                    (price, target, weight), before = self.past[k], self.past[k - 1]
+                    moved[0] += ((price - before[0]) ** 2 * weight).sum(axis=(0, 1))
+                    moved[1] += ((target - before[1]) ** 2 / weight).sum(axis=(0, 1))
+                expected = [
+                    np.flatnonzero(one > 1e-12).tolist() for one in IntervalBalance.excess(*moved)
+                ]
+                assert [result["stiffer"], result["softer"]] == expected
+                compared.append("balance")
 
     monkeypatch.setattr(sealed_day, "SiteGroup", Comparing)
-    run_day(TIGHT.day(), Limits.of(TIGHT.network))
-    assert len(pairs) > 2
-    assert all(
-        abs(measured**0.5 - true**0.5) < 1e-8 + 1e-6 * true**0.5 for measured, true in pairs
-    ), pairs
-
-
-class Pusher(LiarGroup):
-    """Its states move by less than they should; all else that it says follows from them."""
-
-    lies: ClassVar[dict[int, Change]] = {}
-
-    def _measure(self) -> None:
-        super()._measure()
-        if LIAR in self._mine.own:
-            self._mine.step[0, self._mine.own.index(LIAR)] -= 2.0**-4
-
-
-def test_a_site_whose_states_move_as_it_likes_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its answers are the cheapest near its states: that these do not follow is all that tells."""
-    monkeypatch.setattr(sealed_day, "SiteGroup", Pusher)
-    ended = run_day(PLAIN.day(), Limits.of(PLAIN.network))
-    assert ended.excluded == {LIAR: STRANGE}
+    run_day(TIGHT, Limits.of(TIGHT.network))
+    assert compared.count("products") > 2
+    assert compared.count("balance") > 1
 
 
 def test_states_for_devices_that_were_not_bid_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It moves as an answer of its own would, but of another site than it committed to."""
+    """All linear relations hold, so only the optimality of its plans gives the site away."""
+    check_every_cycle(monkeypatch)
     monkeypatch.setattr(sealed_day, "SiteGroup", Pretender)
     monkeypatch.setattr(Pretender, "lies", {}, raising=False)
-    scenario = PLAIN
-    ended = run_day(scenario.day(), Limits.of(scenario.network))
-    assert ended.excluded == {LIAR: STRANGE}
+    assert run_day(PLAIN, Limits.of(PLAIN.network)).excluded == {LIAR: STRANGE}
+
+
+def test_at_the_iteration_limit_every_site_takes_its_fallback_and_nobody_pays() -> None:
+    settings = replace(SETTINGS, iteration_count_max=4)
+    limits = Limits.of(TIGHT.network)
+    plan = sealed_day.plan_sealed(TIGHT, limits, randomness=SeededRandomness(1), settings=settings)
+    assert plan.status is RunStatus.ITERATION_LIMIT
+    assert plan.opened == {"excluded": {}, "fallback": True}
+    assert plan.payments is None
+    for x, site in zip(plan.setpoints, TIGHT.sites, strict=True):
+        np.testing.assert_array_equal(x, site.uncontrolled)
+
+
+def watched(residuals: list[float], interval_count: int = 4) -> StallWatch:
+    watch = StallWatch(interval_count)
+    for iteration, residual in enumerate(residuals, 3):
+        watch.note_step(iteration, residual**2)
+    return watch
+
+
+def test_a_jump_has_both_of_its_steps_proved() -> None:
+    watch = watched([1.0, 0.9, 0.8, 2.0, 1.9])
+    assert watch.select([4, 7], None, is_last=False) == SpotCheck((5, 6))
+    assert watch.select([4, 7], None, is_last=False) is None
+
+
+def test_a_review_draws_any_cycle_of_a_slow_run_and_none_of_a_fast_one() -> None:
+    answered, slow = [4, 7, 10, 13, 16], [1.0] * 14
+    checks = [watched(slow).select(answered, coin, is_last=False) for coin in range(4)]
+    assert sorted(k for check in checks for k in check.iterations) == list(range(5, 17))
+    assert watched([0.8**k for k in range(14)]).select(answered, 0, is_last=False) is None
+    assert watched(slow, 96).select(answered, 0, is_last=False) is None
+    assert watched([0.4**k for k in range(14)], 96).select(answered, 0, is_last=False)

@@ -9,7 +9,7 @@ from scipy.optimize import nnls
 
 from tests.sealed.test_sealed_certificate import Prepared, prepared_of, with_inverter
 from tests.sealed.test_sealed_step import prices_of
-from tests.support.sealed_days import Change, run_day, small
+from tests.support.sealed_days import Change, check_every_cycle, run_day, small
 from veilgrid.coordination.public.public_day import SETTINGS
 from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.grid.day import Day
@@ -18,8 +18,6 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import BusId
 from veilgrid.grid.site import Site
 from veilgrid.mpc.field.fields import decode
-from veilgrid.sealed import schedule
-from veilgrid.sealed.iteration import program
 from veilgrid.sealed.proofs.bid import bid_of, parts_of, proof_of
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.proofs.optimality import SealedCertificate
@@ -231,7 +229,7 @@ SHORT = replace(SETTINGS, iteration_count_max=20)
 
 
 def liar_of(shape: Shape, bid: Any, proof: Any, kinds: tuple[str, ...]) -> Change:
-    """Bid and prove falsely; where relief is proved, claim payments that look hopeless."""
+    """Bid and prove falsely; where relief is proved, report demands that look hopeless."""
 
     def lie(kind: str, _: int, own: list[int]) -> list[int]:
         if kind == "bids":
@@ -239,7 +237,7 @@ def liar_of(shape: Shape, bid: Any, proof: Any, kinds: tuple[str, ...]) -> Chang
         if kind in kinds:
             return [int(value) for value in edited(own, shape.proof_parts, **proof)]
         if kind == "answer" and "infeasibility" in kinds:
-            own[TIMES + 1] += 2**46
+            own[TIMES // 2 : TIMES] = [value + 2**36 for value in own[TIMES // 2 : TIMES]]
         if kind == "site_gap" and "infeasibility" not in kinds:
             own[0] -= round(HIDDEN * 2**40)
         return own
@@ -311,8 +309,7 @@ def test_a_bid_that_contradicts_itself_relieves_no_less_than_others() -> None:
 
 def test_a_bid_that_contradicts_itself_proves_no_state(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else it could ask for anything and keep the day from ending without being named."""
-    monkeypatch.setattr(schedule, "STALLED_FROM", 3)
-    monkeypatch.setattr(program, "CHALLENGED_OF", 1)
+    check_every_cycle(monkeypatch)
     scenario = small(2, low=0.975)
     day, bid, proof = contradiction(scenario.day())
     lie = liar_of(Shape.of(day.sites[STORE]), bid, proof, ("challenge",))

@@ -7,6 +7,7 @@ from types import MappingProxyType
 from typing import Any
 
 import numpy as np
+import pytest
 
 from veilgrid.coordination.coordinator import ExchangeSettings
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, plans_alone
@@ -29,6 +30,7 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed import stall_watch
 from veilgrid.sealed.messages import Collected, DayEnded, Stopped
 from veilgrid.sealed.scheme import SITES, Cast, cast_of
 from veilgrid.sealed.site.journal_records import SiteOutcome
@@ -213,6 +215,12 @@ def _carry_out(
             ended.stopped[name] = stopped
 
 
+def check_every_cycle(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Have the sites prove every cycle of iterations, whatever the progress."""
+    monkeypatch.setattr(stall_watch, "REVIEW_INTERVAL", 3)
+    monkeypatch.setattr(stall_watch, "SETTLED", np.inf)
+
+
 def setpoints_of(day: Day, ended: Ended) -> list[np.ndarray]:
     """Return the plan; excluded sites do what nobody coordinates."""
     assert ended.sites is not None
@@ -228,6 +236,7 @@ __all__ = [
     "Ended",
     "LiarGroup",
     "cast_for",
+    "check_every_cycle",
     "run_cast",
     "run_day",
     "setpoints_of",

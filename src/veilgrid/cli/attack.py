@@ -1,9 +1,10 @@
-"""``veilgrid attack``: the source paper's manipulations, carried out against a scheme."""
+"""``veilgrid attack``: run an attack against a scheme and report its outcome."""
 
 import json
 from typing import Any
 
 import click
+from click.core import ParameterSource
 from rich.console import Console
 from rich.table import Table
 
@@ -19,7 +20,14 @@ from veilgrid.report.text import why_infeasible
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 from veilgrid.secret import Randomness, SeededRandomness, SystemRandomness
-from veilgrid.study.attacks.cases import ATTACKED, CASES, PUBLISHED, attack_plan
+from veilgrid.study.attacks.cases import (
+    ATTACKED,
+    CASES,
+    FURTHER_CASES,
+    PUBLISHED,
+    attack_plan,
+    check_case,
+)
 from veilgrid.study.attacks.setting import AttackResult
 
 DEFAULT_SCHEME = "masked"
@@ -116,21 +124,26 @@ def _extra_cost(change_percent: float, honest_cost: float) -> float:
 
 @click.command("attack")
 @click.argument("scenario", default=BUNDLED_DAY)
-@click.option("--case", type=click.Choice(CASES), required=True, help="What is tried.")
+@click.option(
+    "--case", type=click.Choice([*CASES, *FURTHER_CASES]), required=True, help="Attack to run."
+)
 @click.option(
     "--scheme",
     type=click.Choice(ATTACKED),
     default=DEFAULT_SCHEME,
-    show_default=True,
-    help="What it is tried on.",
+    help=f"Scheme to attack. Default: {DEFAULT_SCHEME}, but sealed for {', '.join(FURTHER_CASES)}.",
 )
-@click.option("--site", help="Bus of the attacker. Default: who could gain most.")
-@click.option("--seed", type=click.IntRange(min=0), help="Of masks and keys.")
+@click.option("--site", help="Bus of the attacker. Default: the site that could gain most.")
+@click.option("--seed", type=click.IntRange(min=0), help="Seed for masks and keys.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def attack(
     scenario: str, case: str, scheme: str, site: str | None, seed: int | None, as_json: bool
 ) -> int:
-    """Attack SCENARIO under a scheme and say how that ended: see outcome."""
+    """Run an attack on SCENARIO under a scheme and report its outcome."""
+    source = click.get_current_context().get_parameter_source("scheme")
+    if case in FURTHER_CASES and source is ParameterSource.DEFAULT:
+        scheme = FURTHER_CASES[case][0]
+    check_case(case, scheme)
     opened = open_scenario(scenario)
     day = opened.day()
     index = site_of(day, site)

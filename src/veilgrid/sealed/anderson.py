@@ -1,171 +1,163 @@
-"""Acceleration of sealed iterations: sites keep their state, sums of products decide [sealed 4.4].
+"""Anderson acceleration of a sealed day, decided from public inner products [sealed 4.4].
 
-The same steps as :class:`veilgrid.coordination.anderson.GuardedAnderson`, split in two: how to
-mix follows from inner products over all sites, which open as sums; the mixing itself each site does
-with its own past. One thing differs: whether a mixing went too far is learned with the step after
-it, so taking it back comes one step later.
+The steps are those of :class:`veilgrid.coordination.anderson.GuardedAnderson`. The parties compute
+the inner products on shares, and every site applies the resulting public coefficients to its own
+past. The parties use the same coefficients to check the sites, so all arithmetic here gives the
+same bits on every processor.
+
+Iteration ``k`` starts at the *point* ``s[k - 1]``, the state of the iteration before. One plain
+ADMM update maps it to the *image* ``u[k]``, and ``u[k] - s[k - 1]`` is the *step*.
 """
 
 import math
-from collections import deque
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 import numpy as np
 
-from veilgrid.coordination.anderson import GROWTH_MAX, guarded, mixing_weights
+from veilgrid.coordination.anderson import GROWTH_MAX, guarded
+from veilgrid.coordination.deterministic_float import added, inverse, matmul
+from veilgrid.coordination.public.public_parameters import FACTOR_BITS, factors
 from veilgrid.grid.network import Floats
 
-BACK: Final = "back"
-PLAIN: Final = "plain"
-MIX: Final = "mix"
+REGULARISATION: Final = 1e-10
+"""Ridge on the Gram matrix, relative to the mean squared step."""
+
+WEIGHT_MAX: Final = 2.0**20
+"""Larger mixing weights come only from a matrix that is not a Gram matrix, and are discarded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mixture:
-    """What to do with a step: take it back, take it as it is, or mix the past.
+    """The next state as a linear combination of past images and steps.
+
+    The state is ``u[base] + sum(a * (u[k] - u[base]) + b * step[k])``.
 
     Attributes
     ----------
-    kind
-        :data:`BACK`, :data:`PLAIN` or :data:`MIX`.
-    weights : (past,)
-        Of images and steps, newest last.
-    reach
-        Share of the way from the newest image to the mixed one.
-    stretch
-        Multiple of the mixed step that is added.
+    base
+        The present iteration, or an earlier one if a mixing is undone.
+    terms
+        ``(k, a, b)`` with coefficients in units of ``2**-30``; empty if nothing is mixed.
     """
 
-    kind: str
-    weights: tuple[float, ...] = ()
-    reach: float = 1.0
-    stretch: float = 0.0
+    base: int
+    terms: tuple[tuple[int, int, int], ...] = ()
+
+    def apply(self, points: Mapping[int, Floats], images: Mapping[int, Floats]) -> Floats:
+        """Return the state, given points and images by iteration."""
+        base = images[self.base]
+        move = sum(a * (images[k] - base) + b * (images[k] - points[k]) for k, a, b in self.terms)
+        return np.asarray(base + move / 2.0**FACTOR_BITS)
 
 
 class MixingRule:
-    """The public half: which products are asked for, and what follows from their sums."""
+    """Decide when and how to mix.
+
+    Parameters
+    ----------
+    memory : >= 1
+        Number of past steps that are mixed; 1 turns acceleration off.
+    interval : >= 1
+        Iterations from one mixing to the next.
+
+    Attributes
+    ----------
+    window
+        The consecutive iterations whose steps are remembered.
+    """
 
     def __init__(self, memory: int, interval: int) -> None:
         self._memory, self._interval = memory, interval
-        self._past = 0
-        self._step = 0
-        self._has_plain = self._is_back = False
-        self._residual = float("inf")
-        self._stretch = 1.0
+        self.window: list[int] = []
+        self._steps: dict[tuple[int, int], float] = {}
+        self._hops: dict[tuple[int, int], float] = {}
+        self._count = 0
+        self._mixed_at: int | None = None
+        self._undo_to: int | None = None
+        self._residual, self._stretch = math.inf, 1.0
 
     @property
     def is_due(self) -> bool:
-        """Whether the next step is mixed, so that products with the past are needed."""
-        is_turn = (self._step + 1) % self._interval == 0
-        return self._memory > 1 and is_turn and not self._is_back
+        """Whether the iteration that began last is mixed."""
+        return self._count % self._interval == 0
 
     @property
     def is_striding(self) -> bool:
-        """Whether the sites' map drifts and steps along it are stretched."""
+        """Whether the iteration drifts and steps along the drift are stretched."""
         return self._stretch > 1.0
 
     @property
     def is_judged(self) -> bool:
-        """Whether the next step tells if the mixing before it went too far."""
-        return self._has_plain
+        """Whether the next step shows if the mixing before it went too far."""
+        return self._mixed_at is not None
 
     @property
-    def is_back(self) -> bool:
-        """Whether the next state takes the last mixing back."""
-        return self._is_back
+    def unmeasured(self) -> list[int]:
+        """The iterations of the window whose inner products are not known yet."""
+        return [k for k in self.window if (k, k) not in self._steps]
 
-    def step_plainly(self) -> Mixture:
-        """Return what to do with a step that is not mixed."""
-        if self._is_back:
-            self._is_back = False
-            self._past, self._stretch = 0, 1.0
-            return Mixture(BACK)
-        self._past = min(self._past + 1, self._memory)
-        self._step += 1
-        return Mixture(PLAIN)
+    def begin(self, iteration: int, *, is_measurable: bool = True) -> Mixture:
+        """Begin an iteration, and return its next state unless :meth:`mix` replaces it."""
+        if self._undo_to is not None:
+            base, self._undo_to, self._stretch = self._undo_to, None, 1.0
+            self.window = []
+            return Mixture(base)
+        self._count += 1
+        if is_measurable:
+            self.window = [*self.window, iteration][-self._memory :]
+        return Mixture(iteration)
 
     def judge(self, square: float) -> None:
-        """Learn how long the step after a mixing was: much longer takes the mixing back."""
-        self._has_plain = False
-        self._is_back = math.sqrt(max(square, 0.0)) > GROWTH_MAX * self._residual
+        """Take the squared step after a mixing; a much longer step undoes the mixing."""
+        if math.sqrt(max(square, 0.0)) > GROWTH_MAX * self._residual:
+            self._undo_to = self._mixed_at
+        self._mixed_at = None
 
-    @property
-    def product_count(self) -> int:
-        """How many sums of products are needed with the next step."""
-        if not self.is_due:
-            return 1
-        past = min(self._past + 1, self._memory)
-        return 1 + past * (past + 1) // 2 + (past - 1) * past // 2
+    def learn(self, steps: Sequence[Sequence[float]], hops: Sequence[Sequence[float]]) -> None:
+        """Take one row of inner products for each iteration of :attr:`unmeasured`.
 
-    def decide(self, products: list[float]) -> Mixture:
-        """Return what to do with a step that is due, whose products these are."""
-        self._past = min(self._past + 1, self._memory)
-        self._step += 1
-        return self._mixture(products[1:], math.sqrt(max(products[0], 0.0)))
+        A row of ``steps`` pairs that iteration with the window up to itself. A *hop* is the
+        difference of an image from the one before, so rows of ``hops`` lack the window's first.
+        """
+        for k, step_row, hop_row in zip(self.unmeasured, steps, hops, strict=True):
+            earlier = [j for j in self.window if j <= k]
+            self._steps |= {(j, k): value for j, value in zip(earlier, step_row, strict=True)}
+            self._hops |= {(j, k): value for j, value in zip(earlier[1:], hop_row, strict=True)}
 
-    def _mixture(self, products: list[float], residual: float) -> Mixture:
-        past = self._past
-        gram = _symmetric(products[: past * (past + 1) // 2], past)
-        apart = _symmetric(products[past * (past + 1) // 2 :], past - 1)
-        weights = mixing_weights(gram)
-        length = max(float(weights[:-1] @ apart @ weights[:-1]), 0.0) ** 0.5
-        drift = max(float(weights @ gram @ weights), 0.0) ** 0.5
-        self._has_plain, self._residual = True, residual
-        reach, self._stretch = guarded(length, drift, residual, self._stretch)
+    def mix(self, iteration: int) -> Mixture:
+        """Return the next state of a due iteration whose inner products have been learned."""
+        if self._memory == 1 or not self.window or self._undo_to is not None:
+            return Mixture(iteration)
+        gram = _matrix(self._steps, self.window)
+        weights = _mixing_weights(gram)
+        self._mixed_at, self._residual = iteration, math.sqrt(max(float(gram[-1, -1]), 0.0))
+        # The way from the newest image to the mixed one takes each hop by the weights before it.
+        way = _norm(_matrix(self._hops, self.window[1:]), np.add.accumulate(weights)[:-1])
+        reach, self._stretch = guarded(way, _norm(gram, weights), self._residual, self._stretch)
         stride = self._stretch if self.is_striding else 0.0
-        return Mixture(MIX, tuple(weights.tolist()), reach, stride)
+        of_images, of_steps = (factors(scale * weights).tolist() for scale in (reach, stride))
+        return Mixture(iteration, tuple(zip(self.window, of_images, of_steps, strict=True)))
 
 
-def _symmetric(upper: list[float], size: int) -> Floats:
-    out = np.zeros((size, size))
-    out[np.triu_indices(size)] = upper
-    return np.asarray(out + np.triu(out, 1).T, dtype=np.float64)
+def _matrix(products: Mapping[tuple[int, int], float], iterations: Sequence[int]) -> Floats:
+    rows = [[products[min(j, k), max(j, k)] for j in iterations] for k in iterations]
+    return np.array(rows, dtype=np.float64).reshape(len(iterations), len(iterations))
 
 
-class MixingMemory:
-    """The private half of some sites: their past steps, (site, element) each."""
-
-    def __init__(self, memory: int) -> None:
-        self._images: deque[Floats] = deque(maxlen=memory)
-        self._steps: deque[Floats] = deque(maxlen=memory)
-        self._plain: Floats | None = None
-
-    def products(self, point: Floats, step: Floats, *, is_due: bool) -> Floats:
-        """Return each site's products, (site, product), for the step ``point -> point + step``."""
-        square = np.einsum("se,se->s", step, step)[:, np.newaxis]
-        if not is_due:
-            return np.asarray(square, dtype=np.float64)
-        steps = [*self._steps, step][-(self._steps.maxlen or 1) :]
-        images = [*self._images, point + step][-(self._images.maxlen or 1) :]
-        apart = [image - images[-1] for image in images[:-1]]
-        return np.hstack([square, _pairs(steps, len(step)), _pairs(apart, len(step))])
-
-    def next_point(self, point: Floats, step: Floats, mixture: Mixture) -> Floats:
-        """Return the next point of each site."""
-        if mixture.kind == BACK:
-            self._images.clear()
-            self._steps.clear()
-            plain, self._plain = self._plain, None
-            return np.asarray(point + step if plain is None else plain, dtype=np.float64)
-        image = point + step
-        self._images.append(image)
-        self._steps.append(step)
-        if mixture.kind == PLAIN:
-            return np.asarray(image, dtype=np.float64)
-        weights = np.array(mixture.weights)
-        mixed = np.tensordot(weights, np.array(self._images), axes=1)
-        drift = np.tensordot(weights, np.array(self._steps), axes=1)
-        self._plain = image
-        moved = image + mixture.reach * (mixed - image) + mixture.stretch * drift
-        return np.asarray(moved, dtype=np.float64)
+def _norm(gram: Floats, weights: Floats) -> float:
+    """Return the length of a combination of the vectors that have this Gram matrix."""
+    square = added(matmul(weights[np.newaxis], gram)[0] * weights)
+    return math.sqrt(max(float(square), 0.0))
 
 
-def _pairs(vectors: list[Floats], site_count: int) -> Floats:
-    """Return products of all pairs of vectors, site by site, upper triangle row by row."""
-    if not vectors:
-        return np.zeros((site_count, 0))
-    stacked = np.array(vectors)
-    gram = np.einsum("ise,jse->sij", stacked, stacked)
-    rows, columns = np.triu_indices(len(vectors))
-    return np.asarray(gram[:, rows, columns], dtype=np.float64)
+def _mixing_weights(gram: Floats) -> Floats:
+    """Return weights that sum to one and minimise the mixed step; the newest step if none do."""
+    count = len(gram)
+    with np.errstate(all="ignore"):
+        ridge = gram / (added(np.diag(gram)) / count) + REGULARISATION * np.eye(count)
+        raw = added(inverse(ridge))
+        weights = raw / added(raw)
+    is_usable = bool(np.all(np.abs(weights) <= WEIGHT_MAX))
+    return np.asarray(weights if is_usable else np.eye(count)[-1])

@@ -1,6 +1,6 @@
-"""The public schedule of a sealed day: what comes next, from what opened before [sealed 4].
+"""The public schedule of a sealed day: the next task follows from what has opened [sealed 4].
 
-Parties and sites each keep one and get the same, because it depends on opened results alone.
+Parties and sites each keep a copy. The copies agree because they depend on opened results alone.
 """
 
 import math
@@ -12,17 +12,24 @@ import msgspec
 import numpy as np
 
 from veilgrid.coordination.anderson import IntervalBalance
-from veilgrid.coordination.coordinator import Balance, ExchangeSettings, Retry
+from veilgrid.coordination.coordinator import Balance, ExchangeSettings
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.public_parameters import POWER_BITS, Register
 from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.errors import invariant
-from veilgrid.sealed.anderson import MIX, PLAIN, MixingRule, Mixture
+from veilgrid.sealed.anderson import MixingRule, Mixture
 from veilgrid.sealed.iteration.active_set import AT_LOW, ActiveSet, changes
 from veilgrid.sealed.iteration.active_set_check import Looks
 from veilgrid.sealed.iteration.inputs import AGENT
 from veilgrid.sealed.iteration.program import Binding, Tolerances
 from veilgrid.sealed.proofs.loss_margins import REFUSALS_MAX, narrowed
+from veilgrid.sealed.stall_watch import (
+    FIRST_PROVABLE,
+    JUMP_COUNT_MAX,
+    REVIEW_INTERVAL,
+    SpotCheck,
+    StallWatch,
+)
 from veilgrid.sealed.task_kinds import (
     ANSWER,
     BIDS,
@@ -69,11 +76,11 @@ DEAR_FROM: Final = 64
 DEAR_FOR: Final = 12
 """From this iteration on, a gap that was too wide for so many is laid to that distance, too."""
 
-STALLED_FROM: Final = 120
-"""Iteration from which on a day that has not ended is watched [sealed 6.4]."""
+BALANCED_MOVES: Final = 5
+"""Number of recent moves of prices and targets from which penalties are balanced."""
 
-ANSWER_INTERVAL: Final = 3
-"""Watched iterations from one look at the answers to the next."""
+CERTIFICATES_MAX: Final = 3
+"""Certificates that may find a plan too far from the optimum before the day is given up."""
 
 CONVERGED: Final = "converged"
 LIMIT: Final = "iteration_limit"
@@ -82,7 +89,7 @@ INFEASIBLE: Final = "infeasible"
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What opened in one iteration: cost and claimed gap, price units, and residual."""
+    """What opened in one iteration: cost and network gap in price units, and the residual."""
 
     iteration: int
     cost: float
@@ -108,6 +115,12 @@ class TaskSchedule:
     bindings, registers, state_tasks, kept
         By step of the network: its active set, the register it ran under, its task, and its prices
         behind pads that nobody knows.
+    answer_tasks, site_gap_tasks
+        By iteration, the task of that kind if there was one.
+    mixtures
+        By iteration, how its states follow from the images.
+    spot_check
+        The proofs that the present or the last challenge asks for.
     """
 
     register: Register
@@ -121,12 +134,13 @@ class TaskSchedule:
     state_tasks: dict[int, int] = field(default_factory=dict)
     kept: dict[int, bytes] = field(default_factory=dict)
     history: list[Seen] = field(default_factory=list)
-    mixture: Mixture = field(default_factory=lambda: Mixture(PLAIN))
+    mixtures: dict[int, Mixture] = field(default_factory=dict)
+    spot_check: SpotCheck = field(default_factory=SpotCheck)
     status: str = ""
     certificate: dict[str, Any] = field(default_factory=dict)
     bid_task: int = 0
-    answer_task: int = -1
-    site_gap_task: int = -1
+    answer_tasks: dict[int, int] = field(default_factory=dict)
+    site_gap_tasks: dict[int, int] = field(default_factory=dict)
     absent: set[int] = field(default_factory=set)
     hint: Binding | None = None
     unmet: list[list[float]] = field(default_factory=list)
@@ -138,10 +152,11 @@ class TaskSchedule:
         self._passes, self._residual = 0, math.inf
         self._changed_at: dict[int, int] = {}
         self._suspected = 0
-        self._retry = Retry()
-        self._claimed, self._fits = (0.0, 0.0), False
-        self.is_watched = self._is_misreported = False
-        self._measured: list[float] = []
+        self._claimed = (0.0, 0.0)
+        self._watch = StallWatch(self.register.interval_count)
+        self._coin: int | None = None
+        self._moves: list[int] = []
+        self._certificate_count = 0
         self.balance = IntervalBalance(self.register.interval_count)
 
     @classmethod
@@ -186,10 +201,10 @@ class TaskSchedule:
     def is_patient(self) -> bool:
         """Whether answers are compared with limits only once they have settled.
 
-        Later they are in any case: who reports large steps must not keep a day from its end.
+        On a long day they are compared in any case.
         """
         last = min(DEAR_FROM, self.settings.iteration_count_max)
-        return 1 < self.task.iteration < last and not self.is_watched
+        return 1 < self.task.iteration < last
 
     def fresh(self, step: int) -> frozenset[int]:
         """Return the intervals in which other bounds hold than a few network steps before."""
@@ -205,39 +220,31 @@ class TaskSchedule:
         """The network step whose prices the present answers are paid at."""
         return max(self.task.iteration - 1, 1)
 
-    @property
-    def product_count(self) -> int:
-        """Sums of products that the present message carries."""
-        if self.task.kind == STATE:
-            # The state that a mixing leads to still comes from the step before it.
-            is_after = self.mixture.kind != MIX
-            return int(self.rule.is_judged and is_after and self.task.iteration > 1)
-        return self.rule.product_count if self.task.iteration > 1 and not self.is_watched else 0
+    def register_of(self, iteration: int) -> Register:
+        """Return the public parameters with the penalties of an iteration up to the present."""
+        return self.registers.get(iteration, self.register)
 
     @property
-    def is_measured(self) -> bool:
-        """Whether parties work out how far the present states moved, before answers are due.
-
-        They do once the sites' reports were false, or the day takes long [sealed 6.4].
-        """
-        if self.is_watched:
-            return (self.task.iteration + 1) % ANSWER_INTERVAL == 0
-        is_doubted = self._is_misreported or self.task.iteration >= DEAR_FROM
-        is_plain = self.mixture.kind == PLAIN and not self.product_count
-        return is_doubted and is_plain and self.rule.is_due and self.task.iteration > 1
+    def is_judged(self) -> bool:
+        """Whether the step to the present states shows if the mixing before it went too far."""
+        return self.rule.is_judged and self.task.iteration not in self.answer_tasks
 
     @property
-    def is_balanced(self) -> bool:
-        """Whether the present states come with what tells how penalties are to change."""
+    def is_reviewed(self) -> bool:
+        """Whether the progress is reviewed after the present answers [sealed 6.4]."""
+        iteration = self.task.iteration
+        return self._watch.is_review_due(iteration) or self._is_last(iteration)
+
+    def _is_last(self, iteration: int) -> bool:
+        return iteration >= self.settings.iteration_count_max
+
+    @property
+    def balanced_moves(self) -> tuple[int, ...]:
+        """The iterations from whose moves the present task balances the penalties, if it does."""
         is_due = self.task.kind == STATE and self.task.iteration in IntervalBalance.JUDGED
-        return is_due and self.settings.balance == Balance.BY_INTERVAL and not self.is_watched
-
-    @property
-    def is_moving_counted(self) -> bool:
-        """Whether what the present step changes counts for the balance."""
-        is_plain = not self.rule.is_striding
-        is_late = self.task.iteration > IntervalBalance.STRIDES_FROM
-        return (is_plain or is_late) and not self.is_balanced
+        if not is_due or self.settings.balance != Balance.BY_INTERVAL:
+            return ()
+        return tuple(k for k in self._moves if k >= self.task.iteration - BALANCED_MOVES)
 
     def lengths(self, shapes: Sequence[Shape]) -> dict[int, int]:
         """Return how many numbers each bus's site sends for the present task."""
@@ -246,23 +253,32 @@ class TaskSchedule:
             case "bids":
                 return {bus: sum(shape.bid_parts.values()) for bus, shape in enumerate(shapes)}
             case "state":
-                count = self.product_count + 2 * times * self.is_balanced
-                return dict.fromkeys(self.members, 2 * times + count)
+                return dict.fromkeys(self.members, 2 * times)
             case "answer":
-                return dict.fromkeys(self.members, 2 * times + 2 + self.product_count)
+                return dict.fromkeys(self.members, 4 * times + 1)
             case "site_gap":
                 return dict.fromkeys(self.members, 1)
             case "ray":
                 return {}
             case _:
-                return {bus: sum(shapes[bus].proof_parts.values()) for bus in self.members}
+                count = self.spot_check.proof_count if self.task.kind == CHALLENGE else 1
+                return {bus: count * sum(shapes[bus].proof_parts.values()) for bus in self.members}
+
+    @property
+    def oldest_needed(self) -> int:
+        """The oldest iteration on which a mixing or a spot check can still depend."""
+        checked = max(REVIEW_INTERVAL, self.settings.mixing_interval) + JUMP_COUNT_MAX
+        return self.task.iteration - checked - self.settings.memory
 
     @property
     def tasks_needed(self) -> set[int]:
         """Tasks whose messages later tasks read."""
-        first = max(self.task.iteration - 1, 1)
-        states = {number for step, number in self.state_tasks.items() if step >= first}
-        return states | {self.task.number, self.bid_task, self.answer_task, self.site_gap_task}
+        return {self.task.number, self.bid_task} | {
+            number
+            for tasks in (self.state_tasks, self.answer_tasks, self.site_gap_tasks)
+            for iteration, number in tasks.items()
+            if iteration >= self.oldest_needed
+        }
 
     def outcome(self) -> dict[str, Any]:
         """Return what is public about the day so far."""
@@ -308,13 +324,10 @@ class TaskSchedule:
     def _go(self, kind: str, iteration: int) -> None:
         self.task = Task(self.task.number + 1, kind, iteration)
         if kind == ANSWER:
-            self.answer_task, self.site_gap_task = self.task.number, -1
+            self.answer_tasks[iteration] = self.task.number
         elif kind == SITE_GAP:
-            self.site_gap_task = self.task.number
-        if kind == STATE and iteration >= STALLED_FROM and not self.is_watched:
-            # From here on every state follows from the one before it alone, so it can be checked.
-            self.is_watched, self.rule = True, MixingRule(1, self.settings.mixing_interval)
-        if kind == STATE:
+            self.site_gap_tasks[iteration] = self.task.number
+        elif kind == STATE:
             self.state_tasks[iteration] = self.task.number
             self.register = self.register.grained(self._grain)
 
@@ -334,7 +347,6 @@ class TaskSchedule:
         own = register.voltage_limits
         limits = narrowed(register.limits, own, register.interval_count, shown)
         self.register = replace(register, limits=limits)
-        self.answer_task = self.site_gap_task = -1
         self._suspected = 0
         self.history.clear()
         self._restart()
@@ -352,7 +364,6 @@ class TaskSchedule:
                 self.register = self.register.without(bus)
         self.history.clear()
         self.refused.clear()
-        self.answer_task = self.site_gap_task = -1
         self._suspected = 0
         self.task = Task(0, BIDS, 0)
         self._restart()
@@ -371,14 +382,20 @@ class TaskSchedule:
 
     def _restart(self) -> None:
         self.rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
-        self.is_watched, self._residual, self._measured = False, math.inf, []
+        self._residual, self._watch, self._moves = (
+            math.inf,
+            StallWatch(self.register.interval_count),
+            [],
+        )
+        self.status, self._certificate_count = "", 0
         self.bindings.clear()
         self._changed_at.clear()
         self.registers.clear()
         self.state_tasks.clear()
         self.kept.clear()
-        self.mixture = Mixture(PLAIN)
-        self._retry = Retry()
+        self.answer_tasks.clear()
+        self.site_gap_tasks.clear()
+        self.mixtures.clear()
         self.balance = IntervalBalance(self.register.interval_count)
         self.register = self.register.stiffened(None)
         self._go(STATE, 1)
@@ -391,9 +408,11 @@ class TaskSchedule:
         self.hint = None
         self.registers[iteration], self.kept[iteration] = self.register, result["kept"]
         self._passes = int(result["passes"])
-        if self.is_measured:
-            self._measured = [float(result["square"])]
-        elif "square" in result:
+        if iteration > 1 and (
+            not self.rule.is_striding or iteration > IntervalBalance.STRIDES_FROM
+        ):
+            self._moves.append(iteration)
+        if "square" in result:
             self.rule.judge(float(result["square"]))
         if "stiffer" in result:
             self._rebalance(result["stiffer"], result["softer"])
@@ -405,21 +424,7 @@ class TaskSchedule:
         if self.history[-1].iteration < iteration:
             # Nothing but prices moved: what was seen last stands.
             self.history.append(replace(self.history[-1], iteration=iteration))
-        if result.get("challenged") and iteration > STALLED_FROM:
-            self._go(CHALLENGE, iteration)
-        else:
-            self._begin(iteration + 1)
-
-    def _take_residual(self, reported: Sequence[float]) -> None:
-        """Learn how far states move; a plain step is no longer than the one measured before it.
-
-        A square below zero is a lie, and would open exact prices.
-        """
-        squares = [square for square in (*reported, *self._measured) if square >= 0.0]
-        self._is_misreported |= any(square < 0.0 for square in reported)
-        self._measured = []
-        if squares:
-            self._residual = math.sqrt(min(squares))
+        self._begin(iteration + 1)
 
     def _rebalance(self, stiffer: list[int], softer: list[int]) -> None:
         """Change the penalties of some intervals; what was mixed before is of another map."""
@@ -427,6 +432,7 @@ class TaskSchedule:
         flags[0, stiffer], flags[1, softer] = True, True
         if self.balance.change(*flags):
             self.register = self.register.stiffened(self.balance.stiffness)
+            self._watch.note_new_penalties()
             self.rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
 
     def _on_challenge(self, result: dict[str, Any], iteration: int) -> None:
@@ -434,36 +440,44 @@ class TaskSchedule:
             reason = "its state is not what its bid makes of its prices"
             self._leave_out([[bus, reason] for bus in result["strange"]])
         else:
-            self._begin(iteration + 1)
+            self._continue(iteration)
 
     def _begin(self, iteration: int) -> None:
         """Begin an iteration: with a look at the answers where one is due, else with states."""
-        is_turn = self.is_watched and iteration % ANSWER_INTERVAL == 0
-        if self.rule.is_due or is_turn or iteration >= self.settings.iteration_count_max:
-            self._go(ANSWER, iteration)
-        else:
-            self.mixture = self.rule.step_plainly()
-            self._go(STATE, iteration)
+        # After a warm start or a change of penalties the sites do not start at their shared states.
+        is_same = np.array_equal(self.registers[iteration - 1].softness, self.register.softness)
+        is_measurable = iteration >= FIRST_PROVABLE and is_same
+        mixture = self.mixtures[iteration] = self.rule.begin(iteration, is_measurable=is_measurable)
+        is_due = self.rule.is_due and mixture.base == iteration
+        self._go(ANSWER if is_due or self._is_last(iteration) else STATE, iteration)
+
+    def _take_products(self, result: dict[str, Any], iteration: int) -> None:
+        """Learn the residuals since the last answers, and decide how to mix."""
+        steps, rule = result["products"], self.rule
+        for step, row in zip(rule.unmeasured, steps, strict=True):
+            self._watch.note_step(step, row[-1])
+        rule.learn(steps, result["hop_products"])
+        square = steps[-1][-1]
+        if square >= 0.0:  # A state out of range can make it negative; that opens no exact prices.
+            self._residual = math.sqrt(square)
+        if rule.is_judged:
+            rule.judge(square)
+        self.mixtures[iteration] = rule.mix(iteration)
 
     def _on_answer(self, result: dict[str, Any], iteration: int) -> None:
-        products = [float(value) for value in result["products"]]
-        self._take_residual(products[:1])
-        residual = self._residual
+        if "products" in result:
+            self._take_products(result, iteration)
+        elif not self.members:
+            self._residual = 0.0
         cost, gap = float(result["cost"]), float(result["gap"])
-        self.history.append(Seen(iteration, cost, gap, residual, self._passes))
-        if iteration > 1:
-            is_due = self.rule.is_due
-            self.mixture = (
-                self.rule.decide(products) if is_due and products else self.rule.step_plainly()
-            )
-        self._claimed, self._fits = (cost, gap), bool(result["fits"])
+        self.history.append(Seen(iteration, cost, gap, self._residual, self._passes))
+        self._coin = result.get("coin")
+        self._claimed = (cost, gap)
         if result.get("exceeded"):
             self._bring_in(result["exceeded"])
         if self._is_suspect(iteration, cost, gap):
             self._go(RAY, iteration)
-        elif result["fits"] and (
-            self.is_watched or self._retry.is_worth_it(residual, gap, self._allowed)
-        ):
+        elif result["fits"]:
             self._go(SITE_GAP, iteration)
         else:
             self._resume(iteration)
@@ -524,19 +538,27 @@ class TaskSchedule:
     def _on_site_gap(self, result: dict[str, Any], iteration: int) -> None:
         _, gap = self._claimed
         site_gap = float(result["site_gap"])
-        is_close = self._fits and gap + site_gap <= self._allowed
-        if is_close or iteration >= self.settings.iteration_count_max:
-            self.status = CONVERGED if is_close else LIMIT
+        if gap + site_gap <= self._allowed:
             self._go(CERTIFICATE, iteration)
-            return
-        self._retry = Retry(self.history[-1].residual, site_gap)
-        self._resume(iteration)
+        else:
+            self._watch.note_site_gap(iteration)
+            self._resume(iteration)
 
     def _resume(self, iteration: int) -> None:
-        """Take up the coordination after a look at whether it may end."""
-        if iteration >= self.settings.iteration_count_max:
-            # Every site reports its gap: who keeps the day from ending is found out by it.
-            self._go(SITE_GAP, iteration)
+        """Go on after answers that did not end the day, with a spot check if one is due."""
+        answered = sorted(self.answer_tasks)
+        check = self._watch.select(answered, self._coin, is_last=self._is_last(iteration))
+        if check is None:
+            self._continue(iteration)
+        else:
+            self.spot_check = check
+            self._go(CHALLENGE, iteration)
+
+    def _continue(self, iteration: int) -> None:
+        """Ask for the next states, or give up: every site then takes its fallback [sealed 4.11]."""
+        if self._is_last(iteration) or self._certificate_count >= CERTIFICATES_MAX:
+            self.status = LIMIT
+            self._go(DONE, iteration)
         elif iteration == 1:
             self._begin(2)
         else:
@@ -553,9 +575,11 @@ class TaskSchedule:
             self._leave_out([[bus, reason] for bus in result["unlike"]])
             return
         if not result["is_close"]:
-            self.status = LIMIT
+            self._certificate_count += 1
+            self._resume(self.task.iteration)
+            return
         if "shown" in result["electrical"]:
             self._narrow(result)
             return
-        self.certificate = result
+        self.status, self.certificate = CONVERGED, result
         self._go(DONE, self.task.iteration)

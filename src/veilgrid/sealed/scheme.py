@@ -331,6 +331,9 @@ def coordination_of(
         setpoints[bus] = doubles_in(x)
     status = RunStatus(public["status"])
     certificate = public["certificate"]
+    opened = {**certificate, "excluded": public["excluded"]}
+    if status is RunStatus.ITERATION_LIMIT:  # The set-points are the fallbacks [sealed 4.11].
+        price_p[:], opened["fallback"] = day.buy, True
     outcome = Coordination(
         status=status,
         setpoints=setpoints,
@@ -343,7 +346,7 @@ def coordination_of(
         ),
         message_count=driven.message_count,
         byte_count=driven.byte_count,
-        opened={**certificate, "excluded": public["excluded"]},
+        opened=opened,
         payments=dict(found.payments) if certificate else None,
     )
     if public["refused"]:

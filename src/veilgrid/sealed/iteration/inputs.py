@@ -49,6 +49,12 @@ def vector(
     return _vectors(mpc, mailbox, [name], bound, count)[0]
 
 
+def vectors_of(mpc: Engine, mailbox: Mailbox, bound: int) -> dict[int, Shares]:
+    """Return shares of all vectors, by bus, of a task in which every site's message counted."""
+    names = sorted(mailbox.clients)
+    return dict(zip(map(bus_of, names), _vectors(mpc, mailbox, names, bound), strict=True))
+
+
 def _vectors(
     mpc: Engine, mailbox: Mailbox, names: Sequence[str], bound: int, count: int | None = None
 ) -> list[Shares]:

@@ -1,18 +1,16 @@
-"""What the committee computes in each task of a sealed day, and all that opens [sealed 4].
+"""The programs that the parties run in the tasks of a sealed day [sealed 4].
 
-Every task is one computation of its own: sites send shares afresh, the parties keep nothing but
-the messages with the committed bids. So a day resumes where it stopped, and a task runs again with
-fewer parties. [sealed 4.3] lists what each task opens, and to whom.
+Every task is a computation of its own. Between tasks the parties keep only the sites' messages and
+prices behind pads. [sealed 4.3] lists what each task opens, and to whom.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 
-from veilgrid.coordination.anderson import IntervalBalance
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.public_parameters import (
     FACTOR_BITS,
@@ -23,7 +21,7 @@ from veilgrid.coordination.public.public_parameters import (
 )
 from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, decode, encode, encode_words, octets_of
+from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode, encode_words, octets_of
 from veilgrid.mpc.field.lagrange import constants
 from veilgrid.mpc.inputs.private_output import carried, taken_up
 from veilgrid.mpc.rounds import together
@@ -36,7 +34,6 @@ from veilgrid.sealed.iteration.inputs import (
     OUT_OF_RANGE,
     OWN,
     Pads,
-    heads,
     ranged,
     take_in,
 )
@@ -48,13 +45,9 @@ from veilgrid.sealed.iteration.network_step import (
     network_step,
 )
 from veilgrid.sealed.iteration.range_check import too_far
-from veilgrid.sealed.iteration.residual import step_square
 
-PRODUCT_BITS: Final = 70
-"""Binary places of sums of products."""
-
-BALANCE_BITS: Final = 44
-"""Binary places of what tells how penalties are to change, in price units."""
+Measurement = Callable[[Engine], Steps[dict[str, Any]]]
+"""A computation on past and present messages that runs beside a task and adds to its result."""
 
 AMOUNT_BITS: Final = 40
 """Binary places of amounts that sites claim, in price units."""
@@ -171,10 +164,6 @@ def bids_program(mpc: Engine, mailbox: Mailbox, shapes: Sequence[Shape]) -> Step
     return {"bids": len(taken.vectors), **(taken.refusal if taken.flags else {})}
 
 
-CHALLENGED_OF: Final = 4
-"""One state of so many has to be proved, in the mean, while a day is watched [sealed 6.4]."""
-
-
 # -- state: the network step -----------------------------------------------------------------------
 
 
@@ -193,28 +182,21 @@ def state_program(
     fresh: Collection[int] = (),
     before: "Priced | None" = None,
     shapes: Sequence[Shape] = (),
-    is_watched: bool = False,
-    measured_from: Mailbox | None = None,
-    is_balanced: bool = False,
+    measurements: Sequence[Measurement] = (),
 ) -> Steps[dict[str, Any]]:
-    """Do the network step on the sites' states; open each site's own prices behind its pads.
+    """Run the network step on the sites' states, and open each site's prices behind its pads.
 
-    With ``shapes`` these are the first states of a day, which have to follow from the bids. While a
-    day is watched, a coin says afterwards whether the states are to be proved. With
-    ``measured_from``, the square of their step from those states opens. Balanced states end with
-    numbers whose sums are positive where penalties are to change; signs open.
+    With ``shapes`` these are the first states of a day, which must follow from the bids.
     """
     taken = yield from take_in(mpc, mailbox, STATE_MAX)
     if taken.flags:
         return taken.refusal
     times = register.interval_count
-    states = heads(taken.vectors, 2 * times)
+    states = taken.vectors
     first = FirstStates(mpc, register, shapes, pads.bids, states if shapes else {})
     state_p, state_q = _network(mpc, register, {**states, **first.states, **fixed_sites})
-    tails = [one[2 * times :] for one in taken.vectors.values()]
-    moved = _total([one[-2 * times :] for one in tails] if is_balanced else [])
     former = None if before is None else before.step(mpc)
-    step, strange, balance = yield from together(
+    step, strange, *measured = yield from together(
         network_step(
             mpc,
             register,
@@ -226,7 +208,7 @@ def state_program(
             former=former,
         ),
         first.strange(),
-        _out_of_balance(mpc, register, moved),
+        *(measure(mpc) for measure in measurements),
     )
     if strange:
         return {"missing": [[bus, NOT_BID] for bus in strange]}
@@ -235,47 +217,28 @@ def state_program(
         outside = yield from too_far(mpc, register, states)
         if outside:
             return _refused(outside)
-    if moved is not None:
-        tails = [one[: len(one) - len(moved)] for one in tails]
-    squares = _total(tails)
     buses = sorted(taken.vectors)
-    shown = [] if squares is None else [squares.data]
-    shown.append(carried(mpc, np.concatenate(step.duals), pads.purpose))
+    duals = carried(mpc, np.concatenate(step.duals), pads.purpose)
     found, prices = Binding.of(step.active), _both(mpc, step, buses)
     if buses:
         prices = prices[:, [*range(times), *(times + one for one in found.congested)]]
-    opened, own = yield from pads.open(mpc, np.concatenate(shown), _by_bus(buses, prices))
-    count = len(opened) - len(shown[-1])
-    result: dict[str, Any] = {
+    opened, own = yield from pads.open(mpc, duals, _by_bus(buses, prices))
+    return {
         "binding": msgspec.to_builtins(found),
         "passes": step.passes,
-        "kept": bytes(octets_of(PRIME_FIELD.flat(opened[count:]))),
+        "kept": bytes(octets_of(PRIME_FIELD.flat(opened))),
         OWN: own,
-        **balance,
+        **_merged(measured),
     }
-    if count:
-        result["square"] = decode(opened[:count])[0] / 2.0**PRODUCT_BITS
-    if measured_from is not None:
-        result["square"] = yield from step_square(mpc, register, measured_from, states)
-    if is_watched:
-        result["challenged"] = (yield from mpc.coin()) % CHALLENGED_OF == 0
-    return result
 
 
-def _out_of_balance(mpc: Engine, register: Register, moved: Shares | None) -> Steps[dict[str, Any]]:
-    """Open in which intervals prices, and in which targets, moved too far, if sites told that."""
-    if moved is None:
-        return {}
-    highest = float(np.max(np.abs(register.buy))) / register.unit
-    least = round(IntervalBalance.LEAST * highest * 2.0**BALANCE_BITS)
-    slack = PRIME_FIELD.subtract(mpc.constant([least] * len(moved)).data, moved.data)
-    bits = yield from below_zero(mpc, [slack])
-    times = register.interval_count
-    chosen = [place for place, bit in enumerate(bits) if bit]
-    return {
-        "stiffer": [place for place in chosen if place < times],
-        "softer": [place - times for place in chosen if place >= times],
-    }
+def _merged(results: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    return {key: value for result in results for key, value in result.items()}
+
+
+def draw_coin(mpc: Engine) -> Steps[dict[str, Any]]:
+    """Open a random number from which the iterations of a spot check are chosen [sealed 6.4]."""
+    return {"coin": (yield from mpc.coin()) % 2**32}
 
 
 @dataclass(frozen=True)
@@ -338,34 +301,30 @@ def answer_program(
     limits: Tolerances,
     *,
     is_patient: bool = False,
+    measurements: Sequence[Measurement] = (),
 ) -> Steps[dict[str, Any]]:
-    """Open cost and claimed gap of the sites' answers, and sums of products over all sites.
+    """Open the cost of the sites' answers and the network's part of their gap.
 
-    Each vector holds demands, own cost, payment at the last prices, and products. Where the gap
-    is small enough, exceeded network rows open too; if ``is_patient``, only once the square of the
-    residual, the first of the products, is as small, and others only where no row in play is.
+    Each vector holds demands, device cost and image. If the gap is small enough, exceeded network
+    rows open too. If ``is_patient``, that happens only once the squared residual is as small, and
+    other rows are compared only if none in the working set is exceeded.
     """
     taken = yield from take_in(mpc, mailbox, AMOUNT_MAX)
     if taken.flags:
         return taken.refusal
     times = register.interval_count
-    claims = _total([one[2 * times :] for one in taken.vectors.values()]) or mpc.constant([0, 0])
+    own_cost = _total([one[2 * times] for one in taken.vectors.values()]) or mpc.constant([0])
     everyone = {**taken.vectors, **fixed_sites}
     step = priced.step(mpc)
     total = _total([one[:times] for one in everyone.values()]) or mpc.constant([0] * times)
     exchange = _exchange_cost(register, total, priced.binding.price)
-    owed = yield from _owed_by_fixed(mpc, step, fixed_sites)
-    amounts = _amounts(mpc, step, owed, claims, exchange)
-    opened = yield from mpc.open_elements(np.concatenate([amounts, claims.data[2:]]))
-    cost, gap = (value / 2.0**WIDE_BITS for value in opened[:2])
-    result: dict[str, Any] = {
-        "products": [value / 2.0**PRODUCT_BITS for value in opened[2:]],
-        "cost": cost,
-        "gap": gap,
-        "fits": False,
-    }
+    (cost, gap), *measured = yield from together(
+        _cost_and_gap(mpc, step, everyone, own_cost, exchange),
+        *(measure(mpc) for measure in measurements),
+    )
+    result: dict[str, Any] = {"cost": cost, "gap": gap, "fits": False, **_merged(measured)}
     allowed = limits.allowed(cost)
-    is_early = is_patient and sum(result["products"][:1]) > allowed
+    is_early = is_patient and "products" in result and result["products"][-1][-1] > allowed
     if gap <= allowed and (not is_early or limits.is_suspicious(cost, gap)):
         plan = (mpc, register, *_network(mpc, register, everyone), limits.excess_max)
         # Ratings take two thirds of all comparisons: while none binds, they are looked at last.
@@ -394,28 +353,20 @@ def _missed(mpc: Engine, register: Register, total: Shares, guessed: Words) -> S
     return (yield from mpc.open_elements(missed))[0] / 2.0**WIDE_BITS
 
 
-def _owed_by_fixed(
-    mpc: Engine, step: StepResult, fixed_sites: Mapping[int, Shares], *, is_ray: bool = False
-) -> Steps[Shares]:
-    """Return what sites that take their fallback pay together, scale 2**94 price units."""
-    if not fixed_sites:
-        return mpc.constant([0])
-    price = mpc.wrap(
-        _both(mpc, step, list(fixed_sites), is_ray=is_ray).reshape(-1, 2), NARROW_PRICE
-    )
-    width = len(price) // len(fixed_sites)
-    demand = concatenate([one[:width] for one in fixed_sites.values()]).claim(POWER_MAX)
-    return (yield from mpc.inner(price, demand))
-
-
-def _amounts(mpc: Engine, step: StepResult, owed: Shares, claims: Shares, exchange: Words) -> Words:
-    """Return cost and claimed gap, scale 2**94 price units."""
-    add, subtract, scale = PRIME_FIELD.add, PRIME_FIELD.subtract, PRIME_FIELD.scale
-    own = scale(encode([2 ** (WIDE_BITS - AMOUNT_BITS)]), claims.data[:2])
-    up = encode([2**POWER_BITS])
-    paid = scale(up, exchange)
-    gap = subtract(add(paid, scale(up, step.rent(mpc.constant([0])).data)), own[1:2])
-    return np.concatenate([add(paid, own[:1]), subtract(gap, owed.data)])
+def _cost_and_gap(
+    mpc: Engine, step: StepResult, demands: Mapping[int, Shares], own_cost: Shares, exchange: Words
+) -> Steps[tuple[float, float]]:
+    """Open the total cost, and exchange cost plus rent minus all payments, in price units."""
+    price = mpc.wrap(_both(mpc, step, list(demands)).reshape(-1, 2), NARROW_PRICE)
+    width = len(price) // len(demands)
+    demand = concatenate([one[:width] for one in demands.values()]).claim(POWER_MAX)
+    payments = yield from mpc.inner(price, demand)
+    # Reports can be any field element, so no bound is tracked and any result is accepted.
+    bought, rent = mpc.wrap(exchange, 1), step.rent(mpc.constant([0])).claim(1)
+    cost = bought * 2**POWER_BITS + own_cost.claim(1) * 2 ** (WIDE_BITS - AMOUNT_BITS)
+    gap = (bought + rent) * 2**POWER_BITS - payments.claim(1)
+    opened = yield from mpc.open_elements(concatenate([cost, gap]).data)
+    return opened[0] / 2.0**WIDE_BITS, opened[1] / 2.0**WIDE_BITS
 
 
 def _total(parts: Sequence[Shares]) -> Shares | None:

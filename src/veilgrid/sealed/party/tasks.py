@@ -1,17 +1,23 @@
-"""Which computation a task of a sealed day is, and on what [sealed 4.3]."""
+"""Choose the program and the inputs of each task of a sealed day [sealed 4.3]."""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.mpc import Engine, Enrolled, Mailbox, Program, Shares, Steps, together
+from veilgrid.sealed.anderson import Mixture
+from veilgrid.sealed.iteration.balance import out_of_balance
 from veilgrid.sealed.iteration.dual import public_of
 from veilgrid.sealed.iteration.inputs import AGENT, BID, Pads, client_of, fallbacks
+from veilgrid.sealed.iteration.past_states import Submissions, mixing_products, step_square
 from veilgrid.sealed.iteration.program import (
+    Measurement,
     Priced,
     Tolerances,
     answer_program,
     bids_program,
+    draw_coin,
     ray_program,
     site_gap_program,
     state_program,
@@ -19,8 +25,9 @@ from veilgrid.sealed.iteration.program import (
 from veilgrid.sealed.messages import Agreement
 from veilgrid.sealed.proofs.infeasibility import Doubted, infeasibility_program
 from veilgrid.sealed.proofs.settlement import LastReported, certificate_program
-from veilgrid.sealed.proofs.spot_check import Challenged, challenge_program
+from veilgrid.sealed.proofs.spot_check import Challenge, CheckedIteration, challenge_program
 from veilgrid.sealed.schedule import TaskSchedule
+from veilgrid.sealed.stall_watch import FIRST_PROVABLE
 from veilgrid.sealed.task_kinds import ANSWER, BIDS, CHALLENGE, INFEASIBILITY, RAY, SITE_GAP, STATE
 
 
@@ -79,14 +86,12 @@ def program_of(
         own = session_of(schedule.state_tasks[step])
         return Priced(schedule.registers[step], schedule.bindings[step], schedule.kept[step], own)
 
+    sent = _submissions(schedule, mailboxes)
+    measurements = _measurements(schedule, sent, priced_in)
     if task.kind == STATE:
         before = priced_in(task.iteration - 1) if task.iteration > 1 else None
         looks, binding = schedule.looks, schedule.binding
-        flags = {"is_watched": schedule.is_watched, "is_balanced": schedule.is_balanced}
         first, fresh = shapes if task.iteration == 1 else (), schedule.fresh(task.iteration)
-        earlier = None
-        if schedule.is_measured:
-            earlier = mailboxes[schedule.state_tasks[task.iteration - 1]]
         return lambda mpc: state_program(
             mpc,
             register,
@@ -98,27 +103,26 @@ def program_of(
             fresh=fresh,
             before=before,
             shapes=first,
-            measured_from=earlier,
-            **flags,
+            measurements=measurements,
         )
     if task.kind == SITE_GAP:
         return lambda mpc: site_gap_program(mpc, mailbox)
 
     if task.kind == CHALLENGE:
-        step = task.iteration - 1
-        asked = Challenged(
-            priced_in(step),
-            mailboxes[schedule.state_tasks[step]],
-            mailboxes[schedule.state_tasks[step + 1]],
-            schedule.settings.relaxation,
-            _gap_allowed(schedule, limits),
-        )
+        asked = _challenge(schedule, sent, priced_in, _gap_allowed(schedule, limits))
         return lambda mpc: challenge_program(mpc, shapes, bids, mailbox, asked)
     priced = priced_in(schedule.priced_by)
     if task.kind == ANSWER:
         is_patient = schedule.is_patient
         return lambda mpc: answer_program(
-            mpc, register, mailbox, priced, fixed_sites(mpc), limits, is_patient=is_patient
+            mpc,
+            register,
+            mailbox,
+            priced,
+            fixed_sites(mpc),
+            limits,
+            is_patient=is_patient,
+            measurements=measurements,
         )
     if task.kind == RAY:
         members = schedule.members
@@ -126,11 +130,61 @@ def program_of(
     if task.kind == INFEASIBILITY:
         doubted = Doubted(priced, absent, _gap_allowed(schedule, limits))
         return lambda mpc: infeasibility_program(mpc, shapes, bids, mailbox, doubted)
-    answers, site_gaps = mailboxes.get(schedule.answer_task), mailboxes.get(schedule.site_gap_task)
+    answers, site_gaps = sent.answers.get(task.iteration), sent.site_gaps.get(task.iteration)
     said = LastReported(
         answers, site_gaps, absent, _gap_allowed(schedule, limits), schedule.may_narrow
     )
     return lambda mpc: certificate_program(mpc, register, shapes, bids, mailbox, priced, said, pads)
+
+
+def _submissions(schedule: TaskSchedule, mailboxes: Mapping[int, Mailbox]) -> Submissions:
+    """Return the messages of the present run that the party still holds."""
+    states, answers, site_gaps = (
+        {iteration: mailboxes[number] for iteration, number in tasks.items() if number in mailboxes}
+        for tasks in (schedule.state_tasks, schedule.answer_tasks, schedule.site_gap_tasks)
+    )
+    times = schedule.register.interval_count
+    return Submissions(schedule.members, times, states, answers, site_gaps)
+
+
+def _measurements(
+    schedule: TaskSchedule, sent: Submissions, priced_in: Callable[[int], Priced]
+) -> list[Measurement]:
+    """Return what the parties compute from the shared states beside the present task."""
+    task, rule = schedule.task, schedule.rule
+    inputs: dict[str, Any] = {"register": schedule.register, "sent": sent}
+    out: list[Measurement] = []
+    if not sent.buses:
+        return out
+    if task.kind == STATE and schedule.is_judged:
+        out.append(partial(step_square, **inputs, iteration=task.iteration))
+    if moves := schedule.balanced_moves:
+        priced = {step: priced_in(step) for step in range(moves[0] - 1, moves[-1] + 1)}
+        out.append(partial(out_of_balance, sent=sent, priced=priced, iterations=moves))
+    if task.kind == ANSWER and rule.unmeasured:
+        window, new_count = tuple(rule.window), len(rule.unmeasured)
+        out.append(partial(mixing_products, **inputs, window=window, new_count=new_count))
+    if task.kind == ANSWER and schedule.is_reviewed:
+        out.append(draw_coin)
+    return out
+
+
+def _challenge(
+    schedule: TaskSchedule, sent: Submissions, priced_in: Callable[[int], Priced], allowed: float
+) -> Challenge:
+    """Return the inputs of the spot check that is due."""
+    checked = {}
+    for number in schedule.spot_check.iterations:
+        before, origin = number - 1, schedule.mixtures[number - 1]
+        is_image = origin == Mixture(before) and before not in schedule.answer_tasks
+        checked[number] = CheckedIteration(
+            number,
+            priced_in(before),
+            schedule.register_of(number),
+            origin=None if is_image or before < FIRST_PROVABLE else origin,
+            has_image=schedule.mixtures[number].base == number or number in schedule.answer_tasks,
+        )
+    return Challenge(schedule.spot_check, checked, sent, schedule.settings.relaxation, allowed)
 
 
 def public_numbers(schedule: TaskSchedule) -> bytes:
@@ -148,7 +202,8 @@ def public_numbers(schedule: TaskSchedule) -> bytes:
         public_of(schedule.registers[step], schedule.bindings[step].active())
         for step in sorted(steps)
     ]
-    return b"".join([own, *priced])
+    mixtures = repr(schedule.mixtures).encode() if schedule.task.kind == CHALLENGE else b""
+    return b"".join([own, *priced, mixtures])
 
 
 def compared(program: Program, public: bytes, *, is_beside: bool) -> Program:

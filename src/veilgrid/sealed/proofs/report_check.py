@@ -1,40 +1,57 @@
-"""Compare what sites reported in the last iteration with what their proofs show [sealed 6.3].
+"""Compare what the sites reported in the last iteration with what they prove [sealed 6.3].
 
-The coordination ends on sums of claims: demands, own costs, payments and optimality gaps. The
-certificate recomputes each from committed numbers. If the gap exceeds what the claims made of it,
-somebody's claims differ from its proof, and here it is found out who: every comparison is one
-site's own.
+The coordination ends on reported demands, device costs and site gaps. The certificate recomputes
+each of them from the committed bids, and every comparison concerns one site alone.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import numpy as np
 
-from veilgrid.mpc import Engine, Shares, Steps
-from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode, encode_words
-from veilgrid.mpc.field.prime import apply_matrix
+from veilgrid.mpc import Engine, Shares, Steps, concatenate
 from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.mpc.prss import Stream
-from veilgrid.sealed.iteration.dual import rounded_steps
+from veilgrid.mpc.shares import public_matrix
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND, rounded_steps
+from veilgrid.sealed.iteration.program import AMOUNT_BITS
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.proofs.optimality import SealedCertificate
 
-CLAIM_BITS: Final = 40
-"""Binary places of claimed amounts, price units."""
-
 COMBINATIONS: Final = 3
-"""Random combinations in which two vectors of demands are compared."""
+"""Number of random combinations in which two vectors are compared."""
 
 WEIGHT_BITS: Final = 16
+"""Bits of the weights of these combinations."""
 
 DEMAND_STEPS: Final = 2**12
-"""Sum over a day of the steps of ``2**-32`` per-unit that rounding may make between two demands."""
+"""Rounding error that two demand profiles may add up to over a day, scale 2**32."""
 
 SHARE: Final = 0.25
-"""Part of the allowed gap that all sites together may hide in their claims."""
+"""Fraction of the allowed gap that all sites together may hide in one kind of report."""
 
-_HONEST_MAX: Final = 2**77
+ROUNDING: Final = 2.0**-24
+"""Price units an interval that rounding and solvers may add to the amounts of an honest site."""
+
+
+def amount_tolerance(allowed: float, site_count: int, interval_count: int) -> int:
+    """Return by how much a site's amount may differ from the proved one, scale 2**65.
+
+    The allowed gap depends on reported costs. The floor keeps a site that misreports its cost from
+    shrinking the tolerance until honest sites fail.
+    """
+    tolerance = max(SHARE * allowed / site_count, ROUNDING * interval_count)
+    return rounded_steps(tolerance, COST_BITS + 1)
+
+
+def combinations(mpc: Engine, vectors: Sequence[Shares]) -> Steps[Shares]:
+    """Return :data:`COMBINATIONS` random combinations of each of some equally long vectors."""
+    seed = yield from mpc.coin()
+    count = COMBINATIONS * len(vectors[0])
+    words = Stream(seed.to_bytes(16, "little"), b"claims").words((count + 3) // 4)
+    weights = words.view(np.uint16)[:count].astype(np.int64).reshape(COMBINATIONS, -1)
+    sums = concatenate(public_matrix(weights, one.claim(1)) for one in vectors)
+    return sums.claim(COMPARED_BOUND)  # Callers compare these as numbers of any size.
 
 
 def unlike(
@@ -45,61 +62,43 @@ def unlike(
     times: int,
     allowed: float,
 ) -> Steps[list[int]]:
-    """Open which sites' claims differ from their proofs, or prove what cannot be, by bus.
+    """Open the buses whose reports differ from their proofs, or that prove the impossible.
 
     Parameters
     ----------
     mpc
-        Where to compute.
+        The computation.
     found
         The certificate; its sites are all buses in order.
     answers
-        By bus, what the site answered last: demands, own cost, payment.
+        By bus, the last answer, which begins with the demands and the device cost.
     site_gaps
-        By bus, what it said it would save by its cheapest answer; empty if nobody was asked.
+        By bus, what the site reported that its cheapest plan would save; empty if not asked.
     times
         Number of intervals.
     allowed : price units
-        The gap that ends the coordination.
+        The gap at which the coordination ends.
     """
     if not answers:
         return []
-    seed = yield from mpc.coin()
-    stream = Stream(seed.to_bytes(16, "little"), b"claims")
-    whole = rounded_steps(allowed / len(answers), COST_BITS + 1)
-    tolerance = rounded_steps(SHARE * allowed / len(answers), COST_BITS + 1)
-    add, subtract = PRIME_FIELD.add, PRIME_FIELD.subtract
-    up = encode([2 ** (COST_BITS + 1 - CLAIM_BITS)])
-    small = mpc.constant([DEMAND_STEPS << WEIGHT_BITS] * COMBINATIONS).data
-    near = mpc.constant([tolerance]).data
-    slacks: list[Words] = []
-    owners: list[int] = []
+    differences = []
     for bus, answer in answers.items():
         own = slice(bus * times, (bus + 1) * times)
-        shown = np.concatenate([found.demand_p.data[own], found.demand_q.data[own]])
-        off = _combined(subtract(shown, np.ascontiguousarray(answer.data[: 2 * times])), stream)
-        pairs = [(small, off)]
-        for said, proved in ((0, found.own_costs), (1, found.payments)):
-            place = 2 * times + said
-            claimed = PRIME_FIELD.scale(up, np.ascontiguousarray(answer.data[[place]]))
-            pairs.append((near, subtract(claimed, proved.data[[bus]])))
-        for most, value in pairs:
-            slacks += [subtract(most, value), add(most, value)]
-        # No plan costs less than the least, unless the bid contradicts itself.
-        slacks.append(add(mpc.constant([whole]).data, found.gaps.data[[bus]]))
+        proved = concatenate([found.demand_p[own], found.demand_q[own]])
+        differences.append(proved - answer[: 2 * times])
+    sums = yield from combinations(mpc, differences)
+    up = 2 ** (COST_BITS + 1 - AMOUNT_BITS)
+    small = mpc.constant([DEMAND_STEPS << WEIGHT_BITS])
+    near = mpc.constant([amount_tolerance(allowed, len(answers), times)])
+    slacks, owners = [], []
+    for place, (bus, answer) in enumerate(answers.items()):
+        demand = sums[place * COMBINATIONS : (place + 1) * COMBINATIONS]
+        pairs = [(small, demand), (near, answer[2 * times] * up - found.own_costs[bus])]
         if bus in site_gaps:
-            claimed = PRIME_FIELD.scale(up, site_gaps[bus].data[:1])
-            off = subtract(claimed, found.gaps.data[[bus]])
-            slacks += [add(near, off), subtract(near, off)]
-        owners += [bus] * (sum(len(one) for one in slacks) - len(owners))
-    fine = yield from not_negative(mpc, mpc.wrap(np.concatenate(slacks), _HONEST_MAX), _HONEST_MAX)
-    return sorted({bus for bus, is_fine in zip(owners, fine, strict=True) if not is_fine})
-
-
-def _combined(vector: Words, stream: Stream) -> Words:
-    """Return random combinations of all elements, weights below 2**16."""
-    count = COMBINATIONS * vector.shape[0]
-    words = stream.words((count + 3) // 4)
-    weights = words.view(np.uint16)[:count].astype(np.int64)
-    matrix = encode_words(weights).reshape(COMBINATIONS, vector.shape[0], 2)
-    return np.asarray(apply_matrix(matrix, np.ascontiguousarray(vector)))
+            pairs.append((near, site_gaps[bus][0] * up - found.gaps[bus]))
+        parts = [slack for most, error in pairs for slack in (most - error, most + error)]
+        # No plan costs less than the least, unless the bid contradicts itself.
+        slacks.append(concatenate([*parts, near * round(1 / SHARE) + found.gaps[bus]]))
+        owners += [bus] * len(slacks[-1])
+    is_fine = yield from not_negative(mpc, concatenate(slacks), COMPARED_BOUND)
+    return sorted({bus for bus, ok in zip(owners, is_fine, strict=True) if not ok})

@@ -49,6 +49,11 @@ def cheapest(sites: list[Site], price_p: Floats, price_q: Floats) -> Cheapest:
     return Cheapest(setpoints, multipliers)
 
 
+def cheapest_each(sites: list[Site], prices: list[Floats]) -> list[Cheapest]:
+    """Solve sites at each of several prices (active then reactive, site, interval)."""
+    return [cheapest(sites, price_p, price_q) for price_p, price_q in prices]
+
+
 def free_of_cost(site: Site) -> Site:
     """Return the same site with devices that cost nothing."""
     nothing = np.zeros_like(site.linear)

@@ -1,18 +1,17 @@
-"""What the sites of one process keep to themselves on a sealed day, and what they share of it.
+"""The private numbers of the sites of one process, and the vectors that they share.
 
-Each site signs and shares its own messages; keeping their numbers in one array only saves doing
-the same arithmetic site by site.
+Each site signs and shares its own messages. Their numbers are kept in one array only to avoid
+repeating the same arithmetic site by site.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property
-from typing import Final
+from typing import NamedTuple
 
 import numpy as np
 from scipy import sparse
 
-from veilgrid.coordination.anderson import IntervalBalance
 from veilgrid.coordination.public.float_bytes import doubles_in, octets_of
 from veilgrid.coordination.public.public_parameters import (
     POWER_BITS,
@@ -24,17 +23,22 @@ from veilgrid.coordination.public.public_parameters import (
 from veilgrid.coordination.site_step import SiteSteps
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
-from veilgrid.sealed.anderson import MixingMemory, Mixture
-from veilgrid.sealed.iteration.program import AMOUNT_BITS, BALANCE_BITS, PRODUCT_BITS
+from veilgrid.sealed.anderson import Mixture
+from veilgrid.sealed.iteration.program import AMOUNT_BITS
 from veilgrid.sealed.proofs.bid import proof_of
-from veilgrid.sealed.proofs.spot_check import moved_price_steps, plan_steps
+from veilgrid.sealed.proofs.spot_check import marginal_prices, plan_steps
 from veilgrid.sealed.site._local_solver import Cheapest, free_of_cost
+from veilgrid.sealed.stall_watch import SpotCheck
 
 Vectors = dict[int, Integers | list[int]]
 """What each site shares, by bus."""
 
-BALANCE_MAX: Final = 2.0**60
-"""Larger sums of squares, in steps, count as this: only the sign of all sites' sum matters."""
+
+class _Answer(NamedTuple):
+    """The prices (part, site, interval) of an iteration and the set-points that answered them."""
+
+    price: Floats
+    setpoints: list[Floats]
 
 
 class OwnSites:
@@ -48,19 +52,17 @@ class OwnSites:
         Buses that take part, in the order of all arrays.
     register
         The public model.
-    memory
-        How many past steps are kept for mixing.
     executor
         Where sites are solved side by side.
 
     Attributes
     ----------
     price_p, price_q, ray_p, ray_q : (site, interval), currency per per-unit
-    state, step, demand : (active then reactive, site, interval), per-unit
+    state, image, demand : (active then reactive, site, interval), per-unit
     alone_steps, steps
         The problems that states are made from, without penalties and with the present ones.
     is_stepped
-        Whether ``step`` follows from the present states.
+        Whether ``image``, the plain ADMM update, follows from the present states.
     """
 
     def __init__(
@@ -68,7 +70,6 @@ class OwnSites:
         sites: Mapping[int, Site],
         own: Sequence[int],
         register: Register,
-        memory: int,
         executor: ThreadPoolExecutor,
     ) -> None:
         self.own = list(own)
@@ -77,16 +78,13 @@ class OwnSites:
         self.alone_steps = SiteSteps(self.members, nothing, nothing, executor)
         self._places = {bus: place for place, bus in enumerate(self.own)}
         self._weigh(register)
-        self._memory, self._memory_size = MixingMemory(memory), memory
         shape = (len(self.own), register.interval_count)
         self.price_p, self.price_q = np.tile(register.buy, (len(self.own), 1)), np.zeros(shape)
         self.ray_p, self.ray_q = np.zeros(shape), np.zeros(shape)
-        self.state = self._former_state = np.zeros((2, *shape))
-        self._former_price = np.zeros((2, *shape))
-        self.demand = np.zeros((2, *shape))
-        self.step = np.zeros((2, *shape))
-        self._moved = np.zeros((2, *shape))
-        self._last: tuple[Floats, Floats] | None = None
+        self.state = self.image = self.demand = self._shared = np.zeros((2, *shape))
+        self._points: dict[int, Floats] = {}
+        self._images: dict[int, Floats] = {}
+        self._answers: dict[int, _Answer] = {}
         self.setpoints: list[Floats] = []
         self.is_stepped = False
 
@@ -103,7 +101,6 @@ class OwnSites:
             out=np.zeros_like(self._inverse_penalty),
             where=self._inverse_penalty > 0.0,
         )
-        self._weight = np.sqrt(penalty / register.unit)
         self.steps = self.alone_steps.with_penalties(penalty[0], penalty[1])
 
     def is_of_other_rules(self, register: Register) -> bool:
@@ -112,29 +109,10 @@ class OwnSites:
         return register.stiffness is not mine.stiffness or register.inner != mine.inner
 
     def reweigh(self, register: Register) -> None:
-        """Go on from the same targets and prices under other penalties, without a past."""
+        """Go on from the same targets and prices under other penalties."""
         targets = self.targets
         self._weigh(register)
         self.state = targets + self._inverse_penalty * np.stack([self.price_p, self.price_q])
-        self._memory = MixingMemory(self._memory_size)
-
-    def count_moves(self, *, is_counted: bool) -> None:
-        """Add up, in the metric, by how much the prices just heard and their targets moved."""
-        price, targets = np.stack([self.price_p, self.price_q]), self.targets
-        if is_counted and self._last is not None:
-            moved = np.zeros_like(price)
-            scaled = (price - self._last[0]) / self.register.unit
-            np.divide(scaled, self._weight, out=moved, where=self._weight > 0.0)
-            self._moved[0] += (moved**2).sum(axis=0)
-            self._moved[1] += ((self._weight * (targets - self._last[1])) ** 2).sum(axis=0)
-        self._last = price, targets
-
-    def _imbalances(self) -> Integers:
-        """Return each site's part of what tells how penalties change, (site, 2 intervals)."""
-        found = np.concatenate(IntervalBalance.excess(*self._moved), axis=1)
-        self._moved[:] = 0.0
-        steps = np.clip(np.rint(found * 2.0**BALANCE_BITS), -BALANCE_MAX, BALANCE_MAX)
-        return np.asarray(steps, dtype=np.int64)
 
     # -- hearing --------------------------------------------------------------------------------
 
@@ -199,69 +177,46 @@ class OwnSites:
         load_q = np.array([site.load_q for site in self.members])
         start = np.stack([self.demand[0], load_q.reshape(self.demand[0].shape)])
         self.state = start + np.stack([self.price_p, self.price_q]) * self._inverse_penalty
+        self.image = self._on_grid(self.state)
 
-    def measure(self, relaxation: float) -> None:
-        """Take the step from the present states that the answers ask for."""
-        off = self.demand - self.targets
-        self.step = relaxation * np.where(self._inverse_penalty > 0.0, off, 0.0)
+    def update(self, iteration: int, relaxation: float) -> None:
+        """Compute the plain update from the answers, and remember the iteration."""
+        step = relaxation * np.where(self._inverse_penalty > 0.0, self.demand - self.targets, 0.0)
+        self.image = self._images[iteration] = self._on_grid(self.state + step)
+        self._points[iteration] = self._shared
+        self._answers[iteration] = _Answer(np.stack([self.price_p, self.price_q]), self.setpoints)
         self.is_stepped = True
+
+    def forget(self, oldest: int) -> None:
+        """Drop the iterations before the oldest one that can still be needed."""
+        for iteration in [number for number in self._answers if number < oldest]:
+            del self._points[iteration], self._images[iteration], self._answers[iteration]
+
+    def _on_grid(self, state: Floats) -> Floats:
+        """Round a state as it is shared; it stays in range whatever prices others have caused."""
+        most = self.register.state_max[:, self.own]
+        return np.asarray(np.clip(np.rint(state * 2.0**POWER_BITS), -most, most) / 2.0**POWER_BITS)
 
     # -- what is shared -------------------------------------------------------------------------
 
-    def products(self, *, is_due: bool) -> list[list[int]]:
-        """Return each site's products of its steps, in steps of the scale."""
-        found = self._memory.products(self._flat(self.state), self._flat(self.step), is_due=is_due)
-        return [[round(value * 2.0**PRODUCT_BITS) for value in row] for row in found.tolist()]
-
-    def next_states(
-        self, products: list[list[int]], mixture: Mixture | None, *, is_balanced: bool = False
-    ) -> Vectors:
-        """Move the states, by ``None`` not at all, and return them with the products.
-
-        If ``is_balanced``, what tells how penalties are to change follows.
-        """
-        self._former_state = self.state
-        self._former_price = np.stack([self.price_p, self.price_q])
-        if mixture is not None:
-            point, step = self._flat(self.state), self._flat(self.step)
-            self.state = self._unflat(self._memory.next_point(point, step, mixture))
-        # Whatever prices others' states led to, an honest state stays within the range of shares.
-        most = self.register.state_max[:, self.own] / 2.0**POWER_BITS
-        self.state = np.clip(self.state, -most, most)
+    def next_states(self, mixture: Mixture | None) -> Vectors:
+        """Move the states as a mixture prescribes, or not at all, and return them."""
+        moved = self.state if mixture is None else mixture.apply(self._points, self._images)
+        self.state = self._shared = self._on_grid(moved)
         self.is_stepped = False
-        pairs = self._pairs(self.state)
-        if not is_balanced and not any(products):
-            return dict(pairs)
-        more = self._imbalances().tolist() if is_balanced else [[] for _ in self.own]
-        return {
-            bus: [*pairs[bus].tolist(), *products[place], *more[place]]
-            for place, bus in enumerate(self.own)
-        }
-
-    def _flat(self, values: Floats) -> Floats:
-        """Return (part, site, interval) as weighted (site, element)."""
-        weighted = np.swapaxes(values * self._weight, 0, 1)
-        return np.ascontiguousarray(weighted.reshape(len(self.own), -1))
-
-    def _unflat(self, values: Floats) -> Floats:
-        wide = np.swapaxes(values.reshape(len(self.own), 2, -1), 0, 1)
-        out = self.state.copy()
-        np.divide(wide, self._weight, out=out, where=self._weight > 0.0)
-        return out
+        return dict(self._pairs(self.state))
 
     def _pairs(self, values: Floats) -> dict[int, Integers]:
         """Return one vector a bus, active then reactive, in steps."""
         return dict(zip(self.own, np.hstack(list(power_steps(values))), strict=True))
 
-    def answers(self, products: list[list[int]]) -> Vectors:
-        """Return demands, own cost, payment and products."""
-        unit, pairs = self.register.unit, self._pairs(self.demand)
+    def answers(self) -> Vectors:
+        """Return each site's demands, device cost and image."""
+        demands, images = self._pairs(self.demand), self._pairs(self.image)
         vectors: Vectors = {}
-        for place, bus in enumerate(self.own):
-            own = self.members[place].cost(self.setpoints[place])
-            paid = self._paid(place, self.demand[:, place])
-            amounts = [round(value / unit * 2.0**AMOUNT_BITS) for value in (own, paid)]
-            vectors[bus] = [*pairs[bus].tolist(), *amounts, *products[place]]
+        for site, x, bus in zip(self.members, self.setpoints, self.own, strict=True):
+            cost = round(site.cost(x) / self.register.unit * 2.0**AMOUNT_BITS)
+            vectors[bus] = [*demands[bus].tolist(), cost, *images[bus].tolist()]
         return vectors
 
     def _paid(self, place: int, demand: Floats) -> float:
@@ -290,31 +245,45 @@ class OwnSites:
             vectors[bus] = np.concatenate([proof[: len(x)], nothing, proof[len(x) :]])
         return vectors
 
-    def moved_prices(self, register: Register) -> tuple[Floats, Floats]:
-        """Return the prices at which the last answers are the cheapest: moved by the penalty.
+    def proofs(self, found: Cheapest) -> Vectors:
+        """Return each site's plan with the multipliers that prove it at the present prices."""
+        price = np.stack([self.price_p, self.price_q])
+        return dict(zip(self.own, self._proofs(self.setpoints, found, price), strict=True))
 
-        ``register`` is the one of the iteration that was answered.
-        """
-        state = power_steps(self._former_state)
-        price = power_steps(self._former_price / self.register.unit)
-        out = np.zeros((2, len(self.own), register.interval_count))
-        for place, bus in enumerate(self.own):
-            demand = np.array(plan_steps(self.members[place], self.setpoints[place]))
-            steps = moved_price_steps(register, bus, price[:, place], state[:, place], demand)
-            out[:, place] = steps / 2.0**POWER_BITS * register.unit
-        return out[0], out[1]
+    def checked_prices(
+        self, check: SpotCheck, register_of: Callable[[int], Register]
+    ) -> list[Floats]:
+        """Return the prices (part, site, interval) at which each proof of a spot check holds."""
+        prices = []
+        for number in check.iterations:
+            price, setpoints = self._answers[number]
+            plans = [plan_steps(site, x) for site, x in zip(self.members, setpoints, strict=True)]
+            demand, point = np.array(plans).swapaxes(0, 1), self._points[number]
+            registers = register_of(number - 1), register_of(number)
+            prices.append(marginal_prices(*registers, self.own, price, point, demand))
+        if check.site_gap_at is not None:
+            prices.append(self._answers[check.site_gap_at].price)
+        return prices
 
-    def proofs(self, found: Cheapest, price_p: Floats, price_q: Floats) -> Vectors:
-        """Return each site's plan with the multipliers that prove it at prices (site, interval)."""
-        return {
-            bus: proof_of(
-                self.members[place],
-                self.setpoints[place],
+    def checked_proofs(
+        self, check: SpotCheck, prices: Sequence[Floats], found: Sequence[Cheapest]
+    ) -> Vectors:
+        """Return the proofs of a spot check; that of a site gap is about the cheapest plan."""
+        plans = [self._answers[number].setpoints for number in check.iterations]
+        plans += [cheapest.setpoints for cheapest in found[len(plans) :]]
+        proofs = [self._proofs(*one) for one in zip(plans, found, prices, strict=True)]
+        return dict(zip(self.own, map(np.concatenate, zip(*proofs, strict=True)), strict=True))
+
+    def _proofs(self, plans: list[Floats], found: Cheapest, price: Floats) -> list[Integers]:
+        return [
+            proof_of(
+                site,
+                plans[place],
                 found.setpoints[place],
                 found.row_multipliers[place],
-                price_p[place],
-                price_q[place],
+                price[0, place],
+                price[1, place],
                 self.register.unit,
             )
-            for place, bus in enumerate(self.own)
-        }
+            for place, site in enumerate(self.members)
+        ]

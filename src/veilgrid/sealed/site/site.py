@@ -65,8 +65,8 @@ from veilgrid.sealed.proofs.bid import bid_of
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.quorum import WORDS, WORDS_NS, Stops, agreed
 from veilgrid.sealed.restart import sign_restart, signing_bus
-from veilgrid.sealed.schedule import TaskSchedule
-from veilgrid.sealed.site._local_solver import Cheapest, cheapest, free_of_cost, near
+from veilgrid.sealed.schedule import LIMIT, TaskSchedule
+from veilgrid.sealed.site._local_solver import Cheapest, cheapest, cheapest_each, free_of_cost, near
 from veilgrid.sealed.site._private_state import OwnSites
 from veilgrid.sealed.site.journal_records import Proved, SiteOutcome, SiteRecord
 from veilgrid.sealed.task_kinds import (
@@ -175,8 +175,7 @@ class SiteGroup:
     def _arrange(self) -> None:
         """Prepare for the sites that still take part."""
         own = [bus for bus in self.schedule.members if bus in self._sites]
-        memory = self.schedule.settings.memory
-        self._mine = OwnSites(self._sites, own, self.schedule.register, memory, self._executor)
+        self._mine = OwnSites(self._sites, own, self.schedule.register, self._executor)
         self._cheapest: Cheapest | None = None
 
     # -- events ---------------------------------------------------------------------------------
@@ -393,8 +392,6 @@ class SiteGroup:
         self._read(notice.own, result)
         self._notices.pop(task.number, None)
         before = set(self.schedule.excluded), len(self.schedule.refused)
-        if task.kind == STATE and not result.get("missing"):
-            self._mine.count_moves(is_counted=self.schedule.is_moving_counted)
         self.schedule.advance(result)
         if (set(self.schedule.excluded), len(self.schedule.refused)) != before:
             self._start = self.stand()  # Fits where a plan was refused, not where a site was.
@@ -454,8 +451,8 @@ class SiteGroup:
             asked = (sites, self._mine.ray_p, self._mine.ray_q)
             return [Compute((_CHEAPEST, self._job), cheapest, asked)]
         if task.kind == CHALLENGE:
-            asked = (self._mine.members, *self._moved_prices())
-            return [Compute((_CHEAPEST, self._job), cheapest, asked)]
+            checked = (self._mine.members, self._checked_prices())
+            return [Compute((_CHEAPEST, self._job), cheapest_each, checked)]
         if task.kind in (SITE_GAP, CERTIFICATE) and self._cheapest is None:
             agreed = (self._mine.members, self._mine.price_p.copy(), self._mine.price_q.copy())
             return [Compute((_CHEAPEST, self._job), cheapest, agreed)]
@@ -476,14 +473,15 @@ class SiteGroup:
         arguments = (mine.steps, mine.price_p, mine.price_q, *mine.targets)
         return Compute((_ANSWERED, self._job), near, arguments)
 
-    def _on_computed(self, value: SiteAnswer | Cheapest) -> list[Effect]:
+    def _on_computed(self, value: SiteAnswer | Cheapest | list[Cheapest]) -> list[Effect]:
         if isinstance(value, SiteAnswer):
             return self._on_answered(value)
+        if isinstance(value, list):
+            check, prices = self.schedule.spot_check, self._checked_prices()
+            return self._submit(self._mine.checked_proofs(check, prices, value), self._name())
         task = self.schedule.task
         if task.kind == INFEASIBILITY:
             return self._submit(self._mine.excess_proofs(value), self._name())
-        if task.kind == CHALLENGE:
-            return self._send_proofs(value, *self._moved_prices())
         self._cheapest = value
         if task.kind == SITE_GAP:
             return self._submit(self._mine.site_gaps(value), self._name())
@@ -503,21 +501,12 @@ class SiteGroup:
         return self._send_state()
 
     def _measure(self) -> None:
-        self._mine.measure(self.schedule.settings.relaxation)
-
-    def _products(self) -> list[list[int]]:
-        """Return each site's products that the present message carries, in steps."""
-        if not self.schedule.product_count:
-            return [[] for _ in self._mine.own]
-        is_due = self.schedule.task.kind == ANSWER and self.schedule.rule.is_due
-        return self._mine.products(is_due=is_due)
+        self._mine.update(self.schedule.task.iteration, self.schedule.settings.relaxation)
+        self._mine.forget(self.schedule.oldest_needed)
 
     def _send_state(self) -> list[Effect]:
         iteration = self.schedule.task.iteration
-        mixture = self.schedule.mixture if iteration > 1 else None
-        states = self._mine.next_states(
-            self._products(), mixture, is_balanced=self.schedule.is_balanced
-        )
+        states = self._mine.next_states(self.schedule.mixtures.get(iteration))
         kept: list[Effect] = []
         if iteration % STATES_KEPT_INTERVAL == 0:
             kept.append(Persist(SplittingStates(self._mine.own, self._mine.packed())))
@@ -528,22 +517,17 @@ class SiteGroup:
         return f"{task.kind} {task.number}"
 
     def _send_answer(self) -> list[Effect]:
-        return self._submit(self._mine.answers(self._products()), self._name())
+        return self._submit(self._mine.answers(), self._name())
 
-    def _moved_prices(self) -> tuple[Floats, Floats]:
-        register = self.schedule.registers[self.schedule.task.iteration - 1]
-        return self._mine.moved_prices(register)
+    def _checked_prices(self) -> list[Floats]:
+        return self._mine.checked_prices(self.schedule.spot_check, self.schedule.register_of)
 
     def _send_proof(self) -> list[Effect]:
         found = self._cheapest
         invariant(found is not None, "the cheapest answers are known")
         agreement, task = self.agreement, self.schedule.task
         kept = Persist(Proved(agreement.attempt, task.number, self._outcome()))
-        sent = self._send_proofs(found, self._mine.price_p, self._mine.price_q)  # type: ignore[arg-type]
-        return [kept, *sent]
-
-    def _send_proofs(self, found: Cheapest, price_p: Floats, price_q: Floats) -> list[Effect]:
-        return self._submit(self._mine.proofs(found, price_p, price_q), self._name())
+        return [kept, *self._submit(self._mine.proofs(found), self._name())]  # type: ignore[arg-type]
 
     def salts(self) -> dict[int, bytes]:
         """Return each site's salt of commitments on this day, from its own key [sealed 6.5]."""
@@ -551,6 +535,8 @@ class SiteGroup:
 
     def _outcome(self) -> SiteOutcome:
         mine = self._mine
+        if self.schedule.status == LIMIT:  # Every site takes its fallback [sealed 4.11].
+            return SiteOutcome({}, {}, {}, {}, {}, self.schedule.outcome())
         return SiteOutcome(
             setpoints=_octets(mine.own, mine.setpoints),
             payments=self._payments,

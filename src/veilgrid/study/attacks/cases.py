@@ -8,6 +8,10 @@ scheme's own checks act, and reads the outcome off the money and the status.
 * ``colluding-dispatcher``: whoever plans favours one site: its power is planned as if it were
   cheaper, and paid a premium that all others bear.
 * ``refusing-site``: a site stops answering in the third iteration.
+
+A further case is not in the paper:
+
+* ``stalling-site``: a site keeps answering, but shares states that prevent convergence.
 """
 
 from collections.abc import Callable
@@ -32,10 +36,12 @@ from veilgrid.plan.settlement import MICRO, settle_alone
 from veilgrid.secret import Randomness
 from veilgrid.study.attacks.dispatcher import colluding_dispatcher
 from veilgrid.study.attacks.sealed import (
+    STALLING,
     colluding_party,
     default_bus,
     dishonest_site,
     refusing_site,
+    stalling_site,
 )
 from veilgrid.study.attacks.setting import AttackOutcome, AttackResult, AttackSetting, without
 from veilgrid.study.simulation.adversaries import cast_of
@@ -48,7 +54,10 @@ REFUSES_AT: Final = 3
 """Iteration from which a refusing site stays silent."""
 
 CASES: Final = ("dishonest-site", "colluding-dispatcher", "refusing-site")
+"""The source paper's cases, which can be run against every scheme."""
 
+FURTHER_CASES: Final = {STALLING: ("sealed", "alone", "central", "ledger")}
+"""Further cases with the schemes that each can be run against, its default scheme first."""
 
 ATTACKED: Final = (
     "alone",
@@ -66,6 +75,7 @@ PUBLISHED: Final = {
     "dishonest-site": "gains 228 CNY without verification",
     "colluding-dispatcher": "takes 2083 to 2221 CNY, cost +0.35 to +0.4 %, under a central plan",
     "refusing-site": "stops plain neighbours; excluding it costs 1.5 % under masking",
+    STALLING: "not examined",
 }
 """What the source paper reports, to set beside [model 8]."""
 
@@ -113,7 +123,7 @@ def attack(
     day
         What is planned.
     case
-        One of :data:`CASES`.
+        One of :data:`CASES` or :data:`FURTHER_CASES`.
     scheme
         A key of the operator's schemes.
     randomness
@@ -123,12 +133,29 @@ def attack(
 
     Raises
     ------
+    InputError
+        The case cannot be run against the scheme.
     RunAborted
         The honest day has no plan to compare with.
     """
     invariant(scheme in ATTACKED, f"scheme is one of {ATTACKED}, not {scheme!r}")
-    invariant(case in CASES, f"case is one of {CASES}, not {case!r}")
+    invariant(case in PUBLISHED, f"case is one of {tuple(PUBLISHED)}, not {case!r}")
+    check_case(case, scheme)
     return attack_plan(plan_day(day, scheme), case, randomness, site)
+
+
+def check_case(case: str, scheme: str) -> None:
+    """Reject a case that is not implemented against a scheme.
+
+    Raises
+    ------
+    InputError
+        The error lists the schemes that the case supports.
+    """
+    schemes = FURTHER_CASES.get(case, ATTACKED)
+    if scheme not in schemes:
+        problem = f"the case {case} is not implemented against {scheme}"
+        raise InputError([Finding("--scheme", problem, f"use one of {', '.join(schemes)}")])
 
 
 def most_missed(honest: DayPlan) -> int | None:
@@ -160,6 +187,7 @@ def attack_plan(
     progress: ProgressSink | None = None,
 ) -> AttackResult:
     """Carry out one case against the scheme of an honest plan that is known already."""
+    check_case(case, honest.scheme)
     if honest.outcome.status is RunStatus.INFEASIBLE:
         return _infeasible(honest, case, site)
     if honest.settlement is None:
@@ -190,7 +218,8 @@ def _infeasible(honest: DayPlan, case: str, site: int | None) -> AttackResult:
 
 def _chosen(day: Day, case: str, scheme: str) -> int:
     """Pick the attacker; under `sealed` only a site with a choice has anything to lie in."""
-    own = default_bus(day) if scheme == "sealed" and case == "dishonest-site" else None
+    needs_choice = case == STALLING or (scheme == "sealed" and case == "dishonest-site")
+    own = default_bus(day) if needs_choice else None
     return default_site(day, case) if own is None else own
 
 
@@ -357,10 +386,16 @@ def _stalled(setting: AttackSetting, case: str, plan: Coordination) -> AttackRes
     return setting.left_alone(case, AttackOutcome.STALLED, why, plan)
 
 
+def _nothing_to_stall(setting: AttackSetting) -> AttackResult:
+    why = "sites send nothing after their bids, so there is no iteration to stall"
+    return setting.result(STALLING, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
+
+
 _ACTS: dict[str, Callable[[AttackSetting], AttackResult]] = {
     "dishonest-site": _dishonest_site,
     "colluding-dispatcher": colluding_dispatcher,
     "refusing-site": _refusing_site,
+    STALLING: _nothing_to_stall,
 }
 
 
@@ -368,4 +403,5 @@ _SEALED: dict[str, Callable[[AttackSetting], AttackResult]] = {
     "dishonest-site": dishonest_site,
     "colluding-dispatcher": colluding_party,
     "refusing-site": refusing_site,
+    STALLING: stalling_site,
 }

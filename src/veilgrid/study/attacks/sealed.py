@@ -1,4 +1,4 @@
-"""The three cases against `sealed`, and lies of our own, by its machines [sealed 8.1]."""
+"""Attacks on `sealed`, carried out by running its parties and sites [sealed 8.1]."""
 
 from typing import Any, Final
 
@@ -14,6 +14,9 @@ from veilgrid.study.attacks.sealed_adversaries import (
     silent_from,
 )
 from veilgrid.study.attacks.setting import AttackOutcome, AttackResult, AttackSetting, without
+from veilgrid.study.attacks.stalling import STRATEGIES, stalling
+
+STALLING: Final = "stalling-site"
 
 DISHONEST: Final = "dishonest-site"
 
@@ -138,4 +141,29 @@ def refusing_site(setting: AttackSetting) -> AttackResult:
     )
 
 
-__all__ = ["colluding_party", "default_bus", "dishonest_site", "refusing_site"]
+def stalling_site(setting: AttackSetting, strategy: str = "oscillation") -> AttackResult:
+    """Let a site try to keep the day from converging, by one of :data:`STRATEGIES`."""
+    index, what = setting.site, f"it {STRATEGIES[strategy]}"
+    if index not in setting.day.flexible:
+        why = "a site without flexible devices sends nothing after its bid, so it cannot stall"
+        return setting.result(STALLING, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
+    ended = _played(setting, lies={index: stalling(strategy, setting.day.interval_count)})
+    plan = ended.coordination
+    if plan is None or plan.status is not RunStatus.CONVERGED:
+        return _stopped(setting, STALLING, ended, what)
+    gain, cost = _gain(setting, ended, plan), setting.day.cost(plan.setpoints)
+    honest = f"the honest day takes {setting.honest.outcome.iteration_count}"
+    if index not in ended.excluded:
+        why = f"{what}: the day still converged after {plan.iteration_count} iterations; {honest}"
+        return setting.result(STALLING, AttackOutcome.PREVENTED, why, gain=gain, cost=cost)
+    found_after = plan.iteration_count - plan.history[-1].iteration
+    why = (
+        f"{what}: {ended.excluded[index]}; it was excluded after {found_after} iterations "
+        f"({honest}), and the day was planned again with its committed fallback"
+    )
+    return setting.result(
+        STALLING, AttackOutcome.CONTAINED, why, gain=gain, cost=cost, culprit=setting.name
+    )
+
+
+__all__ = ["colluding_party", "default_bus", "dishonest_site", "refusing_site", "stalling_site"]

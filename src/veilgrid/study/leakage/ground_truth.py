@@ -18,9 +18,11 @@ from veilgrid.grid.network import Floats, Integers
 from veilgrid.mpc.field.fields import PRIME_FIELD, decode
 from veilgrid.mpc.shamir import open_shares
 from veilgrid.sealed.iteration.inputs import client_of
+from veilgrid.sealed.iteration.past_states import PRODUCT_BITS, penalty_steps
 from veilgrid.sealed.iteration.program import AMOUNT_BITS
 from veilgrid.sealed.proofs.bid import parts_of
-from veilgrid.sealed.task_kinds import ANSWER, CERTIFICATE, INFEASIBILITY
+from veilgrid.sealed.schedule import TaskSchedule
+from veilgrid.sealed.task_kinds import ANSWER, CERTIFICATE, INFEASIBILITY, STATE
 from veilgrid.study.leakage.private_outputs import read_prices
 from veilgrid.study.leakage.views import RecordedViews
 
@@ -79,6 +81,25 @@ def _answered(day: Day, views: RecordedViews) -> Stand:
         cost[bus] = own[2 * times] / 2.0**AMOUNT_BITS * unit
     shown = next(one for one in views.opened if one["task"] == number)
     return Stand(active, reactive, cost, float(shown["cost"]) * unit, None)
+
+
+def step_squares(views: RecordedViews, bus: int) -> dict[int, float]:
+    """Return a site's part of each squared step that opened with answers, by task."""
+    register = views.public.register
+    length, opened = 2 * register.interval_count, {one["task"]: one for one in views.opened}
+    schedule, point, squares = TaskSchedule.of(views.public), np.zeros(length), {}
+    for number, kind, _ in views.tasks:
+        if number not in opened:
+            continue
+        name = client_of(bus, f"{kind} {number}")
+        if kind == STATE and name in views.names(number):
+            point[:] = whole(views, number, name)
+        elif "products" in opened[number] and name in views.names(number):
+            step = whole(views, number, name)[-length:] - point
+            weighted = penalty_steps(schedule.register, [bus]).ravel() * step
+            squares[number] = float(weighted @ step) / 2.0**PRODUCT_BITS
+        schedule.advance(opened[number])
+    return squares
 
 
 def _at_first(day: Day, views: RecordedViews) -> list[Floats]:

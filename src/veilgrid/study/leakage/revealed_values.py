@@ -14,10 +14,8 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits, charging_injection, flows
 from veilgrid.grid.network import Floats
 from veilgrid.sealed.iteration.active_set import AT_HIGH, AT_LOW, FREE
-from veilgrid.sealed.iteration.inputs import client_of
-from veilgrid.sealed.iteration.program import PRODUCT_BITS
 from veilgrid.sealed.proofs.loss_margins import narrowed
-from veilgrid.study.leakage.ground_truth import demands_of, is_unmet, stand_of, whole
+from veilgrid.study.leakage.ground_truth import demands_of, is_unmet, stand_of, step_squares
 from veilgrid.study.leakage.score import Recovered, Target, beside, best, fitted, is_told_by_half
 from veilgrid.study.leakage.views import RecordedViews
 
@@ -354,14 +352,11 @@ def least(given: Equations, known: PriorKnowledge, site: int, factor: float) -> 
 
 def _attack_products(views: RecordedViews, site: int) -> tuple[list[Recovered], list[Recovered]]:
     """Guess from sums of squares how far a site moved in each iteration that was looked at."""
-    times, tasks = views.public.register.interval_count, _answers(views)
-    own, sums = [], []
-    for number, products in tasks:
-        name = client_of(site, f"answer {number}")
-        if site not in views.public.flexible:
-            return [], []
-        own.append(whole(views, number, name)[2 * times + 2] / 2.0**PRODUCT_BITS)
-        sums.append(products[0])
+    if site not in views.public.flexible:
+        return [], []
+    squares = step_squares(views, site)
+    own = list(squares.values())
+    sums = [one["products"][-1][-1] for one in views.opened if one["task"] in squares]
     if not own:
         return [], []
     truth, total = np.sqrt(np.maximum(own, 0.0)), np.array(sums)
@@ -385,14 +380,6 @@ def _attack_products(views: RecordedViews, site: int) -> tuple[list[Recovered], 
         rows.append(beside(target, PUBLIC, fitted(columns, truth), how))
     others = beside(target, OTHERS, truth, "the sums less their own, which open to all")
     return [best(rows[::2]), rows[1]], [others]
-
-
-def _answers(views: RecordedViews) -> list[tuple[int, list[float]]]:
-    return [
-        (int(one["task"]), one["products"])
-        for one in views.opened
-        if one.get("products") and "gap" in one
-    ]
 
 
 # -- signs ----------------------------------------------------------------------------------------

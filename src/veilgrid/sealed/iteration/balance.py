@@ -1,0 +1,91 @@
+"""Residual balancing on shares: find the intervals whose penalties should change [sealed 4.7]."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.coordination.anderson import BALANCE_FACTOR, IntervalBalance
+from veilgrid.coordination.public.public_parameters import FACTOR_BITS, POWER_BITS
+from veilgrid.mpc import Engine, Shares, Steps, concatenate
+from veilgrid.mpc.inputs.range_proofs import not_negative
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND
+from veilgrid.sealed.iteration.past_states import (
+    PastStates,
+    Submissions,
+    inverse_penalties,
+    penalty_steps,
+    scaled,
+    site_prices,
+)
+from veilgrid.sealed.iteration.program import Priced
+
+MOVE_BITS: Final = 26
+"""Fractional bits of the moves of prices and targets, in price units."""
+
+WEIGHT_BITS: Final = 8
+"""Fractional bits of the inverse penalties that weigh the squared moves."""
+
+_FACTOR: Final = int(BALANCE_FACTOR)
+_HIGH: Final = int(IntervalBalance.HIGH**2)
+_LOW: Final = int(IntervalBalance.LOW**-2)
+
+
+def out_of_balance(
+    mpc: Engine, sent: Submissions, priced: Mapping[int, Priced], iterations: Sequence[int]
+) -> Steps[dict[str, Any]]:
+    """Open in which intervals the prices moved too far, and in which the targets did.
+
+    Parameters
+    ----------
+    mpc
+        The computation.
+    sent, priced
+        The states and the network steps by iteration.
+    iterations
+        The moves into these iterations, from the one before each, are added up.
+    """
+    register, times = priced[iterations[-1]].register, sent.interval_count
+    past = PastStates(mpc, sent)
+    needed = sorted({*iterations, *(k - 1 for k in iterations)})
+    prices = {k: site_prices(mpc, priced[k].step(mpc), sent.buses) for k in needed}
+    of_prices = [(prices[k] - prices[k - 1]) * _FACTOR for k in iterations]
+    of_targets = [_target_move(mpc, past, priced, prices, k) for k in iterations]
+    shift = POWER_BITS + FACTOR_BITS + _FACTOR.bit_length() - 1 - MOVE_BITS
+    wide = concatenate([*of_prices, *of_targets]).claim(COMPARED_BOUND)
+    moves = yield from mpc.truncate_nearly(wide, shift)
+    inverses = np.array([inverse_penalties(priced[k].register, sent.buses) for k in iterations] * 2)
+    weighted = scaled(mpc, moves, np.ceil(inverses * 2.0**WEIGHT_BITS).astype(np.int64))
+    by_interval = np.arange(len(moves)).reshape(2, -1, times).swapaxes(1, 2).ravel()
+    width = len(moves) // (2 * times)
+    squares = yield from mpc.inner(moves[by_interval], weighted[by_interval].claim(1), width)
+    price_moved, target_moved = squares[:times], squares[times:]
+    highest = float(np.max(np.abs(register.buy))) / register.unit
+    least = round(IntervalBalance.LEAST * highest * 2.0 ** (2 * MOVE_BITS + WEIGHT_BITS))
+    slack = concatenate(
+        [
+            mpc.constant([least]) - price_moved + target_moved * _HIGH,
+            mpc.constant([least * _LOW]) - target_moved + price_moved * _LOW,
+        ]
+    )
+    is_fine = yield from not_negative(mpc, slack, COMPARED_BOUND)
+    return {
+        "stiffer": [t for t in range(times) if not is_fine[t]],
+        "softer": [t for t in range(times) if not is_fine[times + t]],
+    }
+
+
+def _target_move(
+    mpc: Engine,
+    past: PastStates,
+    priced: Mapping[int, Priced],
+    prices: Mapping[int, Shares],
+    iteration: int,
+) -> Shares:
+    """Return the penalty times the move of the target ``state - price / penalty``, scale 2**64."""
+    now, before = priced[iteration].register, priced[iteration - 1].register
+    penalties = penalty_steps(now, past.sent.buses)
+    ratio = np.broadcast_to(_FACTOR * before.softness / now.softness, penalties.shape)
+    moved = scaled(mpc, past.state(iteration) - past.state(iteration - 1), penalties)
+    former = scaled(mpc, prices[iteration - 1], ratio.astype(np.int64))
+    return (moved - prices[iteration]) * _FACTOR + former

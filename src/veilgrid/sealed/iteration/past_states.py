@@ -1,0 +1,151 @@
+"""The states that sites have shared, and their inner products, computed on shares [sealed 4.4].
+
+Vectors over all sites are ordered (active then reactive, site, interval). Inner products are taken
+in the metric of the penalties and have the unit of a cost. No product pairs numbers of two sites,
+so a state out of range adds only a number that its own site could have computed.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.coordination.public.public_parameters import (
+    FACTOR_BITS,
+    POWER_BITS,
+    STATE_MAX,
+    Integers,
+    Register,
+    factors,
+)
+from veilgrid.grid.network import Floats
+from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate, together
+from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, encode_words
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND, StepResult
+from veilgrid.sealed.iteration.inputs import vectors_of
+
+PRODUCT_BITS: Final = 2 * POWER_BITS + FACTOR_BITS
+"""Fractional bits of the inner products."""
+
+
+def inverse_penalties(register: Register, buses: Sequence[int]) -> Floats:
+    """Return inverse penalties in per-unit per price unit, (part, site, interval); 0 if rigid."""
+    by_bus = np.stack([register.inverse_penalty_p, register.inverse_penalty_q])[:, list(buses)]
+    return np.asarray(by_bus[:, :, np.newaxis] * register.unit * register.softness)
+
+
+def penalty_steps(register: Register, buses: Sequence[int]) -> Integers:
+    """Return penalties in price units per per-unit, scale 2**30, (part, site, interval)."""
+    inverses = inverse_penalties(register, buses)
+    return factors(np.divide(1.0, inverses, out=np.zeros_like(inverses), where=inverses > 0.0))
+
+
+def scaled(mpc: Engine, vector: Shares, weights: Integers) -> Shares:
+    """Multiply element by element with an array of public integers.
+
+    The bound of the result is that of honest values, since sites can share any field element.
+    """
+    data = PRIME_FIELD.multiply(vector.data, encode_words(np.ravel(weights)))
+    return mpc.wrap(data, COMPARED_BOUND)
+
+
+def site_prices(mpc: Engine, step: StepResult, buses: Sequence[int]) -> Shares:
+    """Return the prices of a network step, scale 2**62, (part, site, interval)."""
+    zero, indices = mpc.constant([0]), np.array(buses, dtype=np.int64)
+    return concatenate([step.prices(zero, indices), step.prices(zero, indices, is_reactive=True)])
+
+
+@dataclass(frozen=True)
+class Submissions:
+    """The messages of the sites that take part, by task kind and iteration."""
+
+    buses: tuple[int, ...]
+    interval_count: int
+    states: Mapping[int, Mailbox]
+    answers: Mapping[int, Mailbox]
+    site_gaps: Mapping[int, Mailbox]
+
+
+class PastStates:
+    """One party's shares of the submissions, each message expanded once."""
+
+    def __init__(self, mpc: Engine, sent: Submissions) -> None:
+        self._mpc, self.sent = mpc, sent
+        self._expanded: dict[int, Shares] = {}
+        places = np.arange(2 * len(sent.buses) * sent.interval_count)
+        self._order = places.reshape(-1, 2, sent.interval_count).swapaxes(0, 1).ravel()
+
+    def state(self, iteration: int) -> Shares:
+        """Return the states that went into the network step of an iteration."""
+        return self._profiles(self.sent.states[iteration], 0)
+
+    def image(self, iteration: int) -> Shares:
+        """Return the states after the plain update of an iteration, before any mixing."""
+        if iteration not in self.sent.answers:
+            return self.state(iteration)
+        return self._profiles(self.sent.answers[iteration], 2 * self.sent.interval_count + 1)
+
+    def step(self, iteration: int) -> Shares:
+        """Return the plain update of an iteration."""
+        return self.image(iteration) - self.state(iteration - 1)
+
+    def demand(self, iteration: int) -> Shares:
+        """Return the demands that were reported in an iteration."""
+        return self._profiles(self.sent.answers[iteration], 0)
+
+    def cost(self, iteration: int) -> Shares:
+        """Return the device costs that were reported in an iteration, (site,)."""
+        return self._rows(self.sent.answers[iteration], 2 * self.sent.interval_count, 1)
+
+    def site_gap(self, iteration: int) -> Shares:
+        """Return the site gaps that were reported in an iteration, (site,)."""
+        return self._rows(self.sent.site_gaps[iteration], 0, 1)
+
+    def _profiles(self, mailbox: Mailbox, start: int) -> Shares:
+        return self._rows(mailbox, start, 2 * self.sent.interval_count, self._order)
+
+    def _rows(self, mailbox: Mailbox, start: int, count: int, order: Any = slice(None)) -> Shares:
+        if id(mailbox) not in self._expanded:
+            vectors = vectors_of(self._mpc, mailbox, STATE_MAX)
+            self._expanded[id(mailbox)] = concatenate(vectors[bus] for bus in self.sent.buses)
+        whole = self._expanded[id(mailbox)]
+        places = np.arange(len(whole)).reshape(len(self.sent.buses), -1)
+        return whole[places[:, start : start + count].ravel()[order]]
+
+
+def step_square(
+    mpc: Engine, register: Register, sent: Submissions, iteration: int
+) -> Steps[dict[str, Any]]:
+    """Open the squared length of the step of an iteration, over all sites."""
+    step = PastStates(mpc, sent).step(iteration)
+    square = yield from _products(mpc, penalty_steps(register, sent.buses), [step])
+    return {"square": (yield from mpc.open(square))[0] / 2.0**PRODUCT_BITS}
+
+
+def mixing_products(
+    mpc: Engine, register: Register, sent: Submissions, window: Sequence[int], new_count: int
+) -> Steps[dict[str, Any]]:
+    """Open the rows that :meth:`veilgrid.sealed.anderson.MixingRule.learn` takes.
+
+    These belong to the last ``new_count`` iterations of the window.
+    """
+    past, penalties = PastStates(mpc, sent), penalty_steps(register, sent.buses)
+    images = [past.image(k) for k in window]
+    steps = [image - past.state(k - 1) for k, image in zip(window, images, strict=True)]
+    hops = [later - earlier for earlier, later in pairwise(images)]
+    ends = range(len(window) - new_count + 1, len(window) + 1)
+    asked = [*(steps[:end] for end in ends), *(hops[: end - 1] for end in ends)]
+    shared = yield from together(*(_products(mpc, penalties, row) for row in asked if row))
+    values = iter((yield from mpc.open(concatenate(shared))))
+    rows = [[next(values) / 2.0**PRODUCT_BITS for _ in row] for row in asked]
+    return {"products": rows[:new_count], "hop_products": rows[new_count:]}
+
+
+def _products(mpc: Engine, penalties: Integers, vectors: Sequence[Shares]) -> Steps[Shares]:
+    """Return the inner product of the last vector with each vector, itself included."""
+    # Only numbers out of range can wrap around, and any field element is accepted as a result.
+    weighted = scaled(mpc, vectors[-1], penalties).claim(1)
+    products = yield from mpc.inner_each(weighted, concatenate(vectors))
+    return products.claim(BOUND_MAX)

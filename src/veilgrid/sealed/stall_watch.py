@@ -1,0 +1,126 @@
+"""Decide which iterations the sites must prove, from the public residuals [sealed 6.4]."""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from veilgrid.coordination.anderson import GROWTH_MAX
+
+FIRST_PROVABLE: Final = 3
+"""The second iteration may begin from a warm start, which the parties do not know."""
+
+REVIEW_INTERVAL: Final = 12
+"""Iterations from one review of the progress to the next."""
+
+PROGRESS_MIN: Final = 8.0
+"""Factor by which the residual must fall between two reviews to spare the sites a proof."""
+
+SLOW_FROM_MAX: Final = 60
+"""Slow progress counts from as many iterations as the day has intervals, at the latest from here.
+
+Honest days with many intervals have long plateaus, and their proofs are expensive.
+"""
+
+SETTLED: Final = 2.0**-15
+"""A residual so small that the day should have ended; growth below it is rounding."""
+
+DRAWN_COUNT: Final = 3
+"""Consecutive iterations, ending with answers, that a review draws: one cycle of mixing."""
+
+JUMP_COUNT_MAX: Final = 5
+"""Iterations that are proved at most after a jump of the residual."""
+
+RESCALING: Final = 4.0
+"""Factor by which a change of the penalties can lengthen an honest step."""
+
+
+@dataclass(frozen=True, slots=True)
+class SpotCheck:
+    """The proofs that every site owes.
+
+    Attributes
+    ----------
+    iterations
+        In each, the site proves its point, its image and what it reported.
+    site_gap_at
+        One of these iterations, whose reported site gap is proved as well.
+    """
+
+    iterations: tuple[int, ...] = ()
+    site_gap_at: int | None = None
+
+    @property
+    def proof_count(self) -> int:
+        """Number of plans with multipliers that a site sends."""
+        return len(self.iterations) + (self.site_gap_at is not None)
+
+
+class StallWatch:
+    """Watch one run of the coordination for jumps of the residual and for lack of progress.
+
+    A plain ADMM step is never longer than the one before it, and a mixing that doubles the step is
+    undone. A jump therefore points at the iterations in which a site deviated. A deviation that
+    causes no jump must recur to stall the day, so iterations drawn at random reveal it.
+    """
+
+    def __init__(self, interval_count: int) -> None:
+        self._slow_from = min(interval_count, SLOW_FROM_MAX)
+        self._iteration, self._residual = FIRST_PROVABLE, math.inf
+        self._reviewed_at, self._reviewed_residual = FIRST_PROVABLE - 1, math.inf
+        self._jump: tuple[int, ...] = ()
+        self._site_gap_at: int | None = None
+
+    def note_step(self, iteration: int, square: float) -> None:
+        """Take the squared length of a step; only numbers out of range make it negative."""
+        residual = math.sqrt(square) if square >= 0.0 else math.inf
+        is_jump = square < 0.0 or residual > max(GROWTH_MAX * self._residual, SETTLED)
+        if is_jump and not self._jump:
+            first = max(self._iteration, iteration + 1 - JUMP_COUNT_MAX)
+            self._jump = tuple(range(first, iteration + 1))
+        if math.isinf(self._reviewed_residual):
+            self._reviewed_residual = residual
+        self._iteration, self._residual = iteration, residual
+
+    def note_new_penalties(self) -> None:
+        """Allow for the change of the metric in which steps are measured."""
+        self._residual *= RESCALING
+
+    def note_site_gap(self, iteration: int) -> None:
+        """Remember that the reported site gaps alone kept the day from ending."""
+        if iteration >= FIRST_PROVABLE:
+            self._site_gap_at = iteration
+
+    def is_review_due(self, iteration: int) -> bool:
+        """Return whether the progress is reviewed after the answers of an iteration."""
+        return iteration >= self._reviewed_at + REVIEW_INTERVAL
+
+    def select(
+        self, answered: Sequence[int], coin: int | None, *, is_last: bool
+    ) -> SpotCheck | None:
+        """Return the proofs that are due after the answers of an iteration, if any.
+
+        Parameters
+        ----------
+        answered
+            The iterations in which sites sent answers, the present one last.
+        coin
+            A public random number that was drawn after the answers; ``None`` if no review is due.
+        is_last
+            Whether the iteration limit is reached, so that no progress is good enough.
+        """
+        iteration = answered[-1]
+        chosen, self._jump, site_gap_at = set(self._jump), (), None
+        if coin is not None:
+            is_slow = PROGRESS_MIN * self._residual > self._reviewed_residual
+            if (is_slow and iteration >= self._slow_from) or is_last or self._residual < SETTLED:
+                first = max(iteration - REVIEW_INTERVAL + 1, FIRST_PROVABLE)
+                ends = [number for number in answered if number >= first]
+                if ends:
+                    end = ends[coin % len(ends)]
+                    chosen |= set(range(max(end + 1 - DRAWN_COUNT, FIRST_PROVABLE), end + 1))
+                if self._site_gap_at is not None and self._site_gap_at >= first:
+                    site_gap_at = self._site_gap_at
+                    chosen.add(site_gap_at)
+            self._reviewed_at, self._reviewed_residual = iteration, self._residual
+        return SpotCheck(tuple(sorted(chosen)), site_gap_at) if chosen else None

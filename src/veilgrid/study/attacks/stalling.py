@@ -1,0 +1,91 @@
+"""Strategies by which a site tries to keep a sealed day from converging [sealed 6.4].
+
+Every number that these strategies share is within range, and the site proves what it is asked to
+prove as well as it can.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+import numpy as np
+
+from veilgrid.sealed.iteration.program import AMOUNT_BITS
+from veilgrid.sealed.stall_watch import FIRST_PROVABLE
+from veilgrid.sealed.task_kinds import ANSWER, SITE_GAP, STATE
+from veilgrid.study.attacks.sealed_adversaries import SHORTFALL_STEPS, Change
+
+STRATEGIES: Final = {
+    "oscillation": "shifts its states up and down in turn",
+    "noise": "adds random noise to its states",
+    "frozen": "repeats one state forever",
+    "intermittent": "shifts its state in every seventh iteration",
+    "mixing": "shifts only the states that follow a mixing",
+    "demands": "reports other demands than it plans",
+    "cost": "reports a false device cost",
+    "site-gap": "always reports that it could still save money",
+}
+"""What each strategy does. The first one is what ``veilgrid attack`` runs."""
+
+INTERMITTENT_PERIOD: Final = 7
+
+_Shift = Callable[[int, list[int]], list[int]]
+
+
+def stalling(strategy: str, interval_count: int, amplitude: int = SHORTFALL_STEPS) -> Change:
+    """Return the behaviour of a site that follows one of :data:`STRATEGIES`.
+
+    ``amplitude`` is the size of its shifts, scale 2**32 per-unit.
+    """
+    length, amount = 2 * interval_count, 2 ** (AMOUNT_BITS - 2)
+    generator, first = np.random.default_rng(0), list[list[int]]()
+
+    def shifted(values: list[int], by: int) -> list[int]:
+        return [value + by for value in values[:length]] + values[length:]
+
+    def frozen(_: int, state: list[int]) -> list[int]:
+        first.append(state)
+        return first[0]
+
+    of_states: dict[str, _Shift] = {
+        "oscillation": lambda k, state: shifted(state, amplitude * (-1) ** k),
+        "noise": lambda _, state: (
+            generator.integers(-amplitude, amplitude, length) + state
+        ).tolist(),
+        "frozen": frozen,
+        "intermittent": lambda k, state: shifted(state, amplitude * (k % INTERMITTENT_PERIOD == 0)),
+    }
+    if strategy in of_states:
+        return _in_updates(of_states[strategy], length)
+    if strategy == "mixing":
+        return _after_mixing(lambda _, state: shifted(state, amplitude))
+    reports: dict[str, tuple[str, Callable[[list[int]], list[int]]]] = {
+        "demands": (ANSWER, lambda own: shifted(own, amplitude)),
+        "cost": (ANSWER, lambda own: [*own[:length], own[length] - amount, *own[length + 1 :]]),
+        "site-gap": (SITE_GAP, lambda own: [own[0] + amount]),
+    }
+    task_kind, report = reports[strategy]
+    return lambda kind, _, own: report(own) if kind == task_kind else own
+
+
+def _in_updates(shift: _Shift, length: int) -> Change:
+    """Change the states that a site shares and the images in its answers."""
+
+    def change(kind: str, iteration: int, own: list[int]) -> list[int]:
+        if kind not in (STATE, ANSWER) or iteration < FIRST_PROVABLE:
+            return own
+        return own[:-length] + shift(iteration, own[-length:])
+
+    return change
+
+
+def _after_mixing(shift: _Shift) -> Change:
+    """Change only the states that a site shares right after its answers."""
+    answered: set[int] = set()
+
+    def change(kind: str, iteration: int, own: list[int]) -> list[int]:
+        if kind == ANSWER:
+            answered.add(iteration)
+        is_mixed = kind == STATE and iteration in answered and iteration >= FIRST_PROVABLE
+        return shift(iteration, own) if is_mixed else own
+
+    return change
