@@ -34,8 +34,8 @@ class Mixer:
         self.points[now], self.images[now] = point, point + step
         if rule.is_judged:
             rule.judge(float(step @ step))
-        mixture = rule.begin(now)
-        if mixture.base == now and rule.is_due:
+        is_due, mixture = rule.is_next_due, rule.begin(now)
+        if is_due:
             images = np.array([self.images[k] for k in rule.window])
             steps, hops = images - [self.points[k] for k in rule.window], np.diff(images, axis=0)
             places = [rule.window.index(k) for k in rule.unmeasured]
@@ -98,7 +98,10 @@ def test_what_judges_a_mixing_is_the_step_after_it() -> None:
     judged = []
     while (task := schedule.task).iteration < 7:
         if task.kind == "answer":
-            rows = {"products": [[1.0], [0.0, 1.0]], "hop_products": [[], [1.0]]}
+            rows = {
+                "products": [[1.0], [0.0, 1.0], [0.0, 0.0, 1.0]],
+                "hop_products": [[], [1.0], [0.0, 1.0]],
+            }
             result = {"cost": 1.0, "gap": 1.0, "fits": False} | (rows if task.iteration > 1 else {})
         else:
             result = {"binding": msgspec.to_builtins(schedule.binding), "passes": 1, "kept": b""}

@@ -91,7 +91,7 @@ def test_false_inner_products_cannot_be_reported_and_false_images_are_found() ->
         return own[:-length] + [value + 2**28 for value in own[-length:]]
 
     schedule = until_excluded(day, {4: lie})
-    assert lengths == {(STATE, length), (ANSWER, 2 * length + 1)}
+    assert lengths == {(STATE, length), (STATE, 2 * length), (ANSWER, 2 * length + 1)}
     assert schedule.excluded == {4: STRANGE}
     assert len(schedule.history) <= 60
 

@@ -235,7 +235,10 @@ def liar_of(shape: Shape, bid: Any, proof: Any, kinds: tuple[str, ...]) -> Chang
         if kind == "bids":
             return [int(value) for value in edited(own, shape.bid_parts, **bid)]
         if kind in kinds:
-            return [int(value) for value in edited(own, shape.proof_parts, **proof)]
+            proofs = np.reshape(own, (-1, sum(shape.proof_parts.values())))
+            return [
+                int(value) for one in proofs for value in edited(one, shape.proof_parts, **proof)
+            ]
         if kind == "answer" and "infeasibility" in kinds:
             own[TIMES // 2 : TIMES] = [value + 2**36 for value in own[TIMES // 2 : TIMES]]
         if kind == "site_gap" and "infeasibility" not in kinds:

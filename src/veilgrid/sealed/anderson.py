@@ -5,8 +5,8 @@ the inner products on shares, and every site applies the resulting public coeffi
 past. The parties use the same coefficients to check the sites, so all arithmetic here gives the
 same bits on every processor.
 
-Iteration ``k`` starts at the *point* ``s[k - 1]``, the state of the iteration before. One plain
-ADMM update maps it to the *image* ``u[k]``, and ``u[k] - s[k - 1]`` is the *step*.
+Iteration ``k`` starts at a *point*, usually the state of the iteration before. One plain ADMM
+update maps it to the *image* ``u[k]``, and the difference is the *step*.
 """
 
 import math
@@ -79,9 +79,9 @@ class MixingRule:
         self._residual, self._stretch = math.inf, 1.0
 
     @property
-    def is_due(self) -> bool:
-        """Whether the iteration that began last is mixed."""
-        return self._count % self._interval == 0
+    def is_next_due(self) -> bool:
+        """Whether the next iteration is mixed."""
+        return (self._count + 1) % self._interval == 0 and self._undo_to is None
 
     @property
     def is_striding(self) -> bool:

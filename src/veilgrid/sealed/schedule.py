@@ -119,6 +119,9 @@ class TaskSchedule:
         By iteration, the task of that kind if there was one.
     mixtures
         By iteration, how its states follow from the images.
+    rebased
+        Iterations that do not start at the states of the one before, so that sites share their
+        points as well.
     spot_check
         The proofs that the present or the last challenge asks for.
     """
@@ -135,6 +138,7 @@ class TaskSchedule:
     kept: dict[int, bytes] = field(default_factory=dict)
     history: list[Seen] = field(default_factory=list)
     mixtures: dict[int, Mixture] = field(default_factory=dict)
+    rebased: set[int] = field(default_factory=set)
     spot_check: SpotCheck = field(default_factory=SpotCheck)
     status: str = ""
     certificate: dict[str, Any] = field(default_factory=dict)
@@ -253,7 +257,8 @@ class TaskSchedule:
             case "bids":
                 return {bus: sum(shape.bid_parts.values()) for bus, shape in enumerate(shapes)}
             case "state":
-                return dict.fromkeys(self.members, 2 * times)
+                count = 2 if self.task.iteration in self.rebased else 1
+                return dict.fromkeys(self.members, 2 * times * count)
             case "answer":
                 return dict.fromkeys(self.members, 4 * times + 1)
             case "site_gap":
@@ -396,6 +401,7 @@ class TaskSchedule:
         self.answer_tasks.clear()
         self.site_gap_tasks.clear()
         self.mixtures.clear()
+        self.rebased.clear()
         self.balance = IntervalBalance(self.register.interval_count)
         self.register = self.register.stiffened(None)
         self._go(STATE, 1)
@@ -446,10 +452,13 @@ class TaskSchedule:
         """Begin an iteration: with a look at the answers where one is due, else with states."""
         # After a warm start or a change of penalties the sites do not start at their shared states.
         is_same = np.array_equal(self.registers[iteration - 1].softness, self.register.softness)
-        is_measurable = iteration >= FIRST_PROVABLE and is_same
-        mixture = self.mixtures[iteration] = self.rule.begin(iteration, is_measurable=is_measurable)
-        is_due = self.rule.is_due and mixture.base == iteration
-        self._go(ANSWER if is_due or self._is_last(iteration) else STATE, iteration)
+        is_rebased = iteration < FIRST_PROVABLE or not is_same
+        is_answered = self.rule.is_next_due or self._is_last(iteration)
+        is_measurable = not (is_rebased and is_answered)
+        self.mixtures[iteration] = self.rule.begin(iteration, is_measurable=is_measurable)
+        if is_rebased and is_measurable:
+            self.rebased.add(iteration)
+        self._go(ANSWER if is_answered else STATE, iteration)
 
     def _take_products(self, result: dict[str, Any], iteration: int) -> None:
         """Learn the residuals since the last answers, and decide how to mix."""

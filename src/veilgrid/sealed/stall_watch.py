@@ -76,7 +76,7 @@ class StallWatch:
         residual = math.sqrt(square) if square >= 0.0 else math.inf
         is_jump = square < 0.0 or residual > max(GROWTH_MAX * self._residual, SETTLED)
         if is_jump and not self._jump:
-            first = max(self._iteration, iteration + 1 - JUMP_COUNT_MAX)
+            first = max(self._iteration, iteration + 1 - JUMP_COUNT_MAX, FIRST_PROVABLE)
             self._jump = tuple(range(first, iteration + 1))
         if math.isinf(self._reviewed_residual):
             self._reviewed_residual = residual

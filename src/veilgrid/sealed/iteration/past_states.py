@@ -66,6 +66,7 @@ class Submissions:
     states: Mapping[int, Mailbox]
     answers: Mapping[int, Mailbox]
     site_gaps: Mapping[int, Mailbox]
+    rebased: frozenset[int]
 
 
 class PastStates:
@@ -81,6 +82,12 @@ class PastStates:
         """Return the states that went into the network step of an iteration."""
         return self._profiles(self.sent.states[iteration], 0)
 
+    def point(self, iteration: int) -> Shares:
+        """Return the states at which an iteration started."""
+        if iteration in self.sent.rebased:
+            return self._profiles(self.sent.states[iteration], 2 * self.sent.interval_count)
+        return self.state(iteration - 1)
+
     def image(self, iteration: int) -> Shares:
         """Return the states after the plain update of an iteration, before any mixing."""
         if iteration not in self.sent.answers:
@@ -89,7 +96,7 @@ class PastStates:
 
     def step(self, iteration: int) -> Shares:
         """Return the plain update of an iteration."""
-        return self.image(iteration) - self.state(iteration - 1)
+        return self.image(iteration) - self.point(iteration)
 
     def demand(self, iteration: int) -> Shares:
         """Return the demands that were reported in an iteration."""
@@ -133,7 +140,7 @@ def mixing_products(
     """
     past, penalties = PastStates(mpc, sent), penalty_steps(register, sent.buses)
     images = [past.image(k) for k in window]
-    steps = [image - past.state(k - 1) for k, image in zip(window, images, strict=True)]
+    steps = [image - past.point(k) for k, image in zip(window, images, strict=True)]
     hops = [later - earlier for earlier, later in pairwise(images)]
     ends = range(len(window) - new_count + 1, len(window) + 1)
     asked = [*(steps[:end] for end in ends), *(hops[: end - 1] for end in ends)]

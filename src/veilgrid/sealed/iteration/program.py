@@ -34,6 +34,7 @@ from veilgrid.sealed.iteration.inputs import (
     OUT_OF_RANGE,
     OWN,
     Pads,
+    heads,
     ranged,
     take_in,
 )
@@ -192,7 +193,7 @@ def state_program(
     if taken.flags:
         return taken.refusal
     times = register.interval_count
-    states = taken.vectors
+    states = heads(taken.vectors, 2 * times)
     first = FirstStates(mpc, register, shapes, pads.bids, states if shapes else {})
     state_p, state_q = _network(mpc, register, {**states, **first.states, **fixed_sites})
     former = None if before is None else before.step(mpc)

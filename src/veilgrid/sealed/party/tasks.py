@@ -144,7 +144,9 @@ def _submissions(schedule: TaskSchedule, mailboxes: Mapping[int, Mailbox]) -> Su
         for tasks in (schedule.state_tasks, schedule.answer_tasks, schedule.site_gap_tasks)
     )
     times = schedule.register.interval_count
-    return Submissions(schedule.members, times, states, answers, site_gaps)
+    return Submissions(
+        schedule.members, times, states, answers, site_gaps, frozenset(schedule.rebased)
+    )
 
 
 def _measurements(

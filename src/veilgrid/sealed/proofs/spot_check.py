@@ -238,14 +238,18 @@ def _relations(
         if one.origin is not None:
             error = point * _ONE - _mixed(past, one.origin)
             out.append(_Relation(proof, point, error, _state_max(one.priced.register, buses)))
+        before, now = (inverse_penalties(r, buses) for r in (one.priced.register, one.register))
+        if number in challenge.sent.rebased:  # The target stays when the penalties change.
+            start = past.point(number)
+            error = (start - point) * _ONE - scaled(mpc, offered[proof], factors(now - before))
+            out.append(_Relation(proof, start, error, _state_max(one.register, buses)))
         if one.has_image:
             # image = target + price / penalty + relaxation (d - target)
-            before, now = (inverse_penalties(r, buses) for r in (one.priced.register, one.register))
             pulled = scaled(
                 mpc, planned[proof] - point, factors(np.where(now > 0.0, challenge.relaxation, 0.0))
             )
             priced = scaled(mpc, offered[proof], factors(now + (challenge.relaxation - 1) * before))
-            error = past.step(number) * _ONE - pulled - priced
+            error = (past.image(number) - point) * _ONE - pulled - priced
             out.append(_Relation(proof, past.image(number), error, _state_max(one.register, buses)))
         if number in challenge.sent.answers:
             demand = past.demand(number)

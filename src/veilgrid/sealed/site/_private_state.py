@@ -35,8 +35,9 @@ Vectors = dict[int, Integers | list[int]]
 
 
 class _Answer(NamedTuple):
-    """The prices (part, site, interval) of an iteration and the set-points that answered them."""
+    """The last shared states, their prices, and the set-points that answered these."""
 
+    state: Floats
     price: Floats
     setpoints: list[Floats]
 
@@ -179,12 +180,14 @@ class OwnSites:
         self.state = start + np.stack([self.price_p, self.price_q]) * self._inverse_penalty
         self.image = self._on_grid(self.state)
 
-    def update(self, iteration: int, relaxation: float) -> None:
+    def update(self, iteration: int, relaxation: float, *, is_rebased: bool = False) -> None:
         """Compute the plain update from the answers, and remember the iteration."""
         step = relaxation * np.where(self._inverse_penalty > 0.0, self.demand - self.targets, 0.0)
         self.image = self._images[iteration] = self._on_grid(self.state + step)
-        self._points[iteration] = self._shared
-        self._answers[iteration] = _Answer(np.stack([self.price_p, self.price_q]), self.setpoints)
+        self._points[iteration] = self._on_grid(self.state) if is_rebased else self._shared
+        self._answers[iteration] = _Answer(
+            self._shared, np.stack([self.price_p, self.price_q]), self.setpoints
+        )
         self.is_stepped = True
 
     def forget(self, oldest: int) -> None:
@@ -205,6 +208,11 @@ class OwnSites:
         self.state = self._shared = self._on_grid(moved)
         self.is_stepped = False
         return dict(self._pairs(self.state))
+
+    def with_points(self, states: Vectors, iteration: int) -> Vectors:
+        """Append the states at which an iteration started."""
+        points = self._pairs(self._points[iteration])
+        return {bus: np.concatenate([states[bus], points[bus]]) for bus in self.own}
 
     def _pairs(self, values: Floats) -> dict[int, Integers]:
         """Return one vector a bus, active then reactive, in steps."""
@@ -256,9 +264,9 @@ class OwnSites:
         """Return the prices (part, site, interval) at which each proof of a spot check holds."""
         prices = []
         for number in check.iterations:
-            price, setpoints = self._answers[number]
+            point, price, setpoints = self._answers[number]
             plans = [plan_steps(site, x) for site, x in zip(self.members, setpoints, strict=True)]
-            demand, point = np.array(plans).swapaxes(0, 1), self._points[number]
+            demand = np.array(plans).swapaxes(0, 1)
             registers = register_of(number - 1), register_of(number)
             prices.append(marginal_prices(*registers, self.own, price, point, demand))
         if check.site_gap_at is not None:

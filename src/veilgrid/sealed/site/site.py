@@ -501,12 +501,15 @@ class SiteGroup:
         return self._send_state()
 
     def _measure(self) -> None:
-        self._mine.update(self.schedule.task.iteration, self.schedule.settings.relaxation)
+        iteration, relaxation = self.schedule.task.iteration, self.schedule.settings.relaxation
+        self._mine.update(iteration, relaxation, is_rebased=iteration in self.schedule.rebased)
         self._mine.forget(self.schedule.oldest_needed)
 
     def _send_state(self) -> list[Effect]:
         iteration = self.schedule.task.iteration
         states = self._mine.next_states(self.schedule.mixtures.get(iteration))
+        if iteration in self.schedule.rebased:
+            states = self._mine.with_points(states, iteration)
         kept: list[Effect] = []
         if iteration % STATES_KEPT_INTERVAL == 0:
             kept.append(Persist(SplittingStates(self._mine.own, self._mine.packed())))

@@ -73,7 +73,9 @@ def _in_updates(shift: _Shift, length: int) -> Change:
     def change(kind: str, iteration: int, own: list[int]) -> list[int]:
         if kind not in (STATE, ANSWER) or iteration < FIRST_PROVABLE:
             return own
-        return own[:-length] + shift(iteration, own[-length:])
+        start = 0 if kind == STATE else len(own) - length
+        end = start + length
+        return own[:start] + shift(iteration, own[start:end]) + own[end:]
 
     return change
 

@@ -93,7 +93,7 @@ def step_squares(views: RecordedViews, bus: int) -> dict[int, float]:
             continue
         name = client_of(bus, f"{kind} {number}")
         if kind == STATE and name in views.names(number):
-            point[:] = whole(views, number, name)
+            point[:] = whole(views, number, name)[:length]
         elif "products" in opened[number] and name in views.names(number):
             step = whole(views, number, name)[-length:] - point
             weighted = penalty_steps(schedule.register, [bus]).ravel() * step
