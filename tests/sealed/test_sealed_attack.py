@@ -5,12 +5,13 @@ from dataclasses import replace
 import pytest
 
 from tests.support.sealed_days import small
+from veilgrid.errors import InputError
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.attacks.cases import attack_plan
+from veilgrid.study.attacks.cases import attack, attack_plan
 from veilgrid.study.attacks.sealed_adversaries import play
 from veilgrid.study.attacks.setting import AttackOutcome
 
@@ -29,6 +30,19 @@ def test_a_dishonest_site_is_named_and_worse_off(honest: DayPlan) -> None:
     assert found.outcome is AttackOutcome.CONTAINED
     assert found.culprit == found.site == "c"
     assert found.attacker_gain < 0.0
+
+
+def test_a_stalling_site_is_named_and_the_day_is_planned_without_it(honest: DayPlan) -> None:
+    result = attack_plan(honest, "stalling-site", SeededRandomness(2), GAS)
+    assert (result.outcome, result.culprit) == (AttackOutcome.CONTAINED, "c")
+    assert result.attacker_gain < 0.0
+
+
+def test_stalling_is_prevented_without_iterations_and_rejected_where_not_implemented() -> None:
+    result = attack(DAY, "stalling-site", "central", SeededRandomness(2))
+    assert (result.outcome, result.culprit) == (AttackOutcome.PREVENTED, None)
+    with pytest.raises(InputError, match="not implemented against masked"):
+        attack(DAY, "stalling-site", "masked", SeededRandomness(2))
 
 
 def test_a_party_that_changes_what_it_says_is_named_and_replaced(honest: DayPlan) -> None:

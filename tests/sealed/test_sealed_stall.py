@@ -25,6 +25,7 @@ from veilgrid.coordination.outcome import Interrupted, RunStatus
 from veilgrid.coordination.public.public_parameters import Register
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed import scheme as sealed_day
 from veilgrid.sealed.iteration.past_states import inverse_penalties
@@ -170,10 +171,13 @@ def test_states_for_devices_that_were_not_bid_are_named(monkeypatch: pytest.Monk
     assert run_day(PLAIN, Limits.of(PLAIN.network)).excluded == {LIAR: STRANGE}
 
 
-def test_at_the_iteration_limit_every_site_takes_its_fallback_and_nobody_pays() -> None:
+def test_at_the_iteration_limit_every_site_takes_its_fallback_and_no_payment_opens() -> None:
     settings = replace(SETTINGS, iteration_count_max=4)
-    limits = Limits.of(TIGHT.network)
-    plan = sealed_day.plan_sealed(TIGHT, limits, randomness=SeededRandomness(1), settings=settings)
+
+    def drive(day: Day, limits: Limits, *_: Any, **drawn: Any) -> Any:
+        return sealed_day.plan_sealed(day, limits, settings=settings, **drawn)
+
+    plan = plan_day(TIGHT, "sealed", randomness=SeededRandomness(1), drive=drive).outcome
     assert plan.status is RunStatus.ITERATION_LIMIT
     assert plan.opened == {"excluded": {}, "fallback": True}
     assert plan.payments is None
