@@ -1,4 +1,4 @@
-"""Take a scenario apart into pandas tables, change it, and compare schemes on the result."""
+"""Convert a scenario to pandas tables, modify it, and compare schemes on the result."""
 
 import pandas as pd
 

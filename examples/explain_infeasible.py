@@ -1,4 +1,4 @@
-"""Ask for more than the network can give, and read which limits stand in the way."""
+"""Make a day infeasible by lowering a cable's rating, and list the limits that cause it."""
 
 import veilgrid
 

@@ -16,12 +16,12 @@ from veilgrid.analytics.market.auction import (
     UNIFORM,
     Cleared,
     allocate,
+    apportion,
     clear,
     encode,
     layout_of,
     payments,
     rule_for,
-    shares_in_proportion,
 )
 from veilgrid.analytics.market.auction import best_welfare as optimum
 from veilgrid.bench.market_workload import (
@@ -169,7 +169,7 @@ def test_a_split_is_exact_and_nobody_gets_more_than_asked(
     sizes: list[int], share: Fraction
 ) -> None:
     total = int(sum(sizes) * share)
-    parts = shares_in_proportion(np.array(sizes), total)
+    parts = apportion(np.array(sizes), total)
     assert parts.sum() == total
     assert all(0 <= part <= size for part, size in zip(parts, sizes, strict=True))
 

@@ -25,7 +25,7 @@ from veilgrid.analytics.market.auction import (
     payments,
     rations_of,
 )
-from veilgrid.analytics.market.orders import grid_of
+from veilgrid.analytics.market.orders import quantise_orders
 from veilgrid.analytics.market.run import clear_orders
 from veilgrid.cli.analytics.market import market
 from veilgrid.errors import InputError
@@ -172,7 +172,7 @@ def test_the_verb_gives_every_bidder_what_it_opened_itself(tmp_path: Any) -> Non
     path = tmp_path / "bids.csv"
     path.write_text("\n".join(rows) + "\n")
     orders, _, _ = read_orders(open_table(path))
-    grid = grid_of(orders)
+    grid = quantise_orders(orders)
     done = clear_orders(grid, orders.book.is_buy, orders.weights, UNIFORM, 1)
     assert done.opened is not None
     assert done.cleared.low == done.cleared.high, "somebody is rationed"

@@ -17,8 +17,8 @@ from veilgrid.analytics.capacity.program import (
     History,
     Tally,
     bins_of,
-    counted,
-    dispatchable,
+    exact_capacity,
+    saddlepoint_capacity,
     tally,
 )
 from veilgrid.analytics.capacity.run import public_bins
@@ -60,7 +60,7 @@ def found(
     mpc, classes = Plain(), history.classes()
     batch = plain_batch(mpc, bins.layout(), bins.encode(capacities))
     sums = tally(batch, classes, np.arange(len(capacities)), len(capacities))
-    return mpc.run(dispatchable(mpc, sums, bins, history, classes, confidence))
+    return mpc.run(saddlepoint_capacity(mpc, sums, bins, history, classes, confidence))
 
 
 def shocked(rng: np.random.Generator, count: int) -> History:
@@ -236,7 +236,7 @@ def test_small_fleets_are_counted_and_exact(
     mpc, classes = Plain(), history.classes()
     batch = plain_batch(mpc, bins.layout(), bins.encode(sizes / 1.0))
     sums = tally(batch, classes, np.arange(len(sizes)), len(sizes))
-    ours = mpc.run(counted(mpc, sums, bins, history, classes, confidence))
+    ours = mpc.run(exact_capacity(mpc, sums, bins, history, classes, confidence))
     assert ours.capacity_kw == pytest.approx(place, abs=1e-6)
     assert ours.cvar_kw == pytest.approx(worst, abs=1e-6)
     assert ours.certified_kw <= place + 1e-9

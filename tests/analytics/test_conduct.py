@@ -17,15 +17,21 @@ from veilgrid.analytics.market.auction import (
     layout_of,
     rations_of,
 )
-from veilgrid.analytics.market.orders import Orders, grid_of
-from veilgrid.analytics.market.program import Traded, trade
-from veilgrid.analytics.market.size_classes import SAMPLE, cap_of, drawn, influence_max, usual_of
-from veilgrid.analytics.market.surveillance import CAPS_FROM, screened
+from veilgrid.analytics.market.orders import Orders, quantise_orders
+from veilgrid.analytics.market.program import RoundOutput, trade
+from veilgrid.analytics.market.size_classes import (
+    SAMPLE,
+    cap_of,
+    compute_profile,
+    influence_max,
+    sample_participants,
+)
+from veilgrid.analytics.market.surveillance import CAPS_FROM, screen_orders
 from veilgrid.analytics.market.surveillance_cleartext import (
     ON_SHARES,
     OrderBook,
-    capped_steps,
-    flags_of,
+    cap_fixed_point,
+    find_flags,
 )
 from veilgrid.mpc.cleartext import Plain
 from veilgrid.mpc.engine import Engine
@@ -59,11 +65,11 @@ def on_shares(mpc: Any, book: OrderBook, rule: str, weights: Any, batch: Any) ->
 def clear_kinds(
     book: OrderBook, price: float | None, volume: float, rule: str, draw: int = 0
 ) -> Any:
-    flags = flags_of(book, price, volume, {}, draw=draw, is_strict=rule == REDUCTION)
+    flags = find_flags(book, price, volume, {}, draw=draw, is_strict=rule == REDUCTION)
     return {(one.participant, one.kind) for one in flags if one.kind in ON_SHARES}
 
 
-def told_kinds(book: OrderBook, done: Traded) -> Any:
+def told_kinds(book: OrderBook, done: RoundOutput) -> Any:
     return {(book.names[owner], kind) for owner, kinds in done.kinds.items() for kind in kinds}
 
 
@@ -90,11 +96,11 @@ def test_flags_and_caps_of_any_orders_equal_those_in_the_clear(
     ticks, weights = book.prices.astype(np.int64), np.ones(len(orders), np.int64)
     layout = layout_of(2**17 - 1, 2)
     batch = plain_batch(mpc, layout, encode(layout, ticks, book.sizes))
-    before: Any = mpc.run(screened(mpc, batch, book.groups))
+    before: Any = mpc.run(screen_orders(mpc, batch, book.groups))
     counted: Any = mpc.run(mpc.open(before.batch.rows("digit 0").sum(16)))
-    assert counted == capped_steps(book).tolist()
+    assert counted == cap_fixed_point(book).tolist()
     done: Any = mpc.run(on_shares(mpc, book, rule, weights, batch))
-    effective = capped_steps(book)
+    effective = cap_fixed_point(book)
     cleared = rations_of(done.price, ticks, effective, book.is_buy)
     price = float(cleared.price) if cleared.volume else None
     assert told_kinds(book, done) == clear_kinds(book, price, cleared.volume * STEP, rule)
@@ -120,8 +126,8 @@ def test_who_barely_stands_out_is_the_same_on_shares(
     )
     layout, mpc = layout_of(2**24 - 1, 1), Plain()
     batch = plain_batch(mpc, layout, encode(layout, np.full(len(sizes), 5), book.sizes))
-    before: Any = mpc.run(screened(mpc, batch, book.groups))
-    common = usual_of(sizes, 0, 1)
+    before: Any = mpc.run(screen_orders(mpc, batch, book.groups))
+    common = compute_profile(sizes, 0, 1)
     right = {k for k, size in enumerate(sizes) if common.stands_out(size)}
     found = {k for k, kinds in before.kinds.items() if "spoof" in kinds}
     assert found == right - ({len(steps)} if proof > 0 else set())
@@ -187,12 +193,12 @@ def test_a_committee_names_labelled_manipulations_and_opens_nothing_more(count: 
     names = [str(k) for k in range(len(ticks))]
     inputs = encode(layout, ticks, book.sizes)
     done = bulk_round(b"t", layout, names, inputs, program, seed=4)
-    told: Traded = done.result
+    told: RoundOutput = done.result
     assert set(said[0]) == {0, 1}, "flags before clearing"
     assert all(0 <= digit <= 16 for opened in said[3:] for digit in opened), "digits of the price"
     found = {(name, kind) for name, kind in told_kinds(book, told) if kind != "pivotal"}
     assert found == {(f"p{one[0]}", one[5]) for one in LABELLED}
-    effective = capped_steps(book, told.draw)
+    effective = cap_fixed_point(book, told.draw)
     assert effective[count] < book.sizes[count] / 10, "the spoof is bound in the same round"
     cleared = rations_of(told.price, ticks, effective, book.is_buy)
     price = float(cleared.price)
@@ -201,12 +207,12 @@ def test_a_committee_names_labelled_manipulations_and_opens_nothing_more(count: 
 
 
 def test_who_is_drawn_does_not_depend_on_what_they_have() -> None:
-    chosen = drawn(1000, 77, 1)
+    chosen = sample_participants(1000, 77, 1)
     assert len(set(chosen.tolist())) == SAMPLE
     assert chosen.tolist() == sorted(chosen.tolist())
-    assert drawn(1000, 78, 1).tolist() != chosen.tolist()
-    assert drawn(1000, 77, 0).tolist() != chosen.tolist()
-    assert drawn(SAMPLE, 77, 1).tolist() == list(range(SAMPLE))
+    assert sample_participants(1000, 78, 1).tolist() != chosen.tolist()
+    assert sample_participants(1000, 77, 0).tolist() != chosen.tolist()
+    assert sample_participants(SAMPLE, 77, 1).tolist() == list(range(SAMPLE))
 
 
 @given(sizes=st.lists(st.integers(0, 10**6), min_size=4, max_size=SAMPLE))
@@ -215,7 +221,7 @@ def test_what_is_usual_is_the_median_and_the_median_deviation_of_logarithms(
     sizes: list[int],
 ) -> None:
     """Beside floating point, where all sizes are within the classes."""
-    found = usual_of(sizes, 0, 1)
+    found = compute_profile(sizes, 0, 1)
     mean = sum(sizes) / len(sizes)
     if not mean or min(sizes) < mean * 2**-11.5:
         return
@@ -238,7 +244,7 @@ def test_what_is_usual_is_the_median_and_the_median_deviation_of_logarithms(
 
 def test_room_is_two_middle_participants_to_a_class() -> None:
     sizes = [1_000_000] * 59 + [40_000_000]
-    found = usual_of(sizes, 0, 0)
+    found = compute_profile(sizes, 0, 0)
     assert found.stands_out(40_000_000)
     assert not found.stands_out(1_000_000)
     assert 2e6 / 2**0.13 <= found.cap <= 2e6 * 2**0.13
@@ -254,6 +260,6 @@ def test_a_spoof_does_not_make_steps_coarser() -> None:
     sizes = np.array([2.0] * count + [1e9])
     book = OrderBook(names, sides, np.full(count + 1, 20.0), sizes, np.full(count + 1, np.nan))
     orders = Orders(book, np.full(count + 1, 1000), [20] * (count + 1), [""] * (count + 1))  # type: ignore[list-item]
-    grid = grid_of(orders)
+    grid = quantise_orders(orders)
     assert float(grid.step) == 1e-6
     assert grid.quantities[0] == 2_000_000

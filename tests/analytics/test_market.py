@@ -14,12 +14,12 @@ from hypothesis import strategies as st
 
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
-from veilgrid.analytics.market.orders import grid_of
+from veilgrid.analytics.market.orders import quantise_orders
 from veilgrid.analytics.market.run import clear_orders, report_of
 from veilgrid.analytics.market.surveillance_cleartext import (
     OrderBook,
-    capped,
-    flags_of,
+    cap_quantities,
+    find_flags,
     next_weight,
     payment_cycles,
 )
@@ -73,7 +73,7 @@ def plainly(
 ) -> dict[str, Any]:
     """Return the report of a round in the clear, under the rule for large markets."""
     orders, _, _ = read_orders(open_table(written(folder, lines, header)))
-    grid = grid_of(orders)
+    grid = quantise_orders(orders)
     rule = "uniform-price"
     done = clear_orders(grid, orders.book.is_buy, orders.weights, rule, None, plain=True)
     return report_of(orders, grid, done, rule)
@@ -178,7 +178,7 @@ def test_on_any_file_the_welfare_is_that_of_the_plain_optimum(
         np.array([line[3] for line in lines]),
         np.full(len(lines), np.nan),
     )
-    counted = zip(lines, capped(book).tolist(), strict=True)
+    counted = zip(lines, cap_quantities(book).tolist(), strict=True)
     best = best_welfare([(name, side, price, size) for (name, side, price, _), size in counted])
     micro = 1e-6  # Money is kept in micro-units; prices of 1e-50 differ by less.
     assert report["welfare"] >= 0.999 * best - micro * max(report["volume"], 1.0)
@@ -279,7 +279,7 @@ def test_who_is_needed_to_meet_demand_is_told() -> None:
         np.array([10.0, 5.0] + [1.0] * 8),
         np.full(10, np.nan),
     )
-    kinds = {(one.participant, one.kind) for one in flags_of(book, 10.0, 10.0, {})}
+    kinds = {(one.participant, one.kind) for one in find_flags(book, 10.0, 10.0, {})}
     assert ("b", "pivotal") in kinds
     assert ("c", "pivotal") not in kinds
 
@@ -288,10 +288,12 @@ def test_caps_bind_only_on_those_who_stand_out_without_proof() -> None:
     sizes = np.array([1.0] * 39 + [60.0])
     names = [str(k) for k in range(40)]
     free = OrderBook(names, np.ones(40, bool), np.ones(40), sizes, np.full(40, np.nan))
-    assert capped(free)[:39].tolist() == [1.0] * 39
-    assert capped(free)[39] == pytest.approx(2.0, rel=2**0.125 - 1), "two middle ones, to a class"
+    assert cap_quantities(free)[:39].tolist() == [1.0] * 39
+    assert cap_quantities(free)[39] == pytest.approx(2.0, rel=2**0.125 - 1), (
+        "two middle ones, to a class"
+    )
     proved = OrderBook(names, np.ones(40, bool), np.ones(40), sizes, np.full(40, 50.0))
-    assert capped(proved)[39] == 50.0
+    assert cap_quantities(proved)[39] == 50.0
 
 
 def test_payments_that_go_round_are_flagged() -> None:
@@ -426,7 +428,7 @@ def test_faults_of_a_fleet_are_named_at_once(tmp_path: Path) -> None:
     ):
         assert part in told
     assert "--confidence" in refused(path, "--confidence", "1", verb=capacity)
-    assert "holds no devices" in refused(fleet(tmp_path, [], FLEET), verb=capacity)
+    assert "contains no devices" in refused(fleet(tmp_path, [], FLEET), verb=capacity)
 
 
 def test_a_fleet_of_nothing_has_no_capacity(tmp_path: Path) -> None:

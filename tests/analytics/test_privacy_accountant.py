@@ -12,15 +12,15 @@ from scipy import stats
 from veilgrid.analytics.dp.accountant import (
     Charge,
     compose,
+    compose_charges,
     gaussian_loss,
     normal_delta,
     sigma_for,
     skellam_loss,
-    spent,
     zcdp_delta,
     zcdp_rho,
 )
-from veilgrid.analytics.dp.sampler import by_limits, skellam
+from veilgrid.analytics.dp.sampler import sample_from_table, skellam
 from veilgrid.errors import InputError
 from veilgrid.mpc import noise
 from veilgrid.secret import SeededRandomness
@@ -48,7 +48,7 @@ def test_epsilon_agrees_with_dp_accounting(
 
     theirs = peer.from_discrete_gaussian_mechanism(sigma, sensitivity=sensitivity)
     expected = theirs.self_compose(count).get_epsilon_for_delta(delta)
-    ours = spent([Charge("gaussian", sigma, sensitivity, count)]).epsilon(delta)
+    ours = compose_charges([Charge("gaussian", sigma, sensitivity, count)]).epsilon(delta)
     assert ours == pytest.approx(expected, rel=0.01)
 
 
@@ -61,7 +61,7 @@ def test_mixed_releases_agree_with_dp_accounting() -> None:
     for sigma, sensitivity, count in parts:
         one = peer.from_discrete_gaussian_mechanism(sigma, sensitivity=sensitivity)
         theirs = theirs.compose(one.self_compose(count))
-    ours = spent([Charge("gaussian", *part) for part in parts])
+    ours = compose_charges([Charge("gaussian", *part) for part in parts])
     for delta in (1e-4, 1e-6, 1e-8):
         assert ours.epsilon(delta) == pytest.approx(theirs.get_epsilon_for_delta(delta), rel=0.01)
 
@@ -112,8 +112,8 @@ def test_the_least_noise_keeps_the_promise_and_a_little_less_breaks_it(
     kind: str, epsilon: float, delta: float, count: int
 ) -> None:
     sigma = sigma_for(kind, epsilon, delta, 10, count)
-    assert spent([Charge(kind, sigma, 10, count)]).delta(epsilon) <= delta
-    assert spent([Charge(kind, 0.995 * sigma, 10, count)]).delta(epsilon) > delta
+    assert compose_charges([Charge(kind, sigma, 10, count)]).delta(epsilon) <= delta
+    assert compose_charges([Charge(kind, 0.995 * sigma, 10, count)]).delta(epsilon) > delta
 
 
 def test_the_least_noise_is_that_of_the_continuous_gaussian() -> None:
@@ -130,8 +130,8 @@ def test_concentrated_loss_is_an_upper_bound() -> None:
 
 
 def test_slack_counts_as_unlimited_loss() -> None:
-    plain = spent([Charge("gaussian", 50.0, 5)]).delta(1.0)
-    slack = spent([Charge("gaussian", 50.0, 5, 1, 1e-5)] * 2).delta(1.0)
+    plain = compose_charges([Charge("gaussian", 50.0, 5)]).delta(1.0)
+    slack = compose_charges([Charge("gaussian", 50.0, 5, 1, 1e-5)] * 2).delta(1.0)
     assert slack >= 2e-5 > plain
 
 
@@ -182,7 +182,7 @@ def _cells(outcomes: Outcomes) -> npt.NDArray[np.int64]:
 def gaussian_release(sigma: float, value: int, seed: int) -> Outcomes:
     lowest, limits = noise.gaussian_steps(sigma)
     scaled = [limit << 2 for limit in limits] + [2**64]
-    return value + by_limits(SeededRandomness(seed), lowest, scaled, 64, SAMPLES)
+    return value + sample_from_table(SeededRandomness(seed), lowest, scaled, 64, SAMPLES)
 
 
 def skellam_release(sigma: float, value: int, seed: int) -> Outcomes:

@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 
 from veilgrid.analytics.dp import run_continual
-from veilgrid.analytics.dp.accountant import spent
+from veilgrid.analytics.dp.accountant import compose_charges
 from veilgrid.analytics.dp.budget import open_budget
 from veilgrid.analytics.dp.continual import WAYS, plan_feed
-from veilgrid.analytics.dp.continual_program import Feed, released
+from veilgrid.analytics.dp.continual_program import Feed, release_interval
 from veilgrid.analytics.dp.mechanisms import Guarantee
 from veilgrid.cli import main
 from veilgrid.errors import RunAborted
@@ -44,7 +44,7 @@ def test_what_a_feed_pays_covers_a_device_and_a_day(way: str, intervals: int, pe
     """The change by any day of any device is no longer than what the ledger counted."""
     feed = feed_of(way, intervals, per_day)
     charge = feed.charge()
-    assert spent([charge]).delta(PROMISE.epsilon) <= PROMISE.delta
+    assert compose_charges([charge]).delta(PROMISE.epsilon) <= PROMISE.delta
     generator = np.random.default_rng(1)
     for start in range(0, intervals - per_day + 1, per_day):
         for _ in range(4):
@@ -69,7 +69,7 @@ def in_the_clear(
     names = list(inputs)
     rows = np.array([line or [7] * asked.layout().size for line in inputs.values()])
     batch = plain_batch(mpc, asked.layout(), rows, names)
-    numbers = mpc.run(released(mpc, asked, batch))
+    numbers = mpc.run(release_interval(mpc, asked, batch))
     flags = {name: "invalid" if inputs[name] else "missing" for name in batch.flags}
     result = {
         "numbers": [str(one) for one in numbers],

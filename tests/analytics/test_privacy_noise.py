@@ -11,9 +11,9 @@ from scipy import stats
 from veilgrid.analytics.dp.mechanisms import tail_bound
 from veilgrid.analytics.dp.sampler import (
     Bits,
-    by_limits,
     discrete_gaussian,
     poisson_limits,
+    sample_from_table,
     skellam,
 )
 from veilgrid.errors import InputError
@@ -57,7 +57,7 @@ def test_a_million_table_draws_are_discrete_gaussian(sigma: float) -> None:
     """The committee's table, 62 bits: a wrong limit anywhere would show in one of the cells."""
     lowest, limits = noise.gaussian_steps(sigma)
     scaled = [limit << 2 for limit in limits] + [2**64]
-    draws = by_limits(SeededRandomness(1), lowest, scaled, 64, MILLION)
+    draws = sample_from_table(SeededRandomness(1), lowest, scaled, 64, MILLION)
     assert p_value(draws, lambda values: gaussian_pmf(sigma, values)) > 1e-4
 
 
@@ -112,8 +112,8 @@ def test_a_draw_on_a_limit_is_decided_by_further_bits() -> None:
     limit = (5 << 64) + 1000
     below = Fixed((5).to_bytes(8, "little"), (999).to_bytes(8, "little"))
     above = Fixed((5).to_bytes(8, "little"), (1000).to_bytes(8, "little"))
-    assert by_limits(below, 0, [limit, 2**128], 128, 1).tolist() == [0]
-    assert by_limits(above, 0, [limit, 2**128], 128, 1).tolist() == [1]
+    assert sample_from_table(below, 0, [limit, 2**128], 128, 1).tolist() == [0]
+    assert sample_from_table(above, 0, [limit, 2**128], 128, 1).tolist() == [1]
 
 
 def test_whole_numbers_are_uniform() -> None:

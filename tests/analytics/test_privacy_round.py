@@ -10,19 +10,19 @@ from veilgrid.analytics.dp import program
 from veilgrid.analytics.dp.mechanisms import (
     MODES,
     Guarantee,
-    Who,
+    Participants,
     delta_default,
     plan_noise,
     warnings_of,
 )
 from veilgrid.analytics.dp.query import (
-    PrivateQuestion,
+    CalibratedQuery,
     PrivateRound,
     PrivateSource,
-    answer_of,
-    ask,
-    error_of,
-    read_off,
+    calibrate,
+    decode_answer,
+    histogram_statistic,
+    predict_error,
 )
 from veilgrid.errors import InputError, RunAborted
 from veilgrid.mpc.cleartext import Plain
@@ -40,7 +40,7 @@ def fleet(count: int, upper: int = 10_000) -> tuple[list[PrivateSource], dict[st
     return sources, values
 
 
-def round_of(question: PrivateQuestion, values: dict[str, int], **changed: Any) -> dict[str, Any]:
+def round_of(question: CalibratedQuery, values: dict[str, int], **changed: Any) -> dict[str, Any]:
     """Let the parties compute in this process; ``changed`` replaces inputs by name."""
     who = question.who
     names = program.clients_of(question)
@@ -55,12 +55,12 @@ def numbers_of(result: dict[str, Any]) -> list[int]:
     return [int(text) for text in result["numbers"]]
 
 
-def in_the_clear(question: PrivateQuestion, values: dict[str, int], seed: int) -> list[int]:
+def in_the_clear(question: CalibratedQuery, values: dict[str, int], seed: int) -> list[int]:
     """The same function on plain numbers, with the same inputs as devices would send."""
     plain, inputs = Plain(seed), program.inputs_of(question, values, SeededRandomness(seed))
     rows = np.array(list(inputs.values()))
     batch = plain_batch(plain, program.layout_of(question), rows, list(inputs))
-    return plain.run(program.released(plain, question, batch))
+    return plain.run(program.release_statistic(plain, question, batch))
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -68,14 +68,14 @@ def in_the_clear(question: PrivateQuestion, values: dict[str, int], seed: int) -
 def test_the_error_has_the_standard_deviation_that_was_printed(mode: str, function: str) -> None:
     """People decide by the predicted error before anything is released."""
     sources, values = fleet(40)
-    question = ask(function, sources, PROMISE, Who(40), mode=mode)
+    question = calibrate(function, sources, PROMISE, Participants(40), mode=mode)
     weights = question.weights
     truth = sum(weights[name] * value for name, value in values.items())
     scale = 1 if function == "sum" else sum(weights.values())
     errors = []
     for seed in range(60):
         numbers = in_the_clear(question, values, seed)
-        errors.append(answer_of(question, numbers, list(values)) - truth / scale)
+        errors.append(decode_answer(question, numbers, list(values)) - truth / scale)
     spread = question.plan.noise_sd / scale
     assert abs(np.mean(errors)) < 4.5 * spread / math.sqrt(60)
     assert 0.7 < np.std(errors) / spread < 1.35
@@ -87,7 +87,7 @@ def test_only_readings_within_their_bounds_count(mode: str) -> None:
     sources, values = fleet(12)
     values |= {"s0": 0, "s1": 10_000, "s3": 10_001, "s4": -5}
     del values["s5"]
-    question = ask("weighted-mean", sources, PROMISE, Who(12), mode=mode)
+    question = calibrate("weighted-mean", sources, PROMISE, Participants(12), mode=mode)
     result = round_of(question, values)
     refused = {"s5"} if mode == "local" else {"s3", "s4", "s5"}
     assert set(result["flags"]) == refused
@@ -96,7 +96,7 @@ def test_only_readings_within_their_bounds_count(mode: str) -> None:
     weights = question.weights
     mass = sum(weights[k] for k in kept)
     truth = sum(weights[k] * v for k, v in kept.items()) / mass
-    found = answer_of(question, numbers_of(result), result["clients"])
+    found = decode_answer(question, numbers_of(result), result["clients"])
     assert abs(found - truth) < 6 * question.plan.noise_sd / mass
 
 
@@ -104,10 +104,10 @@ def test_bins_at_both_ends_count() -> None:
     sources, values = fleet(60)
     sources = [PrivateSource(one.name, one.lower, one.upper) for one in sources]
     values |= {"s0": 0, "s1": 10_000, "s2": 10_001}
-    question = ask("median", sources, Guarantee(9.0, 1e-3), Who(60))
+    question = calibrate("median", sources, Guarantee(9.0, 1e-3), Participants(60))
     result = round_of(question, values)
     assert list(result["flags"]) == ["s2"]
-    found = answer_of(question, numbers_of(result), result["clients"])
+    found = decode_answer(question, numbers_of(result), result["clients"])
     del values["s2"]
     assert abs(found - np.median(list(values.values()))) < 2500
 
@@ -117,12 +117,12 @@ def test_a_committee_answers_within_the_noise(mode: str) -> None:
     """On shares, malicious checks and all; one device is out of its bounds and is named."""
     sources, values = fleet(12)
     values["s3"] = 10_001
-    question = ask("sum", sources, PROMISE, Who(12), mode=mode)
+    question = calibrate("sum", sources, PROMISE, Participants(12), mode=mode)
     result = round_of(question, values)
     rejected = [] if mode == "local" else ["s3"]
     assert list(result["flags"]) == rejected
     truth = sum(min(v, 10_000) for name, v in values.items() if name not in rejected)
-    found = answer_of(question, numbers_of(result), result["clients"])
+    found = decode_answer(question, numbers_of(result), result["clients"])
     assert abs(found - truth) < 6 * question.plan.noise_sd
     assert found != truth
 
@@ -130,18 +130,18 @@ def test_a_committee_answers_within_the_noise(mode: str) -> None:
 def test_a_party_without_noise_is_named_and_the_others_cover_for_it() -> None:
     """Two honest parties add the whole variance that the promise needs."""
     sources, values = fleet(10)
-    question = ask("sum", sources, PROMISE, Who(10), mode="parties")
+    question = calibrate("sum", sources, PROMISE, Participants(10), mode="parties")
     assert 2 * question.plan.share_variance >= question.plan.charge.sigma**2
     result = round_of(question, values, **{"noise of party 2": None})
     assert result["silent"] == ["2"]
     truth = sum(values.values())
-    found = answer_of(question, numbers_of(result), result["clients"])
+    found = decode_answer(question, numbers_of(result), result["clients"])
     assert abs(found - truth) < 6 * question.plan.noise_sd
 
 
 def test_without_two_parties_noise_nothing_opens() -> None:
     sources, values = fleet(10)
-    question = ask("sum", sources, PROMISE, Who(10), mode="parties")
+    question = calibrate("sum", sources, PROMISE, Participants(10), mode="parties")
     absent = {"noise of party 1": None, "noise of party 3": None}
     with pytest.raises(RunAborted, match="no valid noise"):
         round_of(question, values, **absent)
@@ -150,7 +150,7 @@ def test_without_two_parties_noise_nothing_opens() -> None:
 def test_noise_beyond_its_bound_is_refused_on_shares() -> None:
     """A party cannot push the figure further than honest noise might."""
     sources, values = fleet(10)
-    question = ask("median", sources, PROMISE, Who(10), mode="parties")
+    question = calibrate("median", sources, PROMISE, Participants(10), mode="parties")
     name = "noise of party 1, bin 7"
     beyond = program.inputs_of(question, values, SeededRandomness(1))[name]
     result = round_of(question, values, **{name: [*beyond[:-1], 1_000_000]})
@@ -164,7 +164,7 @@ def test_among_many_clients_parties_add_noise_only_and_devices_readings_only(
 ) -> None:
     """A party could else push the figure as a device, and a device as a party."""
     sources, values = fleet(10)
-    question = ask("sum", sources, PROMISE, Who(10), mode="parties")
+    question = calibrate("sum", sources, PROMISE, Participants(10), mode="parties")
     layout, names = program.layout_of(question), program.clients_of(question)
     row = np.array([names.index(who)])
     too_much = {"value": np.array([3]), "noise": np.array([3])}
@@ -182,7 +182,7 @@ def test_among_many_clients_parties_add_noise_only_and_devices_readings_only(
 
 
 def test_a_device_cannot_smuggle_noise_beyond_its_bound() -> None:
-    question = ask("sum", fleet(4)[0], PROMISE, Who(4), mode="devices")
+    question = calibrate("sum", fleet(4)[0], PROMISE, Participants(4), mode="devices")
     layout, bound = program.layout_of(question), question.plan.share_bound
     inputs = layout.encode({"value": [3] * 4, "noise": [-bound, bound, -bound - 1, bound + 1]})
     assert layout.is_valid(inputs).tolist() == [True, True, False, False]
@@ -190,7 +190,7 @@ def test_a_device_cannot_smuggle_noise_beyond_its_bound() -> None:
 
 def test_each_bin_gets_its_own_noise_of_every_party_and_no_count_of_theirs() -> None:
     sources, values = fleet(20)
-    question = ask("median", sources, PROMISE, Who(20), mode="parties")
+    question = calibrate("median", sources, PROMISE, Participants(20), mode="parties")
     layout, exact = program.layout_of(question), []
     for seed in (1, 2):
         sent = program.inputs_of(question, values, SeededRandomness(seed))
@@ -208,11 +208,11 @@ def test_a_noisy_histogram_gives_the_median(mode: str) -> None:
     """With little noise the answer is within a bin of the truth; weights and bounds count."""
     sources, values = fleet(60)
     sources = [PrivateSource(one.name, one.lower, one.upper) for one in sources]
-    question = ask("median", sources, Guarantee(9.0, 1e-3), Who(60), mode=mode)
+    question = calibrate("median", sources, Guarantee(9.0, 1e-3), Participants(60), mode=mode)
     assert question.plan.charge.count == 2
     result = round_of(question, values)
     assert len(result["numbers"]) == 64
-    found = answer_of(question, numbers_of(result), result["clients"])
+    found = decode_answer(question, numbers_of(result), result["clients"])
     assert abs(found - np.median(list(values.values()))) < 2500
 
 
@@ -222,23 +222,25 @@ def test_reading_off_a_histogram_agrees_with_numpy() -> None:
     edges = list(range(0, 1601, 25))
     counts = np.histogram(sample, edges)[0].astype(float).tolist()
     assert len(counts) == 64
-    assert read_off("median", 0.0, counts, edges) == pytest.approx(np.median(sample), rel=0.01)
-    quantile = read_off("quantile", 0.9, counts, edges)
+    assert histogram_statistic("median", 0.0, counts, edges) == pytest.approx(
+        np.median(sample), rel=0.01
+    )
+    quantile = histogram_statistic("quantile", 0.9, counts, edges)
     assert quantile == pytest.approx(np.quantile(sample, 0.9), rel=0.01)
     ordered = np.sort(sample)
-    trimmed = read_off("trimmed-mean", 0.1, counts, edges)
+    trimmed = histogram_statistic("trimmed-mean", 0.1, counts, edges)
     assert trimmed == pytest.approx(ordered[10_000:90_000].mean(), rel=0.01)
-    tail = read_off("cvar", 0.9, counts, edges)
+    tail = histogram_statistic("cvar", 0.9, counts, edges)
     assert tail == pytest.approx(ordered[90_000:].mean(), rel=0.01)
-    tail = read_off("cvar", 0.9, counts, edges, "lower")
+    tail = histogram_statistic("cvar", 0.9, counts, edges, "lower")
     assert tail == pytest.approx(ordered[:10_000].mean(), rel=0.05)
-    assert read_off("median", 0.0, [-1.0] * 64, edges) == 800
+    assert histogram_statistic("median", 0.0, [-1.0] * 64, edges) == 800
 
 
 @pytest.mark.parametrize(("low", "high"), [(0, 10_000), (4_000, 4_100), (9_999, 10_000), (0, 0)])
 def test_a_histogram_reading_out_of_its_own_bounds_fails_its_check(low: int, high: int) -> None:
     sources = [PrivateSource("a", 0, 10_000), PrivateSource("b", low, high)]
-    question = ask("median", sources, PROMISE, Who(2))
+    question = calibrate("median", sources, PROMISE, Participants(2))
     layout = program.layout_of(question)
     for value, is_valid in ((low, True), (high, True), (low - 1, False), (high + 1, False)):
         sent = program.inputs_of(question, {"a": 0, "b": value}, SeededRandomness(1))
@@ -250,7 +252,7 @@ def test_what_one_device_can_change_is_covered_by_the_charge() -> None:
     generator = np.random.default_rng(1)
     for _ in range(60):
         sensitivity = int(generator.integers(1, 10 ** int(generator.integers(1, 9))))
-        plan = plan_noise("committee", PROMISE, Who(100), sensitivity, bound=10**11)
+        plan = plan_noise("committee", PROMISE, Participants(100), sensitivity, bound=10**11)
         base = int(generator.integers(0, 10**11))
         low = base * plan.factor >> plan.shift
         high = (base + sensitivity) * plan.factor >> plan.shift
@@ -262,14 +264,17 @@ def test_the_default_feed_has_the_error_of_the_design() -> None:
     """10,000 devices, epsilon 1 a day of 96 quarter hours: 0.83 % each."""
     sources = [PrivateSource(f"s{k}", 0, 5_000_000) for k in range(10_000)]
     promise = Guarantee(1.0, delta_default(10_000), 96)
-    question = ask("sum", sources, promise, Who(10_000))
-    assert error_of(question) == pytest.approx(0.0083, rel=0.05)
-    assert warnings_of(question.plan, question.who, error_of(question)) == []
+    question = calibrate("sum", sources, promise, Participants(10_000))
+    assert predict_error(question) == pytest.approx(0.0083, rel=0.05)
+    assert warnings_of(question.plan, question.who, predict_error(question)) == []
 
 
 def test_local_noise_costs_the_square_root_of_the_fleet() -> None:
     sources, _ = fleet(400)
-    sds = {mode: ask("sum", sources, PROMISE, Who(400), mode=mode).plan.noise_sd for mode in MODES}
+    sds = {
+        mode: calibrate("sum", sources, PROMISE, Participants(400), mode=mode).plan.noise_sd
+        for mode in MODES
+    }
     assert sds["local"] / sds["committee"] == pytest.approx(20, rel=0.05)
     assert sds["parties"] / sds["committee"] == pytest.approx(math.sqrt(1.5), rel=0.05)
     assert sds["devices"] / sds["committee"] == pytest.approx(math.sqrt(1.5), rel=0.05)
@@ -278,20 +283,20 @@ def test_local_noise_costs_the_square_root_of_the_fleet() -> None:
 def test_what_does_not_work_is_refused_with_what_would() -> None:
     sources, _ = fleet(10)
     with pytest.raises(InputError, match="quantile"):
-        ask("variance", sources, PROMISE, Who(10))
+        calibrate("variance", sources, PROMISE, Participants(10))
     with pytest.raises(InputError, match="committee or parties"):
-        ask("median", sources, PROMISE, Who(10), mode="local")
+        calibrate("median", sources, PROMISE, Participants(10), mode="local")
     with pytest.raises(InputError, match="committee, parties, devices, local"):
-        ask("sum", sources, PROMISE, Who(10), mode="none")
+        calibrate("sum", sources, PROMISE, Participants(10), mode="none")
     with pytest.raises(InputError, match="raise epsilon"):
-        ask("sum", sources, Guarantee(0.001, 1e-9), Who(10))
+        calibrate("sum", sources, Guarantee(0.001, 1e-9), Participants(10))
     with pytest.raises(InputError, match="--releases"):
         Guarantee(1.0, 1e-6, 0)
 
 
 def test_small_fleets_and_large_errors_are_warned_about() -> None:
     sources, _ = fleet(10)
-    question = ask("sum", sources, PROMISE, Who(10))
-    told = " ".join(warnings_of(question.plan, question.who, error_of(question)))
+    question = calibrate("sum", sources, PROMISE, Participants(10))
+    told = " ".join(warnings_of(question.plan, question.who, predict_error(question)))
     assert "10 devices" in told
     assert "%" in told

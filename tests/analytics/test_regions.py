@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from veilgrid.analytics.aggregate import hierarchy
 from veilgrid.analytics.aggregate.program import AggregateRound
-from veilgrid.analytics.aggregate.query import Question, Source, answer_of, answer_steps
+from veilgrid.analytics.aggregate.query import Question, Source, answer_steps, decode_answer
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.run import aggregate_by_region, aggregate_readings
 from veilgrid.analytics.local_committee import CommitteeConfig
@@ -43,19 +43,19 @@ def readings() -> Readings:
     return Readings(sources_of(COUNT), tuple(values), regions=REGIONS)
 
 
-def opened(asked: hierarchy.RegionalRound, handed: Any) -> Any:
+def opened(asked: hierarchy.CrossRegionalRound, handed: Any) -> Any:
     """Run the cross-regional round on plain numbers."""
     mpc, plan = Plain(), asked.plan()
     batch = plain_batch(mpc, hierarchy.layout_of(asked), hierarchy.inputs_of(asked, handed))
     return mpc.run(hierarchy.answer_steps(mpc, batch, asked, plan))
 
 
-def handed_by(asked: hierarchy.RegionalRound, steps: Any) -> list[dict[str, int]]:
+def handed_by(asked: hierarchy.CrossRegionalRound, steps: Any) -> list[dict[str, int]]:
     plan = asked.plan()
     if not hierarchy.is_summed(plan):
-        return [hierarchy.handed_histogram(asked, rows, steps) for rows in asked.members]
+        return [hierarchy.summarise_histogram(asked, rows, steps) for rows in asked.members]
     return [
-        hierarchy.handed_sums(asked, *hierarchy.sums_of(plan, rows, steps))
+        hierarchy.summarise_sums(asked, *hierarchy.sums_of(plan, rows, steps))
         for rows in asked.members
     ]
 
@@ -82,14 +82,14 @@ def test_figures_by_region_are_the_flat_ones(
         answer_steps(mpc, plain_batch(mpc, plan.layout, plan.encode(values.tolist())), plan)
     )
     members = tuple(tuple(range(first, count, split)) for first in range(split))
-    asked = hierarchy.RegionalRound(
+    asked = hierarchy.CrossRegionalRound(
         round_=round_, regions=tuple(f"r{k}" for k in range(split)), members=members
     )
     usual = 1.0 if plan.usual is None else plan.usual
     steps = np.rint(values / usual * plan.scale).astype(np.int64)
     found = opened(asked, handed_by(asked, steps))
     assert found["numbers"][0] == flat["numbers"][0]
-    one, other = answer_of(plan, found), answer_of(plan, flat)
+    one, other = decode_answer(plan, found), decode_answer(plan, flat)
     assert one.value == pytest.approx(other.value, rel=1e-9, abs=1e-9)
     assert one.risk_adjusted == pytest.approx(other.risk_adjusted, rel=1e-6, abs=1e-6)
     assert one.influence == other.influence
@@ -102,7 +102,9 @@ def test_a_gateway_cannot_hand_on_what_its_sources_bounds_do_not_allow() -> None
             question=Question(function=function, method="histogram"), sources=sources_of(9)
         )
         members = ((0, 3, 6), (1, 4, 7), (2, 5, 8))
-        asked = hierarchy.RegionalRound(round_=round_, regions=("a", "b", "c"), members=members)
+        asked = hierarchy.CrossRegionalRound(
+            round_=round_, regions=("a", "b", "c"), members=members
+        )
         plan = asked.plan()
         steps = np.rint(np.arange(9) * plan.scale).astype(np.int64)
         handed = handed_by(asked, steps)
@@ -166,7 +168,7 @@ def test_shares_by_region_give_the_flat_figure_and_cost_the_big_committee_less(
 def test_what_is_no_hierarchy_or_would_show_too_much_is_refused() -> None:
     whole, question = readings(), Question(function="sum")
     for wrong, words in (
-        (replace(whole, regions=("a",) * COUNT), "two at least"),
+        (replace(whole, regions=("a",) * COUNT), "at least two"),
         (replace(whole, regions=()), "needs the column region"),
     ):
         with pytest.raises(InputError, match=words):

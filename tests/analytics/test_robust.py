@@ -223,7 +223,7 @@ def test_each_function_on_shares_equals_itself_in_the_clear(n: int, name: str) -
             case "quantile":
                 return (yield from robust.quantiles_of(mpc, histogram, [0.25, 0.5, 0.9]))
             case "conduct":
-                return (yield from robust.conduct(mpc, batch, histogram, 10))
+                return (yield from robust.classify_deviations(mpc, batch, histogram, 10))
             case "exact":
                 x = batch.number("value")
                 return (yield from robust.exact_between(mpc, x, LOW, WEIGHTS.tolist(), 9, mass - 9))
@@ -238,6 +238,6 @@ def test_conduct_tells_the_near_from_the_far() -> None:
     batch, edges = batch_of(VALUES)
     histogram = robust.histogram_of(batch, edges, np.ones(12, np.int64))
     mpc = Plain()
-    levels = mpc.run(mpc.open(mpc.run(robust.conduct(mpc, batch, histogram, 10))))
+    levels = mpc.run(mpc.open(mpc.run(robust.classify_deviations(mpc, batch, histogram, 10))))
     assert [k for k, level in enumerate(levels) if level == 2] == [0, 10, 11]
     assert all(levels[k] == 0 for k in (1, 2, 3, 4, 5))

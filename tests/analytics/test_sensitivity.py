@@ -11,9 +11,9 @@ import pytest
 from veilgrid.analytics.aggregate.robust import exact_between
 from veilgrid.analytics.aggregate.sensitivity import (
     RANGES,
-    Rounds,
+    ReadingHistory,
     Weighting,
-    conducts,
+    classify_deviations,
     indices,
     influences,
     replay,
@@ -21,7 +21,7 @@ from veilgrid.analytics.aggregate.sensitivity import (
     warnings_of,
     weightings,
 )
-from veilgrid.analytics.aggregate.tuning import PastRounds, targets, tune
+from veilgrid.analytics.aggregate.tuning import RoundLabels, targets, tune
 from veilgrid.cli import main
 from veilgrid.errors import InputError
 from veilgrid.mpc.cleartext import Plain
@@ -31,14 +31,14 @@ TIERS = ("tso", "dso", "aggregator", "household")
 
 def history(
     count: int = 16, length: int = 30, bad: int = 3, seed: int = 1, shift: float = 30.0
-) -> tuple[Rounds, PastRounds]:
+) -> tuple[ReadingHistory, RoundLabels]:
     """Sources measure one truth a round; the last ``bad`` ones are off by ``shift``."""
     generator = np.random.default_rng(seed)
     truth = 50 + 5 * np.sin(np.arange(length) / 3)
     values = truth[:, np.newaxis] + generator.normal(0, 1, (length, count))
     values[:, count - bad :] += shift
     names = tuple(f"s{k}" for k in range(count))
-    rounds = Rounds(
+    rounds = ReadingHistory(
         names=names,
         tiers=tuple(TIERS[k % 4] for k in range(count)),
         lower=np.zeros(count),
@@ -48,7 +48,7 @@ def history(
         is_present=np.ones((length, count), np.bool_),
         labels=tuple(range(length)),
     )
-    return rounds, PastRounds(dict(enumerate(truth.tolist())), {})
+    return rounds, RoundLabels(dict(enumerate(truth.tolist())), {})
 
 
 @pytest.mark.parametrize("trim", [0.0, 0.1, 0.25, 0.49])
@@ -75,8 +75,8 @@ def test_the_trimmed_mean_is_that_of_the_committee(trim: float) -> None:
 
 def test_conduct_is_judged_by_robust_deviations() -> None:
     values = np.array([9.0, 10.0, 10.5, 11.0, 10.2, 9.8, 14.0, 40.0])
-    assert conducts(values, np.ones(8), 1.0).tolist() == [0, 0, 0, 0, 0, 0, 1, 2]
-    assert conducts(values, np.ones(8), 100.0).tolist() == [0] * 8
+    assert classify_deviations(values, np.ones(8), 1.0).tolist() == [0, 0, 0, 0, 0, 0, 1, 2]
+    assert classify_deviations(values, np.ones(8), 100.0).tolist() == [0] * 8
 
 
 def test_weights_come_from_the_past_only() -> None:
@@ -185,7 +185,7 @@ def test_what_only_looked_better_on_the_past_is_not_recommended() -> None:
     rounds, events = history(length=20)
     default = Weighting(trim=0.3)
     tried = [(one, replay(rounds, one)) for one in weightings(8, 1)]
-    turned = PastRounds({k: v if k < 14 else 500.0 for k, v in events.truths.items()}, {})
+    turned = RoundLabels({k: v if k < 14 else 500.0 for k, v in events.truths.items()}, {})
     first = tune(rounds, events, tried, (default, replay(rounds, default)))
     second = tune(rounds, turned, tried, (default, replay(rounds, default)))
     assert second.weighting == first.weighting
@@ -200,13 +200,13 @@ def test_what_only_looked_better_on_the_past_is_not_recommended() -> None:
 
 def test_labelled_bad_sources_give_the_mean_of_the_others() -> None:
     rounds, _ = history(count=4, bad=1, length=6)
-    places, wanted = targets(rounds, PastRounds({}, {2: frozenset({"s3"}), 4: frozenset({"s3"})}))
+    places, wanted = targets(rounds, RoundLabels({}, {2: frozenset({"s3"}), 4: frozenset({"s3"})}))
     assert places.tolist() == [2, 4]
     assert wanted == pytest.approx(rounds.values[[2, 4], :3].mean(axis=1))
     with pytest.raises(InputError, match="at least 5"):
         tune(
             rounds,
-            PastRounds({}, {2: frozenset({"s3"})}),
+            RoundLabels({}, {2: frozenset({"s3"})}),
             [(Weighting(), replay(rounds, Weighting()))],
             (Weighting(), replay(rounds, Weighting())),
         )
@@ -215,7 +215,7 @@ def test_labelled_bad_sources_give_the_mean_of_the_others() -> None:
 # -- the verb ------------------------------------------------------------------------------------
 
 
-def write(folder: Path, rounds: Rounds, events: PastRounds) -> tuple[Path, Path]:
+def write(folder: Path, rounds: ReadingHistory, events: RoundLabels) -> tuple[Path, Path]:
     first, second = folder / "history.csv", folder / "events.csv"
     with first.open("w", newline="") as file:
         writer = csv.writer(file)

@@ -14,16 +14,16 @@ from veilgrid.analytics.aggregate.query import (
     Question,
     RoundPlan,
     Source,
-    answer_of,
     answer_steps,
+    decode_answer,
     plan_of,
 )
-from veilgrid.analytics.reputation.update import conduct_of, reliabilities_of, standings_after
+from veilgrid.analytics.reputation.update import conduct_of, reliabilities_of, update_reputations
 from veilgrid.analytics.reputation.weights import (
     Conduct,
     Standing,
     TrustSettings,
-    capped,
+    cap_weights,
     crps_normal,
     influence_cap,
     weights_for,
@@ -56,8 +56,8 @@ class Rounds:
         result: Any = mpc.run(answer_steps(mpc, batch, plan))
         if self.question.is_watched:
             conducts = conduct_of(plan.names, result)
-            self.standings = standings_after(self.standings, conducts, SETTINGS)
-        return answer_of(plan, result), result, plan
+            self.standings = update_reputations(self.standings, conducts, SETTINGS)
+        return decode_answer(plan, result), result, plan
 
     def share(self, rows: Any) -> float:
         """Part of the whole weight that some sources have in the next round."""
@@ -236,7 +236,7 @@ def test_one_arbitrary_input_moves_the_result_by_its_cap_at_most(
 )
 def test_nobody_weighs_more_than_the_cap(weights: list[float], cap: float) -> None:
     given_weights = np.array(weights)
-    found = capped(given_weights, cap)
+    found = cap_weights(given_weights, cap)
     if cap * len(weights) > 1:
         assert found.max() <= cap * found.sum() * (1 + 1e-9)
         assert (found <= given_weights * (1 + 1e-12)).all()

@@ -95,7 +95,7 @@ def test_people_get_a_short_table(readings: Path) -> None:
         (["--function", "variance", "--epsilon", "1"], "ask for quantile"),
         (["--function", "sum", "--parties", "9"], "expected 3..7"),
         (["--function", "median", "--parties", "3", "--degree", "2"], "use degree 1"),
-        (["--function", "mode"], "offered are"),
+        (["--function", "mode"], "choose from"),
         (["--function", "quantile", "--level", "2"], "expected 0..1"),
     ],
 )
@@ -323,7 +323,7 @@ def test_report_shows_what_was_cut_off_and_weights_over_time(tmp_path: Path) -> 
     report = answer(path, *options)
     assert report["out"] == str(out / "report.html")
     page = (out / "report.html").read_text()
-    for said in ("What was counted and what was cut off", "Weights over time", "<td>far</td>"):
+    for said in ("Distribution of the readings", "Weights over time", "<td>far</td>"):
         assert said.replace("<td>", '<td class="text">') in page
     assert "revealed only the result" in page
 

@@ -1,4 +1,4 @@
-"""The benchmark ``aggregate``: weighted robust figures on a committee of processes."""
+"""The ``aggregate`` benchmark: weighted robust statistics on a committee of processes."""
 
 import time
 from collections.abc import Iterable, Iterator
@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 from nacl.public import PrivateKey
 
-from veilgrid.analytics.aggregate.run_hierarchy import Way
+from veilgrid.analytics.aggregate.run_hierarchy import RegionMode
 from veilgrid.bench._cleartext import beside_plain
 from veilgrid.bench.aggregate_workload import AggregateWorkload, expected, inputs_of, round_of
 from veilgrid.errors import RunAborted
@@ -36,7 +36,7 @@ INTAKE_SAMPLE: Final = 500
 REGION_SOURCES: Final = 400
 REGIONS: Final = 20
 WAYS: Final = {"clear": "gateways", "committee": "small committees"}
-REGIONAL: Final[tuple[tuple[str, tuple[Way, ...]], ...]] = (
+REGIONAL: Final[tuple[tuple[str, tuple[RegionMode, ...]], ...]] = (
     ("sum", ("clear", "committee")),
     ("weighted-mean", ("clear", "committee")),
     ("trimmed-mean", ("clear",)),
@@ -59,17 +59,17 @@ def bench_aggregate(sizes: tuple[int, ...] = SIZES) -> list[dict[str, Any]]:
 
 
 def _shares(count: int) -> list[dict[str, Any]]:
-    """Time rounds that end early, to see each part's share of a whole one.
+    """Time rounds that stop early, to find each stage's share of a complete round.
 
-    The peer of a part is the round up to and with it.
+    The reference for a stage is the round up to and including it.
     """
     parts = ("keys", "check", "figure")
-    words = ("agree on keys", "agree on inputs and check them", "compute and open the figure")
+    labels = ("agree on keys", "agree on inputs and check them", "compute and open the figure")
     ends = [round_row(AggregateWorkload("trimmed-mean", count, DEGREE, part)) for part in parts]
     rows, before = [], 0.0
-    for said, end in zip(words, ends, strict=True):
-        own = max(end["ours"] - before, 0.0)
-        row = _summed(f"{count} sources, share: {said}", own, 0, end["ours"])
+    for label, end in zip(labels, ends, strict=True):
+        seconds = max(end["ours"] - before, 0.0)
+        row = _timing_row(f"{count} sources, share: {label}", seconds, 0, end["ours"])
         rows.append(row | {"peer_name": "the round up to here", "ratio": None})
         before = end["ours"]
     return rows
@@ -97,10 +97,10 @@ def round_row(work: AggregateWorkload, parties: int = PARTIES) -> dict[str, Any]
 
 
 def _hierarchy(count: int, regions: int) -> list[dict[str, Any]]:
-    """Time figures of all sources in one committee, and region by region first.
+    """Compare aggregation in one committee with aggregation by region.
 
-    Parties of a committee run one after another in this process, clients included; regions are
-    counted as working side by side. The peer is the flat figure.
+    A committee's parties and clients run sequentially in this process, and regions are assumed to
+    run in parallel. The reference is the flat aggregation.
     """
     from veilgrid.analytics.aggregate.query import Question
     from veilgrid.analytics.aggregate.readings import Readings
@@ -114,24 +114,28 @@ def _hierarchy(count: int, regions: int) -> list[dict[str, Any]]:
     values = tuple(1.0 + 0.01 * (row % 700) for row in range(count))
     named = tuple(f"region {row % regions}" for row in range(count))
     readings = Readings(sources, values, regions=named)
-    setting = CommitteeConfig(parties=PARTIES, degree=DEGREE)
+    config = CommitteeConfig(parties=PARTIES, degree=DEGREE)
     rows = []
     for function, ways in REGIONAL:
-        flat = aggregate_readings(readings, Question(function=function), setting).report
+        flat = aggregate_readings(readings, Question(function=function), config).report
         what = f"{function} of {count} sources"
-        rows.append(_summed(f"{what}, flat", flat["seconds"], flat["bytes"], flat["seconds"]))
+        rows.append(_timing_row(f"{what}, flat", flat["seconds"], flat["bytes"], flat["seconds"]))
         for way in ways:
-            done, found = aggregate_by_region(readings, Question(function=function), setting, way)
-            words = f"{what}, {regions} {WAYS[way]} first"
+            done, hierarchy = aggregate_by_region(
+                readings, Question(function=function), config, way
+            )
+            label = f"{what}, {regions} {WAYS[way]} first"
             if abs(float(done.report["value"]) / float(flat["value"]) - 1) > 1e-6:
-                raise RunAborted(f"{words}: the figure differs from the flat one")
-            rows.append(_summed(words, found.seconds, found.octets, flat["seconds"]))
-            words = f"{words}: the big committee's part"
-            rows.append(_summed(words, found.top.seconds, found.top.octets, flat["seconds"]))
+                raise RunAborted(f"{label}: the figure differs from the flat one")
+            rows.append(_timing_row(label, hierarchy.seconds, hierarchy.octets, flat["seconds"]))
+            label = f"{label}: the big committee's part"
+            rows.append(
+                _timing_row(label, hierarchy.top.seconds, hierarchy.top.octets, flat["seconds"])
+            )
     return rows
 
 
-def _summed(what: str, seconds: float, octets: int, flat: float) -> dict[str, Any]:
+def _timing_row(what: str, seconds: float, traffic: int, flat: float) -> dict[str, Any]:
     return {
         "what": what,
         "ours": seconds,
@@ -139,13 +143,13 @@ def _summed(what: str, seconds: float, octets: int, flat: float) -> dict[str, An
         "ratio": flat / seconds if seconds else None,
         "unit": "s",
         "peer_name": "the flat figure",
-        "ours_megabytes": octets / 1e6,
+        "ours_megabytes": traffic / 1e6,
     }
 
 
 @dataclass(frozen=True)
 class _Arrivals:
-    """Sources with their keys and inputs, and the committee that they send to."""
+    """Sources with their keys and inputs, and the committee to which they send."""
 
     inputs: dict[str, list[int]]
     signers: dict[str, Signer]
@@ -161,7 +165,7 @@ class _Arrivals:
         work = AggregateWorkload("trimmed-mean", count, DEGREE)
         round_, draw = round_of(work), SystemRandomness().octets
         rows = inputs_of(work, round_).tolist()
-        names = [one.name for one in round_.sources]
+        names = [source.name for source in round_.sources]
         signers = {name: Signer(Secret(draw(32))) for name in names}
         boxes = [PrivateKey(draw(32)) for _ in range(PARTIES)]
         enrolled = {name: Enrolled(signer.verify_key) for name, signer in signers.items()}
@@ -196,27 +200,26 @@ class _Arrivals:
 
 
 def _intake(count: int) -> list[dict[str, Any]]:
-    """Time what happens per source while messages arrive: making one, and reading it.
-
-    Once with signed and sealed messages, once with those of sources that registered keys before.
-    """
+    """Time the creation and receipt of one source's message, with and without registration."""
     all_ = _Arrivals.of(count)
     enrolled, key, layout = all_.enrolled, all_.key, all_.layout
     made, signed = _timed(all_.signed())
     mailbox = BulkMailbox(1, PARTIES, DEGREE, b"intake", enrolled, key, layout)
-    read, refused = _timed(mailbox.accept(one) for one in signed)
+    read, refused = _timed(mailbox.accept(entry) for entry in signed)
     _, registered = _timed(all_.registrations())
     admitted, keys = _timed(
-        admit(said, b"day", enrolled[said.client], 1, PARTIES, DEGREE, key)
-        for said, _ in registered
+        admit(message, b"day", enrolled[message.client], 1, PARTIES, DEGREE, key)
+        for message, _ in registered
     )
     quick, keyed = _timed(
-        submit_keyed(b"intake", name, bits, own)
-        for (name, bits), (_, own) in zip(all_.inputs.items(), registered, strict=True)
+        submit_keyed(b"intake", name, bits, client_keys)
+        for (name, bits), (_, client_keys) in zip(all_.inputs.items(), registered, strict=True)
     )
-    known = {name: one for name, one in zip(all_.inputs, keys, strict=True) if one is not None}
+    known = {
+        name: entry for name, entry in zip(all_.inputs, keys, strict=True) if entry is not None
+    }
     quick_mailbox = KeyedMailbox(1, PARTIES, DEGREE, b"intake", enrolled, key, layout, known)
-    quick_read, others = _timed(quick_mailbox.accept(one) for one in keyed)
+    quick_read, others = _timed(quick_mailbox.accept(entry) for entry in keyed)
     wrong = [why for why in (*refused, *others) if why]
     if wrong:
         raise RunAborted(f"intake: {wrong[0]}")
@@ -235,9 +238,9 @@ def _intake(count: int) -> list[dict[str, Any]]:
             "ratio": None,
             "unit": "ms",
             "count": count,
-            "ours_megabytes": len(msgspec.msgpack.encode(said)) / 1e6,
+            "ours_megabytes": len(msgspec.msgpack.encode(message)) / 1e6,
         }
-        for what, seconds, said in parts
+        for what, seconds, message in parts
     ]
 
 

@@ -1,8 +1,8 @@
-"""Measured rounds of aggregation on a committee of processes [docs/benchmarks.md].
+"""The workload of the ``aggregate`` benchmark [docs/benchmarks.md].
 
-Readings are drawn from a public seed and arrive at the parties as shares. Agreement on them, the
-check of every input and the figure are those of a real round; receiving the sources' messages,
-which happens before the deadline, is not part of it.
+Readings are generated from a public seed and placed at the parties as shares. Input agreement,
+validation and the computation are those of a real round. Receiving the sources' messages happens
+before the deadline and is not measured.
 """
 
 from collections.abc import Mapping
@@ -31,18 +31,18 @@ _TOGETHER: Final = 2048
 
 
 class AggregateWorkload(msgspec.Struct, frozen=True):
-    """What to run.
+    """The parameters of a benchmark round.
 
     Attributes
     ----------
     function
-        Of the aggregation, on a histogram.
+        The statistic, which is computed from a histogram.
     count
-        Sources; a twentieth of them lies.
+        The number of sources, of which 5 % report false values.
     degree
-        Of the sharings.
+        The degree of the secret sharing.
     until
-        ``keys``, ``check`` or ``figure``: after which part the round ends.
+        The stage after which the round stops: ``keys``, ``check`` or ``figure``.
     """
 
     function: str
@@ -79,8 +79,8 @@ def expected(work: AggregateWorkload) -> list[str]:
     plan, mpc = round_.plan(), Plain()
     batch = plain_batch(mpc, plan.layout, inputs_of(work, round_), plan.names)
     result: Any = mpc.run(answer_steps(mpc, batch, plan))
-    found: list[str] = result["numbers"]
-    return found
+    numbers: list[str] = result["numbers"]
+    return numbers
 
 
 def measured_program(
@@ -102,7 +102,7 @@ def measured_program(
 def mailbox_of(work: AggregateWorkload, round_: AggregateRound, party: int, n: int) -> BulkMailbox:
     """Return a mailbox in which the shares of all inputs lie, as if they had arrived."""
     layout, inputs = round_.plan().layout, inputs_of(work, round_)
-    clients = {one.name: Enrolled(bytes(32)) for one in round_.sources}
+    clients = {source.name: Enrolled(bytes(32)) for source in round_.sources}
     mailbox = BulkMailbox(party, n, work.degree, b"workload", clients, Secret(bytes(32)), layout)
     for first in range(0, len(inputs), _TOGETHER):
         some = inputs[first : first + _TOGETHER]

@@ -1,8 +1,8 @@
-"""Measured rounds: markets and fleets of any size on a committee of processes [figures 6.9].
+"""The workloads of the ``market`` and ``capacity`` benchmarks [figures 6.9].
 
-Inputs are drawn from a public seed and arrive at the parties as shares; agreement on them, the
-check of every input and the computation are those of a real round. Receiving clients' messages,
-which happens before, is not part of it.
+Inputs are generated from a public seed and placed at the parties as shares. Input agreement,
+validation and the computation are those of a real round. Receiving the clients' messages happens
+earlier and is not measured.
 """
 
 import hashlib
@@ -19,7 +19,7 @@ from veilgrid.analytics.capacity.program import (
     History,
     Tally,
     bins_of,
-    dispatchable,
+    saddlepoint_capacity,
     tally,
 )
 from veilgrid.analytics.market.auction import RADIX, UNIFORM, clear, encode, layout_of
@@ -49,17 +49,17 @@ SCENARIOS: Final = 16
 
 
 class MarketWorkload(msgspec.Struct, frozen=True):
-    """What to run.
+    """The parameters of a benchmark round.
 
     Attributes
     ----------
     kind
-        One of :data:`KINDS`; ``market`` is a whole round with flags, caps and what each order
-        trades; ``prices`` opens price and volume only; a refresh replaces a hundredth of a fleet.
+        One of :data:`KINDS`. ``market`` is a complete round with flags, caps and allocation,
+        ``prices`` opens only price and volume, and ``refresh`` replaces 1 % of a fleet's inputs.
     count
-        Orders, or devices.
+        The number of orders or devices.
     degree
-        Of the sharings.
+        The degree of the secret sharing.
     """
 
     kind: str
@@ -105,15 +105,15 @@ def inputs_of(work: MarketWorkload) -> tuple[Layout, Integers]:
 
 
 def answer(
-    mpc: Mpc, work: MarketWorkload, batch: BulkBatch, kept: Tally | None
+    mpc: Mpc, work: MarketWorkload, batch: BulkBatch, previous: Tally | None
 ) -> Steps[list[Any]]:
     """Return what a round opens: the same from shares as from plain numbers."""
     if work.kind == "market":
         weights = np.ones(work.count, np.int64)
         done = yield from trade(mpc, batch, groups_of(work.count), weights, UNIFORM)
-        own = hashlib.sha256(_without_pads(mpc, work, done.padded)).hexdigest()
+        unpadded = hashlib.sha256(_without_pads(mpc, work, done.padded)).hexdigest()
         flags = [f"{owner} {' '.join(kinds)}" for owner, kinds in sorted(done.kinds.items())]
-        return [done.price.low, done.price.high, done.price.volume, flags, own]
+        return [done.price.low, done.price.high, done.price.volume, flags, unpadded]
     if work.kind == "prices":
         _, _, is_buy = orders_of(work.count)
         cleared = yield from clear(mpc, batch, is_buy, np.ones(work.count, np.int64), UNIFORM)
@@ -121,11 +121,11 @@ def answer(
     bins, _, history = _fleet(work.count)
     classes = _classes(work.count)
     sums = tally(batch, classes, np.arange(len(batch.names)), work.count)
-    if kept is not None:
+    if previous is not None:
         # The same devices send again: minus what they had sent, plus what they send now.
-        sums = kept.plus(sums, -1).plus(sums)
-    found = yield from dispatchable(mpc, sums, bins, history, classes, CONFIDENCE)
-    return [found.mean_kw, found.capacity_kw, found.certified_kw, found.cvar_kw]
+        sums = previous.plus(sums, -1).plus(sums)
+    result = yield from saddlepoint_capacity(mpc, sums, bins, history, classes, CONFIDENCE)
+    return [result.mean_kw, result.capacity_kw, result.certified_kw, result.cvar_kw]
 
 
 def groups_of(count: int) -> Groups:
@@ -148,8 +148,8 @@ def _without_pads(mpc: Mpc, work: MarketWorkload, padded: bytes) -> bytes:
     if isinstance(mpc, Plain):
         return padded
     opened = PRIME_FIELD.from_words(words_of(padded))
-    own = PRIME_FIELD.subtract(opened, pads_of(work.count))
-    return bytes(octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(own))))
+    unpadded = PRIME_FIELD.subtract(opened, pads_of(work.count))
+    return bytes(octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(unpadded))))
 
 
 _KNOWN: dict[int, tuple[Bins, Integers, History, list[Classes]]] = {}
@@ -171,8 +171,8 @@ def expected(work: MarketWorkload) -> list[Any]:
     """Return what the plain computation gives."""
     layout, inputs = inputs_of(work)
     mpc = Plain()
-    found = mpc.run(answer(mpc, work, plain_batch(mpc, layout, inputs), _whole(mpc, work, None)))
-    return list(found)  # type: ignore[call-overload, no-any-return]
+    result = mpc.run(answer(mpc, work, plain_batch(mpc, layout, inputs), _whole(mpc, work, None)))
+    return list(result)  # type: ignore[call-overload, no-any-return]
 
 
 def _whole(mpc: Mpc, work: MarketWorkload, party: int | None) -> Tally | None:
@@ -196,17 +196,17 @@ def _shared(mpc: Engine, layout: Layout, inputs: Integers, party: int, degree: i
 
 def program_of(work: MarketWorkload, mailbox: BulkMailbox) -> Program:
     """Return one party's computation on inputs that lie in its mailbox."""
-    kept: list[Tally | None] = []
+    previous: list[Tally | None] = []
     if work.kind == "refresh":
         keys = derive_keys(mailbox.n, mailbox.degree, b"kept")
         holder = Engine(
             keyring_of(mailbox.party, mailbox.n, mailbox.degree, keys, b""), lambda: bytes(32)
         )
-        kept.append(_whole(holder, work, mailbox.party))
+        previous.append(_whole(holder, work, mailbox.party))
 
     def program(mpc: Engine) -> Steps[list[Any]]:
         batch = yield from bulk_intake(mpc, mailbox)
-        return (yield from answer(mpc, work, batch, kept[0] if kept else None))
+        return (yield from answer(mpc, work, batch, previous[0] if previous else None))
 
     return program
 

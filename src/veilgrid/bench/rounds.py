@@ -1,4 +1,4 @@
-"""The benchmarks ``capacity`` and ``market``: rounds on a committee of processes."""
+"""The ``capacity`` and ``market`` benchmarks, run on a committee of processes."""
 
 from typing import Any, Final
 

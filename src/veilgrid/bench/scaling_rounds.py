@@ -1,4 +1,4 @@
-"""How rounds grow with the number of inputs: a picture and a table [docs/benchmarks.md]."""
+"""A plot and a table of how a round's cost grows with the number of inputs [docs/benchmarks.md]."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -1,7 +1,7 @@
-"""What a committee's fleet can be relied on for, interval after interval [figures 5].
+"""The firm capacity of a standing committee's fleet, computed in every interval [figures 5].
 
-A device says how much power it could give now, in the form of any reading: a number with its bin
-and its place there. What may be there, and how likely each device fails, everybody knows.
+A device reports its available power like any other reading, as a value with its bin and its offset
+in the bin. The bounds and failure probabilities of all devices are public.
 """
 
 from dataclasses import dataclass
@@ -23,24 +23,24 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
 from veilgrid.mpc.inputs.layout import Integers
 
-CROWD: Final = 5
-"""Devices of a small fleet that have the same failure probabilities, at least."""
+GROUP_MIN: Final = 5
+"""Minimum number of devices in a small fleet that share their failure probabilities."""
 _WIDTH: Final = 2**14
-"""Steps of a bin where all have one width."""
+"""Width of a uniform bin in fixed-point units."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Fleet:
-    """What is public about the devices.
+    """The public description of a fleet.
 
     Attributes
     ----------
     lower_kw, upper_kw : (device,)
-        Bounds of what each may say that it could give.
+        The bounds of each device's reported capacity.
     scenarios, history
-        As of ``veilgrid capacity``.
+        The names of the scenarios and the failure model.
     step_kw
-        All capacities are multiples of it; 0: of none.
+        A value of which all capacities are multiples; 0 if there is none.
     """
 
     names: tuple[str, ...]
@@ -53,7 +53,7 @@ class Fleet:
     def __post_init__(self) -> None:
         """Refuse bounds that no capacity has."""
         if self.lower_kw.min() < 0 or self.upper_kw.max() <= 0:
-            problem = "a capacity is 0 or more, and of some device more"
+            problem = "capacities must be 0 or more, and at least one must be above 0"
             raise InputError([Finding("capacity, lower and upper bounds", problem)])
 
 
@@ -70,7 +70,7 @@ class FleetCapacity(CapacityQuery):
 
     def __init__(self, fleet: Fleet, confidence: float, count_min: int) -> None:
         is_exact = method_for(len(fleet.names)) == "counts"
-        history = in_crowds(fleet.history) if is_exact else fleet.history
+        history = group_failure_probabilities(fleet.history) if is_exact else fleet.history
         scale, edges = _edges_of(fleet, is_exact=is_exact)
         lower, upper = (
             np.rint(bound * scale).astype(np.int64) for bound in (fleet.lower_kw, fleet.upper_kw)
@@ -92,24 +92,24 @@ class FleetCapacity(CapacityQuery):
             )
         if (history.failure != fleet.history.failure).any():
             self.remarks.append(
-                f"failure probabilities shared by fewer than {CROWD} devices are raised to those "
-                "of similar devices, so that no device can be identified by them"
+                f"failure probabilities shared by fewer than {GROUP_MIN} devices are raised to "
+                "those of similar devices, so that no device can be identified by them"
             )
 
 
-def in_crowds(history: History) -> History:
-    """Return probabilities that at least :data:`CROWD` devices share, none lower than before.
+def group_failure_probabilities(history: History) -> History:
+    """Raise failure probabilities until at least :data:`GROUP_MIN` devices share each set.
 
-    Of a small fleet opens how many devices of each failure probability have which size. Who has a
-    probability of its own could be told by it.
+    For a small fleet, the device counts per size and failure probability are revealed, so a device
+    with a unique probability could be identified.
     """
     failure = history.failure
     order = np.lexsort(failure[::-1])
     changes = np.any(np.diff(failure[:, order], axis=1) != 0, axis=0)
     starts = [0]
-    for place in np.flatnonzero(changes) + 1:
-        if place - starts[-1] >= CROWD and len(order) - place >= CROWD:
-            starts.append(int(place))
+    for index in np.flatnonzero(changes) + 1:
+        if index - starts[-1] >= GROUP_MIN and len(order) - index >= GROUP_MIN:
+            starts.append(int(index))
     shared = np.empty_like(failure)
     for start, end in pairwise([*starts, len(order)]):
         rows = order[start:end]

@@ -1,7 +1,7 @@
-"""Readings that count until their source replaces them, so that only who has changed sends again.
+"""Readings that stay valid until they are replaced, so that only changed sources send again.
 
-A party takes its shares of a message from one round into the next, with what their check found.
-It knows the time of each session, so nobody can make a reading count for longer than agreed.
+A party carries its shares of a message, and their validation result, from one round to the next. It
+knows the time of each session, so nobody can make a reading count for longer than agreed.
 """
 
 from collections.abc import Collection, Mapping
@@ -18,14 +18,14 @@ from veilgrid.source.messages import mark_of
 
 
 class HeldMailbox(KeyedMailbox):
-    """A party's messages of one round, among them those of recent rounds.
+    """A party's inputs for one round, including those carried over from recent rounds.
 
     Parameters
     ----------
     former
-        Of the round before, if the same parties computed in it.
+        The previous round's mailbox, if the same parties took part in it.
     time_s, hold_s
-        Of this round, and how much older the round of a message may be.
+        The time of this round, and the maximum age of a message's round.
     """
 
     def __init__(self, *given: Any, former: "HeldMailbox | None", time_s: int, hold_s: int) -> None:
@@ -77,20 +77,20 @@ class HeldMailbox(KeyedMailbox):
 
 @dataclass(slots=True)
 class HeldReadings:
-    """What the coordinator knows of the readings that parties hold.
+    """The coordinator's view of the readings that the parties hold.
 
     Attributes
     ----------
     members
-        Indices of these parties.
+        The indices of those parties.
     times_s
-        Of their recent sessions.
+        The time of each recent session.
     sessions
-        By source: in which its reading was made.
+        By source, the session in which its reading was sent.
     waiting
-        By source: its message that is not handed on yet.
+        By source, the message that has not been forwarded yet.
     tickets
-        Of those who wait for the answer to such a message.
+        The pending requests that wait for the response to such a message.
     """
 
     hold_s: int
@@ -103,23 +103,31 @@ class HeldReadings:
     def begin(self, session: bytes, members: tuple[int, ...], time_s: int) -> None:
         """Note a round, and forget the sessions whose messages do not count in it."""
         known = self.times_s if members == self.members else {}
-        self.times_s = {one: then for one, then in known.items() if then >= time_s - self.hold_s}
+        self.times_s = {
+            earlier: then for earlier, then in known.items() if then >= time_s - self.hold_s
+        }
         self.members, self.times_s[session] = members, time_s
 
     def keep_only(self, session: bytes) -> None:
         """Forget all other sessions: some party has lost them."""
-        self.times_s = {one: then for one, then in self.times_s.items() if one == session}
+        self.times_s = {known: then for known, then in self.times_s.items() if known == session}
 
     def lapsed(self) -> tuple[str, ...]:
         """Drop the readings of sessions that are forgotten; return whose they were."""
-        names = tuple(name for name, one in self.sessions.items() if one not in self.times_s)
+        names = tuple(
+            name for name, session in self.sessions.items() if session not in self.times_s
+        )
         for name in names:
             del self.sessions[name]
         return names
 
     def handed_on(self) -> tuple[Mapping[str, Submission], list[int]]:
-        """Return the messages that wait and still count, and all tickets; they are held now."""
-        fresh = {name: one for name, one in self.waiting.items() if one.session in self.times_s}
-        self.sessions |= {name: one.session for name, one in fresh.items()}
+        """Mark the pending, unexpired messages as held; return them and all tickets."""
+        fresh = {
+            name: submission
+            for name, submission in self.waiting.items()
+            if submission.session in self.times_s
+        }
+        self.sessions |= {name: submission.session for name, submission in fresh.items()}
         tickets, self.waiting, self.tickets = self.tickets, {}, []
         return fresh, tickets

@@ -1,7 +1,7 @@
-"""The market of a committee: one price for all orders of an interval, each award for its source.
+"""The market query of a standing committee: one price per interval, and private allocations.
 
-Whether a source buys or sells is as secret as its price: it always sends one order of each kind, of
-which one may be empty. What it trades opens behind a pad that only it can take off [mpc 7.9].
+A source's side is as secret as its price, because it always sends a buy order and a sell order, of
+which one may be empty. Its trade is revealed under a one-time pad that only it knows [mpc 7.9].
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,7 +12,7 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.analytics.aggregate.query import AggregateAnswer
-from veilgrid.analytics.market.allocation import awarding
+from veilgrid.analytics.market.allocation import start_allocation
 from veilgrid.analytics.market.auction import PLACE, RADIX, Price, digit_count, layout_of, rule_for
 from veilgrid.analytics.market.orders import ORDERS_USUAL, STEP_DECIMALS, STEPS_MAX
 from veilgrid.analytics.query import Reputations
@@ -31,13 +31,7 @@ _WIDTH: Final = 16
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Prices:
-    """The prices that orders may have.
-
-    Attributes
-    ----------
-    lower, upper, step
-        From the first to the last, in steps.
-    """
+    """The prices that orders may have: from ``lower`` to ``upper`` in ticks of ``step``."""
 
     lower: Fraction
     upper: Fraction
@@ -45,7 +39,7 @@ class Prices:
 
     @property
     def count(self) -> int:
-        """How many there are."""
+        """The number of price ticks."""
         return int((self.upper - self.lower) / self.step) + 1
 
     def at(self, tick: Fraction) -> float:
@@ -54,21 +48,21 @@ class Prices:
 
 
 class Market:
-    """The computation for one market.
+    """The :class:`~veilgrid.analytics.query.Query` for a market.
 
     Parameters
     ----------
     names, lower, upper : (source,)
-        Bounds of what each trades: below zero it sells.
+        The sources and the bounds of their trades; negative quantities are sold.
     rule
-        As of ``veilgrid market``; empty: by the number of sources.
+        The pricing rule; if empty, it is selected from the number of sources.
     count_min
-        Sources needed before anything opens.
+        The number of valid inputs without which nothing is revealed.
 
     Raises
     ------
     InputError
-        More prices than orders can tell apart, or nobody who may buy or sell.
+        There are too many price ticks, or no source may buy or none may sell.
     """
 
     edges: tuple[int, ...] = ()
@@ -103,9 +97,9 @@ class Market:
         return 1.0
 
     def form(self, row: int) -> OrderForm:
-        """Return how a source writes its orders."""
+        """Return the encoding of a source's orders."""
         parts = self.layout.of_rows(np.array([row])).parts
-        numbers = {one.name: one for one in parts if isinstance(one, Number)}
+        numbers = {part.name: part for part in parts if isinstance(part, Number)}
         buy, sell, price = (
             tuple(numbers[name].weights()[0].tolist())
             for name in ("buy quantity", "sell quantity", "buy price")
@@ -120,20 +114,20 @@ class Market:
             batch = yield from bulk_intake(mpc, mailbox, self._count_min)  # type: ignore[arg-type]
             batch = batch.kept()
             count = len(batch.names)
-            # Who comes first where the longer side is cut is public, and another one each round.
+            # A rationed side is served in a public order that rotates from round to round.
             order = np.roll(np.arange(count), -(int.from_bytes(mailbox.session[:8]) % count))
             orders = self._orders(batch, order)
             is_buy = np.arange(2 * count) % 2 == 0
             weights = np.ones(2 * count, np.int64)
-            found = yield from awarding(mpc, orders, is_buy, weights, self.rule)
-            awards = yield from found.rest
+            allocation = yield from start_allocation(mpc, orders, is_buy, weights, self.rule)
+            awards = yield from allocation.rest
             net = (awards[0::2] - awards[1::2])[np.argsort(order)]
-            told, padded = yield from open_padded(mpc, batch, net, found.volume)
+            opened, padded = yield from open_padded(mpc, batch, net, allocation.volume)
             return {
                 "flags": batch.flags,
                 "counted": np.flatnonzero(batch.is_counted).tolist(),
-                "ticks": [found.low, found.high],
-                "volume": told[0],
+                "ticks": [allocation.low, allocation.high],
+                "volume": opened[0],
                 "padded": padded,
             }
 
@@ -156,14 +150,14 @@ class Market:
     def answer(
         self,
         result: Mapping[str, Any],
-        reputations: Reputations,  # noqa: ARG002 - orders weigh what they are
+        reputations: Reputations,  # noqa: ARG002 - orders are not weighted
     ) -> tuple[AggregateAnswer | None, dict[str, Any]]:
-        """Return price and volume, and what each source alone can read of its award."""
+        """Return the price, the volume and each source's padded allocation."""
         volume, padded, (first, last) = result["volume"], result["padded"], result["ticks"]
-        found = Price(self.rule, first, last, volume)
+        clearing = Price(self.rule, first, last, volume)
         low, high, price = (
             self._prices.at(Fraction(tick)) if volume else None
-            for tick in (first, last, found.price)
+            for tick in (first, last, clearing.price)
         )
         awards = {
             self._names[row]: padded[_WIDTH * row : _WIDTH * (row + 1)].hex()
@@ -182,7 +176,7 @@ class Market:
 
 
 def _scale_of(largest: float, count: int) -> float:
-    """Return steps a unit, so that sums of orders can be compared."""
+    """Return the largest fixed-point scale at which sums of orders can be compared."""
     crowd = max(2 * count, ORDERS_USUAL) / ORDERS_USUAL
     decimals = STEP_DECIMALS
     while largest * crowd * 10.0**decimals >= STEPS_MAX:

@@ -1,8 +1,8 @@
-"""Several questions of one committee: a machine for each, in one process of each organisation.
+"""Run one state machine per query inside a single process.
 
-Every question has rounds, sources' keys, a memory and a privacy budget of its own, as if it were a
-committee of its own. What its machine says and keeps carries its name; that of an only question
-has none, and nothing is added.
+Each query has its own rounds, source keys, reputations and privacy budget, as if it were a separate
+committee. Its messages and journal records are wrapped with its name. A committee's only query has
+no name, and its messages and records are not wrapped.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -29,14 +29,14 @@ from veilgrid.machine import (
 
 
 class QuestionMessage(msgspec.Struct, frozen=True, tag=True):
-    """A message about one question."""
+    """A message that belongs to one named query."""
 
     question: str
     message: Message
 
 
 class QuestionRecord(msgspec.Struct, frozen=True, tag=True):
-    """Journal: a record of one question."""
+    """A journal record that belongs to one named query."""
 
     question: str
     record: PartyRecord | CoordinatorRecord
@@ -44,20 +44,14 @@ class QuestionRecord(msgspec.Struct, frozen=True, tag=True):
 
 @dataclass(frozen=True, slots=True)
 class QuestionEvent:
-    """An event or an outcome of one question; it stays in the process."""
+    """An event or outcome of one query; it never leaves the process."""
 
     question: str
     what: Any
 
 
 class Several:
-    """The machines of all questions as one.
-
-    Parameters
-    ----------
-    machines
-        By question.
-    """
+    """A state machine that dispatches events to ``machines``, which are keyed by query name."""
 
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         self._machines = dict(machines)
@@ -66,7 +60,7 @@ class Several:
         """Hand an event to the machine that it is for."""
         match event:
             case TimerFired(name) if name == START:
-                return [one for name in self._machines for one in self._step(name, event)]
+                return [effect for name in self._machines for effect in self._step(name, event)]
             case TimerFired(name):
                 question, _, inner = name.partition("/")
                 return self._step(question, TimerFired(inner))
@@ -81,11 +75,11 @@ class Several:
         machine = self._machines.get(question)
         if machine is None:
             return []
-        return [_named(question, effect) for effect in machine.handle(event)]
+        return [_wrap_effect(question, effect) for effect in machine.handle(event)]
 
 
-def _named(question: str, effect: Effect) -> Effect:
-    """Return an effect with the name of its question."""
+def _wrap_effect(question: str, effect: Effect) -> Effect:
+    """Wrap an effect with the name of its query."""
     match effect:
         case SetTimer(name, delay_ns):
             return SetTimer(f"{question}/{name}", delay_ns)
@@ -104,24 +98,24 @@ def _named(question: str, effect: Effect) -> Effect:
 def records_of(question: str, records: Iterable[Any]) -> list[Any]:
     """Return the records of one question from a journal."""
     if not question:
-        return [one for one in records if not isinstance(one, QuestionRecord)]
+        return [record for record in records if not isinstance(record, QuestionRecord)]
     return [
-        one.record
-        for one in records
-        if isinstance(one, QuestionRecord) and one.question == question
+        record.record
+        for record in records
+        if isinstance(record, QuestionRecord) and record.question == question
     ]
 
 
 def needed(
-    questions: Iterable[str], of_one: Callable[[Sequence[Any]], Sequence[Any]]
+    questions: Iterable[str], retain_one: Callable[[Sequence[Any]], Sequence[Any]]
 ) -> Callable[[Sequence[Any]], list[Any]]:
-    """Return what tells which records of a journal are still needed, from the same for one."""
+    """Extend a single query's journal compaction function to all queries."""
 
-    def kept(records: Sequence[Any]) -> list[Any]:
+    def retain(records: Sequence[Any]) -> list[Any]:
         return [
-            QuestionRecord(question, one) if question else one
+            QuestionRecord(question, record) if question else record
             for question in questions
-            for one in of_one(records_of(question, records))
+            for record in retain_one(records_of(question, records))
         ]
 
-    return kept
+    return retain

@@ -2,15 +2,6 @@
 
 from typing import Final
 
-from veilgrid.analytics.aggregate.program import AggregateQuery
-from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
-from veilgrid.analytics.query import Query
-
-# Former names, which committee/config.py and committee/dp_budget.py import.
-Computation = Query
-Exact = AggregateQuery
-Private = NoisyAggregateQuery
-
 DAY_S: Final = 86_400
 _REPEATED: Final = 20
 """One round in this many may be repeated without using up the budget of later rounds."""

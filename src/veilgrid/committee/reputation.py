@@ -1,7 +1,7 @@
-"""What a committee remembers of its sources: it stands in its last figure, signed by the parties.
+"""A standing committee's reputations, which are stored in its last signed result.
 
-So weights of a round are the same at every party, also at one that was away, and nobody can start
-them anew: a party takes no figure that is older than one it knows.
+All parties therefore use the same weights, including one that was offline. The reputations cannot
+be rolled back, because a party rejects any result that is older than one it already knows.
 """
 
 import json
@@ -11,23 +11,18 @@ from typing import Any
 import msgspec
 
 from veilgrid.analytics.query import Reputations
-from veilgrid.analytics.reputation.update import encode_reputations
 from veilgrid.analytics.reputation.weights import Standing
 from veilgrid.source.messages import SignedFigure
 
-# Former names, which committee/party.py imports.
-Standings = Reputations
-written = encode_reputations
 
-
-class Learnt(msgspec.Struct, frozen=True, tag=True):
-    """Journal: the committee has signed the figure of this round."""
+class Learnt(msgspec.Struct, frozen=True, tag="Learnt"):
+    """Journal record that the committee has signed the result of this round."""
 
     number: int
 
 
 def read(figure: Mapping[str, Any]) -> dict[str, Standing]:
-    """Return the standings that a figure has."""
+    """Decode the reputations in a signed result."""
     return {
         name: Standing(good=good, bad=bad, variance=variance, rounds=int(rounds))
         for name, (good, bad, variance, rounds) in figure.get("standings", {}).items()
@@ -35,24 +30,24 @@ def read(figure: Mapping[str, Any]) -> dict[str, Standing]:
 
 
 class Memory:
-    """The newest standings that a party knows.
+    """The latest reputations that a party knows.
 
     Parameters
     ----------
     is_signed
-        Whether enough parties have signed a line.
+        Returns whether enough parties have signed a result line.
     records
-        Of the journal.
+        The records of the party's journal.
     """
 
     def __init__(self, is_signed: Callable[[bytes], bool], records: Iterable[object]) -> None:
         self._is_signed = is_signed
-        learnt = [one.number for one in records if isinstance(one, Learnt)]
+        learnt = [record.number for record in records if isinstance(record, Learnt)]
         self.number = max(learnt, default=0)
         self.standings: Reputations = {}
 
     def take(self, line: bytes) -> str:
-        """Go by a signed figure; return why not, or an empty text."""
+        """Adopt the reputations of a signed result; return the reason if it is rejected."""
         if not line:
             return "the coordinator has lost the last figure" if self.number else ""
         if not self._is_signed(line):

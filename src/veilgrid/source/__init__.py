@@ -1,4 +1,5 @@
-"""What a meter, a battery or a gateway runs to take part in a committee's rounds.
+"""The client with which a meter, battery or gateway takes part in a committee's rounds.
 
-It needs msgspec, PyNaCl and cryptography, and none of what plans or computes: so it starts at once.
+It depends only on msgspec, PyNaCl and cryptography, and imports no planning or MPC code, so it is
+small and starts quickly.
 """

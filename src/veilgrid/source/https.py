@@ -1,4 +1,4 @@
-"""The line to a committee's coordinator: JSON over HTTPS, kept open from question to question."""
+"""A persistent JSON-over-HTTPS connection to a committee's coordinator."""
 
 import http.client
 import selectors
@@ -18,15 +18,15 @@ _Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)  # They
 _context_for = cache(trusting)  # One for all sources of a gateway.
 
 
-class Line:
-    """Dials when it is used, and looks who answers before anything is said.
+class CoordinatorConnection:
+    """Connects on first use and verifies the coordinator's identity before sending anything.
 
     Parameters
     ----------
     host, port, coordinator
-        Whom it dials, and the name that must be in the certificate there.
+        The address to connect to, and the name that its certificate must contain.
     authority : PEM
-        Who signs that certificate.
+        The CA certificate that signs the coordinator's certificate.
     """
 
     def __init__(self, host: str, port: int, coordinator: str, authority: str) -> None:
@@ -37,14 +37,14 @@ class Line:
     def ask(
         self, method: str, path: str, message: Any, kind: type[T], wait_s: float = REQUEST_S
     ) -> T | Answer | None:
-        """Return the answer, or None if there is nothing yet.
+        """Send a request and return the decoded response, or None for HTTP 204.
 
         Raises
         ------
         Unreachable
-            Nobody answers, or no coordinator.
+            The server does not respond, or its response is not a coordinator's.
         HandshakeFailed
-            It is another one.
+            The server's certificate belongs to another process.
         """
         where = f"{self._coordinator} at {self._host}:{self._port}"
         body = None if message is None else msgspec.json.encode(message)
@@ -52,25 +52,25 @@ class Line:
             connection = self._connection
             if connection is None or _is_closed(connection):
                 self.close()
-                connection = self._dialled()
+                connection = self._connect()
             connection.sock.settimeout(wait_s)
             connection.request(method, path, body, {"Content-Type": "application/json"})
-            answer = connection.getresponse()
-            octets = answer.read()
+            response = connection.getresponse()
+            content = response.read()
         except (OSError, http.client.HTTPException) as error:
             self.close()
             raise Unreachable(f"{where} does not answer ({type(error).__name__})") from None
-        if answer.status == http.client.NO_CONTENT:
+        if response.status == http.client.NO_CONTENT:
             return None
         try:
-            if answer.status == http.client.OK:
-                return msgspec.json.decode(octets, type=kind)
-            return msgspec.json.decode(octets, type=Answer)
+            if response.status == http.client.OK:
+                return msgspec.json.decode(content, type=kind)
+            return msgspec.json.decode(content, type=Answer)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            problem = f"{where} gives no answer of a committee (HTTP {answer.status})"
+            problem = f"{where} does not respond like a committee (HTTP {response.status})"
             raise Unreachable(problem) from None
 
-    def _dialled(self) -> http.client.HTTPSConnection:
+    def _connect(self) -> http.client.HTTPSConnection:
         address = self._host, self._port
         connection = http.client.HTTPSConnection(*address, timeout=REQUEST_S, context=self._context)
         connection.connect()
@@ -83,14 +83,14 @@ class Line:
         return connection
 
     def close(self) -> None:
-        """Hang up; the next question dials again."""
+        """Close the connection; the next request reconnects."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
 
 
 def _is_closed(connection: http.client.HTTPSConnection) -> bool:
-    """Return whether the other end has hung up: between two requests it says nothing else."""
+    """Return whether the server has closed an idle connection, which then becomes readable."""
     if connection.sock is None:
         return True
     with _Selector() as selector:

@@ -1,4 +1,4 @@
-"""The file that a source keeps: its own keys, and which rounds it has sent something in."""
+"""A source's key file, which holds its private keys and the rounds that it has used."""
 
 import hmac
 import itertools
@@ -18,14 +18,14 @@ from veilgrid.signature import KEY_LENGTH, Signer
 _RECORDS_MAX: Final = 1000
 
 
-class Own(msgspec.Struct, frozen=True, tag=True):
-    """Kept: the secret half of the source's own key."""
+class SigningSeed(msgspec.Struct, frozen=True, tag="Own"):
+    """Journal record of the source's private signing key."""
 
     seed: bytes
 
 
 class RegisteredKeys(msgspec.Struct, frozen=True, tag="Registered"):
-    """Kept: keys for parties that compute together."""
+    """Journal record of the seeds and MAC keys registered with one set of parties."""
 
     scope: bytes
     masters: tuple[tuple[tuple[int, ...], bytes], ...]
@@ -33,38 +33,38 @@ class RegisteredKeys(msgspec.Struct, frozen=True, tag="Registered"):
 
 
 class RoundUsed(msgspec.Struct, frozen=True, tag="Sent"):
-    """Kept: a message of this round may have left; another one would show their difference."""
+    """Journal record that a round is used; two messages in one round would leak a difference."""
 
     number: int
     question: str = ""
 
 
-Kept = Own | RegisteredKeys | RoundUsed
+KeyRecord = SigningSeed | RegisteredKeys | RoundUsed
 
 
 class OwnKeys:
-    """The open file; several threads may use it, each for another question.
+    """An open key file, which several threads may share, one for each query.
 
     Attributes
     ----------
     signer
-        Made at first, the same for all questions.
+        The source's signing key, generated on first use and shared by all queries.
 
     Raises
     ------
     SetupError
-        The file is in use, or cannot be written.
+        The file is in use or cannot be written.
     """
 
     def __init__(self, path: Path) -> None:
-        self._journal = Journal.open(path, Codec(Kept))
+        self._journal = Journal.open(path, Codec(KeyRecord))
         self._lock = threading.Lock()
         self._registered: dict[bytes, RegisteredKeys] = {}
         self._last: dict[str, int] = {}
         seed = b""
         for record in self._journal.records:
             match record:
-                case Own(own):
+                case SigningSeed(own):
                     seed = own
                 case RegisteredKeys(scope):
                     self._registered[scope] = record
@@ -72,14 +72,14 @@ class OwnKeys:
                     self._last[question] = max(self.last(question), number)
         if not seed:
             seed = secrets.token_bytes(KEY_LENGTH)
-            self._keep(Own(seed))
+            self._persist(SigningSeed(seed))
         elif len(self._journal.records) > _RECORDS_MAX:
             sent = [RoundUsed(number, question) for question, number in self._last.items()]
-            self._journal.compact([Own(seed), *self._registered.values(), *sent])
+            self._journal.compact([SigningSeed(seed), *self._registered.values(), *sent])
         self.signer = Signer(Secret(seed))
 
     def close(self) -> None:
-        """Let another process use the file."""
+        """Release the file for other processes."""
         self._journal.close()
 
     def last(self, question: str) -> int:
@@ -87,9 +87,9 @@ class OwnKeys:
         return self._last.get(question, 0)
 
     def draws(self, scope: bytes) -> Callable[[int], bytes]:
-        """Return where the keys of a registration come from: the same ones each time.
+        """Return a deterministic generator of the keys for one registration scope.
 
-        Of two that differ the coordinator could give one party the earlier.
+        If two registrations differed, the coordinator could give one party the older of them.
         """
         seed, numbers = self.signer.seed.reveal_to("own keys"), itertools.count()
 
@@ -100,24 +100,24 @@ class OwnKeys:
         return draw
 
     def registered(self, scope: bytes) -> RegisteredKeys | None:
-        """Return the keys for parties that compute together, if the parties have them."""
+        """Return the keys that the parties of a scope have acknowledged, if any."""
         return self._registered.get(scope)
 
     def register(self, keys: RegisteredKeys) -> None:
-        """Keep keys that the parties have taken."""
+        """Persist keys that the parties have acknowledged."""
         self._registered[keys.scope] = keys
-        self._keep(keys)
+        self._persist(keys)
 
     def forget(self, scope: bytes) -> None:
-        """Hand the keys in again next time."""
+        """Drop a registration, so that it is submitted again in the next round."""
         self._registered.pop(scope, None)
 
     def sending(self, question: str, number: int) -> None:
-        """Make durable that a message of this round leaves."""
+        """Durably record that a message is about to be sent in this round."""
         self._last[question] = number
-        self._keep(RoundUsed(number, question))
+        self._persist(RoundUsed(number, question))
 
-    def _keep(self, record: Kept) -> None:
+    def _persist(self, record: KeyRecord) -> None:
         with self._lock:
             self._journal.append(record)
             self._journal.sync()

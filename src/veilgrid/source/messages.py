@@ -1,7 +1,7 @@
-"""What sources and a committee say to each other, and what is signed of it.
+"""The messages between sources and a committee, and the statements that they sign.
 
-JSON over HTTPS; octets are in base64. Signatures are ed25519 over what
-:func:`veilgrid.signature.canonical` returns; statements are msgpack arrays.
+Messages are JSON over HTTPS, with byte strings in base64. Statements are msgpack arrays, signed
+with Ed25519 in the encoding of :func:`veilgrid.signature.canonical`.
 """
 
 import hashlib
@@ -21,22 +21,22 @@ ASKING: Final = "committee/1/asking"
 
 
 class ReadingForm(msgspec.Struct, frozen=True):
-    """How a source writes its reading as elements that can be checked on shares [figures 1.1].
+    """How a reading is encoded as field elements that can be validated on shares [figures 1.1].
 
     Attributes
     ----------
     scale
-        Steps a unit.
+        Fixed-point units per unit of the reading.
     usual
-        What the reading is divided by first; 1 where no baselines are used.
+        The typical value by which the reading is first divided; 1 without baselines.
     lower
-        Lower bound, in steps.
+        The lower bound, in fixed-point units.
     weights
-        Of the bits of what is above it.
+        The bit weights of the distance from the lower bound.
     edges
-        Of the bins of a histogram, in steps; empty where none is used.
+        Histogram bin edges in fixed-point units; empty without a histogram.
     offsets
-        Of the bits of the distance from the lower edge of a bin.
+        The bit weights of the distance from a bin's lower edge.
     """
 
     scale: float
@@ -48,20 +48,20 @@ class ReadingForm(msgspec.Struct, frozen=True):
 
 
 class OrderForm(msgspec.Struct, frozen=True):
-    """How a source writes what it buys and sells, each as elements [figures 6.1].
+    """How a source's buy and sell orders are encoded as field elements [figures 6.1].
 
     Attributes
     ----------
     scale
-        Steps a unit of quantity.
+        Fixed-point units per unit of quantity.
     buy, sell
-        Of the bits of the two quantities.
+        The bit weights of the two quantities.
     lower, step
-        First price, and from one price to the next.
+        The lowest price and the tick size.
     price
-        Of the bits of a price, in steps above the first.
+        The bit weights of a price, in ticks above the lowest.
     digits
-        Of a price, to the base 16.
+        The number of hexadecimal digits in a price.
     """
 
     scale: float
@@ -74,20 +74,20 @@ class OrderForm(msgspec.Struct, frozen=True):
 
 
 class Opening(msgspec.Struct, frozen=True):
-    """A round takes readings.
+    """The announcement that a round accepts readings.
 
     Attributes
     ----------
     number, session
-        Of the round; what is said in a session counts in no other.
+        Identify the round. A message is valid only in its own session.
     members
-        Indices of the parties that take part, rising.
+        The indices of the participating parties, in increasing order.
     degree
-        So many of them together learn nothing.
-    time_s : seconds since 1970
-        End of the interval that the round is for.
+        The number of parties that may collude without learning an input.
+    time_s : Unix time
+        The end of the interval that the round covers.
     signatures
-        Index and signature of parties that take part in it.
+        The index and signature of each party that has joined the round.
     """
 
     number: int
@@ -99,16 +99,16 @@ class Opening(msgspec.Struct, frozen=True):
 
 
 class RoundOffer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a source hears of a round: when it closes, how long an interval is, what to send.
+    """A round as it is offered to a source: its deadline and the input encoding.
 
     Attributes
     ----------
     form, order
-        One of the two: of a reading, or of an order in a market.
+        The encoding of a reading or of a market order; exactly one is set.
     hold_s
-        So long a reading counts unless it is replaced; 0: in one round.
+        How long a reading stays valid unless it is replaced; 0 means one round.
     ask_s
-        So often a source may ask whether its reading is still held.
+        The interval at which a source may poll whether its reading is still held.
     """
 
     opening: Opening
@@ -121,7 +121,7 @@ class RoundOffer(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Enrolment(msgspec.Struct, frozen=True):
-    """A source names the key that it has made, signed with the key of its invitation."""
+    """A source's own public key, signed with the key of its invitation."""
 
     source: str
     verify_key: bytes
@@ -150,7 +150,7 @@ class SourceSubmission(msgspec.Struct, frozen=True, tag="Submission"):
 
 
 class Joining(msgspec.Struct, frozen=True):
-    """What a source sends once for each set of parties that compute together."""
+    """The request with which a source registers, once for each set of parties."""
 
     members: tuple[int, ...]
     degree: int
@@ -159,19 +159,19 @@ class Joining(msgspec.Struct, frozen=True):
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """What a source sends in a round, with its signature for the coordinator."""
+    """A source's input for one round, with a signature that the coordinator can verify."""
 
     submission: SourceSubmission
     signature: bytes
 
 
 class Asking(msgspec.Struct, frozen=True):
-    """An organisation asks for a figure now, signed with the key of one of its processes.
+    """A member's signed request for an immediate result.
 
     Attributes
     ----------
-    time_s : seconds since 1970
-        When: it counts for a minute, and once.
+    time_s : Unix time
+        The time of the request, which is valid once and for one minute.
     """
 
     node: str
@@ -180,19 +180,19 @@ class Asking(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """What a source is told; ``figure`` is the line of a :class:`SignedFigure`, or empty.
+    """The response to a source; ``figure`` is an encoded :class:`SignedFigure` or empty.
 
     Attributes
     ----------
     reason
-        ``registered``, ``unregistered``, ``late``, ``again`` (a party has failed, and the round is
-        repeated), ``figure``, ``none`` (the interval has no figure), or why a message is refused.
+        ``registered``, ``unregistered``, ``late``, ``again`` (the round is repeated after a party
+        failed), ``figure``, ``none`` (the interval has no result), or the cause of a rejection.
     detail
-        The same for people.
+        A human-readable explanation.
     receipts
-        With ``registered``: of each member in order, its signature that it has the keys.
+        With ``registered``: each member's signed acknowledgement of the keys, in order.
     summary, pages
-        In place of a long ``figure``: see :mod:`veilgrid.source.result_page`.
+        These replace a long ``figure``; see :mod:`veilgrid.source.result_page`.
     """
 
     reason: str
@@ -204,14 +204,14 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class SignedFigure(msgspec.Struct, frozen=True):
-    """A line of a file of results.
+    """One line of a results log.
 
     Attributes
     ----------
     figure
-        What the parties signed, octet by octet.
+        The exact bytes that the parties signed.
     signatures
-        Name and signature of each, in hexadecimal.
+        Each party's signature in hexadecimal, by name.
     """
 
     figure: msgspec.Raw
@@ -226,50 +226,50 @@ def scoped(committee: str, question: str) -> str:
 def scope_of(
     committee: str, members: tuple[int, ...], degree: int, form: ReadingForm | OrderForm | None
 ) -> bytes:
-    """Return what a registration holds for.
+    """Return the scope to which a registration is bound.
 
-    The form is in it, so a source that was told another one than the parties have is refused, and
-    nobody can make its reading mean something else.
+    The scope includes the input encoding. A source that was given a different encoding than the
+    parties use is therefore rejected, and nobody can make its reading decode to another value.
     """
     return msgspec.msgpack.encode(("committee 1", committee, members, degree, form))
 
 
 def statement(committee: str, *about: Any) -> bytes:
-    """Return what is signed about something in one committee."""
+    """Encode a statement for signing, bound to one committee."""
     return msgspec.msgpack.encode((committee, *about))
 
 
 def about_opening(opening: Opening) -> tuple[Any, ...]:
-    """Return what a party vouches for when it takes part in a round."""
+    """Return the fields that a party signs when it joins a round."""
     return opening.number, opening.session, opening.members, opening.degree
 
 
 def about_reading(submission: SourceSubmission | Any) -> tuple[Any, ...]:
-    """Return what a source signs for the coordinator, who has no code key."""
+    """Return the fields that a source signs for the coordinator, which has no MAC key."""
     return (submission.session, submission.client, submission.correction, *submission.boxes)
 
 
 def about_keys(enrolment: Enrolment, registration: SourceRegistration | Any) -> tuple[Any, ...]:
-    """Return what a party signs when it has a source's keys."""
+    """Return the fields that a party signs to acknowledge a source's keys."""
     return enrolment.source, enrolment.verify_key, registration.signature
 
 
 def is_received(
     committee: str, joining: Joining, receipts: tuple[bytes, ...], keys: tuple[bytes, ...]
 ) -> bool:
-    """Return whether every member says that it has these keys.
+    """Return whether every member has acknowledged exactly these keys.
 
-    One that was given others could not read its seeds, and would have them shown to all [mpc 7.5].
+    A member with different keys could not read its seeds and would have them disclosed [mpc 7.5].
     """
-    said = statement(committee, *about_keys(joining.enrolment, joining.registration))
+    encoded = statement(committee, *about_keys(joining.enrolment, joining.registration))
     return len(receipts) == len(joining.members) and all(
-        verify(keys[party_index - 1], RECEIPT, said, receipt)
+        verify(keys[party_index - 1], RECEIPT, encoded, receipt)
         for party_index, receipt in zip(joining.members, receipts, strict=True)
     )
 
 
 def mark_of(correction: bytes) -> str:
-    """Return what stands for a message in a figure; only who has the message knows whose it is."""
+    """Return the short hash that identifies a message in a result without naming its source."""
     return hashlib.sha256(correction).hexdigest()[:16]
 
 
@@ -278,13 +278,13 @@ def is_vouched(committee: str, opening: Opening, keys: tuple[bytes, ...], degree
 
     One of them is honest then, and has checked why anybody is left out [mpc 11.2].
     """
-    said = statement(committee, *about_opening(opening))
+    encoded = statement(committee, *about_opening(opening))
     indices = {
         party_index
         for party_index, signature in opening.signatures
         if party_index in opening.members
         and 1 <= party_index <= len(keys)
-        and verify(keys[party_index - 1], ROUND, said, signature)
+        and verify(keys[party_index - 1], ROUND, encoded, signature)
     }
     return len(indices) > degree
 
@@ -296,38 +296,38 @@ def signed(committee: str, domain: str, signer: Signs, *about: Any) -> bytes:
 
 def signers_of(line: SignedFigure, keys: Mapping[str, bytes], domain: str = FIGURE) -> list[str]:
     """Return which of these parties have signed a figure."""
-    octets = bytes(line.figure)
-    found = []
+    content = bytes(line.figure)
+    signers = []
     for party, text in line.signatures.items():
         try:
             signature = bytes.fromhex(text)
         except ValueError:
             continue
-        if party in keys and verify(keys[party], domain, octets, signature):
-            found.append(party)
-    return sorted(found)
+        if party in keys and verify(keys[party], domain, content, signature):
+            signers.append(party)
+    return sorted(signers)
 
 
 class PartyKey(msgspec.Struct, frozen=True):
-    """A party and the key under which it signs, in hexadecimal; its box key follows from it."""
+    """A party's name and hexadecimal public key, from which its encryption key is derived."""
 
     node: str
     verify_key: str
 
 
 class Invitation(msgspec.Struct, frozen=True, kw_only=True):
-    """The file with which a source takes part; for its owner only.
+    """The secret credential file with which a source joins a committee.
 
     Attributes
     ----------
     host, port, coordinator
-        Whom it dials, and the name that must be in the certificate there.
+        The address to connect to, and the name that its certificate must contain.
     authority : PEM
-        Who signs that certificate.
+        The CA certificate that signs the coordinator's certificate.
     parties, degree
-        In the agreed order; so many of them together learn nothing.
+        The parties in their agreed order, and the collusion threshold.
     key : 64 hexadecimal digits
-        Secret half of the invitation; of no use once the source has taken part.
+        The invitation's private key, which is useless once the source has registered.
     """
 
     format: int

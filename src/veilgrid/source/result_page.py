@@ -1,7 +1,7 @@
-"""What one of very many sources is told of a figure, so that answers do not grow with all of them.
+"""Split a long result into pages, so that a response does not grow with the number of sources.
 
-What a figure lists by source is dealt out on pages. The parties sign a summary: all the rest, and
-the digest of each page. A source gets the summary and the pages that could name it or its message.
+The per-source entries are distributed over pages by hash. The parties sign a summary with all other
+fields and each page's digest. A source receives the summary and the pages for its name and message.
 """
 
 import hashlib
@@ -14,7 +14,7 @@ from typing import Any, Final
 
 SUMMARY: Final = "committee/1/summary"
 ENTRIES_MAX: Final = 128
-"""A figure that lists no more is told whole."""
+"""A result with at most this many per-source entries is sent in full."""
 
 _LISTED: Final = ("rejected", "renewed", "awards", "standings")
 
@@ -26,7 +26,7 @@ def page_of(key: str, count: int) -> int:
 
 @lru_cache(maxsize=4)
 def paged(figure: bytes) -> tuple[bytes, tuple[str, ...]]:
-    """Return summary and pages of a figure; both are empty where it is short."""
+    """Return the summary and pages of a result; both are empty if it is short."""
     whole = json.loads(figure)
     listed = {name: whole.pop(name) for name in _LISTED if name in whole}
     total = sum(map(len, listed.values()))
@@ -42,31 +42,31 @@ def paged(figure: bytes) -> tuple[bytes, tuple[str, ...]]:
 
 def _by_key(name: str, entries: Any) -> Mapping[str, Any]:
     if name == "rejected":
-        return {one["source"]: one["reason"] for one in entries}
+        return {entry["source"]: entry["reason"] for entry in entries}
     return dict.fromkeys(entries, True) if name == "renewed" else dict(entries)
 
 
 def pages_for(pages: Sequence[str], source: str, mark: str) -> tuple[str, ...]:
-    """Return those of all pages, or of their digests, that a source needs."""
+    """Select the pages, or page digests, for a source's name and its message hash."""
     return tuple(pages[page_of(key, len(pages))] for key in (source, mark))
 
 
 def excerpt_of(
     summary: Mapping[str, Any], pages: Sequence[str], source: str, mark: str
 ) -> dict[str, Any] | None:
-    """Return the figure with the entries of one source; None if these are not its pages."""
+    """Return the result with only one source's entries; None if the pages do not match."""
     if tuple(map(_digest, pages)) != pages_for(summary["pages"], source, mark):
         return None
     figure = {name: value for name, value in summary.items() if name != "pages"}
     by_source, by_mark = map(json.loads, pages)
     for name, entries in by_source.items():
-        own = {key: value for key, value in entries.items() if key == source}
+        own_entries = {key: value for key, value in entries.items() if key == source}
         if name == "rejected":
-            figure[name] = [{"source": source, "reason": reason} for reason in own.values()]
+            figure[name] = [{"source": source, "reason": reason} for reason in own_entries.values()]
         elif name == "renewed":
             figure[name] = [mark] if mark in by_mark[name] else []
         else:
-            figure[name] = own
+            figure[name] = own_entries
     return {**figure, "excerpt": True}
 
 

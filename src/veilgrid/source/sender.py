@@ -1,4 +1,4 @@
-"""A source at work: it dials the coordinator, sends one message a round and reads the answer."""
+"""The source's client: register keys, send one message per round and verify the result."""
 
 import json
 import secrets
@@ -18,7 +18,7 @@ from veilgrid.errors import ConfigError, Finding, HandshakeFailed, SetupError, U
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
 from veilgrid.source import messages as wire
-from veilgrid.source.https import REQUEST_S, Line
+from veilgrid.source.https import REQUEST_S, CoordinatorConnection
 from veilgrid.source.key_file import OwnKeys, RegisteredKeys
 from veilgrid.source.result_page import SUMMARY, excerpt_of
 from veilgrid.source.sharing import (
@@ -37,23 +37,23 @@ _ATTEMPTS: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What became of a reading.
+    """The outcome of sending a reading.
 
     Attributes
     ----------
     is_counted
-        Whether the round's figure has it.
+        Whether the round's result includes the reading.
     reason
-        Why not, or empty.
+        Why it does not; otherwise empty.
     figure
-        What the parties signed; empty if the round has none. Of long lists it has the source's own
-        entries alone, and says ``excerpt`` then.
+        The signed result; empty if the round has none. If it has the key ``excerpt``, its lists
+        contain only this source's entries.
     line
-        The same with their signatures, as in a file of figures; empty of an excerpt.
+        The result with its signatures, as in the results log; empty for an excerpt.
     question
-        Empty where the committee has only one.
+        The name of the query; empty if the committee has only one.
     award
-        Of a market: what the source has bought, or sold if it is below zero.
+        In a market, the quantity that the source bought; negative if it sold.
     """
 
     round: int
@@ -67,14 +67,14 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """What a source would trade in a market.
+    """A limit order in a market.
 
     Attributes
     ----------
     quantity
-        Below zero it sells.
+        Positive to buy, negative to sell.
     price
-        The worst that it accepts, a unit.
+        The limit price per unit.
     """
 
     quantity: float
@@ -82,68 +82,68 @@ class Order:
 
 
 def read_invitation(path: Path) -> wire.Invitation:
-    """Read the file with which a source takes part.
+    """Read an invitation file.
 
     Raises
     ------
     ConfigError
-        It is none.
+        The file is not an invitation, or has an unsupported format.
     SetupError
-        It cannot be read.
+        The file cannot be read.
     """
     try:
-        found = msgspec.json.decode(path.read_bytes(), type=wire.Invitation)
+        invitation = msgspec.json.decode(path.read_bytes(), type=wire.Invitation)
     except OSError as error:
         raise SetupError(f"{path} cannot be read ({error.strerror})") from None
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         advice = "`veilgrid committee init` writes one for each source"
         raise ConfigError([Finding(str(path), "is no invitation", advice)]) from None
-    if found.format != FORMAT:
-        problem = f"has format {found.format}, this version reads {FORMAT}"
+    if invitation.format != FORMAT:
+        problem = f"has format {invitation.format}, this version reads {FORMAT}"
         raise ConfigError([Finding(str(path), problem, "ask for a new one")])
-    return found
+    return invitation
 
 
 class Sender:
-    """A source of a committee, for one question; a context manager.
+    """The client of one source for one query; use it as a context manager.
 
     Parameters
     ----------
     invitation
-        Whom it dials, and what proves that it may.
-    kept
-        File of its own keys, made at first; no two processes use one at a time.
-    tell
-        Called with a line whenever it waits.
+        The coordinator's address and the source's credential.
+    key_file
+        The source's key file, created on first use. Only one process may use it at a time.
+    notify
+        Receives a status message whenever the client waits or retries.
     question
-        Empty where the committee has only one.
+        The name of the query; empty if the committee has only one.
 
     Attributes
     ----------
     is_held
-        Whether the parties have signed that they hold the last reading, so that it may rest.
+        Whether the parties have confirmed that they hold the last reading.
 
     Raises
     ------
     SetupError
-        The file is in use, or cannot be written.
+        The key file is in use or cannot be written.
     """
 
     def __init__(
         self,
         invitation: wire.Invitation,
-        kept: Path | OwnKeys,
-        tell: Callable[[str], None],
+        key_file: Path | OwnKeys,
+        notify: Callable[[str], None],
         question: str = "",
     ) -> None:
-        self.invitation, self.question, self._tell = invitation, question, tell
-        self._own = OwnKeys(kept) if isinstance(kept, Path) else kept
-        self._closes = isinstance(kept, Path)
+        self.invitation, self.question, self._notify = invitation, question, notify
+        self._own = OwnKeys(key_file) if isinstance(key_file, Path) else key_file
+        self._closes = isinstance(key_file, Path)
         self.last = self._own.last(question)
         self._committee = wire.scoped(invitation.committee, question)
-        self._parties = tuple(bytes.fromhex(one.verify_key) for one in invitation.parties)
-        who = invitation.host, invitation.port, invitation.coordinator
-        self._line = Line(*who, invitation.authority)
+        self._parties = tuple(bytes.fromhex(party.verify_key) for party in invitation.parties)
+        address = invitation.host, invitation.port, invitation.coordinator
+        self._line = CoordinatorConnection(*address, invitation.authority)
         self._closed = threading.Event()
         self.is_held = False
 
@@ -169,20 +169,20 @@ class Sender:
         deadline = time.monotonic() + wait_s
         while True:
             try:
-                found = self._line.ask("GET", self._path("/questions"), None, dict[str, str])
+                response = self._line.ask("GET", self._path("/questions"), None, dict[str, str])
             except (Unreachable, HandshakeFailed) as error:
                 if time.monotonic() + _AGAIN_S >= deadline:
                     raise Unreachable(f"{error} within {wait_s:g} s") from None
-                self._tell(f"{error}; trying again")
+                self._notify(f"{error}; trying again")
                 time.sleep(_AGAIN_S)
                 continue
-            if isinstance(found, wire.Answer):
-                raise ConfigError([Finding(self.invitation.source, found.detail)])
-            return found or {}
+            if isinstance(response, wire.Answer):
+                raise ConfigError([Finding(self.invitation.source, response.detail)])
+            return response or {}
 
     def about(self, question: str) -> "Sender":
-        """Return the same source for another question, with the same keys."""
-        return Sender(self.invitation, self._own, self._tell, question)
+        """Return a client for another query of the same source, sharing the keys."""
+        return Sender(self.invitation, self._own, self._notify, question)
 
     # -- one reading ------------------------------------------------------------------------------
 
@@ -195,32 +195,34 @@ class Sender:
             The coordinator did not answer, or no round has begun, for ``wait_s``.
         """
         deadline = time.monotonic() + wait_s
-        where = self._path("/round", after=self.last)
+        path = self._path("/round", after=self.last)
         reason = "no round has begun"
         while time.monotonic() < deadline:
             try:
-                found = self._line.ask("GET", where, None, wire.RoundOffer)
+                response = self._line.ask("GET", path, None, wire.RoundOffer)
             except (Unreachable, HandshakeFailed) as error:
                 reason = str(error)
-                self._tell(f"{reason}; trying again")
+                self._notify(f"{reason}; trying again")
                 time.sleep(min(_AGAIN_S, max(deadline - time.monotonic(), 0.0)))
                 continue
-            if isinstance(found, wire.Answer):
-                raise ConfigError([Finding(self.invitation.source, found.detail)])
-            if found is None:
+            if isinstance(response, wire.Answer):
+                raise ConfigError([Finding(self.invitation.source, response.detail)])
+            if response is None:
                 reason = "no round has begun"
-                self._tell("waiting for the next round")
+                self._notify("waiting for the next round")
                 continue
             degree = self.invitation.degree
-            if found.opening.number <= self.last:  # Two messages would show their difference.
-                reason = f"round {found.opening.number} is offered after round {self.last}"
-            elif wire.is_vouched(self._committee, found.opening, self._parties, degree):
-                return found
+            if response.opening.number <= self.last:  # Two messages would show their difference.
+                reason = f"round {response.opening.number} is offered after round {self.last}"
+            elif wire.is_vouched(self._committee, response.opening, self._parties, degree):
+                return response
             else:
-                reason = f"round {found.opening.number} is not signed by more than {degree} parties"
-            self._tell(f"{reason}; nothing is sent")
+                reason = (
+                    f"round {response.opening.number} is not signed by more than {degree} parties"
+                )
+            self._notify(f"{reason}; nothing is sent")
             time.sleep(min(_AGAIN_S, max(deadline - time.monotonic(), 0.0)))
-        raise Unreachable(f"{reason} within {wait_s:g} s; does the committee run?")
+        raise Unreachable(f"{reason} within {wait_s:g} s; is the committee running?")
 
     def send(self, offer: wire.RoundOffer, reading: float | Order) -> Result | None:
         """Send a reading in the round that was offered; None if it has to go into the next one.
@@ -234,41 +236,41 @@ class Sender:
         """
         began, self.is_held = time.monotonic(), False
         try:
-            keys = self._registered(offer)
+            keys = self._ensure_registered(offer)
         except Unreachable as error:
-            self._tell(f"{error}; the reading goes into the next round")
+            self._notify(f"{error}; the reading goes into the next round")
             return None
         if time.monotonic() - began >= offer.closes_in_s and not offer.hold_s:
-            self._tell("the parties have its keys now; the reading goes into the next round")
+            self._notify("the parties have its keys now; the reading goes into the next round")
             return None
         number, session = offer.opening.number, offer.opening.session
         self.last = number
         self._own.sending(self.question, number)
-        elements = _elements(offer, reading)
+        elements = _encode_input(offer, reading)
         source = self.invitation.source
-        said = submission_of(session, source, elements, dict(keys.masters), keys.codes)
-        about = wire.about_reading(said)
+        submission = submission_of(session, source, elements, dict(keys.masters), keys.codes)
+        about = wire.about_reading(submission)
         signature = wire.signed(self._committee, wire.READING, self._own.signer, *about)
         wait_s = offer.closes_in_s + REQUEST_S + (offer.every_s if offer.hold_s else 0)
         try:
-            where = self._path("/reading", excerpt=1)
-            answer = self._insisted(where, wire.Reading(said, signature), wait_s)
+            path = self._path("/reading", excerpt=1)
+            answer = self._post_with_retries(path, wire.Reading(submission, signature), wait_s)
         except Unreachable as error:
             return Result(number, False, f"{error}; the reading may have counted all the same")
         match answer.reason:
             case "figure":
-                result = self._read(number, answer, wire.mark_of(said.correction))
+                result = self._read(number, answer, wire.mark_of(submission.correction))
                 padded = result.figure.get("awards", {}).get(source)
                 if offer.order is None or padded is None:
                     return result
                 seeds = session, len(elements), dict(keys.masters)
                 return replace(result, award=award_of(offer.order, bytes.fromhex(padded), *seeds))
             case "again":
-                self._tell(answer.detail)
+                self._notify(answer.detail)
                 return None
             case "unregistered":
                 self._own.forget(keys.scope)
-                self._tell(answer.detail)
+                self._notify(answer.detail)
                 return None
             case _:
                 return Result(number, False, f"{answer.reason}: {answer.detail}")
@@ -276,11 +278,11 @@ class Sender:
     def rest(
         self, offer: wire.RoundOffer, has_changed: Callable[[], bool], look_s: float | None = None
     ) -> None:
-        """Wait for as long as the parties hold the last reading and it is still right.
+        """Wait until the held reading changes, is about to expire or is lost by the parties.
 
-        ``has_changed`` is called every ``look_s``, or else twice an interval.
+        ``has_changed`` is called every ``look_s`` seconds, by default at least twice per interval.
         """
-        # Sources that began together neither ask nor send anew all at once.
+        # Random jitter keeps sources that started together from polling and resending at once.
         part, now = secrets.SystemRandom().uniform(0.5, 0.9), time.monotonic()
         deadline = now + part * (offer.hold_s - 2 * offer.every_s)
         look_s = look_s or min(offer.every_s / 2, _LOOK_S)
@@ -302,14 +304,14 @@ class Sender:
         try:
             return self._line.ask("GET", self._path("/held", wait=0), None, wire.Answer) is not None
         except (Unreachable, HandshakeFailed) as error:
-            self._tell(f"{error}; the reading is sent anew")
+            self._notify(f"{error}; the reading is sent again")
             return True
 
     def _read(self, number: int, answer: wire.Answer, mark: str) -> Result:
-        """Return what the parties have signed of this source; nobody else is believed."""
+        """Verify the parties' signatures on a result and extract this source's outcome."""
         invitation = self.invitation
         line, domain = answer.figure, wire.FIGURE if answer.figure else SUMMARY
-        figure, signers = _opened(line or answer.summary, domain, invitation.parties)
+        figure, signers = _decode_signed(line or answer.summary, domain, invitation.parties)
         unsigned = f"the answer is not signed by more than {invitation.degree} parties"
         if len(signers) <= invitation.degree:
             return Result(number, False, unsigned)
@@ -325,15 +327,15 @@ class Sender:
         if "withheld" in figure:
             return Result(number, False, figure["withheld"], figure, line)
         if mark not in figure.get("renewed", [mark]):
-            return Result(number, False, "the figure does not have this message", figure, line)
-        reasons = {one["source"]: one["reason"] for one in figure.get("rejected", [])}
+            return Result(number, False, "the result does not include this message", figure, line)
+        reasons = {entry["source"]: entry["reason"] for entry in figure.get("rejected", [])}
         reason = reasons.get(invitation.source, "")
         return Result(number, not reason, reason, figure, line)
 
     # -- keys -------------------------------------------------------------------------------------
 
-    def _registered(self, offer: wire.RoundOffer) -> RegisteredKeys:
-        """Return the keys for the parties of a round; make and hand them in at first."""
+    def _ensure_registered(self, offer: wire.RoundOffer) -> RegisteredKeys:
+        """Return the keys for a round's parties, registering them on first use."""
         invitation, opening = self.invitation, offer.opening
         members, degree = opening.members, opening.degree
         form = offer.form or offer.order
@@ -347,66 +349,66 @@ class Sender:
         ]
         source, draw = invitation.source, self._own.draws(scope + b"".join(boxes))
         signer = self._own.signer
-        said, masters, codes = register(scope, source, degree, boxes, signer, draw)
+        registration, masters, codes = register(scope, source, degree, boxes, signer, draw)
         inviter = Signer(Secret(bytes.fromhex(invitation.key)))
         about = source, signer.verify_key
         signature = wire.signed(self._committee, wire.ENROLMENT, inviter, *about)
         enrolment = wire.Enrolment(source, signer.verify_key, signature)
-        joining = wire.Joining(members, degree, enrolment, said)
-        answer = self._insisted(self._path("/join"), joining)
+        joining = wire.Joining(members, degree, enrolment, registration)
+        answer = self._post_with_retries(self._path("/join"), joining)
         if answer.reason == "busy":
             raise Unreachable(answer.detail)
         if answer.reason != "registered":
             raise ConfigError([Finding(source, answer.detail or answer.reason)])
         if not wire.is_received(self._committee, joining, answer.receipts, self._parties):
             raise Unreachable("not every party has signed that it has this source's keys")
-        made = RegisteredKeys(scope, tuple(masters.items()), tuple(codes))
-        self._own.register(made)
-        return made
+        keys = RegisteredKeys(scope, tuple(masters.items()), tuple(codes))
+        self._own.register(keys)
+        return keys
 
     # -- requests ---------------------------------------------------------------------------------
 
     def _path(self, path: str, **more: int) -> str:
-        """Return what is asked for, by whom, about which question."""
-        asked: dict[str, str | int] = {"source": self.invitation.source, **more}
+        """Return a request path with the source and the query as parameters."""
+        parameters: dict[str, str | int] = {"source": self.invitation.source, **more}
         if self.question:
-            asked["question"] = self.question
-        return f"{path}?{urlencode(asked)}"
+            parameters["question"] = self.question
+        return f"{path}?{urlencode(parameters)}"
 
-    def _insisted(self, path: str, message: Any, wait_s: float = REQUEST_S) -> wire.Answer:
-        """Send the same octets again if the line breaks: they count once."""
+    def _post_with_retries(self, path: str, message: Any, wait_s: float = REQUEST_S) -> wire.Answer:
+        """POST a message and resend the same bytes after a failure; they count once."""
         reason = Unreachable(f"{self.invitation.coordinator} gives no answer")
         for _ in range(_ATTEMPTS):
             try:
-                found = self._line.ask("POST", path, message, wire.Answer, wait_s)
+                response = self._line.ask("POST", path, message, wire.Answer, wait_s)
             except Unreachable as error:
                 reason = error
-                self._tell(f"{error}; sending it again")
+                self._notify(f"{error}; sending it again")
                 time.sleep(_AGAIN_S)
                 continue
-            if found is not None:
-                return found
+            if response is not None:
+                return response
         raise reason
 
 
 @lru_cache(maxsize=8)
-def _opened(
+def _decode_signed(
     line: str, domain: str, parties: tuple[wire.PartyKey, ...]
 ) -> tuple[Mapping[str, Any], list[str]]:
-    """Return a figure or its summary, and the signers; once for a gateway's sources."""
+    """Decode a result or summary and list its valid signers; cached for a gateway's sources."""
     try:
-        found = msgspec.json.decode(line, type=wire.SignedFigure)
+        signed = msgspec.json.decode(line, type=wire.SignedFigure)
     except msgspec.DecodeError:
         return {}, []
-    keys = {one.node: bytes.fromhex(one.verify_key) for one in parties}
-    return json.loads(bytes(found.figure)), wire.signers_of(found, keys, domain)
+    keys = {party.node: bytes.fromhex(party.verify_key) for party in parties}
+    return json.loads(bytes(signed.figure)), wire.signers_of(signed, keys, domain)
 
 
-def _elements(offer: wire.RoundOffer, said: float | Order) -> list[int]:
-    """Return what stands for a reading or an order, whichever the round is for."""
-    if offer.order is not None and isinstance(said, Order):
-        return elements_of_order(offer.order, said.quantity, said.price)
-    if offer.form is None or isinstance(said, Order):
+def _encode_input(offer: wire.RoundOffer, value: float | Order) -> list[int]:
+    """Encode a reading or an order, whichever the round expects."""
+    if offer.order is not None and isinstance(value, Order):
+        return elements_of_order(offer.order, value.quantity, value.price)
+    if offer.form is None or isinstance(value, Order):
         problem = "takes orders" if offer.order else "takes readings"
         raise ConfigError([Finding("the question", problem, "send one")])
-    return elements_of(offer.form, said)
+    return elements_of(offer.form, value)

@@ -1,7 +1,7 @@
-"""A source's reading in shares: its keys for the parties, and its one message a round.
+"""Encode and secret-share a source's reading, in pure Python.
 
-The same octets as :mod:`veilgrid.mpc.inputs.registered_keys` makes with arrays, for one source at a
-time; a test compares the two, and tests/vectors/source.json fixes both.
+It produces the same bytes as the array-based :mod:`veilgrid.mpc.inputs.registered_keys`. A test
+compares the two, and tests/vectors/source.json pins both.
 """
 
 import hashlib
@@ -25,33 +25,34 @@ Members = tuple[int, ...]
 
 RADIX: Final = 16
 AWARD_PARTS: Final = 2**30
-"""Awards open in such parts of a step."""
+"""Factor by which a traded quantity is scaled when it is revealed."""
 _REGISTRATION: Final = "mpc/1/registration"
 _KEY: Final = 16
 _STEPS_MAX: Final = 2.0**52
 
 
 def elements_of(form: ReadingForm, reading: float) -> list[int]:
-    """Return what stands for a reading; one outside its bounds gives what no check passes."""
+    """Encode a reading as field elements; one outside its bounds fails validation."""
     steps = reading / form.usual * form.scale
     value = round(min(max(steps, -_STEPS_MAX), _STEPS_MAX)) if steps == steps else int(_STEPS_MAX)
     elements = _bits(form.weights, value - form.lower)
     if not form.edges:
         return elements
     widths = [high - low for low, high in pairwise(form.edges)]
-    place = min(max(bisect_right(form.edges, value) - 1, 0), len(widths) - 1)
-    offset = value - form.edges[place]
-    one_hot = [int(k == place) for k in range(len(widths))]
-    elements += _bits(form.offsets, offset) + one_hot + [offset * one for one in one_hot]
+    bin_index = min(max(bisect_right(form.edges, value) - 1, 0), len(widths) - 1)
+    offset = value - form.edges[bin_index]
+    one_hot = [int(k == bin_index) for k in range(len(widths))]
+    elements += _bits(form.offsets, offset) + one_hot + [offset * element for element in one_hot]
     if min(widths) < max(widths):
-        elements += _bits(form.offsets, widths[place] - 1 - offset)
+        elements += _bits(form.offsets, widths[bin_index] - 1 - offset)
     return elements
 
 
 def elements_of_order(form: OrderForm, quantity: float, price: float) -> list[int]:
-    """Return what stands for an order; below zero it sells.
+    """Encode an order as field elements; a negative quantity sells.
 
-    A limit beyond all prices is the last of them, or that of an order which trades nothing.
+    A limit outside the price range is clamped to it, or makes the order empty if it could never
+    trade.
     """
     is_buy, last = quantity > 0, sum(form.price)
     steps = round(min(abs(quantity) * form.scale, _STEPS_MAX))
@@ -60,43 +61,43 @@ def elements_of_order(form: OrderForm, quantity: float, price: float) -> list[in
     if (tick < 0) if is_buy else (tick > last):
         steps = 0
     tick = min(max(tick, 0), last)
-    own, other = _order(form, steps, tick, is_buy=is_buy), _order(form, 0, 0, is_buy=not is_buy)
-    return own + other if is_buy else other + own
+    active, other = _order(form, steps, tick, is_buy=is_buy), _order(form, 0, 0, is_buy=not is_buy)
+    return active + other if is_buy else other + active
 
 
 def _order(form: OrderForm, steps: int, tick: int, *, is_buy: bool) -> list[int]:
     digits = [tick // RADIX**k % RADIX for k in reversed(range(form.digits))]
     hot = [[int(k == digit) for k in range(RADIX)] for digit in digits]
     elements = _bits(form.buy if is_buy else form.sell, steps)
-    elements += hot[0] + [steps * one for one in hot[0]]
-    return [*elements, *(one for row in hot[1:] for one in row), *_bits(form.price, tick)]
+    elements += hot[0] + [steps * element for element in hot[0]]
+    return [*elements, *(element for row in hot[1:] for element in row), *_bits(form.price, tick)]
 
 
 def award_of(
     form: OrderForm, padded: bytes, session: bytes, size: int, masters: Mapping[Members, bytes]
 ) -> float:
-    """Return what a source has traded, from what opened behind its pad; below zero it has sold.
+    """Remove the one-time pad from a source's traded quantity; negative means sold.
 
     Parameters
     ----------
     form
-        Of the order.
+        The encoding of the order.
     padded
-        16 octets.
+        The 16 bytes that the parties revealed.
     session, size, masters
-        Of the message: its number of elements, and the seeds that only the source has all of.
+        The message's session, its number of elements, and the source's master seeds.
     """
     pad = 0
     for members, master in masters.items():
         pad += _stream(_seed(session, members, master), members, size + 1)[-1]
-    own = (int.from_bytes(padded, "little") - pad) % PRIME
-    own = own if own <= PRIME // 2 else own - PRIME
-    steps = abs(own) // AWARD_PARTS
-    return (steps if own > 0 else -steps) / form.scale
+    scaled = (int.from_bytes(padded, "little") - pad) % PRIME
+    scaled = scaled if scaled <= PRIME // 2 else scaled - PRIME
+    steps = abs(scaled) // AWARD_PARTS
+    return (steps if scaled > 0 else -steps) / form.scale
 
 
 def _bits(weights: Sequence[int], rest: int) -> list[int]:
-    """Return bits for a number; what does not fit ends up in the first, which is then none."""
+    """Decompose a number into weighted bits; any remainder makes the first bit invalid."""
     bits = [0] * len(weights)
     for k in sorted(range(len(weights)), key=lambda k: -weights[k]):
         if 0 < weights[k] <= rest:
@@ -118,7 +119,7 @@ def register(
     signer: Signs,
     draw: Callable[[int], bytes],
 ) -> tuple[SourceRegistration, dict[Members, bytes], list[bytes]]:
-    """Make a registration; also return a master seed a set and a code key a party, to be kept."""
+    """Create a registration; also return the master seeds and MAC keys to persist."""
     masters = {members: draw(_KEY) for members in sets_of(len(box_keys), degree)}
     codes = [draw(_KEY) for _ in box_keys]
     boxes = [
@@ -140,19 +141,19 @@ def submission_of(
     masters: Mapping[Members, bytes],
     codes: Sequence[bytes],
 ) -> SourceSubmission:
-    """Make the message of a session; never two with the same masters in one session."""
+    """Create a session's message. Never call this twice for one session and seeds."""
     rest, commitments = list(elements), []
     for members, master in masters.items():
         seed = _seed(session, members, master)
         for k, mask in enumerate(_stream(seed, members, len(rest))):
             rest[k] -= mask
         commitments.append(_commitment(session, source.encode(), members, seed))
-    correction = b"".join([(one % PRIME).to_bytes(16, "little") for one in rest])
+    correction = b"".join([(element % PRIME).to_bytes(16, "little") for element in rest])
     label = f"keyed {len(rest)}"
     head = msgspec.msgpack.encode((session, source, label))
-    said = head + correction + b"".join(commitments)
+    authenticated = head + correction + b"".join(commitments)
     boxes = [
-        hashlib.blake2b(said, key=key, digest_size=_KEY, person=b"veilgrid mpc 1").digest()
+        hashlib.blake2b(authenticated, key=key, digest_size=_KEY, person=b"veilgrid mpc 1").digest()
         for key in codes
     ]
     return SourceSubmission(session, source, label, correction, commitments, boxes, b"")
@@ -165,11 +166,13 @@ def _seed(session: bytes, members: Members, master: bytes) -> bytes:
 
 
 def _stream(seed: bytes, members: Members, count: int) -> list[int]:
-    """Return the numbers that a seed stands for."""
+    """Expand a seed into ``count`` pseudorandom numbers."""
     label = b"veilgrid mpc stream 1client" + bytes(members) + b"|"
     key = hashlib.sha256(label + seed).digest()[:16]
-    octets = Cipher(algorithms.AES(key), modes.CTR(bytes(16))).encryptor().update(bytes(16 * count))
-    return [int.from_bytes(octets[at : at + 16], "little") for at in range(0, 16 * count, 16)]
+    keystream = (
+        Cipher(algorithms.AES(key), modes.CTR(bytes(16))).encryptor().update(bytes(16 * count))
+    )
+    return [int.from_bytes(keystream[at : at + 16], "little") for at in range(0, 16 * count, 16)]
 
 
 def _commitment(session: bytes, source: bytes, members: Members, seed: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""From opened integers to a figure, its interval and the figure to act on [figures 3.4]."""
+"""Confidence intervals and one-sided bounds for an aggregate [figures 3.4]."""
 
 import math
 from collections.abc import Sequence
@@ -14,23 +14,23 @@ Side = Literal["upper", "lower"]
 
 LEVEL: Final = 0.95
 FLEET_LEVEL: Final = 0.99
-"""Of the power that a fleet can be relied on for."""
+"""Default confidence level of a fleet's firm capacity."""
 
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """A figure and how sure it is.
+    """A point estimate with its uncertainty.
 
     Attributes
     ----------
     value
-        In the unit of the readings.
+        The estimate, in the unit of the readings.
     standard_error : >= 0 or None
-        None where the figure is exact.
+        None if the value is exact.
     interval
-        Two-sided, at the stated confidence.
+        The two-sided confidence interval.
     risk_adjusted
-        One-sided: with the stated confidence the truth is not beyond it, on the side that hurts.
+        The one-sided confidence bound on the adverse side.
     """
 
     value: float
@@ -39,21 +39,15 @@ class Estimate:
     risk_adjusted: float
 
 
-def count_of(weights: Sequence[int] | Sequence[float]) -> float:
-    """Return how many equal weights would give as sure a mean [Kish 1965]."""
+def effective_sample_size(weights: Sequence[int] | Sequence[float]) -> float:
+    """Return the effective sample size of a weighted mean [Kish 1965]."""
     listed = np.asarray(weights, np.float64)
     total = float(listed.sum())
     return total**2 / float((listed**2).sum()) if total > 0 else 0.0
 
 
 def check_confidence(confidence: float) -> None:
-    """Refuse a confidence outside 0.5..1.
-
-    Raises
-    ------
-    InputError
-        It is not.
-    """
+    """Raise :class:`InputError` unless the confidence is at least 0.5 and below 1."""
     if not 0.5 <= confidence < 1:
         raise InputError([Finding("--confidence", f"found {confidence}, expected 0.5 to below 1")])
 
@@ -61,20 +55,20 @@ def check_confidence(confidence: float) -> None:
 def estimate(
     value: float, deviation: float | None, count: float, confidence: float, side: Side
 ) -> Estimate:
-    """Return the figure with Student's interval.
+    """Return a value with its Student's t interval.
 
     Parameters
     ----------
     value
-        The figure.
+        The point estimate.
     deviation
-        Standard deviation of one input's contribution; None for an exact figure.
+        Standard deviation of one input's contribution; None for an exact value.
     count
-        Effective number of inputs, see :func:`count_of`.
+        Effective sample size, see :func:`effective_sample_size`.
     confidence : 0.5..1
-        Of the interval, and of the one-sided figure.
+        Confidence level of the interval and of the one-sided bound.
     side
-        Which side hurts: ``upper`` for loads, ``lower`` for what is to be delivered.
+        The adverse side: ``upper`` for load, ``lower`` for supply.
     """
     check_confidence(confidence)
     if deviation is None or count <= 1:
@@ -87,5 +81,5 @@ def estimate(
 
 
 def deviation_of(spread: int, divisor: int) -> float:
-    """Return the standard deviation that a spread stands for."""
+    """Return the standard deviation from an opened variance numerator and its divisor."""
     return math.sqrt(max(spread, 0) / divisor)

@@ -1,8 +1,8 @@
-"""Figures of regions: each hands on a few sums, the big committee adds up over regions [figures 4].
+"""MPC programs for hierarchical aggregation by region [figures 4].
 
-A region is a feeder or an edge gateway with its own sources. Its sums are made in the clear by its
-gateway, or by a small committee of its own. The big committee gets one input a region, within what
-the bounds of the region's sources allow, and opens the figure of all sources only.
+A region is a feeder or an edge gateway with its own sources. Its sums are computed in cleartext by
+its gateway or on shares by a small regional committee. The main committee receives one input per
+region, checks it against the bounds of the region's sources, and reveals only the overall result.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -13,31 +13,31 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.analytics.aggregate.program import AggregateRound
-from veilgrid.analytics.aggregate.query import RoundPlan, figure_from, opened_from
-from veilgrid.analytics.aggregate.robust import Figure, Histogram, number_layout
+from veilgrid.analytics.aggregate.query import RoundPlan, histogram_statistic, pack_result
+from veilgrid.analytics.aggregate.robust import Histogram, SharedStatistic, number_layout
 from veilgrid.errors import invariant
 from veilgrid.mpc import Engine, Mailbox, Mpc, Program, Shares, Steps, concatenate
 from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, bulk_intake
 from veilgrid.mpc.inputs.layout import Equal, Integers, Layout, Number
 
 SUMMED: Final = ("sum", "mean", "weighted-mean", "variance")
-"""Functions for which a region's sums suffice; the others take a histogram of each region."""
+"""Functions that need only each region's sums; the others need its histogram."""
 
 _SUM_BITS: Final = 61
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RegionalRound:
-    """All that is public about the cross-regional round.
+class CrossRegionalRound:
+    """The public parameters of the cross-regional round.
 
     Attributes
     ----------
     round_
-        Of all sources, as if there were no regions; weights and steps follow from it.
+        The equivalent round without regions, which determines the weights and the scale.
     regions
-        Names, in order.
+        The names of the regions, in order.
     members : by region
-        Places of the sources whose readings count there; known to all, as in a flat round.
+        Indices of the region's accepted sources; these are public, as in a flat round.
     """
 
     round_: AggregateRound
@@ -50,25 +50,25 @@ class RegionalRound:
 
     @property
     def counted(self) -> list[int]:
-        """Return the places of all sources that count."""
+        """Return the indices of all accepted sources."""
         return sorted(row for rows in self.members for row in rows)
 
 
 def is_summed(plan: RoundPlan) -> bool:
-    """Return whether a region hands on sums, and not a histogram."""
+    """Return whether regions submit sums rather than histograms."""
     return plan.method == "linear"
 
 
 def needs_squares(plan: RoundPlan) -> bool:
-    """Return whether a region hands on the sum of squares as well, for a spread."""
+    """Return whether regions also submit a sum of squares, for the variance."""
     return plan.question.function != "sum"
 
 
-# -- what a region hands on ----------------------------------------------------------------------
+# -- the input of a region -----------------------------------------------------------------------
 
 
 def squares_shift(plan: RoundPlan, rows: Sequence[int]) -> int:
-    """Return by how many bits sums of squares are rounded, so that they fit a number."""
+    """Return how many low bits to drop from a sum of squares so that it fits one number."""
     largest = np.maximum(np.abs(plan.lower), np.abs(plan.upper))
     total = sum(int(plan.weights[row]) * int(largest[row]) ** 2 for row in rows)
     return max(total.bit_length() - _SUM_BITS, 0)
@@ -80,12 +80,12 @@ def sums_of(plan: RoundPlan, rows: Sequence[int], steps: Integers) -> tuple[int,
     return sum(w * v for w, v in pairs), sum(w * v * v for w, v in pairs)
 
 
-def layout_of(asked: RegionalRound) -> Layout:
-    """Return what each region may send: nothing that its sources' bounds do not allow."""
-    plan = asked.plan()
+def layout_of(parameters: CrossRegionalRound) -> Layout:
+    """Return the layout of a region's input, limited to what its sources' bounds allow."""
+    plan = parameters.plan()
     if is_summed(plan):
-        return _sums_layout(plan, asked)
-    widths, masses = np.diff(plan.bins), _masses(plan, asked)
+        return _sums_layout(plan, parameters)
+    widths, masses = np.diff(plan.bins), _masses(plan, parameters)
     parts: list[Number] = []
     rules = [Equal(tuple((f"count {k}", 1) for k in range(len(widths))), masses)]
     for k, width in enumerate(widths.tolist()):
@@ -96,58 +96,59 @@ def layout_of(asked: RegionalRound) -> Layout:
     return Layout(tuple(parts), tuple(rules))
 
 
-def _masses(plan: RoundPlan, asked: RegionalRound) -> Integers:
-    return np.array([int(plan.weights[list(rows)].sum()) for rows in asked.members], np.int64)
+def _masses(plan: RoundPlan, parameters: CrossRegionalRound) -> Integers:
+    return np.array([int(plan.weights[list(rows)].sum()) for rows in parameters.members], np.int64)
 
 
-def _sums_layout(plan: RoundPlan, asked: RegionalRound) -> Layout:
-    """Return the layout of a sum, and of a sum of squares where a spread is wanted."""
+def _sums_layout(plan: RoundPlan, parameters: CrossRegionalRound) -> Layout:
+    """Return the layout of a sum and, if the variance is needed, a sum of squares."""
     ends = [
-        [int((plan.weights[list(rows)] * bound[list(rows)]).sum()) for rows in asked.members]
+        [int((plan.weights[list(rows)] * bound[list(rows)]).sum()) for rows in parameters.members]
         for bound in (plan.lower, plan.upper)
     ]
     parts = [Number("first", np.array(ends[0], np.int64), np.array(ends[1], np.int64))]
     if needs_squares(plan):
         largest = np.maximum(np.abs(plan.lower), np.abs(plan.upper))
-        shift = squares_shift(plan, asked.counted)
-        tops = [sums_of(plan, rows, largest)[1] >> shift for rows in asked.members]
+        shift = squares_shift(plan, parameters.counted)
+        tops = [sums_of(plan, rows, largest)[1] >> shift for rows in parameters.members]
         parts.append(Number("second", 0, np.array(tops, np.int64)))
     return Layout(tuple(parts))
 
 
-def inputs_of(asked: RegionalRound, handed: Sequence[Mapping[str, int]]) -> Integers:
-    """Return what regions send, as elements: (region, element).
-
-    ``handed`` holds the sums of each region, or its histogram, by the names of the parts.
-    """
-    layout = layout_of(asked)
+def inputs_of(parameters: CrossRegionalRound, summaries: Sequence[Mapping[str, int]]) -> Integers:
+    """Encode each region's sums or histogram, given by part name, as (region, element)."""
+    layout = layout_of(parameters)
     rows = [
-        layout.encode({name: np.array([value]) for name, value in one.items()}, np.array([place]))
-        for place, one in enumerate(handed)
+        layout.encode(
+            {name: np.array([value]) for name, value in summary.items()}, np.array([index])
+        )
+        for index, summary in enumerate(summaries)
     ]
     return np.concatenate(rows)
 
 
-def handed_sums(asked: RegionalRound, first: int, second: int) -> dict[str, int]:
-    """Return a region's sums in the form in which they are handed on."""
-    plan = asked.plan()
+def summarise_sums(parameters: CrossRegionalRound, first: int, second: int) -> dict[str, int]:
+    """Return a region's sums by the names of the layout's parts."""
+    plan = parameters.plan()
     out = {"first": first}
     if needs_squares(plan):
-        out["second"] = second >> squares_shift(plan, asked.counted)
+        out["second"] = second >> squares_shift(plan, parameters.counted)
     return out
 
 
-def handed_histogram(asked: RegionalRound, rows: Sequence[int], steps: Integers) -> dict[str, int]:
+def summarise_histogram(
+    parameters: CrossRegionalRound, rows: Sequence[int], steps: Integers
+) -> dict[str, int]:
     """Return the weighted histogram of a region's readings, as its gateway makes it."""
-    plan = asked.plan()
+    plan = parameters.plan()
     edges, widths = plan.bins, np.diff(plan.bins)
     listed = list(rows)
-    place = np.searchsorted(edges, steps[listed], side="right") - 1
+    index = np.searchsorted(edges, steps[listed], side="right") - 1
     weights = plan.weights[listed]
-    counts = np.bincount(place, weights, len(widths)).astype(np.int64)
-    inside = weights * (steps[listed] - edges[place])
+    counts = np.bincount(index, weights, len(widths)).astype(np.int64)
+    inside = weights * (steps[listed] - edges[index])
     parts = np.zeros(len(widths), np.int64)
-    np.add.at(parts, place, inside)
+    np.add.at(parts, index, inside)
     out: dict[str, int] = {}
     for k, width in enumerate(widths.tolist()):
         out |= {f"count {k}": int(counts[k]), f"part {k}": int(parts[k])}
@@ -155,56 +156,58 @@ def handed_histogram(asked: RegionalRound, rows: Sequence[int], steps: Integers)
     return out
 
 
-# -- the big committee ---------------------------------------------------------------------------
+# -- the main committee --------------------------------------------------------------------------
 
 
-def mailbox_of(asked: RegionalRound) -> Callable[..., Mailbox]:
-    """Return what makes a party's mailbox for the cross-regional round."""
-    return _mailboxes(layout_of(asked))
+def mailbox_of(parameters: CrossRegionalRound) -> Callable[..., Mailbox]:
+    """Return the factory of a party's mailbox for the cross-regional round."""
+    return _mailboxes(layout_of(parameters))
 
 
-def program_of(asked: RegionalRound, mailbox: Mailbox) -> Program:
-    """Return a party's program over regions; its result reads like that of a flat round."""
-    plan = asked.plan()
+def program_of(parameters: CrossRegionalRound, mailbox: Mailbox) -> Program:
+    """Return a party's cross-regional program, whose result has the form of a flat round's."""
+    plan = parameters.plan()
 
     def program(mpc: Engine) -> Steps[dict[str, Any]]:
         invariant(isinstance(mailbox, BulkMailbox), "the mailbox is one for many clients")
         batch = yield from bulk_intake(mpc, mailbox, 2)  # type: ignore[arg-type]
-        return (yield from answer_steps(mpc, batch, asked, plan))
+        return (yield from answer_steps(mpc, batch, parameters, plan))
 
     return program
 
 
 def answer_steps(
-    mpc: Mpc, batch: BulkBatch, asked: RegionalRound, plan: RoundPlan
+    mpc: Mpc, batch: BulkBatch, parameters: CrossRegionalRound, plan: RoundPlan
 ) -> Steps[dict[str, Any]]:
-    """Compute and open the figure of all regions whose input is valid."""
-    kept = np.flatnonzero(batch.is_counted)
-    counted = sorted(row for place in kept for row in asked.members[place])
+    """Compute and open the statistic of all regions with a valid input."""
+    accepted = np.flatnonzero(batch.is_counted)
+    counted = sorted(row for index in accepted for row in parameters.members[index])
     weights = np.zeros(len(plan.names), np.int64)
     weights[counted] = plan.weights[counted]
     if is_summed(plan):
-        figure = yield from _summed(mpc, batch, asked, plan, weights)
+        figure = yield from _combine_sums(mpc, batch, parameters, plan, weights)
     else:
-        figure = yield from figure_from(mpc, _merged(batch, plan, weights), plan, weights)
+        figure = yield from histogram_statistic(
+            mpc, _merge_histograms(batch, plan, weights), plan, weights
+        )
     numbers = yield from mpc.open(figure.parts)
-    return opened_from(figure, numbers, counted, batch.flags)
+    return pack_result(figure, numbers, counted, batch.flags)
 
 
-def _summed(
-    mpc: Mpc, batch: BulkBatch, asked: RegionalRound, plan: RoundPlan, weights: Integers
-) -> Steps[Figure]:
+def _combine_sums(
+    mpc: Mpc, batch: BulkBatch, parameters: CrossRegionalRound, plan: RoundPlan, weights: Integers
+) -> Steps[SharedStatistic]:
     first = batch.number("first").sum()  # Regions that do not count add zero.
     if not needs_squares(plan):
-        return Figure(first, 1, 1, 0)
-    mass, shift = int(weights.sum()), squares_shift(plan, asked.counted)
+        return SharedStatistic(first, 1, 1, 0)
+    mass, shift = int(weights.sum()), squares_shift(plan, parameters.counted)
     squares = batch.number("second").sum() * (1 << shift)
     square = yield from mpc.inner(first, first)
-    return Figure(concatenate([first, squares * mass - square]), mass, mass**2, 0)
+    return SharedStatistic(concatenate([first, squares * mass - square]), mass, mass**2, 0)
 
 
-def _merged(batch: BulkBatch, plan: RoundPlan, weights: Integers) -> Histogram:
-    """Return the histogram of all regions together; nothing of it opens."""
+def _merge_histograms(batch: BulkBatch, plan: RoundPlan, weights: Integers) -> Histogram:
+    """Return the secret-shared histogram of all regions together."""
     edges, mass = plan.bins, int(weights.sum())
     widths = np.diff(edges).tolist()
     centre = int(edges[len(edges) // 2])
@@ -226,34 +229,34 @@ def _merged(batch: BulkBatch, plan: RoundPlan, weights: Integers) -> Histogram:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RegionRound:
-    """All that is public about the round of one region's own committee.
+    """The public parameters of one regional committee's round.
 
     Attributes
     ----------
     round_
-        Of the sources of all regions.
+        The round of all sources in all regions.
     rows
-        Places of the region's own.
+        Indices of this region's sources.
     """
 
     round_: AggregateRound
     rows: tuple[int, ...]
 
     def layout(self) -> Layout:
-        """Return what each source of the region sends: its reading within its bounds."""
+        """Return the layout of a source's input: one reading within its bounds."""
         plan, rows = self.round_.plan(), list(self.rows)
         return number_layout(plan.lower[rows], plan.upper[rows])
 
 
-def region_mailbox_of(asked: RegionRound) -> Callable[..., Mailbox]:
-    """Return what makes a party's mailbox for a region's round."""
-    return _mailboxes(asked.layout())
+def region_mailbox_of(parameters: RegionRound) -> Callable[..., Mailbox]:
+    """Return the factory of a party's mailbox for a regional round."""
+    return _mailboxes(parameters.layout())
 
 
-def region_program_of(asked: RegionRound, mailbox: Mailbox) -> Program:
-    """Return the program of a party of a region's committee: it opens the region's sums only."""
-    plan = asked.round_.plan()
-    listed = [int(weight) for weight in plan.weights[list(asked.rows)]]
+def region_program_of(parameters: RegionRound, mailbox: Mailbox) -> Program:
+    """Return the program of a regional party, which opens only the region's sums."""
+    plan = parameters.round_.plan()
+    listed = [int(weight) for weight in plan.weights[list(parameters.rows)]]
 
     def program(mpc: Engine) -> Steps[dict[str, Any]]:
         invariant(isinstance(mailbox, BulkMailbox), "the mailbox is one for many clients")

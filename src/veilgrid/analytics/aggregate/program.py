@@ -1,4 +1,4 @@
-"""A round of aggregation as a committee runs it: told, computed, read [figures 3]."""
+"""The query for an aggregate without noise, and the program that its parties run [figures 3]."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -10,8 +10,8 @@ from veilgrid.analytics.aggregate.query import (
     Question,
     RoundPlan,
     Source,
-    answer_of,
     answer_steps,
+    decode_answer,
     plan_of,
 )
 from veilgrid.analytics.query import Reputations
@@ -19,7 +19,7 @@ from veilgrid.analytics.reputation.update import (
     conduct_of,
     encode_reputations,
     reliabilities_of,
-    standings_after,
+    update_reputations,
 )
 from veilgrid.analytics.reputation.weights import TrustSettings
 from veilgrid.errors import invariant
@@ -31,14 +31,14 @@ from veilgrid.mpc.inputs.layout import Layout
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AggregateRound:
-    """All that the parties have to know of a round; from it everybody makes the same plan.
+    """The public parameters of a round, from which every party derives the same plan.
 
     Attributes
     ----------
     reliabilities : (source,)
-        From past rounds; empty: those that the sources bring.
+        Reliabilities from earlier rounds; if empty, each source's own is used.
     silent
-        Places of sources that have nothing to send.
+        Indices of the sources that have no reading.
     """
 
     question: Question
@@ -48,24 +48,24 @@ class AggregateRound:
     silent: tuple[int, ...] = ()
 
     def plan(self) -> RoundPlan:
-        """Return the plan, the same wherever it is made."""
+        """Return the plan, which is identical at every party."""
         return plan_of(self.question, self.sources, self.settings, self.reliabilities or None)
 
 
 def mailbox_of(round_: AggregateRound) -> Callable[..., Mailbox]:
-    """Return what makes a party's mailbox for this round: clients are gateways."""
+    """Return the factory of a party's mailbox, whose clients are gateways."""
     plan = round_.plan()
     rows = gateways_of(len(plan.names), plan.layout.size, round_.silent)
     return partial(GatewayMailbox, names=plan.names, layout=plan.layout, rows=rows)
 
 
 def program_of(round_: AggregateRound, mailbox: Mailbox) -> Program:
-    """Return the computation of one party for a round."""
+    """Return the MPC program of one party."""
     return planned_program(round_.plan(), mailbox)
 
 
 def planned_program(plan: RoundPlan, mailbox: Mailbox) -> Program:
-    """Return the computation of one party: take inputs, check them, answer."""
+    """Return a party's program, which validates the inputs and computes the result."""
 
     def program(mpc: Engine) -> Steps[dict[str, Any]]:
         is_bulk = isinstance(mailbox, BulkMailbox | GatewayMailbox)
@@ -124,10 +124,10 @@ class AggregateQuery:
         self, result: Mapping[str, Any], reputations: Reputations
     ) -> tuple[AggregateAnswer, dict[str, Any]]:
         """Return the estimate and its JSON fields, with updated reputations if they are tracked."""
-        estimate = answer_of(self.plan(reputations), result)
+        estimate = decode_answer(self.plan(reputations), result)
         fields = estimate.to_fields(len(result["counted"]))
         if not self._round.question.is_watched:
             return estimate, fields
         conducts = conduct_of(self._plan.names, result)
-        updated = standings_after(reputations, conducts, self._round.settings)
+        updated = update_reputations(reputations, conducts, self._round.settings)
         return estimate, {"standings": encode_reputations(updated), **fields}

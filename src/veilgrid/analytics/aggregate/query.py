@@ -1,4 +1,4 @@
-"""One risk-sensitive figure of many sources: asked, sent, computed, answered [figures 3]."""
+"""An aggregate query: its parameters, input encoding, MPC program and decoding [figures 3]."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -12,14 +12,14 @@ from veilgrid.analytics.aggregate.confidence import (
     LEVEL,
     Side,
     check_confidence,
-    count_of,
     deviation_of,
+    effective_sample_size,
     estimate,
 )
 from veilgrid.analytics.aggregate.robust import (
-    Figure,
     Histogram,
-    conduct,
+    SharedStatistic,
+    classify_deviations,
     edges_for,
     encode_values,
     exact_between,
@@ -47,14 +47,14 @@ FUNCTIONS: Final = (
     "variance",
 )
 EXACT_MAX: Final = 256
-"""Up to so many sources quantiles and tails are exact; beyond, they come from a histogram."""
+"""Largest number of sources for exact order statistics; above it, a histogram is used."""
 
 TRIM: Final = 0.3
-"""Weight cut off at each end; so many may collude before they are in what is averaged."""
+"""Fraction of the weight trimmed at each end, and thus the breakdown point of the trimmed mean."""
 
 RATIO_TRIM: Final = 0.4
-"""The same for ratios to baselines: weights follow sizes there, so three tenths of the devices may
-hold more than three tenths of the weight."""
+"""The trim for ratios to baselines. Their weights are proportional to size, so 30 % of the devices
+may hold more than 30 % of the weight."""
 
 _LINEAR: Final = ("sum", "mean", "weighted-mean", "variance")
 _LEVELS: Final = ("median", "quantile")
@@ -66,19 +66,19 @@ _RATIO_STEPS: Final = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """What is public about a source before it sends anything.
+    """The public description of a data source.
 
     Attributes
     ----------
     lower, upper
         Bounds of its reading, in the unit of the readings.
     baseline : > 0 or None
-        What it is expected to report.
+        Its expected reading.
     reliability : 0..1 or None
-        From outside; None if nothing is known.
+        An externally supplied reliability; None if unknown.
     usual : > 0 or None
-        Median of what it reported at such times; None: its baseline. Readings are divided by it,
-        and their common ratio multiplies the baselines [figures 3.5].
+        The median of its readings at comparable times; None means the baseline. Readings are
+        divided by it, and the average ratio is multiplied by the baselines [figures 3.5].
     """
 
     name: str
@@ -92,29 +92,29 @@ class Source:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Question:
-    """What is computed.
+    """The statistic to compute and its parameters.
 
     Attributes
     ----------
     function
         One of :data:`FUNCTIONS`.
     level : 0..1
-        Of the quantile (default one half) and of the CVaR (default 0.95).
+        Level of the quantile (default 0.5) or of the CVaR (default 0.95).
     trim : 0 to below 0.5
-        Weight cut off at each end. Default 0.3, of ratios to baselines 0.4.
+        Fraction of the weight trimmed at each end. Default 0.3; 0.4 for ratios to baselines.
     side
-        Which side hurts; the tail of the CVaR and the side of the risk-adjusted figure.
+        The adverse side, which selects the tail of the CVaR and the one-sided bound.
     confidence : 0.5..1
-        Of the interval and of the risk-adjusted figure.
+        Confidence level of the interval and of the one-sided bound.
     count_min
-        Valid inputs needed before anything opens.
+        Number of valid inputs without which nothing is revealed.
     is_watched
-        Whether each source's conduct is opened (near, off, far off) for the weights of the next
-        round.
+        Whether each source's deviation class (near, off, far off) is revealed to update its
+        reputation.
     tolerance : >= 0
-        Deviation, in the unit of the readings, that is never held against a source.
+        Deviation, in the unit of the readings, that never lowers a reputation.
     method
-        ``exact`` or ``histogram``; None: by the number of sources.
+        ``exact`` or ``histogram``; None selects it from the number of sources.
     """
 
     function: str
@@ -128,11 +128,11 @@ class Question:
     method: Literal["exact", "histogram"] | None = None
 
     def __post_init__(self) -> None:
-        """Refuse what is not offered."""
+        """Reject invalid parameters."""
         findings = []
         if self.function not in FUNCTIONS:
             offered = ", ".join(FUNCTIONS)
-            problem = f"{self.function} is not offered; offered are {offered}"
+            problem = f"{self.function} is not supported; choose from {offered}"
             findings.append(Finding("--function", problem))
         if self.level is not None and not 0 <= self.level <= 1:
             findings.append(Finding("--level", f"found {self.level}, expected 0..1"))
@@ -142,7 +142,7 @@ class Question:
         if self.trim is not None and not 0 <= self.trim < 0.5:
             findings.append(Finding("--trim", f"found {self.trim}, expected 0 to below 0.5"))
         if self.count_min < 2:
-            problem = f"found {self.count_min}; with fewer than 2 inputs a figure is a reading"
+            problem = f"found {self.count_min}; a result of one input would reveal it"
             findings.append(Finding("--minimum", problem, "use 2 or more"))
         if findings:
             raise InputError(findings)
@@ -150,26 +150,26 @@ class Question:
 
     @property
     def cvar_level(self) -> float:
-        """Weight outside the tail whose mean the CVaR is."""
+        """Fraction of the weight that lies outside the CVaR's tail."""
         return 0.95 if self.level is None else self.level
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class RoundPlan:
-    """All that is public about a round and fixed before it.
+    """The public encoding and weights of a round, fixed before any input is sent.
 
     Attributes
     ----------
     scale
-        Steps a unit; a unit of ratio where baselines are used.
+        Fixed-point units per unit of a reading, or per unit of ratio if baselines are used.
     edges : (bin + 1,) or None
-        Of the histogram, in steps.
+        Histogram bin edges in fixed-point units.
     weights : (source,)
-        Whole numbers.
+        Integer weights.
     sizes : (source,) or None
-        Baselines where ratios are averaged, else None.
+        The baselines if ratios are averaged, otherwise None.
     usual : (source,) or None
-        What readings are divided by there.
+        The values by which readings are divided if ratios are averaged.
     method
         ``linear``, ``exact`` or ``histogram``.
     """
@@ -189,9 +189,9 @@ class RoundPlan:
     def encode(
         self, values: Sequence[float] | npt.NDArray[np.float64], rows: Integers | None = None
     ) -> Integers:
-        """Return inputs for readings: (source, element); out of bounds gives an invalid one.
+        """Encode readings as (source, element); one outside its bounds gives an invalid input.
 
-        ``rows`` are the places of the sources; None: all of them, in order.
+        ``rows`` are the indices of the sources; None means all of them, in order.
         """
         numbers = np.asarray(values, np.float64)
         layout = self.layout if rows is None else self.layout.of_rows(rows)
@@ -202,14 +202,14 @@ class RoundPlan:
 
     @property
     def bins(self) -> Integers:
-        """Edges of the histogram, which the method of the plan uses."""
+        """The histogram's bin edges; valid only if the plan uses a histogram."""
         if self.edges is None:
             raise InvariantError("violated: a histogram has bins")
         return self.edges
 
     @property
     def trim(self) -> float:
-        """Weight cut off at each end."""
+        """Fraction of the weight trimmed at each end."""
         usual = TRIM if self.sizes is None else RATIO_TRIM
         return usual if self.question.trim is None else self.question.trim
 
@@ -220,36 +220,36 @@ def plan_of(
     settings: TrustSettings,
     reliabilities: Sequence[float] | None = None,
 ) -> RoundPlan:
-    """Return the plan of a round.
+    """Choose the encoding, the method and the weights of a round.
 
     Parameters
     ----------
     question
-        What is asked.
+        The statistic to compute.
     sources
-        In order; baselines count if all have one.
+        The sources, in order. Baselines are used only if every source has one.
     settings
-        Of the weights.
+        The parameters of the weighting.
     reliabilities : (source,) or None
-        From past rounds; None: those that the sources bring, 1 where they bring none.
+        Reliabilities from earlier rounds; None uses each source's own, or 1 if it has none.
 
     Raises
     ------
     InputError
-        Bounds that do not fit, or too few sources.
+        The bounds are too large for the fixed-point format, or there are too few sources.
     """
     if len(sources) < question.count_min:
-        problem = f"{len(sources)} usable, at least {question.count_min} are needed"
+        problem = f"{len(sources)} are usable, at least {question.count_min} are needed"
         raise InputError([Finding("readings", problem)])
-    has_baselines = all(one.baseline is not None for one in sources)
+    has_baselines = all(source.baseline is not None for source in sources)
     is_ratio = has_baselines and question.function in _RATIOS
     sizes, usual = None, None
     if is_ratio:
-        sizes = np.array([one.baseline for one in sources], np.float64)
-        usual = np.array([one.usual or one.baseline for one in sources], np.float64)
+        sizes = np.array([source.baseline for source in sources], np.float64)
+        usual = np.array([source.usual or source.baseline for source in sources], np.float64)
     method = _method(question, len(sources), is_ratio)
-    lower = np.array([one.lower for one in sources], np.float64)
-    upper = np.array([one.upper for one in sources], np.float64)
+    lower = np.array([source.lower for source in sources], np.float64)
+    upper = np.array([source.upper for source in sources], np.float64)
     if usual is not None:
         lower, upper = lower / usual, upper / usual
     scale = _scale(lower, upper, _bits(method, len(sources)))
@@ -258,18 +258,20 @@ def plan_of(
     edges = edges_for(low, high) if needs_bins else None
     layout = number_layout(low, high) if edges is None else histogram_layout(low, high, edges)
     is_weighed = question.function in ("weighted-mean", "trimmed-mean") or is_ratio
-    has_record = reliabilities is not None or any(one.reliability is not None for one in sources)
+    has_record = reliabilities is not None or any(
+        source.reliability is not None for source in sources
+    )
     is_weighed |= has_record and question.function not in ("sum", "mean", "variance")
     weights = np.ones(len(sources), np.int64)
     if is_weighed:
         known = reliabilities or [
-            1.0 if one.reliability is None else one.reliability for one in sources
+            1.0 if source.reliability is None else source.reliability for source in sources
         ]
         listed = None if sizes is None else sizes.tolist()
-        weights = weights_for([one.tier for one in sources], known, settings, listed)
+        weights = weights_for([source.tier for source in sources], known, settings, listed)
         if (weights == weights[0]).all():
             weights = np.ones(len(sources), np.int64)
-    names = tuple(one.name for one in sources)
+    names = tuple(source.name for source in sources)
     return RoundPlan(
         question, names, scale, low, high, edges, layout, weights, sizes, usual, method
     )
@@ -289,9 +291,9 @@ def _bits(method: str, count: int) -> int:
 
 
 def _scale(lower: npt.NDArray[np.float64], upper: npt.NDArray[np.float64], bits: int) -> float:
-    """Return the finest power of ten, at most a million steps a unit, that fits the bits.
+    """Return the largest power of ten, up to a million, at which the bounds fit the bits.
 
-    Only a histogram, whose bins are wider anyway, may have steps of more than a unit.
+    Only a histogram, whose bins are coarse anyway, may use a scale below one.
     """
     largest = float(max(np.abs(lower).max(), np.abs(upper).max()))
     for power in range(6, -13 if bits == _HISTOGRAM_BITS else -1, -1):
@@ -305,22 +307,25 @@ def _scale(lower: npt.NDArray[np.float64], upper: npt.NDArray[np.float64], bits:
 
 
 def answer_steps(mpc: Mpc, batch: BulkBatch, plan: RoundPlan) -> Steps[dict[str, Any]]:
-    """Compute and open the figure, and conduct if it is watched; ``Plain`` gives the oracle."""
+    """Compute and open the statistic, and the deviation classes if they are tracked."""
     counted = batch.is_counted | batch.is_replaced
     weights = np.where(counted, plan.weights, 0)
-    figure = yield from _figure(mpc, batch, plan, weights)
-    opened = [figure.parts]
+    statistic = yield from _compute_statistic(mpc, batch, plan, weights)
+    opened = [statistic.parts]
     if plan.question.is_watched:
         opened.append((yield from _conduct(mpc, batch, plan, weights)))
     numbers = yield from mpc.open(concatenate(opened))
-    found = opened_from(figure, numbers, np.flatnonzero(batch.is_counted).tolist(), batch.flags)
-    return found | {"replaced": np.flatnonzero(batch.is_replaced).tolist()}
+    result = pack_result(statistic, numbers, np.flatnonzero(batch.is_counted).tolist(), batch.flags)
+    return result | {"replaced": np.flatnonzero(batch.is_replaced).tolist()}
 
 
-def opened_from(
-    figure: Figure, numbers: Sequence[int], counted: Sequence[int], flags: Mapping[str, str]
+def pack_result(
+    figure: SharedStatistic,
+    numbers: Sequence[int],
+    counted: Sequence[int],
+    flags: Mapping[str, str],
 ) -> dict[str, Any]:
-    """Return what opened, in the form in which :func:`answer_of` reads it."""
+    """Return the opened values in the form that :func:`decode_answer` decodes."""
     size = len(figure.parts)
     return {
         "numbers": [str(value) for value in numbers[:size]],
@@ -338,15 +343,17 @@ def _conduct(mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers) -> 
     histogram = histogram_of(batch, plan.bins, weights)
     finest = int(np.diff(plan.bins).min())
     allowed = max(math.ceil(plan.question.tolerance * plan.scale), finest)
-    return (yield from conduct(mpc, batch, histogram, allowed))
+    return (yield from classify_deviations(mpc, batch, histogram, allowed))
 
 
-def _figure(mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers) -> Steps[Figure]:
+def _compute_statistic(
+    mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers
+) -> Steps[SharedStatistic]:
     if plan.method == "linear":
         return (yield from _linear(mpc, batch, plan, weights))
     if plan.method == "histogram":
         histogram = histogram_of(batch, plan.bins, weights)
-        return (yield from figure_from(mpc, histogram, plan, weights))
+        return (yield from histogram_statistic(mpc, histogram, plan, weights))
     if plan.question.function in _LEVELS:
         return (yield from _quantiles(mpc, batch, plan, weights))
     times, low, high = _cuts(plan, weights)
@@ -356,24 +363,24 @@ def _figure(mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers) -> S
     return (yield from exact_between(mpc, value, int(plan.lower.min()), listed, low, high))
 
 
-def figure_from(
+def histogram_statistic(
     mpc: Mpc, histogram: Histogram, plan: RoundPlan, weights: Integers
-) -> Steps[Figure]:
-    """Return the figure of a histogram; ``weights`` of sources are zero where one is left out."""
+) -> Steps[SharedStatistic]:
+    """Compute the statistic from a histogram; rejected sources have a weight of zero."""
     if plan.question.function in _LEVELS:
-        levels = _levels(plan.question, count_of(weights.tolist()))
+        levels = _levels(plan.question, effective_sample_size(weights.tolist()))
         return (yield from quantiles_of(mpc, histogram.times(_fineness(plan)), levels))
     times, low, high = _cuts(plan, weights)
     return (yield from mean_between(mpc, histogram.times(times), low, high))
 
 
 def _fineness(plan: RoundPlan) -> int:
-    """Return by what to multiply weights, so that a tail may cut through one input."""
+    """Return the factor for the weights that lets a cut fall inside one input's weight."""
     return _FINE if plan.weights.max() == 1 else 1
 
 
 def _cuts(plan: RoundPlan, weights: Integers) -> tuple[int, int, int]:
-    """Return by what weights are multiplied, and the masses between which a mean is taken."""
+    """Return the factor for the weights and the cumulative weights that bound the mean."""
     mass = int(weights.sum())
     if plan.question.function != "cvar":
         cut = min(int(plan.trim * mass), (mass - 1) // 2)
@@ -384,45 +391,51 @@ def _cuts(plan: RoundPlan, weights: Integers) -> tuple[int, int, int]:
     return (times, cut, mass) if plan.question.side == "upper" else (times, 0, mass - cut)
 
 
-def _linear(mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers) -> Steps[Figure]:
+def _linear(
+    mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers
+) -> Steps[SharedStatistic]:
     value, mass = batch.number("value"), int(weights.sum())
     if plan.question.function == "sum":
-        return Figure(value.sum(), 1, 1, 0)
+        return SharedStatistic(value.sum(), 1, 1, 0)
     listed = [int(weight) for weight in weights]
     return (yield from exact_between(mpc, value, int(plan.lower.min()), listed, 0, mass))
 
 
 def _levels(question: Question, count: float) -> list[float]:
-    """Return the level asked for and those of its confidence interval by ranks."""
+    """Return the quantile's level and the levels of its rank-based confidence bounds."""
     from scipy import special
 
     level = 0.5 if question.function == "median" or question.level is None else question.level
     half = float(special.ndtri((1 + question.confidence) / 2))
     half *= math.sqrt(level * (1 - level) / max(count, 1))
-    one = float(special.ndtri(question.confidence)) * math.sqrt(level * (1 - level) / max(count, 1))
-    adjusted = level + one if question.side == "upper" else level - one
+    one_sided = float(special.ndtri(question.confidence)) * math.sqrt(
+        level * (1 - level) / max(count, 1)
+    )
+    adjusted = level + one_sided if question.side == "upper" else level - one_sided
     return [min(max(at, 0.0), 1.0) for at in (level, level - half, level + half, adjusted)]
 
 
-def _quantiles(mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers) -> Steps[Figure]:
-    levels = _levels(plan.question, count_of(weights.tolist()))
+def _quantiles(
+    mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers
+) -> Steps[SharedStatistic]:
+    levels = _levels(plan.question, effective_sample_size(weights.tolist()))
     rows = np.flatnonzero(weights > 0)
     value, lower = batch.number("value")[rows], int(plan.lower.min())
     listed = [int(weight) for weight in weights[rows]]
     mass = sum(listed)
     if max(listed) > 1:
         ranks = [min(max(math.ceil(level * mass - 1e-9), 1), mass) for level in levels]
-        found = yield from exact_quantiles(mpc, value, lower, listed, ranks)
-        return Figure(found * _RATIO_STEPS, _RATIO_STEPS, 1, 0)
-    # Linear between two neighbours, as people know it from spreadsheets and NumPy.
+        selected = yield from exact_quantiles(mpc, value, lower, listed, ranks)
+        return SharedStatistic(selected * _RATIO_STEPS, _RATIO_STEPS, 1, 0)
+    # Interpolate linearly between adjacent ranks, as spreadsheets and NumPy do.
     at = [level * (mass - 1) for level in levels]
-    ranks = [min(math.floor(place) + 1 + k, mass) for place in at for k in (0, 1)]
-    found = yield from exact_quantiles(mpc, value, lower, listed, ranks)
+    ranks = [min(math.floor(rank) + 1 + k, mass) for rank in at for k in (0, 1)]
+    selected = yield from exact_quantiles(mpc, value, lower, listed, ranks)
     parts = []
-    for k, place in enumerate(at):
-        share = round((place - math.floor(place)) * _RATIO_STEPS)
-        parts.append(found[2 * k] * (_RATIO_STEPS - share) + found[2 * k + 1] * share)
-    return Figure(concatenate(parts), _RATIO_STEPS, 1, 0)
+    for k, rank in enumerate(at):
+        share = round((rank - math.floor(rank)) * _RATIO_STEPS)
+        parts.append(selected[2 * k] * (_RATIO_STEPS - share) + selected[2 * k + 1] * share)
+    return SharedStatistic(concatenate(parts), _RATIO_STEPS, 1, 0)
 
 
 # -- what it means -------------------------------------------------------------------------------
@@ -430,20 +443,20 @@ def _quantiles(mpc: Mpc, batch: BulkBatch, plan: RoundPlan, weights: Integers) -
 
 @dataclass(frozen=True, slots=True)
 class AggregateAnswer:
-    """A figure to act on.
+    """A decoded aggregate with its uncertainty.
 
     Attributes
     ----------
     value
-        What the function gives.
+        The statistic.
     interval
-        At the confidence asked for; None where the figure is exact or no interval is defined.
+        The confidence interval; None if the value is exact or no interval is defined.
     risk_adjusted
-        The figure to act on: on the side that hurts, with the confidence asked for.
+        The one-sided confidence bound on the adverse side.
     reach : (lowest, highest)
-        What the bounds of the sources allow.
+        The range of values that the sources' bounds allow.
     influence
-        Largest part of the range by which one source moves the value.
+        The largest fraction of the range by which one source can move the value.
     """
 
     value: float
@@ -462,8 +475,8 @@ class AggregateAnswer:
         }
 
 
-def answer_of(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateAnswer:
-    """Return the answer from what the committee opened."""
+def decode_answer(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateAnswer:
+    """Decode the values that the committee opened."""
     question = plan.question
     counted: Mask = np.zeros(len(plan.names), bool)
     counted[[*result["counted"], *result["replaced"]]] = True
@@ -471,7 +484,7 @@ def answer_of(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateAnswer:
     numbers = [int(text) for text in result["numbers"]]
     divisor, centre = int(result["divisor"]), int(result["centre"])
     values = [(number / divisor + centre) / plan.scale for number in numbers]
-    reach = _reach(plan, counted)
+    reach = _feasible_range(plan, counted)
     influence = float(weights.max() / weights.sum())
     if question.function in ("median", "quantile"):
         low, high = sorted(values[1:3])
@@ -479,7 +492,7 @@ def answer_of(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateAnswer:
     if plan.method == "linear" and question.function == "sum":
         return AggregateAnswer(values[0], None, values[0], reach, influence)
     deviation = deviation_of(numbers[1], int(result["spread_divisor"])) / plan.scale
-    count = count_of(weights.tolist())
+    count = effective_sample_size(weights.tolist())
     if question.function == "variance":
         size = int(counted.sum())
         variance = deviation**2 * size / max(size - 1, 1)
@@ -488,13 +501,16 @@ def answer_of(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateAnswer:
         influence = min(influence / (1 - question.cvar_level), 1.0)
     elif plan.method != "linear":
         influence = min(influence / (1 - 2 * plan.trim), 1.0)
-    found = estimate(values[0], deviation, count, question.confidence, question.side)
+    estimated = estimate(values[0], deviation, count, question.confidence, question.side)
     factor = 1.0
     if plan.sizes is not None:
         factor = float(plan.sizes.sum()) / (1 if question.function == "sum" else len(plan.names))
-    interval = found.interval and (found.interval[0] * factor, found.interval[1] * factor)
+    interval = estimated.interval and (
+        estimated.interval[0] * factor,
+        estimated.interval[1] * factor,
+    )
     return AggregateAnswer(
-        found.value * factor, interval, found.risk_adjusted * factor, reach, influence
+        estimated.value * factor, interval, estimated.risk_adjusted * factor, reach, influence
     )
 
 
@@ -508,13 +524,13 @@ def _variance(
     tail = (1 - question.confidence) / 2
     low = variance * freedom / float(special.chdtri(freedom, tail))
     high = variance * freedom / float(special.chdtri(freedom, 1 - tail))
-    one = 1 - question.confidence if question.side == "lower" else question.confidence
-    adjusted = variance * freedom / float(special.chdtri(freedom, one))
+    tail_level = 1 - question.confidence if question.side == "lower" else question.confidence
+    adjusted = variance * freedom / float(special.chdtri(freedom, tail_level))
     return AggregateAnswer(variance, (low, high), adjusted, reach, influence)
 
 
-def _reach(plan: RoundPlan, counted: Mask) -> tuple[float, float]:
-    """Return between what the bounds let the figure lie."""
+def _feasible_range(plan: RoundPlan, counted: Mask) -> tuple[float, float]:
+    """Return the range of values that the accepted sources' bounds allow."""
     low, high = plan.lower[counted] / plan.scale, plan.upper[counted] / plan.scale
     if plan.question.function == "variance":
         return 0.0, float((high.max() - low.min()) ** 2)

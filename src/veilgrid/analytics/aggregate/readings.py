@@ -1,4 +1,4 @@
-"""Readings of many sources, one row each."""
+"""A table of readings with one row per source."""
 
 from dataclasses import dataclass
 
@@ -7,18 +7,18 @@ from veilgrid.analytics.aggregate.query import Source
 
 @dataclass(frozen=True, slots=True)
 class Readings:
-    """A file of readings.
+    """The contents of a table of readings.
 
     Attributes
     ----------
     sources, values : (source,)
-        In the order of the file; a value is None where there is none.
+        In the order of the table; a missing value is None.
     skipped
-        Name and reason of rows that could not be used; empty unless they were to be skipped.
+        Name and reason for each invalid row that was skipped on request.
     regions : (source,)
-        Feeder or gateway that each belongs to; empty where the file does not say.
+        The feeder or gateway of each source; empty if the table has no such column.
     intervals : (source,), from 1
-        Of a series; a source then has a row in each interval.
+        For a time series, the interval of each row; a source then has one row per interval.
     """
 
     sources: tuple[Source, ...]

@@ -1,8 +1,8 @@
-"""Means, tails, quantiles and Huber's location of weighted inputs, plain or shared [figures 3].
+"""MPC programs for weighted means, trimmed means, tail means and quantiles [figures 3].
 
-Everything here is a generator over ``mpc``, an :class:`~veilgrid.mpc.Engine` on shares or a
-:class:`~veilgrid.mpc.Plain` on numbers: the same lines are the protocol and its oracle. From a
-histogram with the values in its bins, no input is ever compared with anything.
+Each program is a generator over ``mpc``, which is an :class:`~veilgrid.mpc.Engine` on shares or a
+:class:`~veilgrid.mpc.Plain` on cleartext, so the same code is the protocol and its test oracle. The
+histogram methods compare only cumulative bin weights, never individual inputs.
 """
 
 from collections.abc import Sequence
@@ -60,7 +60,7 @@ def edges_for(lower: Integers, upper: Integers, bins: int = BINS) -> Integers:
 
 
 def _reaches(distance: int, width: int) -> Integers:
-    """Return rising distances, each a multiple of the last, that end at or beyond ``distance``."""
+    """Return geometrically growing distances, the last of which is at least ``distance``."""
     ratio = max(distance / width, 2.0**_OUTER) ** (1 / _OUTER)
     reached: Integers = np.ceil(width * ratio ** np.arange(1, _OUTER + 1)).astype(np.int64)
     reached[-1] = max(int(reached[-1]), distance)
@@ -73,7 +73,7 @@ def number_layout(lower: Integers, upper: Integers) -> Layout:
 
 
 def histogram_layout(lower: Integers, upper: Integers, edges: Integers) -> Layout:
-    """Return the layout of a value, the bin it is in, and where in the bin it is [figures 3.1]."""
+    """Return the layout of a value with its bin and its offset in the bin [figures 3.1]."""
     widths = np.diff(edges)
     largest = int(widths.max()) - 1
     parts = (
@@ -95,10 +95,12 @@ def encode_values(
     """Return inputs for values: (source, element); out of bounds gives an invalid input."""
     if edges is None:
         return layout.encode({"value": values, **more})
-    place = np.clip(np.searchsorted(edges, values, side="right") - 1, 0, len(edges) - 2)
-    offset = values - edges[place]
-    room = np.diff(edges)[place] - 1 - offset
-    return layout.encode({"value": values, "bin": place, "offset": offset, "room": room, **more})
+    bin_index = np.clip(np.searchsorted(edges, values, side="right") - 1, 0, len(edges) - 2)
+    offset = values - edges[bin_index]
+    room = np.diff(edges)[bin_index] - 1 - offset
+    return layout.encode(
+        {"value": values, "bin": bin_index, "offset": offset, "room": room, **more}
+    )
 
 
 # -- a histogram on shares -----------------------------------------------------------------------
@@ -106,18 +108,18 @@ def encode_values(
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Histogram:
-    """Weighted sums of all sources' vectors; nothing of it opens.
+    """A secret-shared weighted histogram of all sources, which is never opened.
 
     Attributes
     ----------
     counts, sums : (bin,)
-        Weight in each bin, and weight times (value - centre).
+        The weight in each bin, and the weighted sum of (value - centre).
     parts : (bin,)
-        Weight times (value - lower edge).
+        The weighted sum of (value - lower edge).
     edges : (bin + 1,)
-        Relative to ``centre``.
+        Bin edges relative to ``centre``.
     mass
-        Sum of all weights.
+        The sum of all weights.
     """
 
     counts: Shares
@@ -128,7 +130,7 @@ class Histogram:
     mass: int
 
     def times(self, factor: int) -> "Histogram":
-        """Return the histogram of as many times the weight, so that a cut may go through one."""
+        """Scale all weights, so that a cut can fall inside a single source's weight."""
         if factor == 1:
             return self
         counts, sums, parts = self.counts * factor, self.sums * factor, self.parts * factor
@@ -136,33 +138,36 @@ class Histogram:
 
 
 def histogram_of(batch: BulkBatch, edges: Integers, weights: Integers) -> Histogram:
-    """Return the histogram of the sources that count; no message is needed."""
-    kept = np.where(batch.is_counted | batch.is_replaced, weights, 0)
+    """Return the histogram of the accepted sources; this needs no communication."""
+    accepted_weights = np.where(batch.is_counted | batch.is_replaced, weights, 0)
     centre = int(edges[len(edges) // 2])
     moved = edges - centre
-    seen = [
-        (one.column_sums("bin", kept[rows]), one.column_sums("part", kept[rows]))
-        for rows, one in batch.parts()
+    block_sums = [
+        (
+            block.column_sums("bin", accepted_weights[rows]),
+            block.column_sums("part", accepted_weights[rows]),
+        )
+        for rows, block in batch.parts()
     ]
-    counts, parts = (reduce(add, sums) for sums in zip(*seen, strict=True))
+    counts, parts = (reduce(add, sums) for sums in zip(*block_sums, strict=True))
     sums = counts * [int(edge) for edge in moved[:-1]] + parts
-    mass = int(kept.sum())
+    mass = int(accepted_weights.sum())
     largest = int(np.abs(moved).max())
     return Histogram(counts, sums.claim(mass * largest), parts, moved, centre, mass)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Crossing:
-    """Where falling numbers at the edges change sign, on shares.
+    """The secret-shared position at which a decreasing sequence changes sign.
 
     Attributes
     ----------
     chosen, below : (row * bin)
-        One in the bin of the change; one in all bins before it.
+        Indicators of the bin with the sign change, and of all bins before it.
     height, depth : (row,)
-        The number at the lower edge of that bin, and minus the number at its upper edge.
+        The value at that bin's lower edge, and minus the value at its upper edge.
     fraction : (row,)
-        How far into the bin the change is, in sixteenths, rounded down.
+        The position of the sign change within the bin, in sixteenths, rounded down.
     """
 
     chosen: Shares
@@ -172,7 +177,7 @@ class Crossing:
     fraction: Shares
 
 
-def crossing(mpc: Mpc, levels: Shares, bins: int) -> Steps[Crossing]:
+def find_crossing(mpc: Mpc, levels: Shares, bins: int) -> Steps[Crossing]:
     """Find where each row of falling numbers at the edges changes sign [figures 3.2].
 
     ``levels`` is (row * (bin + 1)). The first counts as not negative and the last as negative.
@@ -200,32 +205,34 @@ def crossing(mpc: Mpc, levels: Shares, bins: int) -> Steps[Crossing]:
 
 
 def _at_masses(mpc: Mpc, histogram: Histogram, masses: Sequence[int]) -> Steps[Crossing]:
-    """Find the bins in which so much weight has been passed."""
+    """Find the bins in which the cumulative weight reaches each of the given masses."""
     invariant(
         all(0 <= mass < histogram.mass for mass in masses), "less than the whole weight is passed"
     )
     running = mpc.wrap(running_sums(histogram.counts.data), histogram.mass)
     passed = concatenate([mpc.constant([0]), running])
     levels = concatenate([mass - passed for mass in masses]).claim(histogram.mass)
-    return (yield from crossing(mpc, levels, len(histogram.counts)))
+    return (yield from find_crossing(mpc, levels, len(histogram.counts)))
 
 
-def _places(mpc: Mpc, histogram: Histogram, found: Crossing, numerators: Integers) -> Steps[Shares]:
+def _interpolate(
+    mpc: Mpc, histogram: Histogram, position: Crossing, numerators: Integers
+) -> Steps[Shares]:
     """Return points in the found bins, in 64ths of a step of the inputs.
 
     The point of each row is a sixteenth times (change times its first numerator plus its second)
     into the bin, in 64ths: (2, 1) is the middle of the sixteenth of the change, doubled.
     """
     bins = len(histogram.counts)
-    edges = _table(found.chosen, histogram.edges[:-1], bins)
-    widths = _table(found.chosen, np.diff(histogram.edges), bins)
-    steps = found.fraction * numerators[:, 0].tolist() + numerators[:, 1].tolist()
+    edges = _table(position.chosen, histogram.edges[:-1], bins)
+    widths = _table(position.chosen, np.diff(histogram.edges), bins)
+    steps = position.fraction * numerators[:, 0].tolist() + numerators[:, 1].tolist()
     inside = yield from mpc.multiply(widths, steps.claim(_UNIT))
     return edges * _UNIT + inside
 
 
 def _table(chosen: Shares, table: Integers, bins: int) -> Shares:
-    """Return the entry of a public table at the chosen place of each row."""
+    """Look up a public table at the secret index that each row selects."""
     rows = len(chosen) // bins
     listed = [int(value) for value in table]
     largest = max(abs(value) for value in listed)
@@ -233,17 +240,17 @@ def _table(chosen: Shares, table: Integers, bins: int) -> Shares:
 
 
 @dataclass(frozen=True, slots=True)
-class Figure:
-    """What opens: integers that give a figure and its standard error.
+class SharedStatistic:
+    """The shares that are opened to obtain a statistic and its standard error.
 
     Attributes
     ----------
     parts
-        Shares of the numerator and, where there is one, of the spread.
+        Shares of the statistic's numerator and, if there is one, the variance's numerator.
     divisor, spread_divisor
-        Of the two, in steps of the inputs and in steps squared.
+        The public denominators of the two.
     centre
-        To be added.
+        An offset to add to the statistic.
     """
 
     parts: Shares
@@ -252,7 +259,7 @@ class Figure:
     centre: int
 
 
-def mean_between(mpc: Mpc, histogram: Histogram, low: int, high: int) -> Steps[Figure]:
+def mean_between(mpc: Mpc, histogram: Histogram, low: int, high: int) -> Steps[SharedStatistic]:
     """Return the mean of the weight between the masses ``low`` and ``high`` [figures 3.3].
 
     0 and the whole mass give the mean, equal cuts the trimmed mean, one cut the mean of a tail.
@@ -264,40 +271,40 @@ def mean_between(mpc: Mpc, histogram: Histogram, low: int, high: int) -> Steps[F
     if not cuts:
         spread = yield from _spread(mpc, histogram, None, None)
         parts = concatenate([total, spread])
-        return Figure(parts, _UNIT * mass, mass**2, histogram.centre)
-    found = yield from _at_masses(mpc, histogram, cuts)
+        return SharedStatistic(parts, _UNIT * mass, mass**2, histogram.centre)
+    position = yield from _at_masses(mpc, histogram, cuts)
     # A single cut keeps the tail beyond it; two cuts drop the tails.
     is_below = [low == 0] if len(cuts) == 1 else [True, False]
-    first, last = _row(found, 0, histogram), _row(found, len(cuts) - 1, histogram)
+    first, last = _row(position, 0, histogram), _row(position, len(cuts) - 1, histogram)
     tails, spread = yield from together(
-        _tails(mpc, histogram, found, is_below),
+        _tails(mpc, histogram, position, is_below),
         _spread(mpc, histogram, first if low > 0 else None, last if high < mass else None),
     )
     numerator = tails if len(cuts) == 1 else total - tails.sum()
     divisor = _UNIT * (high - low)
     bound = 4 * _UNIT * mass * max(int(np.abs(histogram.edges).max()), 1)
     parts = concatenate([numerator.claim(bound), spread])
-    return Figure(parts, divisor, (high - low) ** 2, histogram.centre)
+    return SharedStatistic(parts, divisor, (high - low) ** 2, histogram.centre)
 
 
-def _row(found: Crossing, row: int, histogram: Histogram) -> tuple[Shares, Shares]:
+def _row(position: Crossing, row: int, histogram: Histogram) -> tuple[Shares, Shares]:
     bins = len(histogram.counts)
     part = slice(row * bins, (row + 1) * bins)
-    return found.chosen[part], found.below[part]
+    return position.chosen[part], position.below[part]
 
 
 def _tails(
-    mpc: Mpc, histogram: Histogram, found: Crossing, is_below: Sequence[bool]
+    mpc: Mpc, histogram: Histogram, position: Crossing, is_below: Sequence[bool]
 ) -> Steps[Shares]:
     """Return for each cut the sum of values below it, or above it, in 64ths."""
     bins = len(histogram.counts)
     kinds = np.array([_HALF_BELOW if below else _HALF_ABOVE for below in is_below])
-    points = yield from _places(mpc, histogram, found, kinds)
+    points = yield from _interpolate(mpc, histogram, position, kinds)
     rows, weights = [], []
-    for place, below in enumerate(is_below):
-        chosen, before = _row(found, place, histogram)
+    for index, below in enumerate(is_below):
+        chosen, before = _row(position, index, histogram)
         rows.append(before if below else (1 - before - chosen).claim(1))
-        weights.append(found.height[place] if below else found.depth[place])
+        weights.append(position.height[index] if below else position.depth[index])
     rest = yield from mpc.multiply(concatenate(weights), points)
     whole = yield from mpc.inner(concatenate(rows), histogram.sums.tile(len(is_below)), bins)
     return whole * _UNIT + rest
@@ -329,10 +336,10 @@ def _spread(
             left.append(outside.claim(1))
             right.append(histogram.counts)
             points += [_table(row[0], table, bins), _table(row[0], table**2, bins)]
-    found = yield from mpc.inner(concatenate(left), concatenate(right), bins)
-    first, second = found[0], found[1]
+    products = yield from mpc.inner(concatenate(left), concatenate(right), bins)
+    first, second = products[0], products[1]
     if points:
-        weights = [found[2 + k // 2] for k in range(len(points))]
+        weights = [products[2 + k // 2] for k in range(len(points))]
         moved = yield from mpc.multiply(concatenate(weights), concatenate(points))
         for k in range(0, len(points), 2):
             first, second = first + moved[k], second + moved[k + 1]
@@ -342,24 +349,28 @@ def _spread(
     return second * histogram.mass - square
 
 
-def quantiles_of(mpc: Mpc, histogram: Histogram, levels: Sequence[float]) -> Steps[Figure]:
+def quantiles_of(mpc: Mpc, histogram: Histogram, levels: Sequence[float]) -> Steps[SharedStatistic]:
     """Return quantiles, to a sixteenth of a bin."""
     masses = [min(int(level * histogram.mass), histogram.mass - 1) for level in levels]
-    found = yield from _at_masses(mpc, histogram, masses)
-    points = yield from _places(mpc, histogram, found, np.array([_AT] * len(found.height)))
-    return Figure(points, _UNIT, 1, histogram.centre)
+    position = yield from _at_masses(mpc, histogram, masses)
+    points = yield from _interpolate(
+        mpc, histogram, position, np.array([_AT] * len(position.height))
+    )
+    return SharedStatistic(points, _UNIT, 1, histogram.centre)
 
 
-def conduct(mpc: Mpc, batch: BulkBatch, histogram: Histogram, tolerance: int) -> Steps[Shares]:
-    """Return for each source 0, 1 or 2: near the median, off, far off [figures 3.6].
+def classify_deviations(
+    mpc: Mpc, batch: BulkBatch, histogram: Histogram, tolerance: int
+) -> Steps[Shares]:
+    """Classify each source as 0 (near the median), 1 (off) or 2 (far off) [figures 3.6].
 
-    Off is beyond 2, far off beyond 4 robust standard deviations (from the quartiles, at least
-    ``tolerance`` steps). One product a source, and comparisons of bins only.
+    The thresholds are 2 and 4 robust standard deviations, estimated from the quartiles and at least
+    ``tolerance``. This takes one multiplication per source; only bins are compared.
     """
     bins = len(histogram.counts)
     mass = histogram.mass
-    found = yield from _at_masses(mpc, histogram, [mass // 4, mass // 2, 3 * mass // 4])
-    points = yield from _places(mpc, histogram, found, np.array([_AT] * 3))
+    position = yield from _at_masses(mpc, histogram, [mass // 4, mass // 2, 3 * mass // 4])
+    points = yield from _interpolate(mpc, histogram, position, np.array([_AT] * 3))
     # Quartiles of a normal distribution are 1.349 standard deviations apart.
     wide = (points[2] - points[0]) * 741
     floor = _UNIT * tolerance * 1000
@@ -376,9 +387,9 @@ def conduct(mpc: Mpc, batch: BulkBatch, histogram: Histogram, tolerance: int) ->
     for k in range(1, 4):
         classes = classes + beyond[k * bins : (k + 1) * bins]
     rows = batch.rows("bin")
-    places = len(batch.names)
-    found_level = yield from mpc.inner(rows, classes.claim(2).tile(places), bins)
-    return found_level.claim(2)
+    source_count = len(batch.names)
+    grades = yield from mpc.inner(rows, classes.claim(2).tile(source_count), bins)
+    return grades.claim(2)
 
 
 # -- few inputs: exact ---------------------------------------------------------------------------
@@ -387,17 +398,17 @@ def conduct(mpc: Mpc, batch: BulkBatch, histogram: Histogram, tolerance: int) ->
 def exact_quantiles(
     mpc: Mpc, x: Shares, lower: int, weights: Sequence[int], ranks: Sequence[int]
 ) -> Steps[Shares]:
-    """Return the values at which so much weight is reached, without sorting; x >= ``lower``."""
+    """Return the values at given cumulative weights, without sorting; x >= ``lower``."""
     shifted = x - lower
     bits = max((x.bound - lower).bit_length(), 1)
     listed = None if all(weight == 1 for weight in weights) else [int(w) for w in weights]
-    found = yield from by_rank(mpc, shifted.claim(2**bits - 1), list(ranks), bits, listed)
-    return (found + lower).claim(x.bound)
+    selected = yield from by_rank(mpc, shifted.claim(2**bits - 1), list(ranks), bits, listed)
+    return (selected + lower).claim(x.bound)
 
 
 def exact_between(
     mpc: Mpc, x: Shares, lower: int, weights: Sequence[int], low: int, high: int
-) -> Steps[Figure]:
+) -> Steps[SharedStatistic]:
     """Return the mean of the weight between two masses, exactly, and its spread.
 
     The values are clipped to the two quantiles; what was clipped is a public multiple of them.
@@ -405,18 +416,18 @@ def exact_between(
     mass = sum(int(weight) for weight in weights)
     invariant(0 <= low < high <= mass, "some weight lies between the cuts")
     ranks = [low + 1 if low else 1, high if high < mass else mass]
-    kept = x
+    clipped = x
     ends = None
     if low > 0 or high < mass:
         ends = yield from exact_quantiles(mpc, x, lower, weights, ranks)
-        kept = yield from clip(mpc, x, ends[0], ends[1])
-    weighed = kept * [int(weight) for weight in weights]
-    first = kept.weighted_sum([int(weight) for weight in weights]).claim(mass * x.bound)
-    squares = yield from mpc.inner(weighed, kept)
+        clipped = yield from clip(mpc, x, ends[0], ends[1])
+    weighed = clipped * [int(weight) for weight in weights]
+    first = clipped.weighted_sum([int(weight) for weight in weights]).claim(mass * x.bound)
+    squares = yield from mpc.inner(weighed, clipped)
     square = yield from mpc.inner(first, first)
     spread = squares.claim(mass * x.bound**2) * mass - square
     numerator = first
     if ends is not None:
         numerator = first - ends[0] * low - ends[1] * (mass - high)
     parts = concatenate([numerator, spread])
-    return Figure(parts, high - low, (high - low) ** 2, 0)
+    return SharedStatistic(parts, high - low, (high - low) ** 2, 0)

@@ -13,15 +13,14 @@ from veilgrid.analytics.aggregate.program import (
     mailbox_of,
     program_of,
 )
-from veilgrid.analytics.aggregate.query import AggregateAnswer, Question, RoundPlan, answer_of
-from veilgrid.analytics.aggregate.rating_check import check_rating
+from veilgrid.analytics.aggregate.query import AggregateAnswer, Question, RoundPlan, decode_answer
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.report import build_report, describe_cost, list_rejected
-from veilgrid.analytics.aggregate.run_hierarchy import Regional, Way, by_region
+from veilgrid.analytics.aggregate.run_hierarchy import HierarchyRun, RegionMode, run_hierarchy
 from veilgrid.analytics.local_committee import CommitteeConfig
-from veilgrid.analytics.query import REJECTION_REASONS, Reputations
+from veilgrid.analytics.query import Reputations
 from veilgrid.analytics.reputation.store import RoundHistory
-from veilgrid.analytics.reputation.update import conduct_of, standings_after
+from veilgrid.analytics.reputation.update import conduct_of, update_reputations
 from veilgrid.analytics.reputation.weights import Conduct, TrustSettings
 from veilgrid.errors import VeilgridError
 from veilgrid.grid.network import Floats
@@ -71,7 +70,7 @@ def aggregate_readings(
     report = _report(plan, estimate, readings, config, run.result, run)
     if history and number:
         conducts = conduct_of(plan.names, run.result)
-        reputations = standings_after(reputations, conducts, trust)
+        reputations = update_reputations(reputations, conducts, trust)
         shares = dict(zip(plan.names, (plan.weights / plan.weights.sum()).tolist(), strict=True))
         report |= {"round": number, "conduct": _list_deviations(conducts, reputations)}
         history.complete(number, report, conducts, shares, reputations)
@@ -108,9 +107,9 @@ def aggregate_by_region(
     readings: Readings,
     question: Question,
     config: CommitteeConfig,
-    way: Way,
+    way: RegionMode,
     trust: TrustSettings | None = None,
-) -> tuple[AggregateRun, Regional]:
+) -> tuple[AggregateRun, HierarchyRun]:
     """Aggregate each region first and then across regions; also return the cost of each stage.
 
     Raises
@@ -120,8 +119,8 @@ def aggregate_by_region(
     RunAborted
         A committee ended without a result.
     """
-    regional = by_region(readings, question, way, config, trust or TrustSettings())
-    estimate = answer_of(regional.plan, regional.result)
+    regional = run_hierarchy(readings, question, way, config, trust or TrustSettings())
+    estimate = decode_answer(regional.plan, regional.result)
     report = _report(regional.plan, estimate, readings, config, regional.result, regional.top)
     report |= {
         "regions": regional.to_fields(),
@@ -173,16 +172,3 @@ def _list_deviations(
         for name, conduct in conducts.items()
         if conduct != Conduct.NEAR
     ]
-
-
-# Former names, which committee/party.py imports.
-REASONS = REJECTION_REASONS
-
-
-@dataclass(frozen=True, slots=True)
-class RoundSetting:
-    rating: float
-
-
-def against_rating(answer: AggregateAnswer, setting: RoundSetting) -> dict[str, Any]:
-    return check_rating(answer, setting.rating)

@@ -1,4 +1,4 @@
-"""``veilgrid aggregate --regions``: gateways or small committees, then a big one [figures 4]."""
+"""Run ``aggregate --regions``: first each region, then the main committee [figures 4]."""
 
 import time
 from collections.abc import Sequence
@@ -10,16 +10,16 @@ import numpy as np
 
 from veilgrid.analytics.aggregate.hierarchy import (
     SUMMED,
-    RegionalRound,
+    CrossRegionalRound,
     RegionRound,
-    handed_histogram,
-    handed_sums,
     inputs_of,
     is_summed,
     mailbox_of,
     program_of,
     region_mailbox_of,
     region_program_of,
+    summarise_histogram,
+    summarise_sums,
     sums_of,
 )
 from veilgrid.analytics.aggregate.program import AggregateRound
@@ -31,28 +31,28 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.session.run_local import Committee, NamedProgram, SecureResult, secure_round
 
-Way = Literal["clear", "committee"]
+RegionMode = Literal["clear", "committee"]
 _SIGNATURE: Final = 64
 _SEEN: Final = {
-    "clear": "a gateway its own sources' readings; the big committee the figure",
-    "committee": "a region's committee its own region's sums; the big committee the figure",
+    "clear": "each gateway sees its sources' readings; the main committee sees the result",
+    "committee": "each regional committee sees its sums; the main committee sees the result",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class RegionSums:
-    """What a region hands on, and what it cost; known to its gateway, or to its committee.
+    """A region's contribution and its cost, known only to its gateway or its committee.
 
     Attributes
     ----------
     rows
-        Places of the sources that count.
+        Indices of the accepted sources.
     flags
-        By source that does not, why.
+        The reason for each rejected source.
     first, second
-        Weighted sums of readings and of their squares, in steps.
+        Weighted sums of the readings and of their squares, in fixed-point units.
     octets
-        Sent by and to the region's sources, and within its committee.
+        Bytes exchanged with the region's sources and within its committee.
     """
 
     region: str
@@ -65,17 +65,17 @@ class RegionSums:
 
 
 @dataclass(frozen=True, slots=True)
-class Regional:
-    """A figure over regions.
+class HierarchyRun:
+    """The outcome of a hierarchical aggregation.
 
     Attributes
     ----------
     plan
-        Of all sources, as if there were no regions.
+        The plan of the equivalent round without regions.
     result
-        What opened, as of a flat round.
+        The revealed values, in the form of a flat round's.
     parts
-        By region.
+        The contribution of each region.
     top
         The cross-regional round.
     """
@@ -84,101 +84,107 @@ class Regional:
     result: dict[str, Any]
     parts: tuple[RegionSums, ...]
     top: SecureResult
-    way: Way
+    way: RegionMode
 
     @property
     def seconds(self) -> float:
-        """Time until the figure is there: regions work side by side."""
-        return max(one.seconds for one in self.parts) + self.top.seconds
+        """Time until the result is available, assuming that regions run in parallel."""
+        return max(region.seconds for region in self.parts) + self.top.seconds
 
     @property
     def octets(self) -> int:
-        """What all machines sent together."""
-        return sum(one.octets for one in self.parts) + self.top.octets
+        """Total number of bytes sent."""
+        return sum(region.octets for region in self.parts) + self.top.octets
 
     def to_fields(self) -> dict[str, Any]:
-        """Return the entry ``regions`` of the JSON object: no region's sum is in it."""
+        """Return the JSON field ``regions``, which contains no regional sums."""
         return {
             "way": self.way,
             "seen": _SEEN[self.way],
-            "seconds": max(one.seconds for one in self.parts),
-            "bytes": sum(one.octets for one in self.parts),
+            "seconds": max(region.seconds for region in self.parts),
+            "bytes": sum(region.octets for region in self.parts),
             "cross_seconds": self.top.seconds,
             "cross_bytes": self.top.octets,
             "each": [
                 {
-                    "region": one.region,
-                    "accepted": len(one.rows),
-                    "seconds": one.seconds,
-                    "bytes": one.octets,
+                    "region": region.region,
+                    "accepted": len(region.rows),
+                    "seconds": region.seconds,
+                    "bytes": region.octets,
                 }
-                for one in self.parts
+                for region in self.parts
             ],
         }
 
 
-def by_region(
-    readings: Readings, question: Question, way: Way, config: CommitteeConfig, trust: TrustSettings
-) -> Regional:
-    """Compute one figure, region by region first.
+def run_hierarchy(
+    readings: Readings,
+    question: Question,
+    way: RegionMode,
+    config: CommitteeConfig,
+    trust: TrustSettings,
+) -> HierarchyRun:
+    """Aggregate each region and then combine the regions.
 
-    ``clear``: each region's gateway sees its own sources' readings, leaves out those that are
-    outside their bounds, and adds up or counts into bins. ``committee``: a small committee of the
-    region adds up on shares and sees the region's sums only. Either way the big committee gets
-    one input a region, within what its sources' bounds allow, and opens the figure.
+    With ``clear``, each region's gateway sees its sources' readings, drops those outside their
+    bounds, and sums or bins the rest. With ``committee``, a regional committee sums on shares and
+    sees only the region's sums. In both modes the main committee receives one range-checked input
+    per region.
 
     Raises
     ------
     InputError
-        No regions, or a function for which this way shows too much.
+        The readings have no regions, or the function would reveal too much in this mode.
     RunAborted
         A committee ended without a result.
     """
     names = sorted(set(readings.regions))
-    asked = question
-    if question.function not in SUMMED or any(one.baseline for one in readings.sources):
-        asked = replace(question, method="histogram")
-    round_ = AggregateRound(question=asked, sources=readings.sources, settings=trust)
+    effective = question
+    if question.function not in SUMMED or any(entry.baseline for entry in readings.sources):
+        effective = replace(question, method="histogram")
+    round_ = AggregateRound(question=effective, sources=readings.sources, settings=trust)
     plan = round_.plan()
-    _refuse(readings, names, plan, way)
-    steps = _steps(plan, readings)
+    _check_regions(readings, names, plan, way)
+    steps = _to_fixed_point(plan, readings)
     parts = []
-    for place, name in enumerate(names):
+    for index, name in enumerate(names):
         rows = [row for row, region in enumerate(readings.regions) if region == name]
         if way == "clear":
-            parts.append(_by_gateway(name, rows, plan, readings, steps))
+            parts.append(_sum_in_gateway(name, rows, plan, readings, steps))
         else:
-            committee = config.create(b"region", place + 1)
-            parts.append(_by_committee(name, rows, round_, readings, committee, config))
-    kept = [one for one in parts if one.rows]
-    told = RegionalRound(
+            committee = config.create(b"region", index + 1)
+            parts.append(_sum_in_committee(name, rows, round_, readings, committee, config))
+    active = [entry for entry in parts if entry.rows]
+    parameters = CrossRegionalRound(
         round_=round_,
-        regions=tuple(one.region for one in kept),
-        members=tuple(one.rows for one in kept),
+        regions=tuple(entry.region for entry in active),
+        members=tuple(entry.rows for entry in active),
     )
-    top = _across(told, kept, steps, config)
+    top = _run_main_committee(parameters, active, steps, config)
     result = dict(top.result)
     lost = {
         plan.names[row]: "region"
-        for one in kept
-        for row in one.rows
-        if one.region in top.result["flags"]
+        for entry in active
+        for row in entry.rows
+        if entry.region in top.result["flags"]
     }
-    result["flags"] = {name: why for one in parts for name, why in one.flags.items()} | lost
-    return Regional(plan, result, tuple(parts), top, way)
+    result["flags"] = {name: why for entry in parts for name, why in entry.flags.items()} | lost
+    return HierarchyRun(plan, result, tuple(parts), top, way)
 
 
-def _refuse(readings: Readings, names: Sequence[str], plan: RoundPlan, way: Way) -> None:
+def _check_regions(
+    readings: Readings, names: Sequence[str], plan: RoundPlan, way: RegionMode
+) -> None:
     findings = []
     if len(readings.regions) != len(readings.sources):
         problem = "needs the column region, which names each source's feeder or gateway"
         findings.append(Finding("--regions", problem, "add it to the file"))
     elif len(names) < 2:
-        findings.append(Finding("--regions", f"found {len(names)} region, two at least are needed"))
+        findings.append(Finding("--regions", f"found {len(names)} region, at least two are needed"))
     if way == "committee" and not is_summed(plan):
         problem = (
             f"{plan.question.function} of these readings needs each region's histogram, which the "
-            "region's committee would have to open"
+            "region's committee would have to reveal"
         )
         advice = "use --regions clear, or leave --regions out"
         findings.append(Finding("--regions committee", problem, advice))
@@ -197,37 +203,37 @@ def _refuse(readings: Readings, names: Sequence[str], plan: RoundPlan, way: Way)
         raise InputError(findings)
 
 
-def _steps(plan: RoundPlan, readings: Readings) -> Integers:
-    """Return readings in steps; what is missing or far off lies outside all bounds."""
-    values = np.array([np.nan if one is None else one for one in readings.values], np.float64)
+def _to_fixed_point(plan: RoundPlan, readings: Readings) -> Integers:
+    """Return the readings in fixed point; a missing one becomes a value outside all bounds."""
+    values = np.array([np.nan if value is None else value for value in readings.values], np.float64)
     if plan.usual is not None:
         values = values / plan.usual
     steps = np.clip(np.nan_to_num(values * plan.scale, nan=2.0**52), -(2.0**52), 2.0**52)
     return np.rint(steps).astype(np.int64)
 
 
-def _by_gateway(
+def _sum_in_gateway(
     name: str, rows: Sequence[int], plan: RoundPlan, readings: Readings, steps: Integers
 ) -> RegionSums:
-    """Read, check and add up, as a gateway does with readings that reach it in the clear."""
+    """Check and sum a region's readings in cleartext, as its gateway does."""
     began = time.perf_counter()
-    flags, kept, octets = {}, [], 0
+    flags, accepted, traffic = {}, [], 0
     for row in rows:
         value = readings.values[row]
         if value is None:
             flags[plan.names[row]] = "missing"
             continue
-        octets += len(msgspec.msgpack.encode((plan.names[row], value))) + _SIGNATURE
+        traffic += len(msgspec.msgpack.encode((plan.names[row], value))) + _SIGNATURE
         if plan.lower[row] <= steps[row] <= plan.upper[row]:
-            kept.append(row)
+            accepted.append(row)
         else:
             flags[plan.names[row]] = "outside"
-    first, second = sums_of(plan, kept, steps)
+    first, second = sums_of(plan, accepted, steps)
     seconds = time.perf_counter() - began
-    return RegionSums(name, tuple(kept), flags, first, second, seconds, octets)
+    return RegionSums(name, tuple(accepted), flags, first, second, seconds, traffic)
 
 
-def _by_committee(
+def _sum_in_committee(
     name: str,
     rows: Sequence[int],
     round_: AggregateRound,
@@ -235,43 +241,46 @@ def _by_committee(
     committee: Committee,
     config: CommitteeConfig,
 ) -> RegionSums:
-    asked = RegionRound(round_=round_, rows=tuple(rows))
-    plan, layout = round_.plan(), asked.layout()
-    encoded = layout.encode({"value": _steps(plan, readings)[list(rows)]})
+    parameters = RegionRound(round_=round_, rows=tuple(rows))
+    plan, layout = round_.plan(), parameters.layout()
+    encoded = layout.encode({"value": _to_fixed_point(plan, readings)[list(rows)]})
     inputs = {
         plan.names[row]: None if readings.values[row] is None else line.tolist()
         for row, line in zip(rows, encoded, strict=True)
     }
-    done = secure_round(
+    run = secure_round(
         committee,
         list(inputs),
         inputs,
-        NamedProgram(region_program_of, asked, region_mailbox_of),
+        NamedProgram(region_program_of, parameters, region_mailbox_of),
         processes=config.processes,
     )
-    numbers = [int(text) for text in done.result["numbers"]]
-    kept = tuple(rows[place] for place in done.result["counted"])
-    flags = dict(done.result["flags"])
-    return RegionSums(name, kept, flags, numbers[0], sum(numbers[1:]), done.seconds, done.octets)
+    numbers = [int(text) for text in run.result["numbers"]]
+    accepted = tuple(rows[place] for place in run.result["counted"])
+    flags = dict(run.result["flags"])
+    return RegionSums(name, accepted, flags, numbers[0], sum(numbers[1:]), run.seconds, run.octets)
 
 
-def _across(
-    told: RegionalRound, parts: Sequence[RegionSums], steps: Integers, config: CommitteeConfig
+def _run_main_committee(
+    parameters: CrossRegionalRound,
+    parts: Sequence[RegionSums],
+    steps: Integers,
+    config: CommitteeConfig,
 ) -> SecureResult:
-    """Run the big committee, whose clients are the regions."""
+    """Run the main committee, whose clients are the regions."""
     if len(parts) < 2:
-        problem = f"{len(parts)} region has a reading within bounds, two at least are needed"
+        problem = f"{len(parts)} region has a reading within bounds, at least two are needed"
         raise InputError([Finding("--regions", problem)])
-    if is_summed(told.plan()):
-        handed = [handed_sums(told, one.first, one.second) for one in parts]
+    if is_summed(parameters.plan()):
+        summaries = [summarise_sums(parameters, region.first, region.second) for region in parts]
     else:
-        handed = [handed_histogram(told, one.rows, steps) for one in parts]
-    encoded = inputs_of(told, handed)
-    inputs = {name: row.tolist() for name, row in zip(told.regions, encoded, strict=True)}
+        summaries = [summarise_histogram(parameters, region.rows, steps) for region in parts]
+    encoded = inputs_of(parameters, summaries)
+    inputs = {name: row.tolist() for name, row in zip(parameters.regions, encoded, strict=True)}
     return secure_round(
         config.create(b"regions", 0),
         list(inputs),
         inputs,
-        NamedProgram(program_of, told, mailbox_of),
+        NamedProgram(program_of, parameters, mailbox_of),
         processes=config.processes,
     )

@@ -1,9 +1,8 @@
-"""How much the weighting of sources matters, and who could sway a result [figures 8].
+"""Sensitivity of an aggregate to single sources and to the weighting parameters [figures 8].
 
-A history of rounds is played again in the clear, with the weights that
-:mod:`veilgrid.analytics.reputation.weights` would have given: from past rounds only. From the
-replay come the influence of each source, and what the choice of trim, tiers, decay and cap does to
-the figures.
+A history is replayed in cleartext, with each round's weights computed from the earlier rounds as in
+:mod:`veilgrid.analytics.reputation.weights`. The replay yields the influence of each source and the
+Sobol indices of the parameters trim, tiers, decay and cap.
 """
 
 from collections.abc import Sequence
@@ -14,7 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.analytics.aggregate.query import TRIM
-from veilgrid.analytics.reputation.update import reliabilities_of, standings_after
+from veilgrid.analytics.reputation.update import reliabilities_of, update_reputations
 from veilgrid.analytics.reputation.weights import (
     TIERS,
     Conduct,
@@ -34,19 +33,19 @@ SAMPLES: Final = 64
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Weighting:
-    """The four choices behind the weights.
+    """The four parameters of the weighting.
 
     Attributes
     ----------
     trim : 0..0.45
-        Weight cut off at each end.
+        Fraction of the weight trimmed at each end.
     tiers : 1..4
-        How many times a transmission operator's reading weighs that of a household; the tiers
-        between keep their places.
+        Weight of a transmission operator relative to a household; the tiers in between are
+        interpolated.
     decay : 0.8..0.995
-        What evidence is still worth one round later.
+        Factor by which reputation evidence decays in each round.
     cap : 0.01..0.5
-        Largest share of one source; 3 over the number of sources if that is more.
+        Limit on one source's share of the weight; at least 3 over the number of sources.
     """
 
     trim: float = TRIM
@@ -70,8 +69,8 @@ RANGES: Final = {
 
 
 @dataclass(frozen=True, slots=True, eq=False, kw_only=True)
-class Rounds:
-    """Past rounds, the oldest first.
+class ReadingHistory:
+    """A history of readings, with the oldest round first.
 
     Attributes
     ----------
@@ -79,12 +78,12 @@ class Rounds:
     lower, upper : (source,)
         Bounds, in the unit of the readings.
     baseline : (source,), > 0, or None
-        Where all sources have one, ratios to it are averaged.
+        If it is given, ratios to it are averaged.
     values : (round, source)
-        Readings; 0 where there is none.
+        The readings; 0 where one is missing.
     is_present : (round, source)
     labels : (round,)
-        How the file calls the rounds.
+        The round numbers used in the file.
     """
 
     names: tuple[str, ...]
@@ -118,15 +117,16 @@ class Rounds:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Replay:
-    """What came of playing rounds again.
+    """The results of replaying a history.
 
     Attributes
     ----------
     figures : (round,)
+        The aggregate of each round.
     weights : (round, source)
-        Shares of the whole weight; 0 for who did not count.
+        Shares of the total weight; 0 for a source that was not counted.
     is_answered : (round,)
-        Whether at least two sources counted.
+        Whether the round had enough valid readings.
     """
 
     figures: Floats
@@ -144,12 +144,12 @@ def trimmed_mean(values: Floats, weights: Floats, trim: float) -> float:
     cut = min(np.floor(trim * mass), np.floor((mass - 1) / 2)) if mass > 1 else 0.0
     order = np.argsort(values, kind="stable")
     ends = np.cumsum(weights[order])
-    kept = np.minimum(ends, mass - cut) - np.maximum(ends - weights[order], cut)
-    kept = np.maximum(kept, 0.0)
-    return float(np.dot(kept, values[order]) / kept.sum())
+    retained = np.minimum(ends, mass - cut) - np.maximum(ends - weights[order], cut)
+    retained = np.maximum(retained, 0.0)
+    return float(np.dot(retained, values[order]) / retained.sum())
 
 
-def conducts(values: Floats, weights: Floats, floor: float) -> npt.NDArray[np.int64]:
+def classify_deviations(values: Floats, weights: Floats, floor: float) -> npt.NDArray[np.int64]:
     """Return 0, 1 or 2 for each reading: near the median, off, far off, as on shares.
 
     Off is beyond 2, far off beyond 4 robust standard deviations, which are at least ``floor``.
@@ -160,12 +160,12 @@ def conducts(values: Floats, weights: Floats, floor: float) -> npt.NDArray[np.in
     low, middle, high = values[order][np.minimum(at, values.size - 1)]
     deviation = max((high - low) * 0.741, floor)
     away = np.abs(values - middle) / max(deviation, 1e-300)
-    found: npt.NDArray[np.int64] = (away > 2).astype(np.int64) + (away > 4)
-    return found
+    grades: npt.NDArray[np.int64] = (away > 2).astype(np.int64) + (away > 4)
+    return grades
 
 
-def replay(rounds: Rounds, weighting: Weighting, count_min: int = 2) -> Replay:
-    """Play all rounds again; the weights of each come from those before it."""
+def replay(rounds: ReadingHistory, weighting: Weighting, count_min: int = 2) -> Replay:
+    """Replay all rounds, computing each round's weights from the rounds before it."""
     settings = weighting.settings()
     standings: dict[str, Standing] = {}
     is_valid, sizes = rounds.is_valid, rounds.baseline
@@ -189,46 +189,46 @@ def replay(rounds: Rounds, weighting: Weighting, count_min: int = 2) -> Replay:
         levels = np.full(len(rounds.names), int(Conduct.INVALID))
         levels[~rounds.is_present[k]] = int(Conduct.MISSING)
         if valid.size:
-            levels[valid] = conducts(readings[k, valid], weights[valid], span / BINS)
-        standings = _after(rounds.names, standings, levels, settings, known)
+            levels[valid] = classify_deviations(readings[k, valid], weights[valid], span / BINS)
+        standings = _update_reputations(rounds.names, standings, levels, settings, known)
     if sizes is not None:
         figures = figures * float(sizes.mean())
     return Replay(figures, shares, np.asarray(is_answered, np.bool_))
 
 
 @dataclass(frozen=True, slots=True)
-class Replays:
-    """Some choices of the weighting to play all rounds again with."""
+class ReplayBatch:
+    """A batch of parameter sets with which one worker replays a history."""
 
-    rounds: Rounds
+    rounds: ReadingHistory
     choices: tuple[Weighting, ...]
     count_min: int
 
 
-def replay_some(asked: Replays) -> list[Replay]:
-    """Play all rounds again with each choice; nothing but data, so that it can be done anywhere."""
-    return [replay(asked.rounds, one, asked.count_min) for one in asked.choices]
+def replay_batch(batch: ReplayBatch) -> list[Replay]:
+    """Replay the history with each parameter set of a batch; this can run on a remote worker."""
+    return [replay(batch.rounds, weighting, batch.count_min) for weighting in batch.choices]
 
 
-def _span_of_readings(rounds: Rounds) -> float:
+def _span_of_readings(rounds: ReadingHistory) -> float:
     if rounds.baseline is None:
         return rounds.span
     return float((rounds.upper / rounds.baseline).max() - (rounds.lower / rounds.baseline).min())
 
 
-def _after(
+def _update_reputations(
     names: Sequence[str],
     standings: dict[str, Standing],
     levels: npt.NDArray[np.int64],
     settings: TrustSettings,
     known: dict[tuple[Standing, Conduct], Standing],
 ) -> dict[str, Standing]:
-    """Return everybody's standing after a round; equal pasts are worked out once."""
+    """Return all reputations after a round, computing identical updates only once."""
     after = {}
     for name, level in zip(names, levels.tolist(), strict=True):
         key = (standings.get(name, Standing()), Conduct(level))
         if key not in known:
-            known[key] = standings_after({name: key[0]}, {name: key[1]}, settings)[name]
+            known[key] = update_reputations({name: key[0]}, {name: key[1]}, settings)[name]
         after[name] = known[key]
     return after
 
@@ -238,15 +238,15 @@ def _after(
 
 @dataclass(frozen=True, slots=True)
 class Influence:
-    """What one source can do, as parts of the range of all readings.
+    """The effect of one source on the results, as fractions of the range of readings.
 
     Attributes
     ----------
     source
     left_out
-        Largest move of a figure when its reading is left out.
+        The largest change in a result if its reading is omitted.
     worst
-        Largest move when it reports whatever its bounds allow.
+        The largest change if it reports any value within its bounds.
     share
         Its largest share of the weight in any round.
     """
@@ -258,7 +258,7 @@ class Influence:
 
 
 def influences(
-    rounds: Rounds, played: Replay, weighting: Weighting, last: int = 50
+    rounds: ReadingHistory, replayed: Replay, weighting: Weighting, last: int = 50
 ) -> list[Influence]:
     """Return the influence of every source over the last rounds, the largest first.
 
@@ -269,92 +269,97 @@ def influences(
     sizes = np.ones(count) if rounds.baseline is None else rounds.baseline
     lower, upper = rounds.lower / sizes, rounds.upper / sizes
     span = max(_span_of_readings(rounds), 1e-300)
-    answered = np.flatnonzero(played.is_answered)[-last:]
+    answered = np.flatnonzero(replayed.is_answered)[-last:]
     for k in answered.tolist():
         valid = np.flatnonzero(rounds.is_valid[k])
-        values, weights = (rounds.values[k] / sizes)[valid], _whole(played.weights[k, valid])
+        values, weights = (
+            (rounds.values[k] / sizes)[valid],
+            _to_integer_weights(replayed.weights[k, valid]),
+        )
         base = trimmed_mean(values, weights, weighting.trim)
-        for place, source in enumerate(valid.tolist()):
+        for position, source in enumerate(valid.tolist()):
             moved = values.copy()
             for bound in (lower[source], upper[source]):
-                moved[place] = bound
-                found = trimmed_mean(moved, weights, weighting.trim)
-                worst[source] = max(worst[source], abs(found - base) / span)
-            rest = np.arange(valid.size) != place
+                moved[position] = bound
+                shifted = trimmed_mean(moved, weights, weighting.trim)
+                worst[source] = max(worst[source], abs(shifted - base) / span)
+            rest = np.arange(valid.size) != position
             without = trimmed_mean(values[rest], weights[rest], weighting.trim)
             left_out[source] = max(left_out[source], abs(without - base) / span)
-    shares = played.weights[answered].max(axis=0, initial=0.0)
+    shares = replayed.weights[answered].max(axis=0, initial=0.0)
     listed = [
         Influence(name, float(left_out[k]), float(worst[k]), float(shares[k]))
         for k, name in enumerate(rounds.names)
     ]
-    return sorted(listed, key=lambda one: -one.worst)
+    return sorted(listed, key=lambda influence: -influence.worst)
 
 
-def _whole(shares: Floats) -> Floats:
-    """Return shares as steps of weight again; cuts are made in whole steps."""
+def _to_integer_weights(shares: Floats) -> Floats:
+    """Convert weight shares back to integer weights, on which the cuts are made."""
     whole: Floats = np.maximum(np.rint(shares / shares.max() * 4096), 1.0)
     return whole
 
 
 def warnings_of(
-    rounds: Rounds,
-    played: Replay,
-    found: Sequence[Influence],
+    rounds: ReadingHistory,
+    replayed: Replay,
+    ranked: Sequence[Influence],
     weighting: Weighting,
     *,
     count_min: int,
     rating: float | None = None,
 ) -> list[str]:
-    """Return where one source could sway, stop or decide a result."""
-    told = []
+    """Return warnings where one source could sway, block or decide a result."""
+    warnings = []
     limit = influence_cap(len(rounds.names), weighting.settings())
-    swaying = [one for one in found if one.worst > limit]
+    swaying = [influence for influence in ranked if influence.worst > limit]
     if swaying:
         first = swaying[0]
         more = f" and {len(swaying) - 1} more" if len(swaying) > 1 else ""
-        told.append(
-            f"{first.source}{more} could move a figure by {first.worst:.1%} of the range, more "
-            f"than the cap of {limit:.1%}; trim more, cap lower, or ask more sources"
+        warnings.append(
+            f"{first.source}{more} could move a result by {first.worst:.1%} of the range, more "
+            f"than the cap of {limit:.1%}; trim more, lower the cap, or add sources"
         )
     counts = rounds.is_valid.sum(axis=1)
     close = [rounds.labels[k] for k in np.flatnonzero(counts == count_min)]
     if close:
-        told.append(
+        warnings.append(
             f"round {close[-1]} had just {count_min} valid readings; any one source missing would "
             "have stopped it"
         )
     stopped = [rounds.labels[k] for k in np.flatnonzero(counts < count_min)]
     if stopped:
-        told.append(f"round {stopped[-1]} had fewer than {count_min} valid readings: no figure")
-    if rating is not None and found:
-        reach = found[0].worst * rounds.span
-        near = np.abs(played.figures - rating) <= reach
-        decided = [rounds.labels[k] for k in np.flatnonzero(near & played.is_answered)]
+        warnings.append(
+            f"round {stopped[-1]} had fewer than {count_min} valid readings and no result"
+        )
+    if rating is not None and ranked:
+        reach = ranked[0].worst * rounds.span
+        near = np.abs(replayed.figures - rating) <= reach
+        decided = [rounds.labels[k] for k in np.flatnonzero(near & replayed.is_answered)]
         if decided:
-            told.append(
+            warnings.append(
                 f"in round {decided[-1]} one source could decide on which side of {rating:g} the "
-                "figure lies"
+                "result lies"
             )
-    return told
+    return warnings
 
 
 # -- Sobol indices -------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
-class Index:
-    """How much of the variation of an output one parameter explains.
+class SobolIndex:
+    """The Sobol indices of one parameter: the share of the output's variance that it explains.
 
     Attributes
     ----------
     parameter
     first : about 0..1
-        Alone.
+        The first-order index.
     total : about 0..1
-        Together with others.
+        The total index, which includes interactions.
     first_confidence, total_confidence
-        Half widths of 95 % intervals.
+        Half-widths of the 95 % confidence intervals.
     """
 
     parameter: str
@@ -371,7 +376,7 @@ def problem() -> dict[str, object]:
 
 
 def weightings(samples: int, seed: int) -> list[Weighting]:
-    """Return the choices to be tried, in the order that :func:`indices` needs.
+    """Sample the parameter sets to replay, in the order that :func:`indices` expects.
 
     Parameters
     ----------
@@ -386,33 +391,33 @@ def weightings(samples: int, seed: int) -> list[Weighting]:
         SALib is missing.
     """
     if samples not in {2**k for k in range(3, 13)}:
-        advice = "use 64 for a look and 512 for narrow intervals"
-        found = f"found {samples}, expected a power of two from 8 to 4096"
-        raise InputError([Finding("--samples", found, advice)])
+        advice = "use 64 for a first estimate and 512 for narrow intervals"
+        message = f"found {samples}, expected a power of two from 8 to 4096"
+        raise InputError([Finding("--samples", message, advice)])
     try:
         from SALib.sample import sobol
     except ImportError:
         raise SetupError(
             "Sobol indices need SALib; install it with: pip install 'veilgrid[privacy]'"
         ) from None
-    drawn = sobol.sample(problem(), samples, calc_second_order=False, seed=seed + 1)
-    names = [one.name for one in fields(Weighting)]
+    sampled = sobol.sample(problem(), samples, calc_second_order=False, seed=seed + 1)
+    names = [parameter.name for parameter in fields(Weighting)]
     invariant(names == list(RANGES), "columns are the fields of a weighting")
-    return [Weighting(**dict(zip(names, row, strict=True))) for row in drawn.tolist()]
+    return [Weighting(**dict(zip(names, row, strict=True))) for row in sampled.tolist()]
 
 
-def indices(outputs: Floats, seed: int) -> list[Index]:
+def indices(outputs: Floats, seed: int) -> list[SobolIndex]:
     """Return the Sobol indices of outputs of :func:`weightings` [Saltelli 2010].
 
     All are 0 where the output does not change at all.
     """
     if float(np.ptp(outputs)) <= 1e-12 * max(float(np.abs(outputs).max()), 1e-300):
-        return [Index(name, 0.0, 0.0, 0.0, 0.0) for name in RANGES]
+        return [SobolIndex(name, 0.0, 0.0, 0.0, 0.0) for name in RANGES]
     from SALib.analyze import sobol
 
     # SALib takes a seed of 0 for none.
-    found = sobol.analyze(problem(), outputs, calc_second_order=False, seed=seed + 1)
+    analysis = sobol.analyze(problem(), outputs, calc_second_order=False, seed=seed + 1)
     return [
-        Index(name, *(float(found[key][k]) for key in ("S1", "ST", "S1_conf", "ST_conf")))
+        SobolIndex(name, *(float(analysis[key][k]) for key in ("S1", "ST", "S1_conf", "ST_conf")))
         for k, name in enumerate(RANGES)
     ]

@@ -1,7 +1,7 @@
-"""Choose the weighting on labelled events of the past, judged on unseen ones [figures 8].
+"""Tune the weighting parameters on labelled rounds and validate on held-out ones [figures 8].
 
-Rounds are split by time: weightings compete on the earlier ones, the best is compared with the
-default on the later ones, and is recommended only if it is better there as well.
+The rounds are split by time. Parameter sets are compared on the earlier rounds, and the best one is
+recommended only if it also beats the current parameters on the later rounds.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,76 +11,77 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from veilgrid.analytics.aggregate.sensitivity import Floats, Replay, Rounds, Weighting
+from veilgrid.analytics.aggregate.sensitivity import Floats, ReadingHistory, Replay, Weighting
 from veilgrid.errors import Finding, InputError, invariant
 
-Places = npt.NDArray[np.int64]
+Indices = npt.NDArray[np.int64]
 
 HELD_OUT: Final = 0.3
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class PastRounds:
-    """What is known today about rounds of the past.
+class RoundLabels:
+    """Ground-truth labels for past rounds.
 
     Attributes
     ----------
     truths : by round
-        The true figure, where it was measured otherwise.
+        The true value, if it was measured independently.
     bad : by round
-        Sources that were faulty or lied.
+        The sources that were faulty or dishonest.
     """
 
     truths: Mapping[int, float]
     bad: Mapping[int, frozenset[str]]
 
 
-def targets(rounds: Rounds, events: PastRounds) -> tuple[Places, Floats]:
-    """Return the labelled rounds and what their figures should have been.
+def targets(rounds: ReadingHistory, events: RoundLabels) -> tuple[Indices, Floats]:
+    """Return the indices of the labelled rounds and their true values.
 
-    Where only bad sources are known, that is the plain mean of all others that were valid.
+    If only the faulty sources are known, the true value is the plain mean of the other valid
+    readings.
     """
-    places, wanted = [], []
+    indices, truths = [], []
     sizes = rounds.baseline
     for k, label in enumerate(rounds.labels):
         if label in events.truths:
-            places.append(k)
-            wanted.append(events.truths[label])
+            indices.append(k)
+            truths.append(events.truths[label])
         elif label in events.bad:
             good = np.array([name not in events.bad[label] for name in rounds.names])
-            kept = good & rounds.is_valid[k]
-            if not kept.any():
+            accepted = good & rounds.is_valid[k]
+            if not accepted.any():
                 continue
-            places.append(k)
-            values = rounds.values[k, kept]
-            scale = 1.0 if sizes is None else float(sizes.mean() / sizes[kept].mean())
-            wanted.append(float(values.mean()) * scale)
-    return np.array(places, np.int64), np.array(wanted, np.float64)
+            indices.append(k)
+            values = rounds.values[k, accepted]
+            scale = 1.0 if sizes is None else float(sizes.mean() / sizes[accepted].mean())
+            truths.append(float(values.mean()) * scale)
+    return np.array(indices, np.int64), np.array(truths, np.float64)
 
 
-def errors_of(played: Replay, places: Places, wanted: Floats) -> Floats:
+def errors_of(replayed: Replay, indices: Indices, truths: Floats) -> Floats:
     """Return errors relative to the mean size of the true figures, (labelled round,)."""
-    scale = max(float(np.abs(wanted).mean()), 1e-300)
-    found: Floats = np.abs(played.figures[places] - wanted) / scale
-    return found
+    scale = max(float(np.abs(truths).mean()), 1e-300)
+    errors: Floats = np.abs(replayed.figures[indices] - truths) / scale
+    return errors
 
 
 @dataclass(frozen=True, slots=True)
-class Tuned:
+class TuningResult:
     """The outcome of tuning.
 
     Attributes
     ----------
     weighting
-        The best on the training rounds.
+        The best parameter set on the training rounds.
     is_recommended
-        Whether it is also better than the default on the held-out rounds.
+        Whether it also beats the current parameters on the held-out rounds.
     training_rounds, held_out_rounds
-        Labelled rounds of each kind.
+        The number of labelled rounds in each set.
     training_error, held_out_error
-        Mean relative error of the best.
+        The mean relative error of the best parameter set.
     default_training_error, default_held_out_error
-        The same of the default.
+        The mean relative error of the current parameters.
     """
 
     weighting: Weighting
@@ -94,12 +95,12 @@ class Tuned:
 
 
 def tune(
-    rounds: Rounds,
-    events: PastRounds,
+    rounds: ReadingHistory,
+    events: RoundLabels,
     tried: Sequence[tuple[Weighting, Replay]],
     default: tuple[Weighting, Replay],
     held_out: float = HELD_OUT,
-) -> Tuned:
+) -> TuningResult:
     """Choose among replayed weightings.
 
     Parameters
@@ -122,22 +123,22 @@ def tune(
     if not 0.1 <= held_out <= 0.9:
         raise InputError([Finding("--held-out", f"found {held_out:g}, expected 0.1..0.9")])
     invariant(len(tried) > 0, "something was tried")
-    places, wanted = targets(rounds, events)
-    later = max(round(held_out * places.size), 1)
-    earlier = places.size - later
+    indices, truths = targets(rounds, events)
+    later = max(round(held_out * indices.size), 1)
+    earlier = indices.size - later
     if earlier < 3 or later < 2:
-        problem = f"{places.size} labelled rounds can be used, at least 5 are needed"
+        problem = f"{indices.size} labelled rounds can be used, at least 5 are needed"
         raise InputError([Finding("EVENTS", problem, "label more rounds, or leave it out")])
 
-    def judged(played: Replay) -> tuple[float, float]:
-        errors = errors_of(played, places, wanted)
+    def score(replayed: Replay) -> tuple[float, float]:
+        errors = errors_of(replayed, indices, truths)
         return float(errors[:earlier].mean()), float(errors[earlier:].mean())
 
-    before = judged(default[1])
+    before = score(default[1])
     best, best_errors = default[0], before
-    for weighting, played in tried:
-        errors = judged(played)
+    for weighting, replayed in tried:
+        errors = score(replayed)
         if errors[0] < best_errors[0]:
             best, best_errors = weighting, errors
     is_better = best != default[0] and best_errors[1] < before[1]
-    return Tuned(best, is_better, earlier, later, *best_errors, *before)
+    return TuningResult(best, is_better, earlier, later, *best_errors, *before)

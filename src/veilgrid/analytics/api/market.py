@@ -11,8 +11,8 @@ from veilgrid.analytics.api.results import MarketResult, MarketUnits
 from veilgrid.analytics.inputs.orders import read_orders, read_transfers
 from veilgrid.analytics.inputs.table import ORDERS_MAX, TableInput, TableLike, open_table
 from veilgrid.analytics.market.orders import Orders
-from veilgrid.analytics.market.run import play, told_flags
-from veilgrid.analytics.market.run_series import play_rounds
+from veilgrid.analytics.market.run import flags_to_json, play
+from veilgrid.analytics.market.run_series import clear_rounds
 from veilgrid.analytics.market.store import MarketHistory
 from veilgrid.analytics.market.surveillance_cleartext import payment_cycles
 from veilgrid.errors import Finding, InputError
@@ -87,23 +87,23 @@ def clear_market(
     network = scenario if isinstance(scenario, Scenario | None) else open_scenario(str(scenario))
     remarks = observer.report_warnings([*warnings, *more, *(network.remarks if network else ())])
 
-    def clear_round(orders: Orders, index: int) -> dict[str, Any]:
+    def clear_next(orders: Orders, index: int) -> dict[str, Any]:
         round_seed = None if seed is None else int(seed) + index
         if network is None:
             report = play(orders, rule, round_seed, observer.progress)
         else:
-            from veilgrid.analytics.market.network_check import play_on_network
+            from veilgrid.analytics.market.network_check import clear_on_network
 
-            report = play_on_network(orders, network, interval + index, rule, round_seed)
+            report = clear_on_network(orders, network, interval + index, rule, round_seed)
         if index == len(books) - 1:
-            report["flags"] += told_flags(payment_cycles(payments))
+            report["flags"] += flags_to_json(payment_cycles(payments))
         return report
 
     if len(books) == 1 and history is None:
-        report = clear_round(books[0][1], 0)
+        report = clear_next(books[0][1], 0)
     else:
         with MarketHistory(":memory:" if history is None else Path(history)) as store:
-            report = play_rounds(books, store, clear_round)
+            report = clear_rounds(books, store, clear_next)
     rounds = tuple(
         MarketResult.from_report(entry, units=MarketUnits(**units))
         for entry in report.get("rounds", ())

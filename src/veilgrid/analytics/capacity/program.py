@@ -1,9 +1,9 @@
-"""Dispatchable capacity of a fleet whose devices may fail, from validated inputs [figures 5].
+"""MPC programs for the firm capacity of a fleet whose devices may fail [figures 5].
 
-A device sends one message: a one-hot vector over public bins of capacity, and how far it is
-within its bin. Everything that is summed, log-moments above all, is a public linear function of
-that; so no device can send moments that contradict each other. Failure probabilities come from
-the public history of each device. Written once: it runs on shares and on plain numbers.
+A device sends a one-hot vector over public capacity bins and its offset within the bin. Every
+summed quantity, in particular the cumulant generating function (log-moments), is a public linear
+function of that input, so a device cannot send inconsistent moments. Failure probabilities are
+public. The same code runs on shares and on cleartext.
 """
 
 from collections.abc import Sequence
@@ -19,7 +19,7 @@ from veilgrid.analytics.capacity.tail_bounds import (
     Moments,
     Tail,
     bound_points_of,
-    certified,
+    chernoff_bound,
     exact_tail,
     points_of,
     tail_of,
@@ -37,10 +37,10 @@ BIN_COUNT: Final = 64
 CLASS_COUNT_MAX: Final = 64
 SCENARIO_COUNT_MAX: Final = 16
 EXACT_MAX: Final = 64
-"""So few devices are counted by size and convolved."""
+"""Largest fleet whose distribution is computed exactly, by convolution."""
 
 FILL_STEPS: Final = 2**20
-"""A place within a bin is one of so many; capacities are rounded down to one."""
+"""Resolution of the offset within a bin; capacities are rounded down to it."""
 
 _CLASS_STEPS: Final = 2**16
 _SCALE: Final = 2**36
@@ -51,14 +51,14 @@ _SCALE: Final = 2**36
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Bins:
-    """Public bins of capacity.
+    """The public capacity bins.
 
     Attributes
     ----------
-    edges_kw : (bin,), kW, rising from 0
-        Where bins begin; the last is one point.
+    edges_kw : (bin,), kW, increasing from 0
+        The lower edge of each bin; the last bin is a single point.
     step_kw : kW
-        If not zero, all capacities are multiples of it and each edge is one.
+        If it is not zero, all capacities and all edges are multiples of it.
     """
 
     edges_kw: Floats
@@ -87,17 +87,19 @@ class Bins:
         InputError
             A capacity does not fit; all such are named.
         """
-        found = np.asarray(capacities_kw, np.float64)
-        bad = np.flatnonzero(~(np.isfinite(found) & (found >= 0) & (found <= self.top_kw)))
+        capacities = np.asarray(capacities_kw, np.float64)
+        bad = np.flatnonzero(
+            ~(np.isfinite(capacities) & (capacities >= 0) & (capacities <= self.top_kw))
+        )
         if bad.size:
-            wanted = f"expected 0..{self.top_kw:g} kW"
-            listed = [Finding(f"device {i}", f"found {found[i]:g} kW", wanted) for i in bad]
+            expected = f"expected 0..{self.top_kw:g} kW"
+            listed = [Finding(f"device {i}", f"found {capacities[i]:g} kW", expected) for i in bad]
             raise InputError(listed)
-        places = np.searchsorted(self.edges_kw, found, side="right") - 1
+        bins = np.searchsorted(self.edges_kw, capacities, side="right") - 1
         above = np.append(self.edges_kw, self.edges_kw[-1] + 1.0)
-        share = (found - self.edges_kw[places]) / (above[places + 1] - self.edges_kw[places])
+        share = (capacities - self.edges_kw[bins]) / (above[bins + 1] - self.edges_kw[bins])
         parts = np.clip(np.floor(share * FILL_STEPS), 0, FILL_STEPS - 1).astype(np.int64)
-        return self.layout().encode({"bin": places, "part": parts})
+        return self.layout().encode({"bin": bins, "part": parts})
 
 
 def bins_of(low_kw: float, top_kw: float, step_kw: float = 0.0) -> Bins:
@@ -120,13 +122,14 @@ def bins_of(low_kw: float, top_kw: float, step_kw: float = 0.0) -> Bins:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class History:
-    """Public failure probabilities and how likely each scenario is.
+    """The public failure model of a fleet.
 
     Attributes
     ----------
     weights : (scenario,), sum 1
+        The probability of each scenario.
     failure : (scenario, device), 0..1
-        From the public history of each device, fixed before the round.
+        Each device's failure probability, fixed before the round.
     """
 
     weights: Floats
@@ -148,15 +151,15 @@ class History:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Classes:
-    """Failure probabilities as a few public ones, or mixtures of two neighbours.
+    """Failure probabilities, represented as mixtures of two adjacent public levels.
 
     Attributes
     ----------
-    levels : (class,), rising
+    levels : (class,), increasing
     below : (device,)
         The class at or below the device's probability.
     above_weight : (device,), 0..65536
-        How much of the next class is mixed in.
+        The weight of the next class in the mixture.
     """
 
     levels: Floats
@@ -187,12 +190,12 @@ def _classes(failure: Floats) -> Classes:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Tally:
-    """Shared sums over devices: how many of each class stand in each bin, and how far within.
+    """Secret-shared device counts and sums of offsets, per failure class and capacity bin.
 
     Attributes
     ----------
-    counts, fills : one a scenario, (class * bin)
-        In units of 1/65536 device.
+    counts, fills : one per scenario, (class * bin)
+        In units of 1/65536 of a device.
     """
 
     counts: tuple[Shares, ...]
@@ -231,11 +234,14 @@ def tally(
         Part of the layout that says how far a device is within its bin, and what it is multiplied
         by for :data:`FILL_STEPS` a bin.
     """
-    seen = [_tallied(part, classes, rows[own], capacity, fill) for own, part in batch.parts()]
+    block_sums = [
+        _tally_block(part, classes, rows[block_rows], capacity, fill)
+        for block_rows, part in batch.parts()
+    ]
     counts, fills = (
-        tuple(reduce(add, sums).claim(bound) for sums in zip(*found, strict=True))
-        for found, bound in zip(
-            zip(*seen, strict=True),
+        tuple(reduce(add, sums).claim(bound) for sums in zip(*blocks, strict=True))
+        for blocks, bound in zip(
+            zip(*block_sums, strict=True),
             (capacity * _CLASS_STEPS, capacity * _CLASS_STEPS * FILL_STEPS),
             strict=True,
         )
@@ -243,7 +249,7 @@ def tally(
     return Tally(counts, fills)
 
 
-def _tallied(
+def _tally_block(
     batch: BulkBatch,
     classes: Sequence[Classes],
     rows: Integers,
@@ -252,10 +258,10 @@ def _tallied(
 ) -> tuple[list[Shares], list[Shares]]:
     """Return counts and fills by class of the clients of a batch whose shares are kept."""
     counts, fills = [], []
-    for one in classes:
-        below, weight = one.below[rows], one.above_weight[rows]
+    for failure_classes in classes:
+        below, weight = failure_classes.below[rows], failure_classes.above_weight[rows]
         hot, fill = [], []
-        for level in range(len(one.levels)):
+        for level in range(len(failure_classes.levels)):
             share = np.where(below == level, _CLASS_STEPS - weight, 0)
             share = share + np.where(below + 1 == level, weight, 0)
             hot.append(batch.column_sums("bin", share))
@@ -281,7 +287,7 @@ def log_moments(levels: Floats, capacities: Floats, points: Floats) -> tuple[Flo
     return logarithm(p + there), share * capacities, share * (1 - share) * capacities**2
 
 
-def _applied(tables: Floats, counts: Shares, fills: Shares, *, up: bool = False) -> Shares:
+def _apply_tables(tables: Floats, counts: Shares, fills: Shares, *, up: bool = False) -> Shares:
     """Apply functions of capacity (function, class, bin), linear within bins, to a tally."""
     scaled = tables * _SCALE
     whole = (np.ceil(scaled) if up else np.rint(scaled)).astype(np.int64)
@@ -292,7 +298,7 @@ def _applied(tables: Floats, counts: Shares, fills: Shares, *, up: bool = False)
     return steady * FILL_STEPS + public_matrix(rise.reshape(shape), fills)
 
 
-def _opened(mpc: Mpc, parts: Sequence[Shares], height: int) -> Steps[Floats]:
+def _open_sums(mpc: Mpc, parts: Sequence[Shares], height: int) -> Steps[Floats]:
     """Open functions of every scenario: (scenario, function)."""
     numbers = yield from mpc.open(concatenate(parts))
     units = float(_SCALE) * FILL_STEPS * _CLASS_STEPS
@@ -301,15 +307,15 @@ def _opened(mpc: Mpc, parts: Sequence[Shares], height: int) -> Steps[Floats]:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Capacity:
-    """What the committee opened and what follows from it, in kW.
+    """The firm capacity and the related values, derived from the opened sums.
 
     Attributes
     ----------
     mean_kw, capacity_kw, certified_kw, cvar_kw, installed_kw
-        Expected power, power that is there with the confidence, the same proved, mean of the
-        worst cases, sum of all capacities.
+        Expected power, firm capacity, its proven lower bound, the mean of the worst cases, and
+        the sum of all capacities.
     moments
-        Mean and variance by scenario, in units of the largest capacity.
+        Mean and variance per scenario, in units of the largest capacity, ``unit_kw``.
     tail
         Further quantiles, in the same unit.
     """
@@ -324,7 +330,7 @@ class Capacity:
     unit_kw: float
 
 
-def dispatchable(
+def saddlepoint_capacity(
     mpc: Mpc,
     sums: Tally,
     bins: Bins,
@@ -333,34 +339,37 @@ def dispatchable(
     confidence: float,
     levels: Sequence[float] = (),
 ) -> Steps[Capacity]:
-    """Open the fleet's log-moments at public points and return its capacity.
+    """Estimate the firm capacity by the saddlepoint approximation.
 
-    Opened are, for each scenario, the sum of capacities, mean and variance; then, at points that
-    follow from those, log-moments with two derivatives and the values for the certified bound.
+    The program first opens each scenario's sums of capacity, mean and variance. It then opens the
+    log-moments with two derivatives, and the values for the certified bound, at points derived from
+    them.
     """
-    places, miss = bins.edges_kw / bins.top_kw, 1.0 - confidence
+    sizes, miss = bins.edges_kw / bins.top_kw, 1.0 - confidence
     zero = np.zeros(1)
     first = []
-    for counts, fills, one in zip(sums.counts, sums.fills, classes, strict=True):
-        _, mean, variance = log_moments(one.levels, places, zero)
-        all_of_it = np.broadcast_to(places, mean.shape)
-        first.append(_applied(np.concatenate([all_of_it, mean, variance]), counts, fills))
-    opened = yield from _opened(mpc, first, 3)
+    for counts, fills, failure_classes in zip(sums.counts, sums.fills, classes, strict=True):
+        _, mean, variance = log_moments(failure_classes.levels, sizes, zero)
+        all_of_it = np.broadcast_to(sizes, mean.shape)
+        first.append(_apply_tables(np.concatenate([all_of_it, mean, variance]), counts, fills))
+    opened = yield from _open_sums(mpc, first, 3)
     moments = Moments(opened[:, 1], np.maximum(opened[:, 2], 0.0))
     points = points_of(moments)
     tried = bound_points_of(moments, history.weights, miss)
     parts, gaps = [], []
-    for j, one in enumerate(classes):
-        tables = log_moments(one.levels, places, points[j])
-        usual = _applied(np.concatenate(tables), sums.counts[j], sums.fills[j])
-        values, _, _ = log_moments(one.levels, places, -tried)
-        upper = _applied(values, sums.counts[j], sums.fills[j], up=True)
-        parts.append(concatenate([usual, upper]))
-        gaps.append(_mixing_gaps(one, values))
+    for j, failure_classes in enumerate(classes):
+        tables = log_moments(failure_classes.levels, sizes, points[j])
+        central = _apply_tables(np.concatenate(tables), sums.counts[j], sums.fills[j])
+        values, _, _ = log_moments(failure_classes.levels, sizes, -tried)
+        upper = _apply_tables(values, sums.counts[j], sums.fills[j], up=True)
+        parts.append(concatenate([central, upper]))
+        gaps.append(_mixing_gaps(failure_classes, values))
     width = points.shape[1]
-    opened_more = yield from _opened(mpc, parts, 3 * width + len(tried))
+    opened_more = yield from _open_sums(mpc, parts, 3 * width + len(tried))
     logs = LogMoments(points, *(opened_more[:, k * width : (k + 1) * width] for k in range(3)))
-    floor = certified(tried, opened_more[:, 3 * width :] + np.stack(gaps), history.weights, miss)
+    floor = chernoff_bound(
+        tried, opened_more[:, 3 * width :] + np.stack(gaps), history.weights, miss
+    )
     tail = tail_of(
         logs,
         history.weights,
@@ -384,7 +393,7 @@ def dispatchable(
     )
 
 
-def counted(
+def exact_capacity(
     mpc: Mpc,
     sums: Tally,
     bins: Bins,
@@ -393,54 +402,58 @@ def counted(
     confidence: float,
     levels: Sequence[float] = (),
 ) -> Steps[Capacity]:
-    """Open how many devices of a small fleet are of which size; return its exact capacity.
+    """Open a small fleet's device counts per size and compute its capacity exactly.
 
-    For fleets of at most :data:`EXACT_MAX` devices whose capacities are the edges of bins. There
-    a saddlepoint is rough, and log-moments would tell as much as these counts do.
+    This is for at most :data:`EXACT_MAX` devices whose capacities are bin edges. The saddlepoint
+    approximation is inaccurate there, and the log-moments would reveal as much as the counts.
     """
     numbers = yield from mpc.open(concatenate(sums.counts))
     width, start, tables = len(bins.edges_kw), 0, []
-    for one in classes:
-        size = len(one.levels) * width
-        found = np.array(numbers[start : start + size], np.float64) / _CLASS_STEPS
-        tables.append(np.rint(found).reshape(-1, width))
+    for failure_classes in classes:
+        size = len(failure_classes.levels) * width
+        counts = np.array(numbers[start : start + size], np.float64) / _CLASS_STEPS
+        tables.append(np.rint(counts).reshape(-1, width))
         start += size
-    places = bins.edges_kw / bins.top_kw
-    held = [one.levels for one in classes]
+    sizes = bins.edges_kw / bins.top_kw
+    held = [failure_classes.levels for failure_classes in classes]
     pairs = list(zip(held, tables, strict=True))
-    mean = np.array([float((1 - p) @ table @ places) for p, table in pairs])
-    variance = np.array([float((p * (1 - p)) @ table @ places**2) for p, table in pairs])
+    mean = np.array([float((1 - p) @ table @ sizes) for p, table in pairs])
+    variance = np.array([float((p * (1 - p)) @ table @ sizes**2) for p, table in pairs])
     miss = 1.0 - confidence
-    tail = exact_tail(places, held, tables, history.weights, miss, levels)
+    tail = exact_tail(sizes, held, tables, history.weights, miss, levels)
     unit = bins.top_kw
     return Capacity(
         float(history.weights @ mean) * unit,
         tail.quantile * unit,
         tail.certified * unit,
         tail.shortfall_mean * unit,
-        float(tables[0].sum(axis=0) @ places) * unit,
+        float(tables[0].sum(axis=0) @ sizes) * unit,
         Moments(mean, variance),
         tail,
         unit,
     )
 
 
-def _mixing_gaps(one: Classes, values: Floats) -> Floats:
+def _mixing_gaps(failure_classes: Classes, values: Floats) -> Floats:
     """Return by how much mixing two classes may understate log-moments: (point,).
 
     A log-moment is concave in the failure probability, so a mixture lies below it; by how much at
     most is the same for all capacities of a bin and added for every device.
     """
-    mixed = np.flatnonzero((one.above_weight > 0) & (one.above_weight < _CLASS_STEPS))
+    mixed = np.flatnonzero(
+        (failure_classes.above_weight > 0) & (failure_classes.above_weight < _CLASS_STEPS)
+    )
     if not mixed.size:
         return np.zeros(values.shape[0])
     low, high = values[:, :-1], values[:, 1:]
-    spread = np.diff(one.levels)[None, :, None]
+    spread = np.diff(failure_classes.levels)[None, :, None]
     slope_low = np.expm1(high - low) / spread  # Derivative at the lower class, of log(A + B p).
     chord = (high - low) / spread
     with np.errstate(divide="ignore", invalid="ignore"):
         at = 1.0 / chord - 1.0 / slope_low
         most = np.log1p(slope_low * at) - chord * at
     worst = np.nan_to_num(np.maximum(most, 0.0)).max(axis=2)
-    counts = np.bincount(one.below[mixed], minlength=len(one.levels) - 1)[: worst.shape[1]]
+    counts = np.bincount(failure_classes.below[mixed], minlength=len(failure_classes.levels) - 1)[
+        : worst.shape[1]
+    ]
     return np.asarray(worst @ counts * (1 + 1e-6))

@@ -11,8 +11,8 @@ from veilgrid.analytics.capacity.program import (
     Bins,
     Capacity,
     History,
-    counted,
-    dispatchable,
+    exact_capacity,
+    saddlepoint_capacity,
     tally,
 )
 from veilgrid.analytics.capacity.tail_bounds import normal_quantile
@@ -85,7 +85,7 @@ class CapacityQuery:
     def evaluate(self, mpc: Engine, batch: BulkBatch) -> Steps[dict[str, Any]]:
         """Compute the capacity from validated inputs and return its JSON fields, in kW."""
         sums = tally(batch, self._classes, np.arange(self._count), self._count, self._fill)
-        method = counted if self.method == "counts" else dispatchable
+        method = exact_capacity if self.method == "counts" else saddlepoint_capacity
         capacity = yield from method(
             mpc, sums, self._bins, self._history, self._classes, self._confidence, LEVELS
         )

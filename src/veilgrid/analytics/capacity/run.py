@@ -21,7 +21,7 @@ _REASONS: Final = REJECTION_REASONS | {
 
 @dataclass(frozen=True, slots=True)
 class FleetTable:
-    """Devices in the order of the file, and the scenarios they may meet."""
+    """The devices in the order of the input table, with their failure scenarios."""
 
     devices: list[str]
     capacities_kw: Floats
@@ -30,9 +30,9 @@ class FleetTable:
 
 
 def public_bins(capacities_kw: Floats, step_kw: float | None) -> Bins:
-    """Return the bins that go with a fleet's register: its bounds and its step.
+    """Choose public bins from a fleet's smallest and largest capacity and its step.
 
-    The step is the greatest one that all capacities are multiples of, unless given.
+    By default the step is the greatest common divisor of all capacities.
     """
     positive = capacities_kw[capacities_kw > 0]
     if not positive.size:

@@ -1,7 +1,7 @@
-"""From sums of log-moments to quantiles, a certified bound and tail means [figures 5.3].
+"""Quantiles, a Chernoff bound and tail means from summed log-moments [figures 5.3].
 
-All numbers here are public: the committee opened the sums. Power is in units of the largest
-capacity that a device may have, ``s`` in its inverse.
+All values here are public, because the committee has opened the sums. Power is in units of the
+largest possible device capacity, and ``s`` is in the inverse of that unit.
 """
 
 from collections.abc import Callable, Sequence
@@ -60,15 +60,14 @@ class LogMoments:
 
 @dataclass(frozen=True, slots=True)
 class Tail:
-    """What the fleet can be relied on for.
+    """The lower tail of the distribution of a fleet's available power.
 
     Attributes
     ----------
     quantile, certified, shortfall_mean
-        Power that is there with the confidence; a bound proved to lie below; the mean of the
-        worst cases outside the confidence.
+        The firm capacity, a proven lower bound on it, and the mean of the worst cases (CVaR).
     levels : (level,)
-        Probabilities of further quantiles, for pictures.
+        The probabilities of further quantiles, for plots.
     quantiles : (level,)
     """
 
@@ -94,7 +93,7 @@ def bound_points_of(moments: Moments, weights: Floats, miss: float) -> Floats:
     return coarse(np.minimum(np.unique(tried[best] * BOUND_FACTORS), POINT_MAX))
 
 
-def certified(points: Floats, values: Floats, weights: Floats, miss: float) -> float:
+def chernoff_bound(points: Floats, values: Floats, weights: Floats, miss: float) -> float:
     """Return a power that the sum falls below with a probability of at most ``miss``.
 
     ``values`` (scenario, point) are log-moments at minus ``points``, none too small. Markov's
@@ -125,7 +124,7 @@ class _Scenario:
         good = (np.abs(root) > 1e-6) & (np.abs(saddle) > 1e-12) & (root * saddle > 0)
         scores = root[good] + np.log(saddle[good] / root[good]) / root[good]
         places = slope[good]
-        kept = _rising(places, scores)
+        kept = _increasing_indices(places, scores)
         self._places, self._scores = places[kept], scores[kept]
         self._centre = float(np.mean(slope))
         if len(self._places) >= 2:
@@ -145,8 +144,8 @@ class _Scenario:
         return np.asarray(inner + below + above)
 
 
-def _rising(places: Floats, scores: Floats) -> list[int]:
-    """Return the points at which both grow."""
+def _increasing_indices(places: Floats, scores: Floats) -> list[int]:
+    """Return the indices of a subsequence on which both arrays strictly increase."""
     kept: list[int] = []
     for index in range(len(places)):
         if not kept or (
@@ -197,11 +196,11 @@ def tail_of(
         return np.asarray(weights @ ndtr(scores))
 
     quantiles = _quantiles(below, np.array([miss, *levels]), installed, step)
-    found = max(float(quantiles[0]), floor)
+    quantile = max(float(quantiles[0]), floor)
     return Tail(
-        quantile=found,
+        quantile=quantile,
         certified=floor,
-        shortfall_mean=min(max(_mean_below(below, found, miss, step), floor), found),
+        shortfall_mean=min(max(_mean_below(below, quantile, miss, step), floor), quantile),
         levels=np.asarray(levels, dtype=np.float64),
         quantiles=quantiles[1:],
     )
@@ -263,14 +262,14 @@ def exact_tail(
         for row, column in zip(*np.nonzero(table), strict=True):
             p, size, count = levels[j][row], places[column], int(table[row, column])
             there = np.arange(count + 1)
-            at, mass = _merged(
+            at, mass = _merge_atoms(
                 np.add.outer(at, there * size), np.outer(mass, binom.pmf(there, count, 1 - p))
             )
             with np.errstate(divide="ignore"):
                 values[j] += count * np.logaddexp(np.log(p), np.log1p(-p) - tried * size)
         sums.append(at)
         masses.append(weights[j] * mass)
-    at, mass = _merged(np.concatenate(sums), np.concatenate(masses))
+    at, mass = _merge_atoms(np.concatenate(sums), np.concatenate(masses))
     running = np.cumsum(mass)
 
     def place(level: float) -> int:
@@ -279,7 +278,7 @@ def exact_tail(
     last = place(miss)
     before = float(running[last - 1]) if last else 0.0
     worst = float(at[:last] @ mass[:last]) + max(miss - before, 0.0) * float(at[last])
-    floor = min(certified(tried, values, weights, miss), float(at[last]))
+    floor = min(chernoff_bound(tried, values, weights, miss), float(at[last]))
     return Tail(
         quantile=float(at[last]),
         certified=floor,
@@ -289,8 +288,8 @@ def exact_tail(
     )
 
 
-def _merged(at: Floats, mass: Floats) -> tuple[Floats, Floats]:
-    """Add up the probabilities of equal sums; if there are very many, of nearly equal ones."""
+def _merge_atoms(at: Floats, mass: Floats) -> tuple[Floats, Floats]:
+    """Merge equal support points, or nearly equal ones if there are very many."""
     flat = at.reshape(-1)
     grain = 1e-12 if flat.size <= ATOMS_MAX else 1.0 / ATOMS_MAX
     scale = max(float(flat.max()), 1.0) * grain
@@ -300,7 +299,7 @@ def _merged(at: Floats, mass: Floats) -> tuple[Floats, Floats]:
 
 
 def normal_quantile(moments: Moments, weights: Floats, miss: float) -> float:
-    """Return what a normal approximation would promise; it errs on the unsafe side."""
+    """Return the quantile under a normal approximation, which tends to be optimistic."""
     mean = float(weights @ moments.mean)
     variance = float(weights @ (moments.variance + moments.mean**2)) - mean**2
     return mean + float(ndtri(miss)) * float(np.sqrt(max(variance, 0.0)))

@@ -1,9 +1,8 @@
-"""How much several noisy releases give away together [figures 7.4].
+"""A privacy loss distribution (PLD) accountant for composed releases [figures 7.4].
 
-The privacy loss of a release is a random number: the logarithm of how much likelier the result is
-with one device's readings than with others. Its distribution adds up over releases, so that many
-releases cost less than the sum of their epsilons. Wherever this is rounded, it is towards more
-loss. Tests compare with the library dp-accounting.
+The privacy loss of a release is the log-likelihood ratio of its outcome under two neighbouring
+inputs. Loss distributions compose by convolution, so many releases cost less than the sum of their
+epsilons. All rounding is towards more loss. The tests compare with the dp-accounting library.
 """
 
 import math
@@ -33,16 +32,16 @@ _ORDERS: Final = np.geomspace(0.05, 2000.0, 60)
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """The distribution of a privacy loss, the same whichever of two neighbours is the truth.
+    """A discrete privacy loss distribution, symmetric in the two neighbouring inputs.
 
     Attributes
     ----------
     start, step : natural logarithm
-        Loss ``k`` is ``start + k * step``.
+        The loss with index ``k`` is ``start + k * step``.
     masses : (k,)
-        Probability of each loss.
+        The probability of each loss.
     unlimited
-        Probability of an unlimited loss.
+        The probability of an infinite loss.
     """
 
     start: float
@@ -73,9 +72,9 @@ class Loss:
 
     def regrid(self, step: float) -> "Loss":
         """Return the same on multiples of ``step``, each loss rounded up."""
-        places = np.ceil(self.losses() / step - 1e-9).astype(np.int64)
-        first = int(places[0])
-        masses = np.bincount(places - first, self.masses).astype(np.float64)
+        bins = np.ceil(self.losses() / step - 1e-9).astype(np.int64)
+        first = int(bins[0])
+        masses = np.bincount(bins - first, self.masses).astype(np.float64)
         return Loss(first * step, step, masses, self.unlimited)
 
 
@@ -115,9 +114,9 @@ def skellam_loss(variance: float, sensitivity: int) -> Loss:
     known = usable & np.isfinite(moved)
     loss, mass = logs[known] - moved[known], scaled[known]
     step = max(_STEP * sensitivity / math.sqrt(variance), 1e-9)
-    places = np.ceil(loss / step).astype(np.int64)
-    first = int(places.min())
-    total = np.bincount(places - first, mass).astype(np.float64)
+    bins = np.ceil(loss / step).astype(np.int64)
+    first = int(bins.min())
+    total = np.bincount(bins - first, mass).astype(np.float64)
     return Loss(first * step, step, total, max(1.0 - float(mass.sum()), 0.0) + TAIL)
 
 
@@ -189,20 +188,20 @@ def _log_moment(loss: Loss, order: float) -> float:
 
 
 class Charge(msgspec.Struct, frozen=True, tag=True):
-    """What one release costs.
+    """The privacy cost of one release.
 
     Attributes
     ----------
     kind
-        ``gaussian`` (discrete), or ``skellam``.
-    sigma : > 0, steps
-        Parameter of the Gaussian; square root of the Skellam variance.
-    sensitivity : > 0, steps
-        Largest change by one device.
+        ``gaussian`` (discrete) or ``skellam``.
+    sigma : > 0
+        The parameter of the Gaussian, or the square root of the Skellam variance.
+    sensitivity : > 0
+        The largest change by one device, in the unit of ``sigma``.
     count
-        Numbers released so; two for a histogram, where one device moves one bin down, one up.
+        The number of values that a device affects; two for a histogram.
     slack
-        Added to delta: what sampler and cut tails are away from the exact distribution.
+        An addition to delta for the sampler's error and truncated tails.
     """
 
     kind: str
@@ -229,18 +228,15 @@ def _loss(kind: str, sigma: float, sensitivity: int) -> Loss:
     return skellam_loss(sigma**2, sensitivity)
 
 
-def spent(charges: Iterable[Charge]) -> Loss:
-    """Return the loss of all charges together; slack counts as unlimited loss.
-
-    The loss with which neighbours differ at a delta follows by :meth:`Loss.epsilon`.
-    """
+def compose_charges(charges: Iterable[Charge]) -> Loss:
+    """Compose the losses of all charges, treating their slack as infinite loss."""
     listed = list(charges)
     counts: dict[tuple[str, float, int], int] = {}
-    for one in listed:
-        key = (one.kind, one.sigma, one.sensitivity)
-        counts[key] = counts.get(key, 0) + one.count
+    for charge in listed:
+        key = (charge.kind, charge.sigma, charge.sensitivity)
+        counts[key] = counts.get(key, 0) + charge.count
     total = compose([(_loss(*key), count) for key, count in counts.items()])
-    slack = sum(one.slack for one in listed)
+    slack = sum(charge.slack for charge in listed)
     return Loss(total.start, total.step, total.masses, min(total.unlimited + slack, 1.0))
 
 
@@ -264,7 +260,11 @@ def zcdp_delta(rho: float, epsilon: float) -> float:
 
 def zcdp_rho(epsilon: float, delta: float) -> float:
     """Return the largest concentrated loss within ``epsilon`` and ``delta``."""
-    return _least(lambda noise: zcdp_delta(1 / (2 * noise**2), epsilon) <= delta, 1.0) ** -2 / 2
+    return (
+        _smallest_sufficient(lambda noise: zcdp_delta(1 / (2 * noise**2), epsilon) <= delta, 1.0)
+        ** -2
+        / 2
+    )
 
 
 def normal_delta(noise: float, epsilon: float) -> float:
@@ -277,8 +277,8 @@ def normal_delta(noise: float, epsilon: float) -> float:
     return float(np.exp(first) - np.exp(second))
 
 
-def _least(is_enough: Callable[[float], bool], guess: float) -> float:
-    """Return the least positive number that is enough, to a ten-thousandth, from above."""
+def _smallest_sufficient(is_enough: Callable[[float], bool], guess: float) -> float:
+    """Return the smallest sufficient positive number, rounded up to a relative 1e-4."""
     factor, high = 1.02, guess
     while not is_enough(high):
         high, factor = high * factor, factor**2
@@ -325,18 +325,14 @@ def sigma_for(
         part = compose([(charge.loss(), count)])
         return part.delta(epsilon) + count * slack <= delta
 
-    guess = _least(lambda noise: normal_delta(noise, epsilon) <= delta, 1.0) * math.sqrt(count)
-    return _least(is_enough, guess) * sensitivity
+    guess = _smallest_sufficient(
+        lambda noise: normal_delta(noise, epsilon) <= delta, 1.0
+    ) * math.sqrt(count)
+    return _smallest_sufficient(is_enough, guess) * sensitivity
 
 
 def check_guarantee(epsilon: float, delta: float) -> None:
-    """Refuse parameters that promise nothing or cannot be kept.
-
-    Raises
-    ------
-    InputError
-        All findings at once.
-    """
+    """Raise :class:`InputError` if epsilon or delta is outside the supported range."""
     findings = []
     if not 1e-3 <= epsilon <= 10:
         advice = "1 a day is usual; more than 10 would protect hardly anything"

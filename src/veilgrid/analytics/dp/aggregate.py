@@ -6,15 +6,15 @@ from functools import cached_property
 from typing import Any, Final
 
 from veilgrid.analytics.aggregate.query import TRIM, AggregateAnswer, Question, Source
-from veilgrid.analytics.dp.mechanisms import Guarantee, Who, delta_default, warnings_of
+from veilgrid.analytics.dp.mechanisms import Guarantee, Participants, delta_default, warnings_of
 from veilgrid.analytics.dp.program import layout_of, program_of
 from veilgrid.analytics.dp.query import (
-    PrivateQuestion,
+    CalibratedQuery,
     PrivateRound,
     PrivateSource,
-    answer_of,
-    ask,
-    error_of,
+    calibrate,
+    decode_answer,
+    predict_error,
 )
 from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.query import Reputations
@@ -75,11 +75,11 @@ class NoisyAggregateQuery:
             "trimmed-mean": TRIM if question.trim is None else question.trim,
             "cvar": question.cvar_level,
         }.get(question.function, 0.5 if question.level is None else question.level)
-        calibrated = ask(
+        calibrated = calibrate(
             question.function,
             scaled,
             Guarantee(epsilon, delta_default(len(sources)) if delta is None else delta, releases),
-            Who(len(sources), config.parties, config.degree),
+            Participants(len(sources), config.parties, config.degree),
             mode=mode,
             level=level,
             side=question.side,
@@ -109,23 +109,23 @@ class NoisyAggregateQuery:
         """Return the noisy estimate and its JSON fields, including the privacy parameters."""
         from scipy import special
 
-        asked, scale, weights = (
+        calibrated, scale, weights = (
             self.parameters.question,
             self.scale,
             self.parameters.question.weights,
         )
         numbers, clients = [int(text) for text in result["numbers"]], result["clients"]
-        value = answer_of(asked, numbers, clients) / scale
+        value = decode_answer(calibrated, numbers, clients) / scale
         z_score = float(special.ndtri((1 + self._question.confidence) / 2))
-        interval = _interval(asked, numbers, clients, value, scale, z_score)
+        interval = _interval(calibrated, numbers, clients, value, scale, z_score)
         estimate = AggregateAnswer(
             value,
             interval,
             value if interval is None else interval[1 if self._question.side == "upper" else 0],
-            _feasible_range(asked, clients, scale),
+            _feasible_range(calibrated, clients, scale),
             max(weights[name] for name in clients) / sum(weights[name] for name in clients),
         )
-        privacy = _privacy_fields(asked, scale, clients) | {"silent_parties": result["silent"]}
+        privacy = _privacy_fields(calibrated, scale, clients) | {"silent_parties": result["silent"]}
         return estimate, estimate.to_fields(len(clients)) | {"privacy": privacy}
 
 
@@ -151,49 +151,49 @@ def _weigh_sources(sources: Sequence[Source], function: str, trust: TrustSetting
     return [1] * len(sources)
 
 
-def _divisor(asked: PrivateQuestion, clients: list[str]) -> float:
-    if asked.edges or asked.function == "sum":
+def _divisor(calibrated: CalibratedQuery, clients: list[str]) -> float:
+    if calibrated.edges or calibrated.function == "sum":
         return 1.0
-    weights = asked.weights
+    weights = calibrated.weights
     return float(sum(weights[name] for name in clients))
 
 
-def _noise_sd(asked: PrivateQuestion, scale: float, clients: list[str]) -> float:
+def _noise_sd(calibrated: CalibratedQuery, scale: float, clients: list[str]) -> float:
     """Return the noise's standard deviation in the result's unit, or in devices per bin."""
-    if asked.edges:
-        return asked.plan.noise_sd / max(source.weight for source in asked.sources)
-    return asked.plan.noise_sd / scale / _divisor(asked, clients)
+    if calibrated.edges:
+        return calibrated.plan.noise_sd / max(source.weight for source in calibrated.sources)
+    return calibrated.plan.noise_sd / scale / _divisor(calibrated, clients)
 
 
-def _describe_noise(asked: PrivateQuestion, scale: float, *, is_seeded: bool) -> list[str]:
+def _describe_noise(calibrated: CalibratedQuery, scale: float, *, is_seeded: bool) -> list[str]:
     """Return the predicted error and the warnings to show before the result is released."""
-    names = [source.name for source in asked.sources]
-    unit = " devices per bin" if asked.edges else ""
-    error = error_of(asked)
-    reference = "in rank" if asked.edges else "for readings in the middle of their bounds"
+    names = [source.name for source in calibrated.sources]
+    unit = " devices per bin" if calibrated.edges else ""
+    error = predict_error(calibrated)
+    reference = "in rank" if calibrated.edges else "for readings in the middle of their bounds"
     lines = [
-        f"noise: standard deviation {_noise_sd(asked, scale, names):.4g}{unit}, "
+        f"noise: standard deviation {_noise_sd(calibrated, scale, names):.4g}{unit}, "
         f"predicted error {error:.2%} {reference}"
     ]
-    lines += [f"warning: {text}" for text in warnings_of(asked.plan, asked.who, error)]
+    lines += [f"warning: {text}" for text in warnings_of(calibrated.plan, calibrated.who, error)]
     if is_seeded:
         lines.append("warning: a seed makes the noise reproducible, so this result is not private")
     return lines
 
 
 def _feasible_range(
-    asked: PrivateQuestion, clients: list[str], scale: float
+    calibrated: CalibratedQuery, clients: list[str], scale: float
 ) -> tuple[float, float]:
     """Return the range of results that the bounds of the accepted sources allow."""
     names = set(clients)
-    accepted = [source for source in asked.sources if source.name in names]
+    accepted = [source for source in calibrated.sources if source.name in names]
     lower = [source.lower / scale for source in accepted]
     upper = [source.upper / scale for source in accepted]
-    return (sum(lower), sum(upper)) if asked.function == "sum" else (min(lower), max(upper))
+    return (sum(lower), sum(upper)) if calibrated.function == "sum" else (min(lower), max(upper))
 
 
 def _interval(
-    asked: PrivateQuestion,
+    calibrated: CalibratedQuery,
     numbers: list[int],
     clients: list[str],
     value: float,
@@ -201,16 +201,18 @@ def _interval(
     z_score: float,
 ) -> tuple[float, float] | None:
     """Return a confidence interval for the noise-free value; None for trimmed mean and CVaR."""
-    if not asked.edges:
-        half = z_score * _noise_sd(asked, scale, clients)
+    if not calibrated.edges:
+        half = z_score * _noise_sd(calibrated, scale, clients)
         return value - half, value + half
-    if asked.function not in ("median", "quantile"):
+    if calibrated.function not in ("median", "quantile"):
         return None
-    level = 0.5 if asked.function == "median" else asked.level
-    half = z_score * error_of(asked)
+    level = 0.5 if calibrated.function == "median" else calibrated.level
+    half = z_score * predict_error(calibrated)
     low, high = (
-        answer_of(
-            replace(asked, function="quantile", level=min(max(end, 0.0), 1.0)), numbers, clients
+        decode_answer(
+            replace(calibrated, function="quantile", level=min(max(end, 0.0), 1.0)),
+            numbers,
+            clients,
         )
         / scale
         for end in (level - half, level + half)
@@ -218,18 +220,22 @@ def _interval(
     return low, high
 
 
-def _privacy_fields(asked: PrivateQuestion, scale: float, clients: list[str]) -> dict[str, Any]:
-    plan, error = asked.plan, error_of(asked)
-    unit = plan.quantum if asked.edges else plan.quantum / scale / _divisor(asked, clients)
+def _privacy_fields(
+    calibrated: CalibratedQuery, scale: float, clients: list[str]
+) -> dict[str, Any]:
+    plan, error = calibrated.plan, predict_error(calibrated)
+    unit = (
+        plan.quantum if calibrated.edges else plan.quantum / scale / _divisor(calibrated, clients)
+    )
     return {
         "epsilon": plan.guarantee.epsilon,
         "delta": plan.guarantee.delta,
-        "noise_sd": _noise_sd(asked, scale, clients),
-        "noise_unit": "devices a bin" if asked.edges else "as the value",
+        "noise_sd": _noise_sd(calibrated, scale, clients),
+        "noise_unit": "devices a bin" if calibrated.edges else "as the value",
         "predicted_error": error,
         "noise": plan.mode,
         "releases": plan.guarantee.releases,
         "mechanism": "skellam" if plan.charge.kind == "skellam" else "discrete gaussian",
         "sensitivity": plan.charge.sensitivity * unit,
-        "warnings": warnings_of(plan, asked.who, error),
+        "warnings": warnings_of(plan, calibrated.who, error),
     }

@@ -1,8 +1,8 @@
-"""The privacy ledger on disk: reserve, compute, remember, answer [figures 7.5].
+"""The privacy budget file: reserve the cost, compute, store the answer [figures 7.5].
 
-One file, a journal (``runtime/journal.py``). What a release costs is durable before anything is
-computed, and its answer is durable before anybody is told. So a crash at any moment never lets the
-ledger count less than what was computed, and who asks again gets the same answer.
+The file is a journal (``runtime/journal.py``). A release's cost is durable before anything is
+computed, and its answer is durable before it is returned. A crash at any point therefore never
+leaves a release uncharged, and a repeated query gets the same answer.
 """
 
 import fcntl
@@ -27,12 +27,12 @@ _POLL_S: Final = 0.02
 
 
 class BudgetFile:
-    """A ledger that this process holds alone; open it with :func:`open_budget`.
+    """An exclusively locked budget file; open it with :func:`open_budget`.
 
     Attributes
     ----------
     budget
-        What was reserved and answered so far.
+        The reservations and answers so far.
     """
 
     def __init__(self, journal: Journal, budget: Budget) -> None:
@@ -46,31 +46,31 @@ class BudgetFile:
         compute: Callable[[], bytes],
         again: Sequence[Charge] | None = None,
     ) -> tuple[bytes, bool]:
-        """Answer a question once, and the same way ever after.
+        """Answer a query once, and return the stored answer ever after.
 
         Parameters
         ----------
         day
-            Whose budget pays; the day of the readings.
+            The date whose budget is charged.
         question
-            Everything that determines the answer but noise: function, parameters, readings. Only
-            a keyed hash of it is stored.
+            Everything that determines the answer except the noise: function, parameters and
+            readings. Only a keyed hash of it is stored.
         charges
-            What the release costs.
+            The cost of the release.
         compute
-            Returns the noisy answer; called at most once, when the cost is durable.
+            Returns the noisy answer. It is called at most once, after the cost is durable.
         again
-            What it costs if it was begun before and not answered; the same if not given.
+            The cost if an earlier attempt was reserved but not answered; by default ``charges``.
 
         Returns
         -------
         answer, is_repeated
-            Whether the answer was given before, at no further cost.
+            ``is_repeated`` is true if the answer was stored and nothing was charged.
 
         Raises
         ------
         InputError
-            The budget does not allow it; nothing was computed.
+            The budget does not allow the release; nothing was computed.
         """
         key = self.keyed(question)
         known = self.budget.answer(key)
@@ -84,7 +84,7 @@ class BudgetFile:
         return answer, False
 
     def keyed(self, question: bytes) -> bytes:
-        """Return the keyed hash by which a question, or anything else, is remembered."""
+        """Return the keyed hash under which a query or other data is stored."""
         return hmac.new(self.budget.terms.salt, question, hashlib.sha256).digest()
 
     def _write(self, record: Record) -> None:
@@ -104,9 +104,9 @@ def open_budget(
     Parameters
     ----------
     path
-        Of the file; a lock file lies beside it.
+        The budget file; a lock file is created next to it.
     epsilon, delta
-        What a new ledger allows a day. None, or what the file says already, for an old one.
+        The daily allowance of a new file. For an existing file, epsilon must match or be None.
     wait_s : s
         How long to wait for another process.
 

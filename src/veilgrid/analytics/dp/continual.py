@@ -1,8 +1,8 @@
-"""Publish a running total again and again [figures 7.6].
+"""Differential privacy under continual observation for a running total [figures 7.6].
 
-The prefix sums of a feed are ``A x``, and ``A = R R`` with a lower triangular Toeplitz matrix R
-[Fichtenberger, Henzinger and Upadhyay 2023]. The committee opens ``R x + z`` in whole numbers;
-multiplying by what is left of A is arithmetic on published numbers, so it costs no privacy.
+The prefix sums of a feed are ``A x``, where ``A = R R`` for a lower triangular Toeplitz matrix R
+[Fichtenberger, Henzinger and Upadhyay 2023]. The committee opens ``R x + z`` as integers. Applying
+the remaining factor is post-processing of published values and costs no privacy.
 """
 
 import math
@@ -53,25 +53,25 @@ def column_norm(column: Floats, block: int) -> float:
 
 @dataclass(frozen=True, slots=True)
 class FeedPlan:
-    """How a running total is published.
+    """The mechanism with which a running total is published.
 
     Attributes
     ----------
     way
-        ``factor``: noise on ``R x``; ``interval``: on each interval; ``prefix``: on each total.
+        Where noise is added: to ``R x`` (``factor``), to each ``interval`` or to each ``prefix``.
     intervals
-        Length of the feed.
+        The length of the feed.
     column : (interval,)
-        Whole numbers; what the committee applies to the intervals' totals.
+        First column of the integer Toeplitz matrix that is applied to the intervals' totals.
     factor, shift
-        How its result is rounded before noise is added; see
+        The rounding before noise is added; see
         :class:`~veilgrid.analytics.dp.mechanisms.ReleasePlan`.
-    sigma : coarse steps
-        Parameter of each discrete Gaussian.
-    error : steps
-        Root mean square of the error of a published total.
-    errors : steps
-        The same of every way, by its name.
+    sigma : coarse units
+        The parameter of each discrete Gaussian.
+    error : fixed-point units
+        The root-mean-square error of a published total.
+    errors : fixed-point units
+        That error for every mechanism, by name.
     """
 
     way: str
@@ -92,7 +92,7 @@ def plan_feed(
     block: int = 96,
     way: str | None = None,
 ) -> FeedPlan:
-    """Choose the way with the least error, or take the one that is asked for.
+    """Calibrate the requested mechanism, or by default the one with the smallest error.
 
     Parameters
     ----------
@@ -122,9 +122,10 @@ def plan_feed(
     slack = intervals * gaussian_slack(SIGMA_MAX) * (1 + math.exp(guarantee.epsilon))
     rho = zcdp_rho(guarantee.epsilon, guarantee.delta - slack)
     noise = sensitivity / math.sqrt(2 * rho)
-    applied = {one: column_norm(_column(one, intervals), within) for one in WAYS}
+    applied = {candidate: column_norm(_column(candidate, intervals), within) for candidate in WAYS}
     errors = {
-        one: noise * norm * _spread(_remainder(one, intervals)) for one, norm in applied.items()
+        candidate: noise * norm * _spread(_remainder(candidate, intervals))
+        for candidate, norm in applied.items()
     }
     chosen = min(errors, key=errors.__getitem__) if way is None else way
     column = np.rint(_column(chosen, intervals) * 2**FACTOR_BITS).astype(np.int64)
@@ -148,14 +149,14 @@ def plan_feed(
 
 
 def _column(way: str, count: int) -> Floats:
-    """Return the first column of what is applied before the noise."""
+    """Return the first column of the matrix that is applied before the noise."""
     if way == "factor":
         return square_root(count)
     return np.ones(count) if way == "prefix" else np.eye(1, count)[0]
 
 
 def _remainder(way: str, count: int) -> Floats:
-    """Return the first column of what is applied to the published numbers."""
+    """Return the first column of the matrix that is applied to the published values."""
     if way == "factor":
         return square_root(count)
     return np.ones(count) if way == "interval" else np.eye(1, count)[0]

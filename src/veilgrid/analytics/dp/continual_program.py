@@ -1,7 +1,7 @@
-"""One interval of a published running total, computed by a committee [figures 7.6].
+"""The MPC program that publishes one interval of a running total [figures 7.6].
 
-The whole feed is paid for when it starts, once for each day that it runs; a round that is begun
-again after a crash is paid for by itself, because somebody may have seen the first result.
+A feed is charged once for each day on which it runs. A round that is restarted after a crash is
+charged separately, because its first result may have been seen.
 """
 
 import math
@@ -26,20 +26,20 @@ PER_DAY: Final = 96
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Feed:
-    """What is fixed when a feed starts.
+    """The parameters that are fixed when a feed starts.
 
     Attributes
     ----------
     plan
-        Way, noise and steps.
+        The mechanism, noise and rounding.
     guarantee
-        For all that one device sends in a day.
+        The guarantee for everything that one device sends in a day.
     per_day
-        Intervals that a device's day has.
-    sensitivity : steps
-        Largest distance of anybody's bounds.
+        The number of intervals in a day.
+    sensitivity : fixed-point units
+        The widest range between a device's bounds.
     scale
-        Steps a unit of the readings.
+        Fixed-point units per unit of a reading.
     """
 
     plan: FeedPlan
@@ -50,11 +50,11 @@ class Feed:
 
     @property
     def quantum(self) -> float:
-        """Return how many steps a coarse step of an opened number is."""
+        """Return the size of a coarse unit in fixed-point units."""
         return float(2.0**self.plan.shift / self.plan.factor / 2**FACTOR_BITS)
 
     def charge(self) -> Charge:
-        """Return what the whole feed costs a day: the length of the change by one device."""
+        """Return the feed's cost per day, based on its L2 sensitivity."""
         plan, within = self.plan, min(self.per_day, self.plan.intervals)
         column = np.array(plan.column, np.float64)
         reach = plan.factor * column_norm(column, within) * self.sensitivity / 2.0**plan.shift
@@ -63,7 +63,7 @@ class Feed:
         return Charge("gaussian", plan.sigma, math.ceil(reach), 1, self._slack * plan.intervals)
 
     def charge_again(self, interval: int) -> Charge:
-        """Return what publishing an interval, counted from 0, once more costs its day."""
+        """Return the cost of publishing an interval (counted from 0) a second time."""
         plan = self.plan
         column = np.array(plan.column[: interval + 1], np.int64)
         most = int(np.convolve(column, np.ones(self.per_day, np.int64))[: interval + 1].max())
@@ -82,24 +82,24 @@ class Feed:
         return self.plan.sigma * self.quantum * spread / self.scale
 
     def needs(self, interval: int) -> range:
-        """Return the intervals whose readings the number of this one is made of."""
+        """Return the intervals whose readings enter this interval's published value."""
         return range(interval if self.plan.way == "interval" else 0, interval + 1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FeedRound:
-    """All that is public about the round that publishes one interval.
+    """The public parameters of the round that publishes one interval.
 
     Attributes
     ----------
     interval : 0..intervals - 1
-        Which one is published.
+        The interval to publish.
     places : (client,)
-        Interval of each client's reading; one client is one source in one interval.
-    lower, upper : (client,), steps
-        Bounds, checked on shares.
+        The interval of each client's reading; a client is one source in one interval.
+    lower, upper : (client,), fixed-point units
+        Bounds, which are checked on shares.
     count_min
-        Valid readings of the newest interval that are needed.
+        The number of valid readings without which nothing is opened.
     """
 
     feed: Feed
@@ -119,18 +119,18 @@ class FeedRound:
         return self.layout().encode({"value": steps})
 
 
-def mailbox_of(asked: FeedRound) -> Callable[..., Mailbox]:
-    """Return what makes a party's mailbox for this round."""
-    return partial(BulkMailbox, layout=asked.layout())
+def mailbox_of(parameters: FeedRound) -> Callable[..., Mailbox]:
+    """Return the factory of a party's mailbox for this round."""
+    return partial(BulkMailbox, layout=parameters.layout())
 
 
-def program_of(asked: FeedRound, mailbox: Mailbox) -> Program:
+def program_of(parameters: FeedRound, mailbox: Mailbox) -> Program:
     """Return a party's program; it opens the next number of the feed and nothing else."""
 
     def program(mpc: Engine) -> Steps[dict[str, Any]]:
         invariant(isinstance(mailbox, BulkMailbox), "the mailbox is one for many clients")
-        batch = yield from bulk_intake(mpc, mailbox, asked.count_min)  # type: ignore[arg-type]
-        numbers = yield from released(mpc, asked, batch)
+        batch = yield from bulk_intake(mpc, mailbox, parameters.count_min)  # type: ignore[arg-type]
+        numbers = yield from release_interval(mpc, parameters, batch)
         return {
             "numbers": [str(number) for number in numbers],
             "counted": np.flatnonzero(batch.is_counted).tolist(),
@@ -140,20 +140,22 @@ def program_of(asked: FeedRound, mailbox: Mailbox) -> Program:
     return program
 
 
-def released(mpc: Mpc, asked: FeedRound, batch: BulkBatch) -> Steps[list[int]]:
+def release_interval(mpc: Mpc, parameters: FeedRound, batch: BulkBatch) -> Steps[list[int]]:
     """Open the number of the newest interval with its noise, in coarse steps."""
-    places, value = np.array(asked.places, np.int64), batch.number("value")
+    places, value = np.array(parameters.places, np.int64), batch.number("value")
     totals: list[Shares] = []
-    for interval in range(asked.interval + 1):
-        own = (places == interval).astype(np.int64)
-        totals.append(value.weighted_sum(own) if own.any() else mpc.constant([0]))
-    return (yield from publish(mpc, asked.feed.plan, concatenate(totals)))
+    for interval in range(parameters.interval + 1):
+        is_in_interval = (places == interval).astype(np.int64)
+        totals.append(
+            value.weighted_sum(is_in_interval) if is_in_interval.any() else mpc.constant([0])
+        )
+    return (yield from publish(mpc, parameters.feed.plan, concatenate(totals)))
 
 
-def is_covered(asked: FeedRound) -> bool:
-    """Return whether nobody's bounds are wider than the feed's noise was planned for."""
-    widths = np.array(asked.upper, np.int64) - np.array(asked.lower, np.int64)
-    return int(widths.max(initial=0)) <= asked.feed.sensitivity
+def is_covered(parameters: FeedRound) -> bool:
+    """Return whether all bounds are within the sensitivity for which the noise is calibrated."""
+    widths = np.array(parameters.upper, np.int64) - np.array(parameters.lower, np.int64)
+    return int(widths.max(initial=0)) <= parameters.feed.sensitivity
 
 
 def interval_values(totals: Sequence[float]) -> list[float]:

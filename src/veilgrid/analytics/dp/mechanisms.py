@@ -1,7 +1,7 @@
-"""Plan the noise of a release, and keep the budget of a day [figures 7.1, 7.5].
+"""Noise calibration for a release, and the daily privacy budget [figures 7.1, 7.5].
 
-A plan says how large the noise must be, who adds it, and how large the error will be, before
-anything is computed. A budget is the rule book of the ledger on disk (``analytics/dp/budget.py``).
+A :class:`ReleasePlan` fixes the size of the noise and who adds it before anything is computed.
+:class:`Budget` implements the accounting rules of the budget file (``analytics/dp/budget.py``).
 """
 
 import math
@@ -12,7 +12,13 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.analytics.dp.accountant import Charge, Loss, check_guarantee, sigma_for, spent
+from veilgrid.analytics.dp.accountant import (
+    Charge,
+    Loss,
+    check_guarantee,
+    compose_charges,
+    sigma_for,
+)
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc.boolean import COMPARABLE_BITS
 from veilgrid.mpc.noise import SIGMA_MAX, gaussian_slack
@@ -31,11 +37,11 @@ _TAIL: Final = 2.0**-60
 
 
 def delta_default(devices: int) -> float:
-    """Return the usual delta: one in a million, less for more than 100,000 devices."""
+    """Return the default delta: one in a million, or less for over 100,000 devices."""
     return min(1e-6, 1 / (10 * max(devices, 1)))
 
 
-def is_counted(function: str) -> bool:
+def uses_histogram(function: str) -> bool:
     """Return whether a function is answered from a noisy histogram, and not from a noisy sum.
 
     Raises
@@ -53,7 +59,7 @@ def is_counted(function: str) -> bool:
                 "--epsilon",
                 f"{function} with differential privacy is not offered: one device can change it "
                 "by the square of its range, which no useful noise covers",
-                "ask for quantile with --level 0.16 and 0.84; their distance tells the spread",
+                "ask for quantile with --level 0.16 and 0.84; their distance measures the spread",
             )
         ]
     )
@@ -61,14 +67,14 @@ def is_counted(function: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Guarantee:
-    """What is promised to each device.
+    """The differential privacy guarantee for each device.
 
     Attributes
     ----------
     epsilon, delta
-        All ``releases`` together tell two readings of one device apart no better than this.
+        The parameters for all ``releases`` together.
     releases
-        How many figures a day share the promise.
+        The number of results per day that share the guarantee.
     """
 
     epsilon: float
@@ -76,7 +82,7 @@ class Guarantee:
     releases: int = 1
 
     def __post_init__(self) -> None:
-        """Refuse what cannot be kept."""
+        """Reject parameters outside the supported range."""
         check_guarantee(self.epsilon, self.delta)
         if not 1 <= self.releases <= 100_000:
             problem = f"found {self.releases}, expected 1..100000"
@@ -84,17 +90,17 @@ class Guarantee:
 
 
 @dataclass(frozen=True, slots=True)
-class Who:
-    """Who takes part.
+class Participants:
+    """The numbers of devices and parties that take part in a release.
 
     Attributes
     ----------
     devices
-        Devices that are asked.
+        The number of devices that are expected to report.
     parties, degree
-        Of the committee.
+        The size and collusion threshold of the committee.
     honest_share : 0..1
-        Least share of the devices that add the noise they should; used by ``devices`` only.
+        The minimum fraction of devices that add correct noise; used only in mode ``devices``.
     """
 
     devices: int
@@ -105,24 +111,26 @@ class Who:
 
 @dataclass(frozen=True, slots=True)
 class ReleasePlan:
-    """How a figure is made private.
+    """The calibrated noise mechanism of a release.
+
+    Noise is added in *coarse units*, to which the fixed-point statistic is rounded first.
 
     Attributes
     ----------
     mode
-        Who adds noise, one of :data:`MODES`.
+        Who adds the noise; one of :data:`MODES`.
     guarantee
     charge
-        What one release costs, in coarse steps.
+        The cost of one release, in coarse units.
     factor, shift
-        The figure in coarse steps is ``figure * factor`` divided by ``2**shift``, rounded down.
-    share_ratio : coarse steps squared
-        Variance of the noise that each party or device adds, as numerator and denominator; 0 if
-        the committee draws it jointly.
-    share_bound : coarse steps
-        No valid share of noise is larger.
-    noise_sd : steps
-        Standard deviation of all noise in the figure, in the steps it had before.
+        A value in coarse units is ``value * factor`` divided by ``2**shift``, rounded down.
+    share_ratio : coarse units squared
+        The variance of each party's or device's noise, as numerator and denominator; 0 if the
+        committee samples the noise jointly.
+    share_bound : coarse units
+        The largest valid noise share.
+    noise_sd : fixed-point units
+        The standard deviation of the total noise.
     """
 
     mode: str
@@ -141,7 +149,7 @@ class ReleasePlan:
 
     @property
     def quantum(self) -> float:
-        """Return how many steps one coarse step is."""
+        """Return the size of a coarse unit in fixed-point units."""
         return float(2.0**self.shift / self.factor)
 
     def steps(self, opened: int, roundings: int = 1) -> float:
@@ -152,23 +160,23 @@ class ReleasePlan:
 def plan_noise(
     mode: str,
     guarantee: Guarantee,
-    who: Who,
+    participants: Participants,
     sensitivity: int,
     *,
     numbers: int = 1,
     bound: int = 0,
     squares: int | None = None,
 ) -> ReleasePlan:
-    """Return how large the noise must be, and which steps carry it.
+    """Calibrate the noise and the rounding for a guarantee and a sensitivity.
 
     Parameters
     ----------
     mode
         One of :data:`MODES`.
     guarantee
-        What is promised.
-    who
-        Who takes part.
+        The privacy guarantee to meet.
+    participants
+        The numbers of devices and parties.
     sensitivity : > 0, steps
         Largest change of each number by one device, from its proved bounds.
     numbers
@@ -182,7 +190,7 @@ def plan_noise(
     Raises
     ------
     InputError
-        The mode is unknown, or the promise asks for more noise than can be drawn.
+        The mode is unknown, or the guarantee needs more noise than can be sampled.
     """
     if mode not in MODES:
         raise InputError([Finding("--noise", f"found {mode}, expected {', '.join(MODES)}")])
@@ -201,14 +209,16 @@ def plan_noise(
     coarse = max(int((_SIGMA_AIM if numbers == 1 else _SIGMA_AIM_BINS) / rough), 1)
     factor, shift = _coarse(sensitivity, coarse, bound)
     reach = -(-factor * sensitivity // 2**shift)
-    slack = _slack(kind, mode, guarantee.epsilon, who)
+    slack = _slack(kind, mode, guarantee.epsilon, participants)
     if 2 * count * slack > guarantee.delta:
-        problem = f"found {guarantee.delta:g}, below what {count} drawn numbers are exact to"
+        problem = f"found {guarantee.delta:g}, below the sampling error of {count} noise values"
         advice = f"use {4 * count * slack:.1g} or more, or a smaller epsilon"
         raise InputError([Finding("--delta", problem, advice)])
     sigma = sigma_for(kind, guarantee.epsilon, guarantee.delta, reach, count, slack)
     charge = Charge(kind, sigma, reach, numbers, slack * numbers)
-    variance, share_bound, total = _shares(mode, sigma, who, squares or who.devices)
+    variance, share_bound, total = _shares(
+        mode, sigma, participants, squares or participants.devices
+    )
     quantum = 2.0**shift / factor
     return ReleasePlan(
         mode,
@@ -228,7 +238,7 @@ def _coarse(sensitivity: int, coarse: int, bound: int) -> tuple[int, int]:
         return 1, 0
     room = COMPARABLE_BITS - 1 - max(bound, sensitivity).bit_length()
     if room < 0:
-        problem = f"figures of {max(bound, sensitivity).bit_length()} bits cannot be rounded"
+        problem = f"values of {max(bound, sensitivity).bit_length()} bits cannot be rounded"
         raise InputError([Finding("--epsilon", problem, "use larger units")])
     fine = min(room, 12)
     shift = max(math.ceil(math.log2(sensitivity * 2**fine / coarse)) - 1, 1)
@@ -236,15 +246,22 @@ def _coarse(sensitivity: int, coarse: int, bound: int) -> tuple[int, int]:
     return (factor, shift) if factor >= 1 else (1, math.ceil(math.log2(sensitivity / coarse)))
 
 
-def _slack(kind: str, mode: str, epsilon: float, who: Who) -> float:
-    """Return what drawing adds to delta: distance of the drawn from the exact distribution."""
-    sources = {"committee": 1, "local": 1, "parties": who.parties, "devices": who.devices}[mode]
+def _slack(kind: str, mode: str, epsilon: float, participants: Participants) -> float:
+    """Return the addition to delta for the sampler's distance from the exact distribution."""
+    sources = {
+        "committee": 1,
+        "local": 1,
+        "parties": participants.parties,
+        "devices": participants.devices,
+    }[mode]
     distance = gaussian_slack(SIGMA_MAX) if mode == "committee" else 4 * _TAIL * sources
     invariant(kind in ("gaussian", "skellam"), "a known kind of noise")
     return (1 + math.exp(epsilon)) * distance
 
 
-def _shares(mode: str, sigma: float, who: Who, squares: int) -> tuple[Fraction, int, float]:
+def _shares(
+    mode: str, sigma: float, participants: Participants, squares: int
+) -> tuple[Fraction, int, float]:
     """Return variance and bound of one share of noise, and the variance of all together."""
     needed = Fraction(math.ceil(sigma**2 * 1024), 1024)
     if mode == "committee":
@@ -252,9 +269,12 @@ def _shares(mode: str, sigma: float, who: Who, squares: int) -> tuple[Fraction, 
     if mode == "local":
         return needed, tail_bound(float(needed)), float(needed) * squares
     if mode == "parties":
-        honest, sources = who.parties - who.degree, who.parties
+        honest, sources = participants.parties - participants.degree, participants.parties
     else:
-        honest, sources = max(math.floor(who.honest_share * who.devices), 1), who.devices
+        honest, sources = (
+            max(math.floor(participants.honest_share * participants.devices), 1),
+            participants.devices,
+        )
     share = needed / honest
     return share, tail_bound(float(share)), float(share * sources)
 
@@ -281,26 +301,33 @@ def predicted_error(noise_sd: float, ranges: Sequence[float]) -> float:
     return noise_sd / (sum(ranges) / 2)
 
 
-def warnings_of(plan: ReleasePlan, who: Who, error: float | None) -> list[str]:
-    """Return what a person should know before the release."""
-    told = []
-    if who.devices < DEVICES_MIN:
-        told.append(f"only {who.devices} devices; a public feed needs {DEVICES_MIN} or more")
+def warnings_of(plan: ReleasePlan, participants: Participants, error: float | None) -> list[str]:
+    """Return the warnings to show before a release.
+
+    The texts are part of signed results, so all parties must use the same spelling.
+    """
+    warnings = []
+    if participants.devices < DEVICES_MIN:
+        warnings.append(
+            f"only {participants.devices} devices; a public feed needs {DEVICES_MIN} or more"
+        )
     if error is not None and error > ERROR_WARNED:
-        told.append(
+        warnings.append(
             f"the predicted error of {error:.1%} is above {ERROR_WARNED:.0%}; more devices, a "
             "larger epsilon or tighter bounds would help"
         )
-    if plan.guarantee.delta > 1 / who.devices:
-        told.append(f"delta {plan.guarantee.delta:g} may expose one of {who.devices} devices")
-    return told
+    if plan.guarantee.delta > 1 / participants.devices:
+        warnings.append(
+            f"delta {plan.guarantee.delta:g} may expose one of {participants.devices} devices"
+        )
+    return warnings
 
 
 # -- budget --------------------------------------------------------------------------------------
 
 
 class BudgetTerms(msgspec.Struct, frozen=True, tag="Terms"):
-    """What a ledger allows a day; written once."""
+    """Journal record of the daily allowance, written once."""
 
     epsilon: float
     delta: float
@@ -308,7 +335,7 @@ class BudgetTerms(msgspec.Struct, frozen=True, tag="Terms"):
 
 
 class Reserved(msgspec.Struct, frozen=True, tag=True):
-    """A release that may have been computed: it counts, whatever came of it."""
+    """Journal record of a release that may have been computed; it is charged in any case."""
 
     number: int
     day: str
@@ -317,7 +344,7 @@ class Reserved(msgspec.Struct, frozen=True, tag=True):
 
 
 class Released(msgspec.Struct, frozen=True, tag=True):
-    """What a release gave; the same question gets the same answer."""
+    """Journal record of a release's answer, which a repeated query receives again."""
 
     number: int
     answer: bytes
@@ -327,13 +354,7 @@ Record = BudgetTerms | Reserved | Released
 
 
 class Budget:
-    """The state of a ledger: what was reserved, what was answered.
-
-    Parameters
-    ----------
-    terms
-        What is allowed a day.
-    """
+    """The reservations and answers of a budget file with the daily allowance ``terms``."""
 
     def __init__(self, terms: BudgetTerms) -> None:
         check_guarantee(terms.epsilon, terms.delta)
@@ -343,7 +364,7 @@ class Budget:
         self._keys: dict[bytes, int] = {}
 
     def apply(self, record: Record) -> None:
-        """Take in a record that is durable."""
+        """Apply a record that has been written durably."""
         if isinstance(record, Reserved):
             invariant(record.number == len(self._reserved), "reservations are numbered in order")
             self._reserved.append(record)
@@ -353,29 +374,37 @@ class Budget:
             self._keys[self._reserved[record.number].key] = record.number
 
     def answer(self, key: bytes) -> bytes | None:
-        """Return what this question was answered before; None if it never was."""
+        """Return the stored answer to a query, or None."""
         number = self._keys.get(key)
         return None if number is None else self._answers[number]
 
     def attempts(self, key: bytes) -> int:
         """Return how often this question was reserved, answered or not."""
-        return sum(one.key == key for one in self._reserved)
+        return sum(reservation.key == key for reservation in self._reserved)
 
     def loss(self, day: str) -> Loss:
         """Return the privacy loss of all reservations of a day."""
-        return spent(charge for one in self._reserved if one.day == day for charge in one.charges)
+        return compose_charges(
+            charge
+            for reservation in self._reserved
+            if reservation.day == day
+            for charge in reservation.charges
+        )
 
     def course(self, day: str, points: int = 12) -> list[tuple[int, float]]:
-        """Return releases of a day and the epsilon they have spent together, at some of them."""
-        charges = [one.charges for one in self._reserved if one.day == day]
+        """Return up to ``points`` pairs of a day's release count and cumulative epsilon."""
+        charges = [entry.charges for entry in self._reserved if entry.day == day]
         step = -(-len(charges) // points) or 1
         counts = range(len(charges), 0, -step)
-        losses = {count: spent(c for one in charges[:count] for c in one) for count in counts}
+        losses = {
+            count: compose_charges(c for entry in charges[:count] for c in entry)
+            for count in counts
+        }
         return [(count, losses[count].epsilon(self.terms.delta)) for count in reversed(counts)]
 
     def count(self, day: str) -> int:
         """Return how many releases of a day count."""
-        return sum(one.day == day for one in self._reserved)
+        return sum(reservation.day == day for reservation in self._reserved)
 
     def reserve(self, day: str, key: bytes, charges: Sequence[Charge]) -> Reserved:
         """Return the reservation to be made durable before anything is computed.
@@ -388,10 +417,15 @@ class Budget:
         InputError
             The day's budget does not allow it.
         """
-        held = [charge for one in self._reserved if one.day == day for charge in one.charges]
-        delta = spent([*held, *charges]).delta(self.terms.epsilon)
+        held = [
+            charge
+            for reservation in self._reserved
+            if reservation.day == day
+            for charge in reservation.charges
+        ]
+        delta = compose_charges([*held, *charges]).delta(self.terms.epsilon)
         if delta > self.terms.delta:
-            now = spent(held).epsilon(self.terms.delta) if held else 0.0
+            now = compose_charges(held).epsilon(self.terms.delta) if held else 0.0
             problem = (
                 f"the budget of {day} does not allow this release: {self.count(day)} releases "
                 f"have spent epsilon {now:.3g} of {self.terms.epsilon:g} at delta "

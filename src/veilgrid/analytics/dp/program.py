@@ -1,7 +1,7 @@
-"""A private figure on shares: what clients send, and what parties compute [figures 7.2].
+"""The MPC program and input encoding of a differentially private statistic [figures 7.2].
 
-Parties that add noise are clients whose reading does not count, one client for each number that
-opens; devices then have a noise of zero.
+If the parties add the noise, each acts as one extra client per opened value. The reading of such a
+client has no weight, and the devices' noise is then fixed at zero.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,12 +14,12 @@ from veilgrid.analytics.aggregate.robust import encode_values, histogram_layout,
 from veilgrid.analytics.dp.query import (
     BINS,
     NOISE,
-    PrivateQuestion,
+    CalibratedQuery,
     PrivateRound,
     check_presence,
     local_bounds,
-    rounded,
-    shares_of_noise,
+    sample_noise_shares,
+    to_coarse_units,
 )
 from veilgrid.errors import invariant
 from veilgrid.mpc import Engine, Mailbox, Mpc, Program, Shares, Steps
@@ -29,15 +29,15 @@ from veilgrid.mpc.noise import coarsened, discrete_gaussian
 from veilgrid.secret import Randomness
 
 
-def clients_of(question: PrivateQuestion) -> list[str]:
-    """Return who sends something: devices, and parties that add noise."""
-    names = [*(one.name for one in question.sources), *_parties(question)]
+def clients_of(question: CalibratedQuery) -> list[str]:
+    """Return the names of all clients: the devices, and the parties that add noise."""
+    names = [*(entry.name for entry in question.sources), *_parties(question)]
     invariant(len(set(names)) == len(names), "no device is called like a party's noise")
     return names
 
 
-def _parties(question: PrivateQuestion) -> dict[str, str]:
-    """Return the clients that carry noise of parties, and whose each is."""
+def _parties(question: CalibratedQuery) -> dict[str, str]:
+    """Map each client that carries a party's noise to that party."""
     if question.plan.mode != "parties":
         return {}
     ends = [f", bin {k}" for k in range(BINS)] if question.edges else [""]
@@ -45,20 +45,20 @@ def _parties(question: PrivateQuestion) -> dict[str, str]:
     return {f"{NOISE}{party}{end}": str(party) for party in numbers for end in ends}
 
 
-def _bounds(question: PrivateQuestion) -> tuple[Integers, Integers]:
-    """Return the bounds of all clients' readings; those of parties leave no choice."""
+def _bounds(question: CalibratedQuery) -> tuple[Integers, Integers]:
+    """Return the bounds of all clients' readings; a party's reading is a fixed constant."""
     fixed = [question.edges[0] if question.edges else 0] * len(_parties(question))
-    lower = np.array([*(one.lower for one in question.sources), *fixed], np.int64)
-    upper = np.array([*(one.upper for one in question.sources), *fixed], np.int64)
+    lower = np.array([*(entry.lower for entry in question.sources), *fixed], np.int64)
+    upper = np.array([*(entry.upper for entry in question.sources), *fixed], np.int64)
     return lower, upper
 
 
-def layout_of(question: PrivateQuestion) -> Layout:
-    """Return what every client may send; its bounds are checked on shares."""
+def layout_of(question: CalibratedQuery) -> Layout:
+    """Return the layout of a client's input, whose bounds are checked on shares."""
     plan, edges = question.plan, np.array(question.edges, np.int64)
     if plan.mode == "local":
         # One number, noise included: not even all parties together see the reading.
-        both = np.array([local_bounds(plan, one) for one in question.sources], np.int64)
+        both = np.array([local_bounds(plan, entry) for entry in question.sources], np.int64)
         return number_layout(both[:, 0], both[:, 1])
     lower, upper = _bounds(question)
     layout = histogram_layout(lower, upper, edges) if edges.size else number_layout(lower, upper)
@@ -71,37 +71,31 @@ def layout_of(question: PrivateQuestion) -> Layout:
 
 
 def inputs_of(
-    question: PrivateQuestion, values: Mapping[str, int], randomness: Randomness
+    question: CalibratedQuery, values: Mapping[str, int], randomness: Randomness
 ) -> dict[str, list[int]]:
-    """Return what devices send, as their elements; each draws its own noise.
+    """Encode the clients' inputs, each with its own noise share.
 
-    Parameters
-    ----------
-    question
-        What is asked.
-    values : by device, steps
-        Readings; a device that is missing sends nothing, one out of its bounds will be found out.
-    randomness
-        Where noise is drawn from.
+    ``values`` holds the fixed-point reading of each device. A missing device sends nothing, and a
+    reading outside its bounds gives an input that fails validation.
     """
     plan, parties, names = question.plan, _parties(question), clients_of(question)
     lower, upper = _bounds(question)
     listed = np.array(
-        [values.get(*one) for one in zip(names, lower.tolist(), strict=True)], np.int64
+        [values.get(*entry) for entry in zip(names, lower.tolist(), strict=True)], np.int64
     )
-    drawn = shares_of_noise(plan, len(parties or names), randomness)
-    noise = np.array([0] * (len(names) - len(drawn)) + drawn, np.int64)
+    samples = sample_noise_shares(plan, len(parties or names), randomness)
+    noise = np.array([0] * (len(names) - len(samples)) + samples, np.int64)
     if plan.mode == "local":
         # A device cannot be caught lying here, so an honest one keeps its own bounds.
         within = np.clip(listed, lower, upper).tolist()
-        listed = np.array([rounded(plan, value) for value in within], np.int64) + noise
+        listed = np.array([to_coarse_units(plan, value) for value in within], np.int64) + noise
     edges = np.array(question.edges, np.int64) if question.edges else None
     rows = zip(names, encode_values(layout_of(question), listed, edges, noise=noise), strict=True)
     return {name: row.tolist() for name, row in rows if name in values or name in parties}
 
 
 def mailbox_of(round_: PrivateRound) -> Callable[..., Mailbox]:
-    """Return what makes a party's mailbox for this round."""
+    """Return the factory of a party's mailbox for this round."""
     return partial(BulkMailbox, layout=layout_of(round_.question))
 
 
@@ -120,7 +114,7 @@ def program_of(round_: PrivateRound, mailbox: Mailbox) -> Program:
         silent = sorted({noisy[name] for name in batch.flags if name in noisy})
         devices = [name for name in batch.clients if name not in noisy]
         check_presence(question, len(devices), len(silent), count_min)
-        opened = yield from released(mpc, question, batch)
+        opened = yield from release_statistic(mpc, question, batch)
         return {
             "numbers": [str(value) for value in opened],
             "clients": devices,
@@ -132,23 +126,23 @@ def program_of(round_: PrivateRound, mailbox: Mailbox) -> Program:
     return program
 
 
-def released(mpc: Mpc, question: PrivateQuestion, batch: BulkBatch) -> Steps[list[int]]:
-    """Open the figure with its noise, in coarse steps."""
+def release_statistic(mpc: Mpc, question: CalibratedQuery, batch: BulkBatch) -> Steps[list[int]]:
+    """Add noise to the statistic and open it, in coarse units."""
     plan, weights = question.plan, question.weights
     factors = np.array([weights.get(name, 0) for name in batch.names], np.int64)
-    kept = np.where(batch.is_counted, factors, 0)
+    accepted_weights = np.where(batch.is_counted, factors, 0)
     if plan.mode == "local":
-        return (yield from mpc.open(batch.number("value").weighted_sum(kept)))
-    figure: Shares
+        return (yield from mpc.open(batch.number("value").weighted_sum(accepted_weights)))
+    statistic: Shares
     if question.edges:
-        figure = batch.column_sums("bin", kept)
+        statistic = batch.column_sums("bin", accepted_weights)
     else:
-        figure = batch.number("value").weighted_sum(kept)
-    figure = yield from coarsened(mpc, figure, plan.factor, plan.shift)
+        statistic = batch.number("value").weighted_sum(accepted_weights)
+    statistic = yield from coarsened(mpc, statistic, plan.factor, plan.shift)
     if plan.mode == "committee":
-        noise = yield from discrete_gaussian(mpc, len(figure), plan.charge.sigma)
+        noise = yield from discrete_gaussian(mpc, len(statistic), plan.charge.sigma)
     else:
         first = len(question.sources) if plan.mode == "parties" else 0
-        rows = np.arange(first, len(batch.names)).reshape(-1, len(figure))
+        rows = np.arange(first, len(batch.names)).reshape(-1, len(statistic))
         noise = batch.number("noise")[rows.T.ravel()].sum(len(rows))
-    return (yield from mpc.open(figure + noise))
+    return (yield from mpc.open(statistic + noise))

@@ -1,7 +1,7 @@
-"""One private figure: the question, shares of noise, the answer [figures 7.2].
+"""Calibration, noise shares and decoding of a differentially private statistic [figures 7.2].
 
-Sums are released with noise on the sum; medians, quantiles, trimmed means and tail means are read
-off a histogram whose counts carry noise. Nothing but the noisy numbers is opened.
+Sums and means have noise added to the sum. Medians, quantiles, trimmed means and tail means are
+post-processed from a histogram with noisy counts. Only noisy values are opened.
 """
 
 from collections.abc import Sequence
@@ -13,11 +13,11 @@ import numpy.typing as npt
 
 from veilgrid.analytics.dp.mechanisms import (
     Guarantee,
+    Participants,
     ReleasePlan,
-    Who,
-    is_counted,
     plan_noise,
     predicted_error,
+    uses_histogram,
 )
 from veilgrid.analytics.dp.sampler import discrete_gaussian as gaussian_draws
 from veilgrid.analytics.dp.sampler import skellam
@@ -32,15 +32,15 @@ NOISE: Final = "noise of party "
 
 @dataclass(frozen=True, slots=True)
 class PrivateSource:
-    """A device and what is proved about its input.
+    """A device with its public bounds and weight.
 
     Attributes
     ----------
     name
-    lower, upper : steps
-        Bounds of its reading, checked on shares.
+    lower, upper : fixed-point units
+        Bounds of its reading, which are checked on shares.
     weight
-        A public whole number, fixed before the round.
+        A public integer, fixed before the round.
     """
 
     name: str
@@ -50,31 +50,31 @@ class PrivateSource:
 
 
 @dataclass(frozen=True, slots=True)
-class PrivateQuestion:
-    """A figure, its devices and the noise that was planned for it.
+class CalibratedQuery:
+    """A statistic with its devices and its calibrated noise.
 
     Attributes
     ----------
     function
         ``sum``, ``mean``, ``weighted-mean``, ``median``, ``quantile``, ``trimmed-mean``, ``cvar``.
     level : 0..1
-        Of the quantile, of the tail mean, or the part trimmed off each end.
+        Level of the quantile or tail mean, or the fraction trimmed at each end.
     side
-        Which tail the tail mean is of, ``upper`` or ``lower``.
+        The tail of the tail mean, ``upper`` or ``lower``.
     sources
     who
-        Who takes part.
+        The numbers of devices and parties.
     plan
-        How the noise is made.
-    edges : (bin + 1,), steps
-        Of the histogram; empty for sums.
+        The noise mechanism and its parameters.
+    edges : (bin + 1,), fixed-point units
+        Histogram bin edges; empty for sums.
     """
 
     function: str
     level: float
     side: str
     sources: tuple[PrivateSource, ...]
-    who: Who
+    who: Participants
     plan: ReleasePlan
     edges: tuple[int, ...] = ()
 
@@ -82,73 +82,77 @@ class PrivateQuestion:
     def weights(self) -> dict[str, int]:
         """Return the weight of each device in the figure."""
         is_weighted = self.function == "weighted-mean" or bool(self.edges)
-        return {one.name: one.weight if is_weighted else 1 for one in self.sources}
+        return {source.name: source.weight if is_weighted else 1 for source in self.sources}
 
 
-def ask(
+def calibrate(
     function: str,
     sources: Sequence[PrivateSource],
     guarantee: Guarantee,
-    who: Who,
+    who: Participants,
     *,
     mode: str = "committee",
     level: float = 0.5,
     side: str = "upper",
-) -> PrivateQuestion:
-    """Plan a private figure.
+) -> CalibratedQuery:
+    """Calibrate the noise for a statistic.
 
     Parameters
     ----------
     function, level, side
-        See :class:`PrivateQuestion`.
+        See :class:`CalibratedQuery`.
     sources
-        Who is asked. Their bounds and weights are the only thing that the noise depends on.
+        The devices. The noise depends only on their bounds and weights.
     guarantee, who, mode
         See :func:`~veilgrid.analytics.dp.mechanisms.plan_noise`.
 
     Raises
     ------
     InputError
-        The function allows no useful noise, or the promise cannot be kept.
+        The function allows no useful noise, or the guarantee cannot be met.
     """
     listed = tuple(sources)
     invariant(len(listed) > 0, "somebody is asked")
-    if is_counted(function):
+    if uses_histogram(function):
         # One device moves its weight from one bin to another: two numbers, each by its weight.
-        largest = max(one.weight for one in listed)
-        total = sum(one.weight for one in listed)
+        largest = max(source.weight for source in listed)
+        total = sum(source.weight for source in listed)
         plan = plan_noise(mode, guarantee, who, largest, numbers=2, bound=total)
-        return PrivateQuestion(function, level, side, listed, who, plan, _edges(listed))
+        return CalibratedQuery(function, level, side, listed, who, plan, _edges(listed))
     weighted = function == "weighted-mean"
-    weights = [one.weight if weighted else 1 for one in listed]
-    reach = [w * (one.upper - one.lower) for w, one in zip(weights, listed, strict=True)]
+    weights = [source.weight if weighted else 1 for source in listed]
+    reach = [w * (source.upper - source.lower) for w, source in zip(weights, listed, strict=True)]
     bound = sum(
-        w * max(abs(one.lower), abs(one.upper)) for w, one in zip(weights, listed, strict=True)
+        w * max(abs(source.lower), abs(source.upper))
+        for w, source in zip(weights, listed, strict=True)
     )
     if mode == "local":
-        reach = [one.upper - one.lower for one in listed]
+        reach = [source.upper - source.lower for source in listed]
     squares = sum(w * w for w in weights)
     plan = plan_noise(mode, guarantee, who, max(*reach, 1), bound=bound, squares=squares)
-    return PrivateQuestion(function, level, side, listed, who, plan)
+    return CalibratedQuery(function, level, side, listed, who, plan)
 
 
 def _edges(sources: Sequence[PrivateSource]) -> tuple[int, ...]:
-    low, high = min(one.lower for one in sources), max(one.upper for one in sources)
+    low, high = min(source.lower for source in sources), max(source.upper for source in sources)
     width = max(high - low + 1, BINS)  # the last edge lies beyond the highest reading
     return tuple(low + width * k // BINS for k in range(BINS + 1))
 
 
-def error_of(question: PrivateQuestion) -> float:
-    """Return the error to expect from noise alone, before anything is computed.
+def predict_error(question: CalibratedQuery) -> float:
+    """Return the predicted error due to noise.
 
-    Of a sum or mean: standard deviation relative to a fleet in the middle of its bounds. Of what
-    is read off a histogram: by what part of the devices the rank may be off.
+    For a sum or mean, this is the noise's standard deviation relative to the result when all
+    readings are in the middle of their bounds. For a histogram, it is the rank error as a fraction
+    of the devices.
     """
     if question.edges:
-        total = sum(one.weight for one in question.sources)
+        total = sum(source.weight for source in question.sources)
         return float(question.plan.noise_sd * (BINS / 2) ** 0.5 / total)
     weights = question.weights
-    ranges = [float(weights[one.name] * (one.upper - one.lower)) for one in question.sources]
+    ranges = [
+        float(weights[source.name] * (source.upper - source.lower)) for source in question.sources
+    ]
     return predicted_error(question.plan.noise_sd, ranges) if sum(ranges) else 0.0
 
 
@@ -157,27 +161,27 @@ def error_of(question: PrivateQuestion) -> float:
 
 def local_bounds(plan: ReleasePlan, source: PrivateSource) -> tuple[int, int]:
     """Return the bounds of a coarse reading with a device's own noise."""
-    low, high = rounded(plan, source.lower), rounded(plan, source.upper)
+    low, high = to_coarse_units(plan, source.lower), to_coarse_units(plan, source.upper)
     return low - plan.share_bound, high + plan.share_bound
 
 
-def rounded(plan: ReleasePlan, value: int) -> int:
-    """Return a reading in coarse steps."""
+def to_coarse_units(plan: ReleasePlan, value: int) -> int:
+    """Round a reading down to the coarse units in which noise is added."""
     return (value * plan.factor) >> plan.shift
 
 
-def shares_of_noise(plan: ReleasePlan, count: int, randomness: Randomness) -> list[int]:
-    """Draw shares of noise; one beyond its bound is drawn again."""
+def sample_noise_shares(plan: ReleasePlan, count: int, randomness: Randomness) -> list[int]:
+    """Sample noise shares, resampling any that exceed the bound."""
     if plan.mode == "committee":
         return [0] * count
     out: list[int] = []
     while len(out) < count:
         missing = count - len(out)
         if plan.mode == "local":
-            drawn = gaussian_draws(randomness, plan.share_variance, missing)
+            samples = gaussian_draws(randomness, plan.share_variance, missing)
         else:
-            drawn = skellam(randomness, plan.share_variance, missing).tolist()
-        out += [noise for noise in drawn if abs(noise) <= plan.share_bound]
+            samples = skellam(randomness, plan.share_variance, missing).tolist()
+        out += [noise for noise in samples if abs(noise) <= plan.share_bound]
     return out
 
 
@@ -186,14 +190,14 @@ def shares_of_noise(plan: ReleasePlan, count: int, randomness: Randomness) -> li
 
 @dataclass(frozen=True, slots=True)
 class PrivateRound:
-    """A question, and how many devices must have valid readings before anything opens."""
+    """A calibrated query and the number of valid readings without which nothing is opened."""
 
-    question: PrivateQuestion
+    question: CalibratedQuery
     count_min: int
 
 
-def check_presence(question: PrivateQuestion, devices: int, silent: int, count_min: int) -> None:
-    """End the computation where too few add readings or noise."""
+def check_presence(question: CalibratedQuery, devices: int, silent: int, count_min: int) -> None:
+    """Abort the round if too few devices or parties contributed readings or noise."""
     who, plan = question.who, question.plan
     if devices < count_min:
         raise RunAborted(f"only {devices} valid readings, at least {count_min} are needed")
@@ -207,20 +211,24 @@ def check_presence(question: PrivateQuestion, devices: int, silent: int, count_m
 # -- the answer ----------------------------------------------------------------------------------
 
 
-def answer_of(question: PrivateQuestion, numbers: Sequence[int], clients: Sequence[str]) -> float:
-    """Return the figure in steps from what was opened; nothing secret is used."""
+def decode_answer(
+    question: CalibratedQuery, numbers: Sequence[int], clients: Sequence[str]
+) -> float:
+    """Decode the opened noisy values into the statistic, in fixed-point units."""
     plan, weights = question.plan, question.weights
     total = sum(weights[name] for name in clients)
     # Local readings were rounded down one by one: half a coarse step is missing for each.
     figures = [plan.steps(value, total if plan.mode == "local" else 1) for value in numbers]
     if question.edges:
-        return read_off(question.function, question.level, figures, question.edges, question.side)
+        return histogram_statistic(
+            question.function, question.level, figures, question.edges, question.side
+        )
     if question.function == "sum":
         return figures[0]
     return figures[0] / total
 
 
-def read_off(
+def histogram_statistic(
     function: str,
     level: float,
     counts: Sequence[float],
@@ -247,33 +255,35 @@ def read_off(
     if total <= 0:
         return float(edges[0] + edges[-1]) / 2
     shares = np.concatenate([[0.0], np.cumsum(masses) / total])
-    places = np.asarray(edges, np.float64)
+    edge_values = np.asarray(edges, np.float64)
     match function:
         case "median":
-            return _inverse(shares, places, 0.5)
+            return _inverse(shares, edge_values, 0.5)
         case "quantile":
-            return _inverse(shares, places, level)
+            return _inverse(shares, edge_values, level)
         case "trimmed-mean":
-            return _mean_between(shares, places, level, 1 - level)
+            return _mean_between(shares, edge_values, level, 1 - level)
         case _ if side == "lower":
-            return _mean_between(shares, places, 0.0, 1 - level)
+            return _mean_between(shares, edge_values, 0.0, 1 - level)
         case _:
-            return _mean_between(shares, places, level, 1.0)
+            return _mean_between(shares, edge_values, level, 1.0)
 
 
-def _inverse(shares: Floats, places: Floats, level: float) -> float:
+def _inverse(shares: Floats, edge_values: Floats, level: float) -> float:
     k = int(np.clip(np.searchsorted(shares, level, side="left"), 1, shares.size - 1))
     part = (level - shares[k - 1]) / max(shares[k] - shares[k - 1], 1e-300)
-    return float(places[k - 1] + min(max(part, 0.0), 1.0) * (places[k] - places[k - 1]))
+    return float(
+        edge_values[k - 1] + min(max(part, 0.0), 1.0) * (edge_values[k] - edge_values[k - 1])
+    )
 
 
-def _mean_between(shares: Floats, places: Floats, low: float, high: float) -> float:
+def _mean_between(shares: Floats, edge_values: Floats, low: float, high: float) -> float:
     """Return the mean of what lies between two levels, evenly spread within each bin."""
     kept = np.clip(np.minimum(shares[1:], high) - np.maximum(shares[:-1], low), 0.0, None)
     if kept.sum() <= 0:
-        return _inverse(shares, places, (low + high) / 2)
+        return _inverse(shares, edge_values, (low + high) / 2)
     gaps = np.maximum(shares[1:] - shares[:-1], 1e-300)
     start = np.clip((np.maximum(shares[:-1], low) - shares[:-1]) / gaps, 0.0, 1.0)
     stop = np.clip((np.minimum(shares[1:], high) - shares[:-1]) / gaps, 0.0, 1.0)
-    middles = places[:-1] + (start + stop) / 2 * np.diff(places)
+    middles = edge_values[:-1] + (start + stop) / 2 * np.diff(edge_values)
     return float(np.dot(kept, middles) / kept.sum())

@@ -14,12 +14,10 @@ from veilgrid.analytics.dp import program
 from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
 from veilgrid.analytics.dp.budget import BudgetFile, open_budget
 from veilgrid.analytics.dp.mechanisms import delta_default
-from veilgrid.analytics.dp.query import PrivateQuestion
+from veilgrid.analytics.dp.query import CalibratedQuery
 from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.reputation.weights import TrustSettings
 from veilgrid.mpc.session.run_local import NamedProgram, secure_round
-
-Where = CommitteeConfig  # Former name, which committee/config.py imports.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -158,7 +156,7 @@ def _run_parties(
 
 
 def _fingerprint(
-    readings: Readings, question: Question, privacy: PrivacySettings, calibrated: PrivateQuestion
+    readings: Readings, question: Question, privacy: PrivacySettings, calibrated: CalibratedQuery
 ) -> bytes:
     """Serialise all that determines the result except its noise; only a keyed hash is stored."""
     weights = calibrated.weights

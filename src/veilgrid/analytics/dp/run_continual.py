@@ -1,7 +1,7 @@
-"""A running total with noise, published interval by interval [figures 7.6].
+"""Publish a differentially private running total, interval by interval [figures 7.6].
 
-The budget file is the memory: what the feed costs is durable before its first number is computed,
-each number before it is told, and who asks again gets the same numbers.
+The budget file holds the feed's state. The cost is written durably before the first value is
+computed, each value is written before it is returned, and a repeated query gets the same values.
 """
 
 import json
@@ -48,16 +48,16 @@ _STEPS_MAX: Final = 1_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FeedRequest:
-    """What was asked of a feed.
+    """The requested parameters of a feed.
 
     Attributes
     ----------
     privacy
-        Promise and ledger; epsilon and delta are for all that a device sends in a day.
+        The guarantee, which covers all that a device sends in a day, and the budget file.
     intervals
-        Length of the feed.
+        The length of the feed.
     per_day
-        Intervals that a day has.
+        The number of intervals in a day.
     """
 
     privacy: PrivacySettings
@@ -71,10 +71,10 @@ class FeedRequest:
 
     @property
     def head(self) -> str:
-        """Return what tells this feed from others in the same ledger."""
+        """Return the key that distinguishes this feed from others in the same budget file."""
         privacy = self.privacy
-        told = ("feed", self.day, privacy.epsilon, privacy.delta, self.intervals, self.per_day)
-        return json.dumps(told)
+        parts = ("feed", self.day, privacy.epsilon, privacy.delta, self.intervals, self.per_day)
+        return json.dumps(parts)
 
     def day_of(self, interval: int) -> str:
         """Return the day that an interval, counted from 0, belongs to."""
@@ -85,51 +85,43 @@ class FeedRequest:
 def publish_feed(
     readings: Readings,
     question: Question,
-    asked: FeedRequest,
-    where: CommitteeConfig,
-    tell: Callable[[str], None],
+    request: FeedRequest,
+    config: CommitteeConfig,
+    notify: Callable[[str], None],
 ) -> dict[str, Any]:
-    """Publish every interval of the readings that was not published yet; return all so far.
+    """Publish every interval that is not published yet and return all releases so far.
 
-    Parameters
-    ----------
-    readings
-        With their intervals, counted from 1.
-    question
-        Whose minimum of readings an interval needs.
-    asked, where
-        What was asked, and who computes.
-    tell
-        Called with the predicted error and warnings before anything is computed.
+    The readings' intervals are counted from 1. ``notify`` receives the predicted error and any
+    warnings before anything is computed.
 
     Raises
     ------
     InputError
-        The series has a gap, changed after it was published, or the budget does not allow it.
+        The series has a gap or has changed since publication, or the budget is exhausted.
     RunAborted
-        The parties ended without a result; what was published before stays.
+        The parties ended without a result; earlier releases remain valid.
     """
     series = _Series(readings)
-    wanted = _planned(series, asked)
-    privacy = asked.privacy
+    planned = _calibrate_feed(series, request)
+    privacy = request.privacy
     path = privacy.budget or Path()
-    usual = delta_default(series.devices)
-    with open_budget(path, privacy.daily_epsilon, usual) as ledger:
-        head = f"{asked.head} head 0".encode()
-        known = ledger.budget.answer(ledger.keyed(head))
-        feed = wanted if known is None else msgspec.json.decode(known, type=Feed)
-        told = _before(feed, series, where)
-        for text in told:
-            tell(text)
-        log = _Log(ledger, asked, feed)
-        series.check(log, asked)
+    default_delta = delta_default(series.devices)
+    with open_budget(path, privacy.daily_epsilon, default_delta) as ledger:
+        head = f"{request.head} head 0".encode()
+        stored = ledger.budget.answer(ledger.keyed(head))
+        feed = planned if stored is None else msgspec.json.decode(stored, type=Feed)
+        notices = _describe_noise(feed, series, config)
+        for text in notices:
+            notify(text)
+        log = _Log(ledger, request, feed)
+        series.check(log, request)
         for interval in range(series.last + 1):
             if log.known(interval) is None:
-                log.publish(interval, series, where, question.count_min)
+                log.publish(interval, series, config, question.count_min)
         numbers = [log.known(interval) or {} for interval in range(series.last + 1)]
-        budget = describe_budget(ledger, privacy, asked.day_of(series.last))
-    error = _relative(feed, series, series.last) / (series.last + 1)
-    return _report(feed, asked, question, where, numbers, budget, (error, told[1:]))
+        budget = describe_budget(ledger, privacy, request.day_of(series.last))
+    error = _relative_error(feed, series, series.last) / (series.last + 1)
+    return _report(feed, request, question, config, numbers, budget, (error, notices[1:]))
 
 
 class _Series:
@@ -146,25 +138,25 @@ class _Series:
         self.last = max(self.rows)
         self.devices = max(len(rows) for rows in self.rows.values())
 
-    def told(self, interval: int) -> str:
+    def fingerprint(self, interval: int) -> str:
         """Return all that determines an interval's total."""
         listed, values = self.readings.sources, self.readings.values
         rows = [
             (listed[row].name, listed[row].lower, listed[row].upper, values[row])
             for row in self.rows[interval]
         ]
-        return json.dumps(sorted(rows, key=lambda one: one[0]))
+        return json.dumps(sorted(rows, key=lambda entry: entry[0]))
 
-    def check(self, log: "_Log", asked: FeedRequest) -> None:
+    def check(self, log: "_Log", request: FeedRequest) -> None:
         """Refuse gaps, intervals that changed after they were published, and too many."""
         findings = []
-        if self.last >= asked.intervals:
-            problem = f"found {self.last + 1}, the feed was planned for {asked.intervals}"
+        if self.last >= request.intervals:
+            problem = f"found {self.last + 1}, the feed was planned for {request.intervals}"
             findings.append(Finding("column interval", problem, "start a new feed"))
         for interval in range(self.last + 1):
             known = log.known(interval)
             if interval in self.rows:
-                if known is not None and known["rows"] != log.digest(self.told(interval)):
+                if known is not None and known["rows"] != log.digest(self.fingerprint(interval)):
                     problem = "its readings are not those that were published"
                     advice = "leave the interval out of the file; what was published stays"
                     findings.append(Finding(f"interval {interval + 1}", problem, advice))
@@ -175,10 +167,10 @@ class _Series:
 
 
 class _Log:
-    """The intervals of one feed in its ledger."""
+    """The published intervals of one feed in its budget file."""
 
-    def __init__(self, ledger: BudgetFile, asked: FeedRequest, feed: Feed) -> None:
-        self._ledger, self._asked, self.feed = ledger, asked, feed
+    def __init__(self, ledger: BudgetFile, request: FeedRequest, feed: Feed) -> None:
+        self._ledger, self._asked, self.feed = ledger, request, feed
 
     def _question(self, interval: int) -> bytes:
         return f"{self._asked.head} interval {interval}".encode()
@@ -193,26 +185,26 @@ class _Log:
         return None if answer is None else json.loads(answer)
 
     def publish(
-        self, interval: int, series: _Series, where: CommitteeConfig, count_min: int
+        self, interval: int, series: _Series, config: CommitteeConfig, count_min: int
     ) -> None:
-        """Pay, compute and remember; what was begun before costs once more."""
-        ledger, asked, feed = self._ledger, self._asked, self.feed
-        for day in range(interval // asked.per_day + 1):
-            self._release(f"{asked.head} head {day}", day, feed)
+        """Charge, compute and store an interval; a restarted one is charged again."""
+        ledger, request, feed = self._ledger, self._asked, self.feed
+        for day in range(interval // request.per_day + 1):
+            self._release(f"{request.head} head {day}", day, feed)
         question = self._question(interval)
         begun = ledger.budget.attempts(ledger.keyed(question))
         again = [feed.charge_again(interval)]
         if begun and feed.plan.way != "interval":
-            for day in range(interval // asked.per_day):  # The number is made of their days too.
-                name = f"{asked.head} interval {interval} again {begun} for {day}"
-                date_of = asked.day_of(day * asked.per_day)
+            for day in range(interval // request.per_day):  # The number is made of their days too.
+                name = f"{request.head} interval {interval} again {begun} for {day}"
+                date_of = request.day_of(day * request.per_day)
                 ledger.release(date_of, name.encode(), again, lambda: b"{}")
 
         def compute() -> bytes:
-            found = _round(feed, interval, series, where, count_min)
-            return json.dumps(found | {"rows": self.digest(series.told(interval))}).encode()
+            result = _run_interval(feed, interval, series, config, count_min)
+            return json.dumps(result | {"rows": self.digest(series.fingerprint(interval))}).encode()
 
-        ledger.release(asked.day_of(interval), question, [], compute, again)
+        ledger.release(request.day_of(interval), question, [], compute, again)
 
     def _release(self, name: str, day: int, feed: Feed) -> None:
         date_of = self._asked.day_of(day * self._asked.per_day)
@@ -221,64 +213,66 @@ class _Log:
         )
 
 
-def _planned(series: _Series, asked: FeedRequest) -> Feed:
-    """Return the feed as it would start now."""
-    listed, privacy = series.readings.sources, asked.privacy
-    largest = max(max(abs(one.lower), abs(one.upper)) for one in listed)
+def _calibrate_feed(series: _Series, request: FeedRequest) -> Feed:
+    """Calibrate the feed for the current readings."""
+    listed, privacy = series.readings.sources, request.privacy
+    largest = max(max(abs(entry.lower), abs(entry.upper)) for entry in listed)
     scale = float(_STEPS_MAX)
     while largest * scale >= 2**_STEPS_BITS:
         scale /= 10
-    reach = max(round(one.upper * scale) - round(one.lower * scale) for one in listed)
+    reach = max(round(entry.upper * scale) - round(entry.lower * scale) for entry in listed)
     delta = delta_default(series.devices) if privacy.delta is None else privacy.delta
     guarantee = Guarantee(privacy.epsilon, delta)
-    plan = plan_feed(guarantee, asked.intervals, max(reach, 1), block=asked.per_day)
+    plan = plan_feed(guarantee, request.intervals, max(reach, 1), block=request.per_day)
     return Feed(
         plan=plan,
         guarantee=guarantee,
-        per_day=asked.per_day,
+        per_day=request.per_day,
         sensitivity=max(reach, 1),
         scale=scale,
     )
 
 
-def _before(feed: Feed, series: _Series, where: CommitteeConfig) -> list[str]:
-    """Return what a person must know before the next number is released."""
+def _describe_noise(feed: Feed, series: _Series, config: CommitteeConfig) -> list[str]:
+    """Return the predicted error and the warnings to show before the next release."""
     last = feed.plan.intervals - 1
     scale = feed.scale
     others = ", ".join(f"{way} {error / scale:.4g}" for way, error in feed.plan.errors.items())
-    a_slot = _relative(feed, series, 0)
-    told = [
+    relative_error = _relative_error(feed, series, 0)
+    notices = [
         f"noise: standard deviation {feed.deviation(0):.4g} after one interval, "
         f"{feed.deviation(last):.4g} after {last + 1}; predicted error of an interval "
-        f"{a_slot:.2%} of a fleet in the middle of its bounds; way {feed.plan.way} (mean errors: "
-        f"{others})"
+        f"{relative_error:.2%} for readings in the middle of their bounds; "
+        f"mechanism {feed.plan.way} (mean errors: {others})"
     ]
     if series.devices < DEVICES_MIN:
-        told.append(
+        notices.append(
             f"warning: only {series.devices} devices; a public feed needs {DEVICES_MIN} or more"
         )
-    if a_slot > ERROR_WARNED:
-        told.append(f"warning: the predicted error of {a_slot:.1%} is above {ERROR_WARNED:.0%}")
-    if where.seed is not None:
-        told.append("warning: a seed replays the noise; this feed is not private")
-    return told
+    if relative_error > ERROR_WARNED:
+        notices.append(
+            f"warning: the predicted error of {relative_error:.1%} is above {ERROR_WARNED:.0%}"
+        )
+    if config.seed is not None:
+        notices.append("warning: a seed makes the noise reproducible, so this feed is not private")
+    return notices
 
 
-def _relative(feed: Feed, series: _Series, interval: int) -> float:
+def _relative_error(feed: Feed, series: _Series, interval: int) -> float:
     """Return noise relative to one interval of a fleet in the middle of its bounds."""
     rows = series.rows[series.last]
     sources = [series.readings.sources[row] for row in rows]
-    ranges = [one.upper - one.lower for one in sources]
+    ranges = [entry.upper - entry.lower for entry in sources]
     return predicted_error(feed.deviation(interval), ranges) if sum(ranges) else 0.0
 
 
-def _round(
-    feed: Feed, interval: int, series: _Series, where: CommitteeConfig, count_min: int
+def _run_interval(
+    feed: Feed, interval: int, series: _Series, config: CommitteeConfig, count_min: int
 ) -> dict[str, Any]:
     """Let the committee publish one interval; each source sends one message an interval."""
     listed, values = series.readings.sources, series.readings.values
     rows = [(at, row) for at in feed.needs(interval) for row in series.rows[at]]
-    asked = FeedRound(
+    parameters = FeedRound(
         feed=feed,
         interval=interval,
         places=tuple(at for at, _ in rows),
@@ -286,7 +280,7 @@ def _round(
         upper=tuple(round(listed[row].upper * feed.scale) for _, row in rows),
         count_min=count_min,
     )
-    if not is_covered(asked):
+    if not is_covered(parameters):
         problem = "has bounds further apart than the noise of the feed was planned for"
         raise InputError([Finding(f"interval {interval + 1}", problem, "start a new feed")])
     given = np.array([values[row] or 0.0 for _, row in rows], np.float64)
@@ -294,42 +288,42 @@ def _round(
     names = [f"{at + 1}/{listed[row].name}" for at, row in rows]
     inputs = {
         name: None if values[row] is None else line.tolist()
-        for name, (_, row), line in zip(names, rows, asked.encode(steps), strict=True)
+        for name, (_, row), line in zip(names, rows, parameters.encode(steps), strict=True)
     }
-    committee = where.create(b"feed")
-    done = secure_round(
+    committee = config.create(b"feed")
+    run = secure_round(
         committee,
         list(names),
         inputs,
-        NamedProgram(program_of, asked, mailbox_of),
-        processes=where.processes,
+        NamedProgram(program_of, parameters, mailbox_of),
+        processes=config.processes,
     )
-    own, flags = f"{interval + 1}/", done.result["flags"]
+    prefix, flags = f"{interval + 1}/", run.result["flags"]
     return {
-        "opened": int(done.result["numbers"][0]),
-        "accepted": sum(rows[place][0] == interval for place in done.result["counted"]),
+        "opened": int(run.result["numbers"][0]),
+        "accepted": sum(rows[place][0] == interval for place in run.result["counted"]),
         "rejected": [
-            {"source": name.removeprefix(own), "reason": REJECTION_REASONS[flags[name]]}
+            {"source": name.removeprefix(prefix), "reason": REJECTION_REASONS[flags[name]]}
             for name in names
-            if name in flags and name.startswith(own)
+            if name in flags and name.startswith(prefix)
         ],
-        **describe_cost(done),
+        **describe_cost(run),
     }
 
 
 def _report(
     feed: Feed,
-    asked: FeedRequest,
+    request: FeedRequest,
     question: Question,
-    where: CommitteeConfig,
+    config: CommitteeConfig,
     numbers: Sequence[Mapping[str, Any]],
     budget: Mapping[str, Any],
-    said: tuple[float, Sequence[str]],
+    notices: tuple[float, Sequence[str]],
 ) -> dict[str, Any]:
     """Return the JSON object: the newest total, and all that were published."""
     from scipy import special
 
-    opened = np.array([one["opened"] for one in numbers], np.int64)
+    opened = np.array([release["opened"] for release in numbers], np.int64)
     totals = (running_totals(feed.plan, opened) / feed.scale).tolist()
     errors = [feed.deviation(interval) for interval in range(len(numbers))]
     half = float(special.ndtri((1 + question.confidence) / 2)) * errors[-1]
@@ -337,13 +331,13 @@ def _report(
     newest = numbers[-1]
     each = [
         {
-            "interval": place + 1,
+            "interval": index + 1,
             "total": total,
             "noise_sd": error,
             "value": value,
-            "accepted": one["accepted"],
+            "accepted": release["accepted"],
         }
-        for place, (total, error, value, one) in enumerate(
+        for index, (total, error, value, release) in enumerate(
             zip(totals, errors, interval_values(totals), numbers, strict=True)
         )
     ]
@@ -357,7 +351,7 @@ def _report(
     report = build_report(
         question,
         estimate,
-        where,
+        config,
         method=f"running total, noise by {feed.plan.way}",
         accepted=newest["accepted"],
         rejected=newest["rejected"],
@@ -367,21 +361,21 @@ def _report(
             "delta": feed.guarantee.delta,
             "noise_sd": errors[-1],
             "noise_unit": "as the value",
-            "predicted_error": said[0],
+            "predicted_error": notices[0],
             "noise": "committee",
-            "releases": asked.intervals,
+            "releases": request.intervals,
             "mechanism": "discrete gaussian",
             "sensitivity": feed.sensitivity / feed.scale,
-            "warnings": [one.removeprefix("warning: ") for one in said[1]],
+            "warnings": [release.removeprefix("warning: ") for release in notices[1]],
             "silent_parties": [],
             "budget": dict(budget),
         },
     )
     return report | {
         "feed": {
-            "intervals": asked.intervals,
-            "per_day": asked.per_day,
-            "first_day": asked.day,
+            "intervals": request.intervals,
+            "per_day": request.per_day,
+            "first_day": request.day,
             "way": feed.plan.way,
             "errors": {way: error / feed.scale for way, error in feed.plan.errors.items()},
             "each": each,

@@ -1,8 +1,8 @@
-"""Draw integer noise from random bits; no floating point anywhere [figures 7.2].
+"""Samplers for integer noise that use no floating-point arithmetic [figures 7.2].
 
-The discrete Gaussian is drawn exactly by rejection. Poisson numbers, and with them Skellam noise,
-come from a table of its distribution function, computed with integers and compared with 128 random
-bits: its distance from the exact distribution is below ``2**-110``.
+The discrete Gaussian is sampled exactly by rejection. Poisson variates, and hence Skellam noise,
+are sampled by comparing 128 random bits with an integer table of the distribution function; the
+statistical distance from the exact distribution is below ``2**-110``.
 """
 
 from collections.abc import Sequence
@@ -26,13 +26,7 @@ _CHUNK: Final = 1024
 
 
 class Bits:
-    """Random bits and whole numbers out of octets.
-
-    Parameters
-    ----------
-    randomness
-        Where octets come from.
-    """
+    """A source of uniform bits, integers and Bernoulli trials, fed by ``randomness``."""
 
     def __init__(self, randomness: Randomness) -> None:
         self._randomness = randomness
@@ -77,7 +71,7 @@ class Bits:
 
 
 def _laplace(bits: Bits, scale: int) -> int:
-    """Return a draw whose probabilities are as ``exp(-abs(draw) / scale)``."""
+    """Sample the discrete Laplace distribution, proportional to ``exp(-abs(x) / scale)``."""
     while True:
         rest = bits.below(scale)
         if not bits.happens_exp(Fraction(rest, scale)):
@@ -97,7 +91,7 @@ def discrete_gaussian(randomness: Randomness, variance: Fraction, count: int) ->
     Parameters
     ----------
     randomness
-        Where octets come from.
+        The source of random bytes.
     variance : > 0, steps squared
         Parameter of the distribution, a fraction; nearly its variance.
     count
@@ -151,15 +145,15 @@ def poisson_limits(mean: Fraction) -> tuple[int, tuple[int, ...]]:
     return mode - len(below), tuple(limits)
 
 
-def by_limits(
+def sample_from_table(
     randomness: Randomness, lowest: int, limits: Sequence[int], bits: int, count: int
 ) -> Integers:
-    """Draw by comparing uniform numbers with the limits of a distribution function.
+    """Sample by inverting a tabulated cumulative distribution function.
 
     Parameters
     ----------
     randomness
-        Where octets come from.
+        The source of random bytes.
     lowest
         Value of draws below the first limit.
     limits : rising, 0..2**bits
@@ -194,7 +188,7 @@ def skellam(randomness: Randomness, variance: Fraction, count: int) -> Integers:
     Parameters
     ----------
     randomness
-        Where octets come from.
+        The source of random bytes.
     variance : 0..4e6, steps squared
         A fraction.
     count
@@ -205,5 +199,5 @@ def skellam(randomness: Randomness, variance: Fraction, count: int) -> Integers:
     (draw,), steps
     """
     lowest, limits = poisson_limits(variance / 2)
-    both = by_limits(randomness, lowest, limits, TABLE_BITS, 2 * count)
+    both = sample_from_table(randomness, lowest, limits, TABLE_BITS, 2 * count)
     return np.asarray(both[:count] - both[count:], np.int64)

@@ -11,10 +11,10 @@ from veilgrid.analytics.inputs.table import (
     TableInput,
     at_least_zero,
     cell,
-    name_of,
     probability,
+    raise_errors,
     read,
-    refuse,
+    read_name,
 )
 from veilgrid.errors import Finding
 from veilgrid.tables.reader import Notes, Table, Wanted
@@ -26,15 +26,15 @@ SHOCKS: Final = ("scenario", "probability")
 def read_fleet(
     source: TableInput, shocks: TableInput | None, columns: tuple[str, str, str] = FLEET
 ) -> tuple[FleetTable, list[Finding]]:
-    """Read FLEET.csv and SHOCKS.csv; the second result are remarks.
+    """Return the fleet with its failure scenarios, and warnings.
 
-    ``columns`` are those of names, capacities and failure probabilities; where they are others than
-    in a table of devices, further columns are somebody else's.
+    ``columns`` names the columns of device names, capacities and failure probabilities. If they
+    differ from the default, the caller reads further columns, so those cause no warning.
 
     Raises
     ------
     InputError
-        Every broken rule, with row and column.
+        A table is invalid; every error is listed with its row and column.
     """
     notes = Notes()
     shock_table = (
@@ -46,46 +46,48 @@ def read_fleet(
     table = read(source, wanted, notes)
     scenarios = _read_shocks(shock_table, table, notes) if shock_table else {}
     if not table.rows and not notes.findings:
-        notes.fault(table.file, "holds no devices", "give at least one row below the header")
+        notes.fault(table.file, "contains no devices", "give at least one row below the header")
     devices: list[str] = []
     seen: dict[str, int] = {}
     sizes: list[float | None] = []
-    usual: list[float | None] = []
-    own = [name for name in scenarios if name in table.header]
-    shock_rows: dict[str, list[float | None]] = {name: [] for name in own}
+    base_failure: list[float | None] = []
+    shock_columns = [name for name in scenarios if name in table.header]
+    shock_rows: dict[str, list[float | None]] = {name: [] for name in shock_columns}
     for row in source.track(table.rows, "checked"):
-        devices.append(name_of(table, row, columns[0], notes, seen))
+        devices.append(read_name(table, row, columns[0], notes, seen))
         sizes.append(cell(table, row, columns[1], at_least_zero, notes))
-        usual.append(cell(table, row, "failure_probability", probability, notes))
-        for name in own:
+        base_failure.append(cell(table, row, "failure_probability", probability, notes))
+        for name in shock_columns:
             shock_rows[name].append(cell(table, row, name, probability, notes))
-    refuse(notes)
+    raise_errors(notes)
     for column in table.header:
-        if columns == FLEET and column not in (*FLEET, *own):
+        if columns == FLEET and column not in (*FLEET, *shock_columns):
             advice = "" if shocks else "give --scenarios with the probability of each"
             notes.remark(f"{table.file} row {table.head}, column {column}", "is not used", advice)
     rest = 1.0 - sum(weight for weight, _ in scenarios.values())
-    weights, rows, names = [rest], [usual], [BASE_SCENARIO]
+    weights, rows, names = [rest], [base_failure], [BASE_SCENARIO]
     for name, (weight, everywhere) in scenarios.items():
         weights.append(weight)
         rows.append(shock_rows.get(name) or [everywhere] * len(devices))
         names.append(name)
-    kept = [index for index, weight in enumerate(weights) if weight > 0]
-    share = np.array([weights[index] for index in kept])
-    history = History(share / share.sum(), np.array([rows[index] for index in kept], np.float64))
+    possible = [index for index, weight in enumerate(weights) if weight > 0]
+    share = np.array([weights[index] for index in possible])
+    history = History(
+        share / share.sum(), np.array([rows[index] for index in possible], np.float64)
+    )
     fleet = FleetTable(
-        devices, np.array(sizes, np.float64), [names[index] for index in kept], history
+        devices, np.array(sizes, np.float64), [names[index] for index in possible], history
     )
     return fleet, notes.remarks
 
 
 def _read_shocks(table: Table, fleet: Table, notes: Notes) -> dict[str, tuple[float, float | None]]:
-    """Return by scenario its probability and, if it is the same for all, that of failure."""
-    found: dict[str, tuple[float, float | None]] = {}
+    """Return each scenario's probability and its common failure probability, if it has one."""
+    scenarios: dict[str, tuple[float, float | None]] = {}
     seen: dict[str, int] = {}
     has_own = "failure_probability" in table.header
     for row in table.rows:
-        name = name_of(table, row, "scenario", notes, seen)
+        name = read_name(table, row, "scenario", notes, seen)
         weight = cell(table, row, "probability", probability, notes)
         everywhere = None
         here = table.at(row.line, "scenario")
@@ -97,12 +99,12 @@ def _read_shocks(table: Table, fleet: Table, notes: Notes) -> dict[str, tuple[fl
                 notes.fault(here, f"{fleet.file} has no column {name}", advice)
             else:
                 everywhere = cell(table, row, "failure_probability", probability, notes)
-        found[name] = (weight or 0.0, everywhere)
-    total = sum(weight for weight, _ in found.values())
+        scenarios[name] = (weight or 0.0, everywhere)
+    total = sum(weight for weight, _ in scenarios.values())
     if total > 1.0 + 1e-9:
         problem = f"probabilities add up to {total:g}, at most 1"
-        notes.fault(f"{table.file} column probability", problem, "the rest is the usual course")
-    if len(found) >= SCENARIO_COUNT_MAX:
+        notes.fault(f"{table.file} column probability", problem, "the remainder is the base case")
+    if len(scenarios) >= SCENARIO_COUNT_MAX:
         most = SCENARIO_COUNT_MAX - 1
-        notes.fault(table.file, f"has {len(found)} scenarios, at most {most}")
-    return found
+        notes.fault(table.file, f"has {len(scenarios)} scenarios, at most {most}")
+    return scenarios

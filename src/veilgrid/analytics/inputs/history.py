@@ -4,10 +4,10 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.analytics.aggregate.sensitivity import Rounds
-from veilgrid.analytics.aggregate.tuning import PastRounds
+from veilgrid.analytics.aggregate.sensitivity import ReadingHistory
+from veilgrid.analytics.aggregate.tuning import RoundLabels
 from veilgrid.analytics.inputs.readings import READINGS
-from veilgrid.analytics.inputs.table import TableInput, is_missing, read, refuse
+from veilgrid.analytics.inputs.table import TableInput, is_missing, raise_errors, read
 from veilgrid.analytics.reputation.weights import TIERS
 from veilgrid.errors import Finding, InputError
 from veilgrid.tables.reader import Notes, Row, Table, Wanted, check_strangers, number
@@ -17,27 +17,29 @@ _EVENT_COLUMNS: Final = ("round", "source", "truth")
 _ROUND_MAX: Final = 2**53
 
 
-def read_rounds(source: TableInput) -> tuple[Rounds, list[Finding]]:
-    """Read a history of readings; the second result are remarks.
+def read_rounds(source: TableInput) -> tuple[ReadingHistory, list[Finding]]:
+    """Return a history of readings, and warnings.
 
     Raises
     ------
     InputError
-        Every broken rule, with row and column.
+        The table is invalid; every error is listed with its row and column.
     """
     notes = Notes()
     wanted = Wanted(required=_COLUMNS, optional=("baseline",), alike=READINGS)
     table = read(source, wanted, notes)
     check_strangers(table, (*_COLUMNS, "baseline"), notes)
-    refuse(notes)
+    raise_errors(notes)
     if not table.rows:
-        raise InputError([Finding(source.name, "holds no readings", "one row a round and source")])
+        raise InputError(
+            [Finding(source.name, "holds no readings", "give one row per round and source")]
+        )
     has_baseline = "baseline" in table.header
     about: dict[str, tuple[Any, ...]] = {}
     readings: dict[tuple[int, str], float | None] = {}
     for row in table.rows:
-        _take(table, row, has_baseline, about, readings, notes)
-    refuse(notes)
+        _add_reading(table, row, has_baseline, about, readings, notes)
+    raise_errors(notes)
     names = tuple(about)
     labels = tuple(sorted({label for label, _ in readings}))
     values = np.zeros((len(labels), len(names)))
@@ -53,7 +55,7 @@ def read_rounds(source: TableInput) -> tuple[Rounds, list[Finding]]:
         raise InputError([Finding(f"{source.name}, column source", problem)])
     tiers, lower, upper, baselines = zip(*about.values(), strict=True)
     baseline = np.array(baselines, np.float64) if has_baseline else None
-    found = Rounds(
+    history = ReadingHistory(
         names=names,
         tiers=tiers,
         lower=np.array(lower, np.float64),
@@ -63,10 +65,10 @@ def read_rounds(source: TableInput) -> tuple[Rounds, list[Finding]]:
         is_present=is_present,
         labels=labels,
     )
-    return found, notes.remarks
+    return history, notes.remarks
 
 
-def _take(
+def _add_reading(
     table: Table,
     row: Row,
     has_baseline: bool,
@@ -74,7 +76,7 @@ def _take(
     readings: dict[tuple[int, str], float | None],
     notes: Notes,
 ) -> None:
-    """Take in one row; faults are noted."""
+    """Add one row to ``about`` and ``readings``, or record its errors in ``notes``."""
     before = len(notes.findings)
     label = _round(table, row, notes)
     name = row.cells["source"]
@@ -85,14 +87,14 @@ def _take(
         here = table.at(row.line, "tier")
         notes.fault(here, f"found {row.cells['tier']!r}", f"expected {', '.join(TIERS)}")
     columns = ["lower", "upper", *(["baseline"] if has_baseline else [])]
-    found = {column: _number(table, row, column, notes) for column in columns}
+    numbers = {column: _number(table, row, column, notes) for column in columns}
     text = row.cells["value"]
     # A reading that is no finite number is a fault of the sensor and counts as missing.
     is_empty = is_missing(text) or text.lower() in ("inf", "-inf")
     value = None if is_empty else _number(table, row, "value", notes)
     if len(notes.findings) > before or label is None:
         return
-    lower, upper, baseline = found["lower"], found["upper"], found.get("baseline")
+    lower, upper, baseline = numbers["lower"], numbers["upper"], numbers.get("baseline")
     if lower is not None and upper is not None and not lower < upper:
         problem = f"{lower:g} is not below the upper bound {upper:g}"
         notes.fault(table.at(row.line, "lower"), problem)
@@ -128,13 +130,13 @@ def _number(table: Table, row: Row, column: str, notes: Notes) -> float | None:
     return value
 
 
-def read_events(source: TableInput, rounds: Rounds) -> tuple[PastRounds, list[Finding]]:
-    """Read labels of past rounds; the second result are remarks.
+def read_events(source: TableInput, rounds: ReadingHistory) -> tuple[RoundLabels, list[Finding]]:
+    """Return the labels of past rounds, and warnings.
 
     Raises
     ------
     InputError
-        Every broken rule, with row and column.
+        The table is invalid; every error is listed with its row and column.
     """
     notes = Notes()
     table = read(source, _EVENT_COLUMNS, notes)
@@ -142,29 +144,29 @@ def read_events(source: TableInput, rounds: Rounds) -> tuple[PastRounds, list[Fi
     truths: dict[int, float] = {}
     bad: dict[int, set[str]] = {}
     for row in table.rows:
-        _label(table, row, _round(table, row, notes), rounds, truths, bad, notes)
-    refuse(notes)
-    found = PastRounds(truths, {label: frozenset(names) for label, names in bad.items()})
-    return found, notes.remarks
+        _add_label(table, row, _round(table, row, notes), rounds, truths, bad, notes)
+    raise_errors(notes)
+    labels = RoundLabels(truths, {label: frozenset(names) for label, names in bad.items()})
+    return labels, notes.remarks
 
 
-def _label(
+def _add_label(
     table: Table,
     row: Row,
     label: int | None,
-    rounds: Rounds,
+    rounds: ReadingHistory,
     truths: dict[int, float],
     bad: dict[int, set[str]],
     notes: Notes,
 ) -> None:
     source, truth = row.cells["source"], row.cells["truth"]
     if label is not None and label not in rounds.labels:
-        notes.fault(table.at(row.line, "round"), f"{label} is no round of the history")
+        notes.fault(table.at(row.line, "round"), f"{label} is not a round of the history")
     if not source and not truth:
-        advice = "name a source that was bad, or give the true figure of the round"
+        advice = "name a faulty source, or give the true value of the round"
         notes.fault(table.at(row.line, "source"), "is empty, and so is truth", advice)
     if source and source not in rounds.names:
-        notes.fault(table.at(row.line, "source"), f"{source} is no source of the history")
+        notes.fault(table.at(row.line, "source"), f"{source} is not a source of the history")
     value = _number(table, row, "truth", notes) if truth else None
     if label is None:
         return

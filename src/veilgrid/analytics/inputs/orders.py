@@ -1,4 +1,4 @@
-"""Orders of a market: read from a file, and put on public ticks of price and steps of quantity."""
+"""Read the tables of market orders and of side payments."""
 
 from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.analytics.inputs.table import TableInput, at_least_zero, cell, read, refuse
+from veilgrid.analytics.inputs.table import TableInput, at_least_zero, cell, raise_errors, read
 from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders
 from veilgrid.analytics.market.surveillance_cleartext import OrderBook
 from veilgrid.errors import Finding
@@ -22,14 +22,15 @@ QUANTITIES: Final = ("quantity", "capability")
 def read_orders(
     source: TableInput, *, with_bus: bool = False, skips_bad_rows: bool = False
 ) -> tuple[Orders, dict[str, str], list[Finding]]:
-    """Read BIDS.csv; return orders, the units of price, quantity and money, and remarks.
+    """Return the orders, the units of price, quantity and money, and warnings.
 
-    A unit that the file does not say is empty.
+    A unit that the header does not state is empty.
 
     Raises
     ------
     InputError
-        Every broken rule, with row and column; of rows only unless they are to be left out.
+        The table is invalid; every error is listed with its row and column. Errors in rows are
+        not raised if ``skips_bad_rows`` is set.
     """
     notes = Notes()
     wanted = Wanted(
@@ -40,32 +41,32 @@ def read_orders(
     )
     table = read(source, wanted, notes)
     check_strangers(table, (*COLUMNS, *OPTIONAL), notes)
-    times = _per_quantity(table, notes)
-    skipped = [(one.where.rpartition(" row ")[2], str(one)) for one in notes.findings]
+    price_factor = _per_quantity(table, notes)
+    skipped = [(entry.where.rpartition(" row ")[2], str(entry)) for entry in notes.findings]
     rows = []
     for row in source.track(table.rows, "checked"):
-        own = Notes()
-        order = _order(table, row, times, own)
-        if own.findings:
-            why = "; ".join(str(one) for one in own.findings)
+        row_notes = Notes()
+        order = _parse_order(table, row, price_factor, row_notes)
+        if row_notes.findings:
+            why = "; ".join(str(entry) for entry in row_notes.findings)
             skipped.append((row.cells["participant"] or f"{row.line}", why))
-            notes.findings.extend(own.findings)
+            notes.findings.extend(row_notes.findings)
         else:
             rows.append((row, order))
     if not skips_bad_rows:
-        refuse(notes)
+        raise_errors(notes)
     book = OrderBook(
         [row.cells["participant"] for row, _ in rows],
         np.array([row.cells["side"] == "buy" for row, _ in rows], bool),
         np.array([float(order.price or 0) for _, order in rows], np.float64),
         np.array([order.quantity for _, order in rows], np.float64),
-        np.array([np.nan if one.able is None else one.able for _, one in rows], np.float64),
+        np.array([np.nan if entry.able is None else entry.able for _, entry in rows], np.float64),
     )
     parts = [1.0 if order.weight is None else order.weight for _, order in rows]
     return (
         Orders(
             book,
-            np.array([int(one * WEIGHT_STEPS + 1e-9) for one in parts], np.int64),
+            np.array([int(entry * WEIGHT_STEPS + 1e-9) for entry in parts], np.int64),
             [order.price or Fraction(0) for _, order in rows],
             [row.cells.get("bus", "") for row, _ in rows],
             tuple(skipped),
@@ -83,14 +84,14 @@ class _Order:
     able: float | None
 
 
-def _order(table: Table, row: Row, times: Fraction, notes: Notes) -> _Order:
+def _parse_order(table: Table, row: Row, times: Fraction, notes: Notes) -> _Order:
     if not row.cells["participant"]:
         notes.fault(table.at(row.line, "participant"), "is empty", "every order needs one")
     if row.cells["side"] not in ("buy", "sell"):
-        found = shown(row.cells.written("side"))
-        notes.fault(table.at(row.line, "side"), f"is {found}, expected buy or sell")
+        text = shown(row.cells.written("side"))
+        notes.fault(table.at(row.line, "side"), f"is {text}, expected buy or sell")
     return _Order(
-        _exact(table, row, times, notes),
+        _parse_price(table, row, times, notes),
         cell(table, row, "quantity", at_least_zero, notes),
         _optional(table, row, "weight", _weight, notes),
         _optional(table, row, "capability", at_least_zero, notes),
@@ -98,7 +99,7 @@ def _order(table: Table, row: Row, times: Fraction, notes: Notes) -> _Order:
 
 
 def _per_quantity(table: Table, notes: Notes) -> Fraction:
-    """Return what makes prices per MWh prices per kWh if quantities are in kWh, and the like."""
+    """Return the factor that converts prices to the quantity's unit, e.g. MWh to kWh."""
     price, quantity = table.units.get("price"), table.units.get("quantity")
     if price is None or quantity is None or price.kind != "price":
         return Fraction(1)
@@ -111,7 +112,7 @@ def _per_quantity(table: Table, notes: Notes) -> Fraction:
 
 
 def _units(table: Table, *, with_bus: bool) -> dict[str, str]:
-    """Return in what prices, quantities and payments are after they were read."""
+    """Return the units of price, quantity and money after conversion."""
     price, quantity = table.units.get("price"), table.units.get("quantity")
     amount = "MW" if with_bus else written(quantity)
     money = ""
@@ -120,7 +121,7 @@ def _units(table: Table, *, with_bus: bool) -> dict[str, str]:
         money = "ct" if is_hundredth else "".join(price.currencies)
     elif price is not None and price.kind == "money" and price.size == 1:
         money = "".join(price.currencies)
-    if len(money) > 3:  # Of several currencies nobody knows which.
+    if len(money) > 3:  # The symbol is ambiguous between currencies.
         money = ""
     is_power = amount.endswith("W")
     return {
@@ -130,7 +131,7 @@ def _units(table: Table, *, with_bus: bool) -> dict[str, str]:
     }
 
 
-def _exact(table: Table, row: Row, times: Fraction, notes: Notes) -> Fraction | None:
+def _parse_price(table: Table, row: Row, times: Fraction, notes: Notes) -> Fraction | None:
     if cell(table, row, "price", lambda value: "", notes) is None:  # noqa: ARG005 - no rule
         return None
     try:
@@ -148,23 +149,23 @@ def _weight(value: float) -> str:
 
 
 def read_transfers(source: TableInput) -> tuple[list[tuple[str, str, float]], list[Finding]]:
-    """Read who paid whom how much beside the pool; the second result are remarks.
+    """Return the side payments as (payer, payee, amount), and warnings.
 
     Raises
     ------
     InputError
-        Every broken rule, with row and column.
+        The table is invalid; every error is listed with its row and column.
     """
     notes = Notes()
     columns = ("payer", "payee", "amount")
     table = read(source, columns, notes)
     check_strangers(table, columns, notes)
-    found = []
+    transfers = []
     for row in table.rows:
         amount = cell(table, row, "amount", at_least_zero, notes)
         for column in columns[:2]:
             if not row.cells[column]:
-                notes.fault(table.at(row.line, column), "is empty", "name who paid and who got it")
-        found.append((row.cells["payer"], row.cells["payee"], amount or 0.0))
-    refuse(notes)
-    return found, notes.remarks
+                notes.fault(table.at(row.line, column), "is empty", "name the payer and payee")
+        transfers.append((row.cells["payer"], row.cells["payee"], amount or 0.0))
+    raise_errors(notes)
+    return transfers, notes.remarks

@@ -1,4 +1,4 @@
-"""Readings of many sources from a table."""
+"""Read a table of readings with their sources' bounds."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -8,7 +8,14 @@ import numpy as np
 
 from veilgrid.analytics.aggregate.query import Source
 from veilgrid.analytics.aggregate.readings import Readings
-from veilgrid.analytics.inputs.table import TableInput, cell, is_missing, probability, read, refuse
+from veilgrid.analytics.inputs.table import (
+    TableInput,
+    cell,
+    is_missing,
+    probability,
+    raise_errors,
+    read,
+)
 from veilgrid.analytics.reputation.weights import TIERS
 from veilgrid.errors import Finding, InputError
 from veilgrid.tables.reader import Notes, Row, Table, Wanted, check_strangers, meant, shown
@@ -17,8 +24,8 @@ from veilgrid.tables.units import written
 COLUMNS: Final = ("source", "value", "tier", "lower", "upper")
 OPTIONAL: Final = ("baseline", "usual", "reliability", "region", "interval")
 READINGS: Final = ("value", "lower", "upper", "baseline", "usual")
-"""Columns that have one unit."""
-FIGURES: Final = (*READINGS, "reliability")
+"""The columns that share one unit."""
+NUMERIC: Final = (*READINGS, "reliability")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,89 +44,94 @@ def read_readings(
     has_values: bool = True,
     others: Sequence[str] = (),
 ) -> tuple[Readings, str, list[Finding]]:
-    """Read a table of readings; return them, their unit if the file says it, and remarks.
+    """Return the readings, their unit if the header states one, and warnings.
 
     Parameters
     ----------
     source
         The table.
     skips_bad_rows
-        Leave out rows that break a rule, and say so, in place of refusing the file.
+        Whether invalid rows are skipped and listed instead of raising an error.
     is_series
-        Rows have intervals; otherwise that column is not looked at.
+        Whether the column ``interval`` is read.
     has_values
-        False: the table says which sources there are, and needs no column ``value``.
+        False if the table only lists sources and needs no column ``value``.
     others
-        Columns that somebody else reads.
+        Further columns that the caller reads, which therefore cause no warning.
 
     Raises
     ------
     InputError
-        Every broken rule, with row and column.
+        The table is invalid; every error is listed with its row and column.
     """
     notes = Notes()
     required = COLUMNS if has_values else tuple(name for name in COLUMNS if name != "value")
     optional = OPTIONAL if has_values else ("value", *OPTIONAL)
     table = read(source, Wanted(required=required, optional=optional, alike=READINGS), notes)
     check_strangers(table, (*COLUMNS, *OPTIONAL, *others), notes)
-    skipped = [(f"row {one.where.rpartition(' ')[2]}", str(one)) for one in notes.findings]
-    kept: dict[tuple[int, str], _Reading] = {}
-    ordinary = [None] * len(table.rows) if is_series else _ordinary(table)
-    for row, found in zip(source.track(table.rows, "checked"), ordinary, strict=True):
-        own = Notes()
-        reading = found or _reading(table, row, own, is_series=is_series)
-        before = kept.get((reading.interval, reading.source.name)) if reading else None
+    skipped = [(f"row {entry.where.rpartition(' ')[2]}", str(entry)) for entry in notes.findings]
+    accepted: dict[tuple[int, str], _Reading] = {}
+    ordinary = [None] * len(table.rows) if is_series else _parse_valid_rows(table)
+    for row, parsed in zip(source.track(table.rows, "checked"), ordinary, strict=True):
+        row_notes = Notes()
+        reading = parsed or _parse_row(table, row, row_notes, is_series=is_series)
+        before = accepted.get((reading.interval, reading.source.name)) if reading else None
         if before is not None and before == reading:
-            notes.remark(table.at(row.line, "source"), f"{before.source.name} is there once more")
+            notes.remark(
+                table.at(row.line, "source"),
+                f"{before.source.name} is repeated with identical cells",
+            )
         elif before is not None:
             problem = f"{before.source.name} appears twice, with different cells"
-            own.fault(table.at(row.line, "source"), problem, "keep one reading of a source")
+            row_notes.fault(table.at(row.line, "source"), problem, "keep one reading of a source")
         elif reading is not None:
-            kept[reading.interval, reading.source.name] = reading
-        if own.findings:
+            accepted[reading.interval, reading.source.name] = reading
+        if row_notes.findings:
             name = row.cells["source"] or f"row {row.line}"
-            skipped.append((name, "; ".join(str(fault) for fault in own.findings)))
-            notes.findings += own.findings
+            skipped.append((name, "; ".join(str(fault) for fault in row_notes.findings)))
+            notes.findings += row_notes.findings
     if not skips_bad_rows:
-        refuse(notes)
-    if not kept and not skipped:
+        raise_errors(notes)
+    if not accepted and not skipped:
         raise InputError([Finding(source.name, "holds no rows")])
     readings = Readings(
-        sources=tuple(one.source for one in kept.values()),
-        values=tuple(one.value for one in kept.values()),
+        sources=tuple(entry.source for entry in accepted.values()),
+        values=tuple(entry.value for entry in accepted.values()),
         skipped=tuple(skipped),
-        regions=tuple(one.region for one in kept.values()) if "region" in table.header else (),
-        intervals=tuple(one.interval for one in kept.values()) if is_series else (),
+        regions=tuple(entry.region for entry in accepted.values())
+        if "region" in table.header
+        else (),
+        intervals=tuple(entry.interval for entry in accepted.values()) if is_series else (),
     )
     return readings, written(table.units.get("value")), notes.remarks
 
 
-def _ordinary(table: Table) -> list[_Reading | None]:
-    """Read all rows at once that have every figure and keep every rule; ``None`` for the others."""
-    known = {column: table.numbers(column) for column in FIGURES if column in table.header}
-    is_sound = known["lower"] <= known["upper"]
-    for column, values in known.items():
+def _parse_valid_rows(table: Table) -> list[_Reading | None]:
+    """Parse the complete, valid rows in one vectorised pass; other rows give None."""
+    numbers = {column: table.numbers(column) for column in NUMERIC if column in table.header}
+    is_sound = numbers["lower"] <= numbers["upper"]
+    for column, values in numbers.items():
         is_sound &= values > 0.0 if column in ("baseline", "usual") else np.isfinite(values)
-    if "reliability" in known:
-        is_sound &= (known["reliability"] >= 0.0) & (known["reliability"] <= 1.0)
-    if "usual" in known and "baseline" not in known:
+    if "reliability" in numbers:
+        is_sound &= (numbers["reliability"] >= 0.0) & (numbers["reliability"] <= 1.0)
+    if "usual" in numbers and "baseline" not in numbers:
         is_sound[:] = False
     absent = [None] * len(table.rows)
-    figures = [known[column].tolist() if column in known else absent for column in FIGURES]
-    found: list[_Reading | None] = []
-    for row, sound, value, *rest in zip(table.rows, is_sound.tolist(), *figures, strict=True):
+    columns = [numbers[column].tolist() if column in numbers else absent for column in NUMERIC]
+    readings: list[_Reading | None] = []
+    for row, sound, value, *rest in zip(table.rows, is_sound.tolist(), *columns, strict=True):
         name, tier, region = row.cells["source"], row.cells["tier"], row.cells.get("region", "")
         if sound and name and tier in TIERS and (region or "region" not in row.cells):
             lower, upper, baseline, usual, reliability = rest
             source = Source(name, tier, lower, upper, baseline, reliability, usual)
-            found.append(_Reading(source, value, region, 0))
+            readings.append(_Reading(source, value, region, 0))
         else:
-            found.append(None)
-    return found
+            readings.append(None)
+    return readings
 
 
-def _reading(table: Table, row: Row, notes: Notes, *, is_series: bool) -> _Reading | None:
-    """Read a row; ``None`` if anything is wrong, which is noted."""
+def _parse_row(table: Table, row: Row, notes: Notes, *, is_series: bool) -> _Reading | None:
+    """Parse one row, or record its errors in ``notes`` and return None."""
     cells = row.cells
     value = None if is_missing(cells.get("value", "")) else cell(table, row, "value", _any, notes)
     lower, upper = (cell(table, row, column, _any, notes) for column in ("lower", "upper"))

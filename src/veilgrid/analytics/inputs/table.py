@@ -113,7 +113,7 @@ def read(source: TableInput, wanted: Sequence[str] | Wanted, notes: Notes) -> Ta
     """
     table = read_table(source.name, source.read_bytes(), wanted, notes, track=source.track)
     if table is None:
-        refuse(notes)
+        raise_errors(notes)
         raise InputError([Finding(source.name, "contains no table")])
     return table
 
@@ -121,7 +121,7 @@ def read(source: TableInput, wanted: Sequence[str] | Wanted, notes: Notes) -> Ta
 def cell(
     table: Table, row: Row, column: str, rule: Callable[[float], str], notes: Notes
 ) -> float | None:
-    """Return the number in a cell; ``None`` if anything is wrong with it, which is noted."""
+    """Return the number in a cell, or record an error in ``notes`` and return None."""
     value, problem = number(row.cells[column])
     problem = problem or rule(value)
     if problem:
@@ -131,33 +131,33 @@ def cell(
 
 
 def is_missing(text: str) -> bool:
-    """Whether a cell says that there is no value."""
+    """Return whether a cell denotes a missing value."""
     return text.lower() in ("", "nan", "na", "n/a", "#n/a", "null", "none")
 
 
 def at_least_zero(value: float) -> str:
-    """Say what is wrong with a number that must not be negative."""
+    """Return an error message for a negative number, otherwise an empty string."""
     return "" if value >= 0 else f"is {value:g}, must be 0 or more"
 
 
 def probability(value: float) -> str:
-    """Say what is wrong with a probability."""
+    """Return an error message for a number outside 0..1, otherwise an empty string."""
     return "" if 0 <= value <= 1 else f"is {value:g}, must lie in 0..1"
 
 
-def name_of(table: Table, row: Row, column: str, notes: Notes, seen: dict[str, int]) -> str:
-    """Return the unique name in a cell; faults are noted."""
-    found = row.cells[column]
+def read_name(table: Table, row: Row, column: str, notes: Notes, seen: dict[str, int]) -> str:
+    """Return the name in a cell, recording an error if it is empty or a duplicate."""
+    name = row.cells[column]
     here = table.at(row.line, column)
-    if not found:
+    if not name:
         notes.fault(here, "is empty", "every row needs a name")
-    elif found in seen:
-        notes.fault(here, f"{found} is already in row {seen[found]}", "names are unique")
-    seen.setdefault(found, row.line)
-    return found
+    elif name in seen:
+        notes.fault(here, f"{name} is already in row {seen[name]}", "names are unique")
+    seen.setdefault(name, row.line)
+    return name
 
 
-def refuse(notes: Notes) -> None:
-    """Raise all faults at once, if there are any; one that repeats is told once."""
+def raise_errors(notes: Notes) -> None:
+    """Raise all recorded errors, if there are any, with repeated ones merged."""
     if notes.findings:
         raise InputError(told_once(notes.findings))

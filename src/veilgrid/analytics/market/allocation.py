@@ -1,7 +1,7 @@
-"""What each order trades, on shares: opened to its owner only [figures 6.4].
+"""Compute each order's traded quantity on shares, to be revealed only to its owner [figures 6.4].
 
-The committee opens the price and the volume. How much stands at the price, on which side there is
-too much of it, and what anybody trades stays shared.
+The committee opens only the price and the volume. The quantity at the marginal price, the side that
+is rationed and all individual trades stay secret-shared.
 """
 
 from dataclasses import dataclass
@@ -15,9 +15,9 @@ from veilgrid.analytics.market.auction import (
     ClearingPoint,
     Mask,
     Price,
+    apply_weights,
     search,
     tick_of,
-    weighted,
 )
 from veilgrid.mpc import clip
 from veilgrid.mpc.comparison import Mpc
@@ -30,7 +30,7 @@ from veilgrid.mpc.shares import Shares, concatenate
 BASE: Final = 1024
 DIGITS: Final = 3
 UNIT: Final = BASE**DIGITS
-"""Awards are in parts of a weighted step, so that a ration needs no rounding on shares."""
+"""Allocations are scaled by this factor, so that rationing needs no rounding on shares."""
 
 
 def award(
@@ -48,24 +48,24 @@ def award(
     price, awards
         Awards are (order,), in parts of a weighted step: see :data:`UNIT`.
     """
-    found = yield from awarding(mpc, batch, is_buy, weights, rule)
-    awards = yield from found.rest
-    opened = yield from mpc.open(found.volume)
-    return found.price(opened[0]), awards
+    allocation = yield from start_allocation(mpc, batch, is_buy, weights, rule)
+    awards = yield from allocation.rest
+    opened = yield from mpc.open(allocation.volume)
+    return allocation.price(opened[0]), awards
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Awarding:
-    """A round whose price is open and whose volume is known, on shares.
+class PendingAllocation:
+    """A round whose price has been opened and whose volume is still secret-shared.
 
     Attributes
     ----------
     volume : (1,)
-        Bought, and sold.
+        The quantity bought, which equals the quantity sold.
     willing : (order,)
-        Weighted quantity of each order that trades, or would but for a ration.
+        The weighted quantity of each order that would trade without rationing.
     rest
-        Steps to what each order trades: (order,), in parts of a weighted step.
+        The remaining program, which returns each order's allocation scaled by :data:`UNIT`.
     """
 
     rule: str
@@ -80,41 +80,46 @@ class Awarding:
         return Price(self.rule, self.low, self.high, volume)
 
 
-def awarding(
+def start_allocation(
     mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers, rule: str
-) -> Steps[Awarding]:
-    """Find price and volume; what is left to do is in :attr:`Awarding.rest`."""
-    found = yield from search(mpc, batch, is_buy, weights)
-    low, high = tick_of(found.low), tick_of(found.high)
-    edges = (found.high, found.high) if rule == REDUCTION else (found.low, found.high)
+) -> Steps[PendingAllocation]:
+    """Find the price and the volume; :attr:`Awarding.rest` completes the allocation."""
+    point = yield from search(mpc, batch, is_buy, weights)
+    low, high = tick_of(point.low), tick_of(point.high)
+    edges = (point.high, point.high) if rule == REDUCTION else (point.low, point.high)
     is_split = rule != REDUCTION and low == high
     if is_split:
         better, at = yield from together(
-            _better(mpc, batch, weights, found, edges, is_buy), _at(mpc, batch, weights, found)
+            _select_inframarginal(mpc, batch, weights, point, edges, is_buy),
+            _select_marginal(mpc, batch, weights, point),
         )
-        volume, rest = yield from _rationed(mpc, better, at, is_buy)
-        return Awarding(rule, low, high, volume, better + at, rest)
-    better = yield from _better(mpc, batch, weights, found, edges, is_buy)
-    volume = yield from _lesser(mpc, *_totals(better, is_buy))
-    rest = _in_order(mpc, better, volume, is_buy) if rule == REDUCTION else _in_full(better)
-    return Awarding(rule, low, high, volume, better, rest)
+        volume, rest = yield from _ration(mpc, better, at, is_buy)
+        return PendingAllocation(rule, low, high, volume, better + at, rest)
+    better = yield from _select_inframarginal(mpc, batch, weights, point, edges, is_buy)
+    volume = yield from _minimum(mpc, *_totals(better, is_buy))
+    rest = (
+        _serve_in_order(mpc, better, volume, is_buy)
+        if rule == REDUCTION
+        else _serve_in_full(better)
+    )
+    return PendingAllocation(rule, low, high, volume, better, rest)
 
 
-def _in_full(better: Shares) -> Steps[Shares]:
+def _serve_in_full(better: Shares) -> Steps[Shares]:
     yield from ()
     return better * UNIT
 
 
 def steps_of(award_parts: int) -> int:
-    """Return whole weighted steps from what opened to the owner of an order."""
+    """Convert an allocation that its owner has opened to weighted fixed-point units."""
     return award_parts // UNIT
 
 
-def _better(
+def _select_inframarginal(
     mpc: Mpc,
     batch: BulkBatch,
     weights: Integers,
-    found: ClearingPoint,
+    point: ClearingPoint,
     edges: tuple[tuple[int, ...], tuple[int, ...]],
     is_buy: Mask,
 ) -> Steps[Shares]:
@@ -124,17 +129,17 @@ def _better(
     """
     places = np.arange(RADIX)
     columns: list[Shares] = []
-    for level in range(len(found.low)):
+    for level in range(len(point.low)):
         beyond = [places > edges[0][level], places < edges[1][level]]
         table = np.where(is_buy[:, np.newaxis], beyond[0], beyond[1]).astype(np.int64)
         columns.append(batch.project(f"digit {level}", table))
     largest = int(columns[0].bound) * max(int(weights.max(initial=0)), 1)
-    total: Shares = weighted(columns[0], weights).claim(largest)
+    total: Shares = apply_weights(columns[0], weights).claim(largest)
     if len(columns) == 1:
         return total
     actives = []
     for level in range(1, len(columns)):
-        buying, selling = (found.active[edge[:level]] for edge in edges)
+        buying, selling = (point.active[edge[:level]] for edge in edges)
         actives.append(_by_side(buying, selling, is_buy))
     count, depth = len(is_buy), len(actives)
     order = np.arange(depth * count).reshape(depth, count).T.reshape(-1)
@@ -149,15 +154,17 @@ def _by_side(buying: Shares, selling: Shares, is_buy: Mask) -> Shares:
     return concatenate([buying, selling])[chosen]
 
 
-def _at(mpc: Mpc, batch: BulkBatch, weights: Integers, found: ClearingPoint) -> Steps[Shares]:
+def _select_marginal(
+    mpc: Mpc, batch: BulkBatch, weights: Integers, point: ClearingPoint
+) -> Steps[Shares]:
     """Return each order's quantity if its price is the clearing one."""
-    last = len(found.low) - 1
+    last = len(point.low) - 1
     chosen = np.zeros(RADIX, np.int64)
-    chosen[found.low[last]] = 1
+    chosen[point.low[last]] = 1
     matches: Shares = batch.project(f"digit {last}", chosen)
     if last == 0:
-        return weighted(matches, weights)
-    active = found.active[found.low[:last]]
+        return apply_weights(matches, weights)
+    active = point.active[point.low[:last]]
     product = yield from mpc.multiply(active, matches)
     found_at: Shares = product.claim(active.bound)
     return found_at
@@ -168,14 +175,14 @@ def _totals(quantities: Shares, is_buy: Mask) -> tuple[Shares, Shares]:
     return quantities.weighted_sum(listed), quantities.weighted_sum(1 - listed)
 
 
-def _lesser(mpc: Mpc, bought: Shares, sold: Shares) -> Steps[Shares]:
+def _minimum(mpc: Mpc, bought: Shares, sold: Shares) -> Steps[Shares]:
     gap = bought - sold
     lack = yield from mpc.where_negative(gap, gap)
     return (sold + lack).claim(max(bought.bound, sold.bound))
 
 
-def _in_order(mpc: Mpc, better: Shares, volume: Shares, is_buy: Mask) -> Steps[Shares]:
-    """Serve each side in the order of its rows up to what the shorter one has."""
+def _serve_in_order(mpc: Mpc, better: Shares, volume: Shares, is_buy: Mask) -> Steps[Shares]:
+    """Serve each side in row order, up to the volume of the shorter side."""
     rows = [np.flatnonzero(is_buy), np.flatnonzero(~is_buy)]
     served = concatenate([better[each] for each in rows if each.size])
     before = concatenate(
@@ -187,16 +194,16 @@ def _in_order(mpc: Mpc, better: Shares, volume: Shares, is_buy: Mask) -> Steps[S
     )
     room = volume.repeat(len(served)) - before
     nothing = mpc.constant([0] * len(served))
-    kept = yield from clip(mpc, room, nothing, served)
+    clipped = yield from clip(mpc, room, nothing, served)
     back = np.argsort(np.concatenate(rows), kind="stable")
-    served_back: Shares = kept.claim(better.bound)[back] * UNIT
+    served_back: Shares = clipped.claim(better.bound)[back] * UNIT
     return served_back
 
 
-def _rationed(
+def _ration(
     mpc: Mpc, better: Shares, at: Shares, is_buy: Mask
 ) -> Steps[tuple[Shares, Steps[Shares]]]:
-    """Return the volume, and steps that serve who is better in full, and at the price in part."""
+    """Return the volume and a program that rations the orders at the marginal price."""
     full, edge = _totals(better, is_buy), _totals(at, is_buy)
     bought, sold = full[0] + edge[0], full[1] + edge[1]
     most = max(bought.bound, sold.bound)
@@ -208,10 +215,10 @@ def _rationed(
     fixed = (full[0] + chosen[1]).claim(most)
     size = (edge[0] + chosen[2]).claim(most)
     left = (volume - fixed).claim(most)
-    return volume, _in_proportion(mpc, better, at, is_buy, is_short, left, size)
+    return volume, _serve_pro_rata(mpc, better, at, is_buy, is_short, left, size)
 
 
-def _in_proportion(
+def _serve_pro_rata(
     mpc: Mpc,
     better: Shares,
     at: Shares,
@@ -220,7 +227,7 @@ def _in_proportion(
     left: Shares,
     size: Shares,
 ) -> Steps[Shares]:
-    """Serve who is at the price on the longer side in proportion, all others in full."""
+    """Serve the longer side's marginal orders pro rata and all better orders in full."""
     part = yield from _ratio(mpc, left, size)
     missing = yield from mpc.multiply(is_short, UNIT - part)
     selling = (UNIT - missing).claim(UNIT)

@@ -1,9 +1,9 @@
-"""A uniform-price double auction on validated bids, shared or plain [figures 6.2].
+"""A uniform-price double auction on validated bids, on shares or in cleartext [figures 6.2].
 
-Every order sends its quantity once, also at the first digit of its price, and one-hot vectors of
-the digits. The committee sums the first digits into cumulative curves, finds
-the digit of the clearing price by comparisons, and goes on inside it; 16 to the number of digits
-is how many price ticks there are, whatever the number of orders. Who bids what is never opened.
+An order consists of its quantity, a one-hot vector for each hexadecimal digit of its price, and the
+first digit's vector multiplied by the quantity. The committee sums these into cumulative supply and
+demand curves, finds one digit of the clearing price by comparisons, and repeats within that digit.
+The number of comparisons does not depend on the number of orders, and no order is opened.
 """
 
 from collections.abc import Sequence
@@ -35,12 +35,12 @@ Mask = npt.NDArray[np.bool_]
 
 
 def rule_for(buyer_count: int, seller_count: int) -> str:
-    """Return the rule that goes with so many bidders a side."""
+    """Return the default pricing rule for these numbers of bidders."""
     return REDUCTION if min(buyer_count, seller_count) < REDUCTION_BELOW else UNIFORM
 
 
 def digit_count(tick_count: int) -> int:
-    """Return how many digits tell so many price ticks apart."""
+    """Return the number of hexadecimal digits needed for this many price ticks."""
     count = 1
     while RADIX**count < tick_count:
         count += 1
@@ -48,7 +48,7 @@ def digit_count(tick_count: int) -> int:
 
 
 def layout_of(quantity_max: int | Integers, digits: int) -> Layout:
-    """Return what every order sends; its quantity stays within 0 and its public cap."""
+    """Return the layout of an order, whose quantity lies between 0 and its public cap."""
     further = tuple(OneHot(f"digit {k}", RADIX) for k in range(1, digits))
     return Layout(
         (
@@ -77,16 +77,16 @@ def encode(layout: Layout, ticks: Integers, quantities: Integers) -> Integers:
 
 @dataclass(frozen=True, slots=True)
 class Price:
-    """What a round opens to everybody.
+    """The public outcome of a round.
 
     Attributes
     ----------
     rule
         :data:`UNIFORM` or :data:`REDUCTION`.
     low, high
-        Every price within clears the market, in ticks.
-    volume : weighted steps
-        Bought, and sold.
+        The range of clearing prices, in ticks.
+    volume : weighted fixed-point units
+        The quantity bought, which equals the quantity sold.
     """
 
     rule: str
@@ -104,13 +104,13 @@ class Price:
 
 @dataclass(frozen=True, slots=True)
 class Cleared(Price):
-    """A price with how the marginal tick is rationed.
+    """A clearing price with the quantities needed to ration the marginal tick.
 
     Attributes
     ----------
     bought_above, bought_at, sold_below, sold_at
-        Demand above and at the pricing tick, supply below and at it. With trade reduction, and
-        where ``low`` and ``high`` differ, nobody trades at the tick and those are 0.
+        Demand above and at the marginal tick, and supply below and at it. The quantities at the
+        tick are 0 under trade reduction and if ``low`` and ``high`` differ.
     """
 
     bought_above: int
@@ -149,26 +149,26 @@ def clear(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers, rule: str
     it does not exceed demand from it on. So the lowest such price is where quantities of both
     sides, merged by price, reach total demand; the highest is where they exceed it.
     """
-    found = yield from search(mpc, batch, is_buy, weights)
-    return (yield from _settled(mpc, found, rule))
+    point = yield from search(mpc, batch, is_buy, weights)
+    return (yield from _open_volume(mpc, point, rule))
 
 
 @dataclass(frozen=True, slots=True)
 class ClearingPoint:
-    """Where the market clears: prefixes open, all else on shares.
+    """The opened digits of the clearing prices and the secret-shared quantities there.
 
     Attributes
     ----------
     low, high : (digit,)
-        Lowest and highest clearing price.
+        The lowest and the highest clearing price.
     below : low and high -> side -> (1,)
-        Quantity at lower prices than that.
+        The quantity at lower prices.
     at : low and high -> side -> (1,)
-        Quantity at that price.
+        The quantity at that price.
     demand : (1,)
-        Of all prices.
+        Total demand.
     active : prefix -> (order,)
-        Each order's weighted quantity if its price begins with those digits, else 0.
+        Each order's weighted quantity if its price starts with those digits, otherwise 0.
     """
 
     low: tuple[int, ...]
@@ -193,22 +193,23 @@ def search(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers) -> Steps
     counts: dict[tuple[int, ...], dict[str, Shares]] = {(): first}
     for level in range(digits_of(batch.layout)):
         if level:
-            prefixes = sorted({one.prefix for one in searches})
-            active |= yield from _narrowed(mpc, batch, weights, prefixes, active)
+            prefixes = sorted({entry.prefix for entry in searches})
+            active |= yield from _select_by_prefix(mpc, batch, weights, prefixes, active)
             counts = {}
-            counted = [_counted(mpc, batch, active[one], sides, level) for one in prefixes]
+            counted = [_sum_by_digit(mpc, batch, active[entry], sides, level) for entry in prefixes]
             counts = dict(zip(prefixes, (yield from together(*counted)), strict=True))
         yield from _descend(mpc, searches, counts, demand)
     low, high = searches
     at = [
-        {side: counts[one.prefix[:-1]][side][one.prefix[-1]] for side in sides} for one in searches
+        {side: counts[entry.prefix[:-1]][side][entry.prefix[-1]] for side in sides}
+        for entry in searches
     ]
     return ClearingPoint(
         low.prefix, high.prefix, (low.below, high.below), (at[0], at[1]), demand, active
     )
 
 
-def _narrowed(
+def _select_by_prefix(
     mpc: Mpc,
     batch: BulkBatch,
     weights: Integers,
@@ -216,44 +217,44 @@ def _narrowed(
     active: dict[tuple[int, ...], Shares],
 ) -> Steps[dict[tuple[int, ...], Shares]]:
     """Return each order's weighted quantity if its price begins with a prefix, else 0."""
-    found: dict[tuple[int, ...], Shares] = {}
+    narrowed: dict[tuple[int, ...], Shares] = {}
     for prefix in prefixes:
         chosen = np.zeros(RADIX, np.int64)
         chosen[prefix[-1]] = 1
         matches = batch.project(f"digit {len(prefix) - 1}", chosen)
         if len(prefix) == 1:
             bound = matches.bound * max(int(weights.max(initial=0)), 1)
-            found[prefix] = weighted(matches, weights).claim(bound)
+            narrowed[prefix] = apply_weights(matches, weights).claim(bound)
         else:
             former = active[prefix[:-1]]
             product = yield from mpc.multiply(former, matches)
-            found[prefix] = product.claim(former.bound)
-    return found
+            narrowed[prefix] = product.claim(former.bound)
+    return narrowed
 
 
-def weighted(x: Shares, weights: Integers) -> Shares:
+def apply_weights(x: Shares, weights: Integers) -> Shares:
     """Multiply by public weights."""
     return x if (weights == 1).all() else x * weights.tolist()
 
 
-def _counted(
+def _sum_by_digit(
     mpc: Mpc, batch: BulkBatch, active: Shares, sides: dict[str, npt.NDArray[np.intp]], level: int
 ) -> Steps[dict[str, Shares]]:
     """Return for each side the active quantities by the next digit: inner products only."""
     name = f"digit {level}"
     start = batch.layout.start(name)
     block = batch.elements[:, start : start + RADIX]
-    parts = [_of_side(mpc, block[rows], active[rows]) for rows in sides.values()]
+    parts = [_sum_side(mpc, block[rows], active[rows]) for rows in sides.values()]
     return dict(zip(sides, (yield from together(*parts)), strict=True))
 
 
-def _of_side(mpc: Mpc, block: Words, own: Shares) -> Steps[Shares]:
-    if not len(own):
+def _sum_side(mpc: Mpc, block: Words, quantities: Shares) -> Steps[Shares]:
+    if not len(quantities):
         return mpc.constant([0] * RADIX)
     # A one-hot vector adds up to one, so the last digit gets what the others leave.
     columns = np.ascontiguousarray(block[:, :-1].transpose(1, 0, 2)).reshape(-1, 2)
-    sums = yield from mpc.inner_each(own, mpc.wrap(columns, 1))
-    rest = (own.sum() - sums.sum()).claim(sums.bound)
+    sums = yield from mpc.inner_each(quantities, mpc.wrap(columns, 1))
+    rest = (quantities.sum() - sums.sum()).claim(sums.bound)
     return concatenate([sums, rest])
 
 
@@ -272,26 +273,26 @@ def _descend(
         gaps.append(sums["buy"][1:] + sums["sell"][1:] - demand.repeat(RADIX) - extra)
     bound = max(gap.bound for gap in gaps)
     is_short = yield from mpc.is_negative(concatenate(gaps).claim(bound))
-    found = yield from mpc.open(is_short.sum(RADIX))
-    for search, sums, digit in zip(searches, running, found, strict=True):
+    digits = yield from mpc.open(is_short.sum(RADIX))
+    for search, sums, digit in zip(searches, running, digits, strict=True):
         place = min(digit, RADIX - 1)
         search.prefix = (*search.prefix, place)
         search.below = {side: sums[side][place] for side in sums}
 
 
 def _cumulative(below: Shares, counts: Shares) -> Shares:
-    """Return ``below``, and it with ever more counts added: one more element than counts."""
+    """Return ``below`` followed by its running sums with ``counts``."""
     parts = [below]
     for k in range(len(counts)):
         parts.append(parts[-1] + counts[k])
     return concatenate(parts)
 
 
-def _settled(mpc: Mpc, found: ClearingPoint, rule: str) -> Steps[Cleared]:
-    low, high = tick_of(found.low), tick_of(found.high)
+def _open_volume(mpc: Mpc, point: ClearingPoint, rule: str) -> Steps[Cleared]:
+    low, high = tick_of(point.low), tick_of(point.high)
     last = 1 if rule == REDUCTION else 0
-    at, below = found.at[last], found.below[last]
-    above = found.demand - below["buy"] - at["buy"]
+    at, below = point.at[last], point.below[last]
+    above = point.demand - below["buy"] - at["buy"]
     if rule == REDUCTION or low < high:
         supply = below["sell"] if rule == REDUCTION else below["sell"] + at["sell"]
         bought, sold = yield from mpc.open(concatenate([above, supply]))
@@ -331,7 +332,7 @@ def allocate(cleared: Cleared, ticks: Integers, quantities: Integers, is_buy: Ma
         at = ticks == cleared.low
         for side, full in ((is_buy, cleared.bought_above), (~is_buy, cleared.sold_below)):
             rows = np.flatnonzero(at & side)
-            traded[rows] = shares_in_proportion(quantities[rows], cleared.volume - full)
+            traded[rows] = apportion(quantities[rows], cleared.volume - full)
         return traded
     for side in (is_buy, ~is_buy):
         rows = np.flatnonzero(better & side)
@@ -341,22 +342,22 @@ def allocate(cleared: Cleared, ticks: Integers, quantities: Integers, is_buy: Ma
 
 
 def rations_of(price: Price, ticks: Integers, quantities: Integers, is_buy: Mask) -> Cleared:
-    """Return what stands above, at and below the price, for who holds all orders."""
+    """Compute the quantities above, at and below the price from cleartext orders."""
     edges = (price.high, price.high) if price.rule == REDUCTION else (price.low, price.high)
     bought = int(quantities[is_buy & (ticks > edges[0])].sum())
     sold = int(quantities[~is_buy & (ticks < edges[1])].sum())
     at = [0, 0]
     if price.rule != REDUCTION and price.low == price.high:
         at = [int(quantities[side & (ticks == price.low)].sum()) for side in (is_buy, ~is_buy)]
-    found = Cleared(price.rule, price.low, price.high, price.volume, bought, at[0], sold, at[1])
+    cleared = Cleared(price.rule, price.low, price.high, price.volume, bought, at[0], sold, at[1])
     invariant(
         price.volume == min(bought + at[0], sold + at[1]), "the volume is what the orders give"
     )
-    return found
+    return cleared
 
 
 def best_welfare(ticks: Integers, quantities: Integers, is_buy: Mask) -> int:
-    """Return the most that could be gained by trading, in ticks times steps: the plain optimum."""
+    """Return the maximum gains from trade, in ticks times fixed-point units."""
     buys, sells = np.flatnonzero(is_buy), np.flatnonzero(~is_buy)
     orders = [buys[np.argsort(-ticks[buys])].tolist(), sells[np.argsort(ticks[sells])].tolist()]
     left, total = quantities.tolist(), 0
@@ -373,8 +374,8 @@ def best_welfare(ticks: Integers, quantities: Integers, is_buy: Mask) -> int:
     return total
 
 
-def shares_in_proportion(sizes: Integers, total: int) -> Integers:
-    """Split a total in proportion to sizes, exactly, none above its size; largest rest first."""
+def apportion(sizes: Integers, total: int) -> Integers:
+    """Apportion a total exactly by the largest-remainder method, within each size."""
     whole = sum(int(size) for size in sizes)
     invariant(0 <= total <= whole, "no more is split than there is")
     if not whole:

@@ -1,7 +1,7 @@
-"""What a round's price would have been if one seller had asked what others ask [figures 6.6].
+"""The clearing price if one seller had bid the reference price [figures 6.6].
 
-Who holds all orders finds it from running sums of both sides, without clearing the round anew for
-each seller.
+It is computed in cleartext from the cumulative supply and demand curves, without clearing the round
+again for each seller.
 """
 
 from bisect import bisect_left

@@ -1,4 +1,4 @@
-"""Cleared trades on a network: checked by AC power flow, cleared again by zone if a limit binds."""
+"""Check cleared trades by AC power flow, and clear again by zone if a limit is violated."""
 
 from dataclasses import replace
 from fractions import Fraction
@@ -7,8 +7,8 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.analytics.market.auction import Cleared
-from veilgrid.analytics.market.orders import WEIGHT_STEPS, Grid, Orders, grid_of
-from veilgrid.analytics.market.run import MarketRound, chosen_rule, clear_orders, report_of
+from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders, QuantisedOrders, quantise_orders
+from veilgrid.analytics.market.run import MarketRound, clear_orders, report_of, resolve_rule
 from veilgrid.analytics.market.surveillance_cleartext import OrderBook
 from veilgrid.analytics.market.zones import next_cut, zones_of
 from veilgrid.errors import Finding, InputError
@@ -20,7 +20,7 @@ from veilgrid.scenario.scenario import Scenario
 CUTS_MAX: Final = 50
 
 
-def play_on_network(
+def clear_on_network(
     orders: Orders, day: Scenario, interval: int, rule: str, seed: int | None
 ) -> dict[str, Any]:
     """Return the JSON object of ``veilgrid market --scenario``; quantities are in MW.
@@ -30,34 +30,36 @@ def play_on_network(
     InputError
         A bus or the interval does not exist.
     """
-    places = _places(orders, day, interval)
-    grid, named = grid_of(orders), chosen_rule(orders.book, rule)
+    buses = _bus_indices(orders, day, interval)
+    grid, effective_rule = quantise_orders(orders), resolve_rule(orders.book, rule)
     cuts: list[int] = []
     whole: MarketRound | None = None
-    before = _check(day, interval, np.zeros(len(places)), places)
+    before = _run_power_flow(day, interval, np.zeros(len(buses)), buses)
     while True:
         zones = zones_of(day.network.tree, cuts)
-        rounds = _clear_zones(orders, grid, zones[places], named, seed, whole)
+        rounds = _clear_zones(orders, grid, zones[buses], effective_rule, seed, whole)
         whole = whole or rounds[0]
         traded = sum(done.traded for done in rounds.values())
         signed = np.where(orders.book.is_buy, 1.0, -1.0) * np.asarray(traded, np.float64)
         part = 1 if (orders.weights == WEIGHT_STEPS).all() else WEIGHT_STEPS
-        check = _check(day, interval, signed * float(grid.step) / part, places)
+        check = _run_power_flow(day, interval, signed * float(grid.step) / part, buses)
         cut = None if check.passed else next_cut(day.network, check.findings, cuts)
         if check.passed or not before.passed or cut is None or len(cuts) >= CUTS_MAX:
             break
         cuts.append(cut)
     withheld = not check.passed and before.passed
     rounds[min(rounds)] = replace(rounds[min(rounds)], kinds=whole.kinds, draw=whole.draw)
-    report = _report(orders, grid, rounds, named, check, day.network, cuts, before, withheld)
+    report = _report(
+        orders, grid, rounds, effective_rule, check, day.network, cuts, before, withheld
+    )
     report["network"]["start"] = day.horizon.local_time(interval).isoformat()
     return report
 
 
-def _places(orders: Orders, day: Scenario, interval: int) -> Integers:
+def _bus_indices(orders: Orders, day: Scenario, interval: int) -> Integers:
     known = {str(bus.name): place for place, bus in enumerate(day.network.buses)}
     findings = [
-        Finding("BIDS column bus", f"{bus!r} is no bus of the scenario")
+        Finding("BIDS column bus", f"{bus!r} is not a bus of the scenario")
         for bus in sorted(set(orders.buses))
         if bus not in known
     ]
@@ -69,7 +71,9 @@ def _places(orders: Orders, day: Scenario, interval: int) -> Integers:
     return np.array([known[bus] for bus in orders.buses], np.int64)
 
 
-def _check(day: Scenario, interval: int, demand_mw: Any, places: Integers) -> ElectricalCheck:
+def _run_power_flow(
+    day: Scenario, interval: int, demand_mw: Any, places: Integers
+) -> ElectricalCheck:
     real = np.array(day.load_p_mw[:, interval], np.float64)
     np.add.at(real, places, demand_mw)
     reactive = np.array(day.load_q_mvar[:, interval], np.float64)
@@ -79,40 +83,42 @@ def _check(day: Scenario, interval: int, demand_mw: Any, places: Integers) -> El
 
 def _clear_zones(
     orders: Orders,
-    grid: Grid,
+    grid: QuantisedOrders,
     zones: Integers,
     rule: str,
     seed: int | None,
     whole: MarketRound | None,
 ) -> dict[int, MarketRound]:
-    """Clear each zone by itself; a zone's round is as long as the whole file.
+    """Clear each zone separately, returning arrays that span all orders.
 
-    Flags and caps are those of the whole market, found in its first round.
+    Flags and caps are those of the whole market, from its first clearing.
     """
-    found = {}
+    by_zone = {}
     part = 1 if (orders.weights == WEIGHT_STEPS).all() else orders.weights
     counted = grid.quantities
     if whole is not None:
         counted = whole.effective // np.maximum(part, 1)
     for zone in sorted(set(zones.tolist())):
         rows = np.flatnonzero(zones == zone)
-        book = _chosen(grid.book, rows, counted[rows])
-        mine = replace(grid, ticks=grid.ticks[rows], quantities=counted[rows], book=book)
+        book = _select_orders(grid.book, rows, counted[rows])
+        zone_orders = replace(grid, ticks=grid.ticks[rows], quantities=counted[rows], book=book)
         empty = np.zeros(len(zones), np.int64)
-        done = MarketRound(Cleared(rule, 0, 0, 0, 0, 0, 0, 0), empty, empty, {})
-        if mine.quantities.sum():
-            one = clear_orders(
-                mine, book.is_buy, orders.weights[rows], rule, seed, screens=whole is None
+        outcome = MarketRound(Cleared(rule, 0, 0, 0, 0, 0, 0, 0), empty, empty, {})
+        if zone_orders.quantities.sum():
+            cleared = clear_orders(
+                zone_orders, book.is_buy, orders.weights[rows], rule, seed, screens=whole is None
             )
             traded, effective = empty.copy(), empty.copy()
-            traded[rows], effective[rows] = one.traded, one.effective
-            rejected = {str(rows[int(name)]): why for name, why in one.rejected.items()}
-            done = replace(one, traded=traded, effective=effective, rejected=rejected, opened=None)
-        found[zone] = done
-    return found
+            traded[rows], effective[rows] = cleared.traded, cleared.effective
+            rejected = {str(rows[int(name)]): why for name, why in cleared.rejected.items()}
+            outcome = replace(
+                cleared, traded=traded, effective=effective, rejected=rejected, opened=None
+            )
+        by_zone[zone] = outcome
+    return by_zone
 
 
-def _chosen(book: OrderBook, rows: Integers, steps: Integers) -> OrderBook:
+def _select_orders(book: OrderBook, rows: Integers, steps: Integers) -> OrderBook:
     names = [book.participants[int(row)] for row in rows]
     return OrderBook(
         names,
@@ -127,7 +133,7 @@ def _chosen(book: OrderBook, rows: Integers, steps: Integers) -> OrderBook:
 
 def _report(
     orders: Orders,
-    grid: Grid,
+    grid: QuantisedOrders,
     rounds: dict[int, MarketRound],
     rule: str,
     check: ElectricalCheck,

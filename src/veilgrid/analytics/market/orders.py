@@ -1,4 +1,4 @@
-"""Orders of a market, on public ticks of price and steps of quantity."""
+"""Market orders and their quantisation to public price ticks and fixed-point quantities."""
 
 from dataclasses import dataclass, replace
 from decimal import Decimal
@@ -7,18 +7,18 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.analytics.market.surveillance_cleartext import STEP, OrderBook, capped
+from veilgrid.analytics.market.surveillance_cleartext import STEP, OrderBook, cap_quantities
 from veilgrid.mpc.inputs.layout import Integers
 
 TICKS_MAX: Final = 2**50
 STEPS_MAX: Final = 2**40
-"""Sums of so many, times what tells sizes of participants apart, can be compared."""
+"""Bound on a fixed-point quantity at which scaled sums can still be compared on shares."""
 
 ROOM: Final = 16
-"""An order may be so many times what counts at most."""
+"""The largest encodable order, as a multiple of the largest quantity after caps."""
 
 ORDERS_USUAL: Final = 256
-"""With more orders the largest quantity is fewer steps, so that sums can be compared."""
+"""Number of orders above which the resolution is reduced to keep sums comparable."""
 WEIGHT_STEPS: Final = 1000
 DECIMALS_MAX: Final = 9
 STEP_DECIMALS: Final = 6
@@ -26,12 +26,12 @@ STEP_DECIMALS: Final = 6
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Orders:
-    """The file, and where each order's participant stands in the network if it says so.
+    """The orders of one round, with their weights, exact prices and buses.
 
     Attributes
     ----------
     skipped
-        Participant (or row) and reason of rows that were left out.
+        The participant or row number, and the reason, for each skipped row.
     """
 
     book: OrderBook
@@ -42,30 +42,30 @@ class Orders:
 
 
 def decimals_of(values: list[Fraction], room: int) -> int:
-    """Return how many decimals tell all values apart, as far as they fit the room."""
-    wanted = 0
+    """Return the number of decimals that distinguishes all values, within ``room`` ticks."""
+    decimals = 0
     parts = {value.denominator for value in values}
-    while wanted < DECIMALS_MAX and any(10**wanted % part for part in parts):
-        wanted += 1
-    while values and (max(values) - min(values)) * Fraction(10) ** wanted >= room - 1:
-        wanted -= 1
-    return wanted
+    while decimals < DECIMALS_MAX and any(10**decimals % part for part in parts):
+        decimals += 1
+    while values and (max(values) - min(values)) * Fraction(10) ** decimals >= room - 1:
+        decimals -= 1
+    return decimals
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Grid:
-    """Public ticks of price and steps of quantity.
+class QuantisedOrders:
+    """Orders quantised to public price ticks and fixed-point quantities.
 
     Attributes
     ----------
     lowest
-        Price of tick 0.
+        The price of tick 0.
     tick, step
-        Of price and of quantity, in the file's units.
-    quantities : (order,), steps
-        As sent, before caps.
+        The resolution of price and of quantity, in the table's units.
+    quantities : (order,), fixed-point units
+        The quantities before caps.
     book
-        The orders in those steps.
+        The order book in those units.
     """
 
     lowest: Fraction
@@ -80,8 +80,8 @@ class Grid:
         return self.lowest + tick * self.tick
 
 
-def grid_of(orders: Orders) -> Grid:
-    """Return ticks and steps; buyers' limits are rounded down, sellers' up."""
+def quantise_orders(orders: Orders) -> QuantisedOrders:
+    """Quantise the orders, rounding buyers' limits down and sellers' limits up."""
     prices, book = orders.exact_prices, orders.book
     tick = 1 / Fraction(10) ** decimals_of(prices, TICKS_MAX)
     above, below = tick.numerator, tick.denominator
@@ -100,21 +100,21 @@ def grid_of(orders: Orders) -> Grid:
     ]
     quantities = np.array(steps, np.int64)
     placed = replace(book, steps=quantities, step=float(step))
-    return Grid(lowest, tick, step, np.array(ticks, np.int64), quantities, placed)
+    return QuantisedOrders(lowest, tick, step, np.array(ticks, np.int64), quantities, placed)
 
 
 def _step_and_bound(book: OrderBook) -> tuple[Fraction, int]:
-    """Return the size of a step, and how many an order may have at most: public, as fuses are.
+    """Return the fixed-point unit and the public bound on an order's quantity.
 
-    The bound is far above what counts at most, so that a spoof makes nothing coarser and does not
-    stretch what is usual.
+    The bound follows the largest quantity after caps, with ample headroom, so a spoofed order
+    neither coarsens the resolution nor distorts the typical size.
     """
     largest, most = float(book.quantities.max(initial=0.0)), np.inf
     while largest < most:
         most = largest
         sizes = np.minimum(book.quantities, most)
         tried = replace(book, quantities=sizes, step=max(STEP, most / 2**50))
-        largest = ROOM * float(capped(tried).max(initial=0.0))
+        largest = ROOM * float(cap_quantities(tried).max(initial=0.0))
     crowd = Fraction(max(len(book.quantities), ORDERS_USUAL), ORDERS_USUAL)
     decimals = STEP_DECIMALS
     while Fraction(str(most)) * crowd * Fraction(10) ** decimals >= STEPS_MAX:

@@ -1,14 +1,19 @@
-"""A whole round of the market on shares: flags, caps, price, awards [figures 6.2, 6.6].
+"""The MPC program of a market round: flags, caps, price and allocation [figures 6.2, 6.6].
 
-What opens to all: the price, the volume and who is flagged as what. What an order trades opens to
-its owner.
+The price, the volume and the flags are revealed to everybody. Each order's traded quantity is
+revealed only to its owner.
 """
 
 from dataclasses import dataclass
 
-from veilgrid.analytics.market.allocation import awarding
+from veilgrid.analytics.market.allocation import start_allocation
 from veilgrid.analytics.market.auction import Price
-from veilgrid.analytics.market.surveillance import Groups, afterwards, kinds_of, screened
+from veilgrid.analytics.market.surveillance import (
+    Groups,
+    decode_flags,
+    screen_orders,
+    screen_outcome,
+)
 from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers
@@ -18,19 +23,19 @@ from veilgrid.mpc.shares import concatenate
 
 
 @dataclass(frozen=True, slots=True)
-class Traded:
-    """What all parties tell about a round.
+class RoundOutput:
+    """The output of a round, which is the same at every party.
 
     Attributes
     ----------
     price
-        With the volume.
+        The clearing price and volume.
     kinds
-        By number of the participant, what it is flagged as.
+        The flags of each participant, by index.
     draw
-        Seed of the sample from which follows what is usual.
+        The seed of the sample that determined the typical order size.
     padded
-        What each order trades, readable for its owner:
+        Each order's traded quantity under its owner's one-time pad; see
         :func:`~veilgrid.mpc.inputs.private_output.read_padded`.
     """
 
@@ -49,7 +54,7 @@ def trade(
     unit: int = 1,
     *,
     screens: bool = True,
-) -> Steps[Traded]:
+) -> Steps[RoundOutput]:
     """Run a round.
 
     Parameters
@@ -72,19 +77,21 @@ def trade(
     """
     batch = batch.kept()
     if not screens:
-        found = yield from awarding(mpc, batch, groups.is_buy, weights, rule)
-        awards = yield from found.rest
-        told, padded = yield from open_padded(mpc, batch, awards, found.volume)
-        return Traded(found.price(told[0]), {}, 0, padded)
-    before = yield from screened(mpc, batch, groups)
-    found = yield from awarding(mpc, before.batch, groups.is_buy, weights, rule)
+        allocation = yield from start_allocation(mpc, batch, groups.is_buy, weights, rule)
+        awards = yield from allocation.rest
+        opened, padded = yield from open_padded(mpc, batch, awards, allocation.volume)
+        return RoundOutput(allocation.price(opened[0]), {}, 0, padded)
+    screening = yield from screen_orders(mpc, batch, groups)
+    allocation = yield from start_allocation(mpc, screening.batch, groups.is_buy, weights, rule)
     awards, marks = yield from together(
-        found.rest,
-        afterwards(mpc, groups, before.totals, found.volume, found.willing, unit),
+        allocation.rest,
+        screen_outcome(mpc, groups, screening.totals, allocation.volume, allocation.willing, unit),
     )
-    told, padded = yield from open_padded(mpc, batch, awards, concatenate([found.volume, marks]))
-    kinds = dict(before.kinds)
-    if told[0]:  # Where nothing is traded, nobody would have gained.
-        for owner, more in kinds_of(groups, told[1:]).items():
+    opened, padded = yield from open_padded(
+        mpc, batch, awards, concatenate([allocation.volume, marks])
+    )
+    kinds = dict(screening.kinds)
+    if opened[0]:  # Where nothing is traded, nobody would have gained.
+        for owner, more in decode_flags(groups, opened[1:]).items():
             kinds[owner] = (*kinds.get(owner, ()), *more)
-    return Traded(found.price(told[0]), kinds, before.draw, padded)
+    return RoundOutput(allocation.price(opened[0]), kinds, screening.draw, padded)

@@ -1,4 +1,4 @@
-"""One round of a market: cleared by a committee, then told as its figures and flags."""
+"""Clear one market round on a local committee and build its JSON object."""
 
 from dataclasses import dataclass
 from fractions import Fraction
@@ -22,15 +22,15 @@ from veilgrid.analytics.market.auction import (
     rule_for,
 )
 from veilgrid.analytics.market.counterfactual_price import Curves
-from veilgrid.analytics.market.orders import WEIGHT_STEPS, Grid, Orders, grid_of
-from veilgrid.analytics.market.program import Traded, trade
+from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders, QuantisedOrders, quantise_orders
+from veilgrid.analytics.market.program import RoundOutput, trade
 from veilgrid.analytics.market.surveillance_cleartext import (
     ON_SHARES,
     Flag,
     OrderBook,
-    capped_steps,
-    flags_of,
-    suspects_of,
+    cap_fixed_point,
+    find_flags,
+    find_high_sellers,
 )
 from veilgrid.errors import invariant
 from veilgrid.mpc.cleartext import Plain
@@ -48,18 +48,18 @@ class MarketRound:
 
     Attributes
     ----------
-    traded : (order,), weighted steps
-        Exact: both sides add up to the same.
-    effective : (order,), weighted steps
-        What counted.
+    traded : (order,), weighted fixed-point units
+        The exact allocation; both sides have the same sum.
+    effective : (order,), weighted fixed-point units
+        The quantities after caps and weights.
     rejected
-        By row, why it did not count.
+        The reason for each rejected row.
     kinds
-        By number of the participant, what the committee flagged it as; None if it was not asked.
+        The committee's flags by participant index; None if it did not screen the orders.
     draw
-        Of the sample from which follows what is usual.
-    opened : (order,), weighted steps
-        What each order's owner, and nobody else, opened; None if there was no committee.
+        The seed of the sample that determined the typical order size.
+    opened : (order,), weighted fixed-point units
+        The quantity that each order's owner opened; None for a cleartext run.
     """
 
     cleared: Cleared
@@ -74,7 +74,7 @@ class MarketRound:
 
 
 def clear_orders(
-    grid: Grid,
+    grid: QuantisedOrders,
     is_buy: Mask,
     weights: Integers,
     rule: str,
@@ -84,34 +84,34 @@ def clear_orders(
     screens: bool = True,
     told: Told = untold,
 ) -> MarketRound:
-    """Clear orders in the committee, or in the clear to see what would have been.
+    """Clear the orders on a committee, or in cleartext if ``plain`` is set.
 
-    ``screens`` is whether flags and caps are worked out; without, quantities count as they are.
+    If ``screens`` is false, no flags or caps are computed and the quantities count in full.
     """
-    scaled = _scaled(weights)
+    scaled = _multipliers(weights)
     if plain:
-        return _plainly(grid, is_buy, scaled, rule)
+        return _clear_in_cleartext(grid, is_buy, scaled, rule)
     digits = digit_count(int(grid.ticks.max(initial=0)) + 1)
     bits = max(int(grid.quantities.max(initial=0)).bit_length(), 1)
     layout = layout_of(2**bits - 1, digits)
     names = [str(row) for row in range(len(is_buy))]
     groups, unit = grid.book.groups, 1 if scaled is not weights else WEIGHT_STEPS
 
-    def program(mpc: Engine, batch: BulkBatch) -> Steps[Traded]:
+    def program(mpc: Engine, batch: BulkBatch) -> Steps[RoundOutput]:
         return (yield from trade(mpc, batch, groups, scaled, rule, unit, screens=screens))
 
     def inputs(rows: Integers) -> Integers:
         return encode(layout, grid.ticks[rows], grid.quantities[rows])
 
-    done = bulk_round(b"market", layout, names, inputs, program, seed=seed, told=told)
-    first: Traded = done.told[0]
-    counted = capped_steps(grid.book, first.draw) if screens else grid.quantities.copy()
-    for name in done.flags:
+    run = bulk_round(b"market", layout, names, inputs, program, seed=seed, told=told)
+    first: RoundOutput = run.told[0]
+    counted = cap_fixed_point(grid.book, first.draw) if screens else grid.quantities.copy()
+    for name in run.flags:
         counted[int(name)] = 0
     effective = counted * scaled
-    padded = [one.padded for one in done.told]
-    owned = read_each(padded, done.pads, done.degree)
-    opened = np.array([steps_of(one) for one in owned], np.int64)
+    padded = [entry.padded for entry in run.told]
+    owned = read_each(padded, run.pads, run.degree)
+    opened = np.array([steps_of(entry) for entry in owned], np.int64)
     cleared = rations_of(first.price, grid.ticks, effective, is_buy)
     traded = allocate(cleared, grid.ticks, effective, is_buy)
     invariant(
@@ -122,27 +122,29 @@ def clear_orders(
         cleared,
         traded,
         effective,
-        done.flags,
-        done.seconds,
-        done.octets,
+        run.flags,
+        run.seconds,
+        run.octets,
         first.kinds if screens else None,
         first.draw,
         opened,
     )
 
 
-def _plainly(grid: Grid, is_buy: Mask, scaled: Integers, rule: str) -> MarketRound:
-    counted = capped_steps(grid.book)
+def _clear_in_cleartext(
+    grid: QuantisedOrders, is_buy: Mask, scaled: Integers, rule: str
+) -> MarketRound:
+    counted = cap_fixed_point(grid.book)
     digits = digit_count(int(grid.ticks.max(initial=0)) + 1)
     layout = layout_of(2 ** max(int(counted.max(initial=0)).bit_length(), 1) - 1, digits)
     mpc = Plain()
     batch = plain_batch(mpc, layout, encode(layout, grid.ticks, counted))
-    found: Any = mpc.run(clear(mpc, batch, is_buy, scaled, rule))
+    cleared: Any = mpc.run(clear(mpc, batch, is_buy, scaled, rule))
     effective = counted * scaled
-    return MarketRound(found, allocate(found, grid.ticks, effective, is_buy), effective, {})
+    return MarketRound(cleared, allocate(cleared, grid.ticks, effective, is_buy), effective, {})
 
 
-def chosen_rule(book: OrderBook, rule: str) -> str:
+def resolve_rule(book: OrderBook, rule: str) -> str:
     """Return the rule, from the number of bidders with a quantity where it is ``auto``."""
     if rule != "auto":
         return rule
@@ -156,37 +158,39 @@ def chosen_rule(book: OrderBook, rule: str) -> str:
     return rule_for(len(active[0]), len(active[1]))
 
 
-def _nothing(rule: str) -> Cleared:
+def _empty_clearing(rule: str) -> Cleared:
     return Cleared(rule, 0, 0, 0, 0, 0, 0, 0)
 
 
 def play(
     orders: Orders, rule: str = "auto", seed: int | None = None, told: Told = untold
 ) -> dict[str, Any]:
-    """Return the JSON object of ``veilgrid market``."""
-    book, grid = orders.book, grid_of(orders)
-    named = chosen_rule(book, rule)
+    """Clear one round and return the JSON object of ``veilgrid market``."""
+    book, grid = orders.book, quantise_orders(orders)
+    effective_rule = resolve_rule(book, rule)
     if grid.quantities.sum() == 0:
         empty = np.zeros(len(grid.ticks), np.int64)
-        done = MarketRound(_nothing(named), empty, empty, {})
+        outcome = MarketRound(_empty_clearing(effective_rule), empty, empty, {})
     else:
-        done = clear_orders(grid, book.is_buy, orders.weights, named, seed, told=told)
-    return report_of(orders, grid, done, named)
+        outcome = clear_orders(grid, book.is_buy, orders.weights, effective_rule, seed, told=told)
+    return report_of(orders, grid, outcome, effective_rule)
 
 
-def report_of(orders: Orders, grid: Grid, done: MarketRound, rule: str) -> dict[str, Any]:
-    """Return what is printed about a round; the caller holds all orders."""
+def report_of(
+    orders: Orders, grid: QuantisedOrders, outcome: MarketRound, rule: str
+) -> dict[str, Any]:
+    """Build the JSON object of a round from the cleartext orders and the outcome."""
     book = orders.book
     part = 1 if (orders.weights == WEIGHT_STEPS).all() else WEIGHT_STEPS
     step = grid.step / part
-    volume = float(done.cleared.volume * step)
-    exact = grid.price(done.cleared.price) if done.cleared.volume else None
+    volume = float(outcome.cleared.volume * step)
+    exact = grid.price(outcome.cleared.price) if outcome.cleared.volume else None
     price = None if exact is None else float(exact)
-    money = payments(done.traded, book.is_buy, (exact or Fraction(0)) * step * 10**6)
+    money = payments(outcome.traded, book.is_buy, (exact or Fraction(0)) * step * 10**6)
     signs = np.where(book.is_buy, 1, -1)
     worth: dict[int, int] = {}  # By denominator, so that most orders cost no fraction.
     for sign, limit, traded in zip(
-        signs.tolist(), orders.exact_prices, done.traded.tolist(), strict=True
+        signs.tolist(), orders.exact_prices, outcome.traded.tolist(), strict=True
     ):
         if traded:
             below = limit.denominator
@@ -196,64 +200,70 @@ def report_of(orders: Orders, grid: Grid, done: MarketRound, rule: str) -> dict[
         "price": price,
         "volume": volume,
         "welfare": float(welfare),
-        "welfare_optimum": float(_optimum(orders, grid, done) * step),
+        "welfare_optimum": float(_optimum(orders, grid, outcome) * step),
         "rule": rule,
-        "trades": _trades(book, done.traded, money, step),
-        "flags": told_flags(_flags(orders, grid, done, rule, price, volume)),
+        "trades": _trades(book, outcome.traded, money, step),
+        "flags": flags_to_json(_flags(orders, grid, outcome, rule, price, volume)),
         "rejected": [
             {"participant": book.participants[int(row)], "reason": why}
-            for row, why in done.rejected.items()
+            for row, why in outcome.rejected.items()
         ]
         + [{"participant": name, "reason": why, "row": "left out"} for name, why in orders.skipped],
-        "price_low": float(grid.price(Fraction(done.cleared.low))) if volume else None,
-        "price_high": float(grid.price(Fraction(done.cleared.high))) if volume else None,
+        "price_low": float(grid.price(Fraction(outcome.cleared.low))) if volume else None,
+        "price_high": float(grid.price(Fraction(outcome.cleared.high))) if volume else None,
         "surplus": sum(money) / 1e6,
         "tick": float(grid.tick),
         "bidders": len(set(book.participants)),
-        "seconds": done.seconds,
-        "bytes": done.octets,
+        "seconds": outcome.seconds,
+        "bytes": outcome.octets,
     }
 
 
-def _optimum(orders: Orders, grid: Grid, done: MarketRound) -> Fraction:
+def _optimum(orders: Orders, grid: QuantisedOrders, outcome: MarketRound) -> Fraction:
     """Return the welfare that the quantities that count would allow, whatever the rule."""
-    best = best_welfare(grid.ticks, done.effective, orders.book.is_buy)
+    best = best_welfare(grid.ticks, outcome.effective, orders.book.is_buy)
     return best * grid.tick
 
 
 def _flags(
-    orders: Orders, grid: Grid, done: MarketRound, rule: str, price: float | None, volume: float
+    orders: Orders,
+    grid: QuantisedOrders,
+    outcome: MarketRound,
+    rule: str,
+    price: float | None,
+    volume: float,
 ) -> list[Flag]:
-    """Return who is flagged: as the committee said, and what only who holds the file can see."""
+    """Return the committee's flags together with those that need the cleartext orders."""
     book = grid.book
-    clear = flags_of(
+    clear = find_flags(
         book,
         price,
         volume,
         _references(orders, grid, rule),
-        draw=done.draw,
+        draw=outcome.draw,
         is_strict=rule == REDUCTION,
     )
-    if done.kinds is None:
+    if outcome.kinds is None:
         return clear
-    why = {(one.participant, one.kind): one.reason for one in clear}
-    told = [(book.names[owner], kind) for owner, kinds in done.kinds.items() for kind in kinds]
-    found = [Flag(*one, why.get(one, "found by the committee")) for one in set(told)]
-    found += [one for one in clear if one.kind not in ON_SHARES]
-    return sorted(found, key=lambda one: (one.participant, one.kind))
+    why = {(flag.participant, flag.kind): flag.reason for flag in clear}
+    raised = [(book.names[owner], kind) for owner, kinds in outcome.kinds.items() for kind in kinds]
+    flags = [Flag(*flag, why.get(flag, "found by the committee")) for flag in set(raised)]
+    flags += [flag for flag in clear if flag.kind not in ON_SHARES]
+    return sorted(flags, key=lambda flag: (flag.participant, flag.kind))
 
 
-def told_flags(flags: list[Flag]) -> list[dict[str, str]]:
-    """Return flags as the report has them."""
+def flags_to_json(flags: list[Flag]) -> list[dict[str, str]]:
+    """Return flags in their JSON form."""
     return [
-        {"participant": one.participant, "kind": one.kind, "reason": one.reason} for one in flags
+        {"participant": flag.participant, "kind": flag.kind, "reason": flag.reason}
+        for flag in flags
     ]
 
 
 def _trades(
     book: OrderBook, traded: Integers, money: list[int], step: Fraction
 ) -> list[dict[str, Any]]:
-    """Return one entry a participant and side that trades."""
+    """Return one entry for each participant and side that trades."""
     sums: dict[tuple[str, bool], list[int]] = {}
     for row in np.flatnonzero(traded):
         entry = sums.setdefault((book.participants[int(row)], bool(book.is_buy[row])), [0, 0])
@@ -270,13 +280,13 @@ def _trades(
     ]
 
 
-def _references(orders: Orders, grid: Grid, rule: str) -> dict[str, float | None]:
-    """Return the price if each suspect had asked what others ask."""
-    suspects = suspects_of(orders.book)
+def _references(orders: Orders, grid: QuantisedOrders, rule: str) -> dict[str, float | None]:
+    """Return the price that would result if each high-priced seller bid the median."""
+    suspects = find_high_sellers(orders.book)
     if not suspects:
         return {}
-    book, scaled = grid.book, _scaled(orders.weights)
-    curves = Curves(grid.ticks, capped_steps(book) * scaled, book.is_buy, rule)
+    book, scaled = grid.book, _multipliers(orders.weights)
+    curves = Curves(grid.ticks, cap_fixed_point(book) * scaled, book.is_buy, rule)
     rows: dict[str, list[int]] = {name: [] for name in suspects}
     for row in np.flatnonzero(~book.is_buy).tolist():
         if book.participants[row] in rows:
@@ -284,11 +294,11 @@ def _references(orders: Orders, grid: Grid, rule: str) -> dict[str, float | None
     out: dict[str, float | None] = {}
     for name, reference in suspects.items():
         asked = (Fraction(str(reference)) - grid.lowest) / grid.tick
-        found = curves.price_if(np.array(rows[name], np.int64), asked)
-        out[name] = None if found is None else float(grid.price(found))
+        price = curves.price_if(np.array(rows[name], np.int64), asked)
+        out[name] = None if price is None else float(grid.price(price))
     return out
 
 
-def _scaled(weights: Integers) -> Integers:
-    """Return what quantities are multiplied by: ones where nobody's weight is lowered."""
+def _multipliers(weights: Integers) -> Integers:
+    """Return the multipliers for the quantities; all ones if no weight is reduced."""
     return weights if (weights != WEIGHT_STEPS).any() else np.ones_like(weights)

@@ -1,4 +1,4 @@
-"""Several rounds of a market: bidders come and go, flags of one round weigh in the next."""
+"""Clear consecutive market rounds, in which one round's flags lower the next round's weights."""
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
@@ -10,78 +10,80 @@ from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders
 from veilgrid.analytics.market.store import MarketHistory
 from veilgrid.analytics.market.surveillance_cleartext import next_weight
 
-Play = Callable[[Orders, int], dict[str, Any]]
+ClearRound = Callable[[Orders, int], dict[str, Any]]
 
 
-def play_rounds(
-    files: Sequence[tuple[str, Orders]], history: MarketHistory, play: Play
+def clear_rounds(
+    files: Sequence[tuple[str, Orders]], history: MarketHistory, clear: ClearRound
 ) -> dict[str, Any]:
-    """Clear files one after the other; return totals and ``rounds``.
+    """Clear the rounds in order and return their totals, with each round under ``rounds``.
 
     Parameters
     ----------
     files
-        Name and orders of each round.
+        The name and orders of each round.
     history
-        Weights of participants from rounds before; gets those after these.
-    play
-        Clears orders; the second argument counts from 0.
+        Provides the participants' weights from earlier rounds and stores the new ones.
+    clear
+        Clears one round, given its orders and its index from 0.
     """
     rounds = []
-    for place, (name, orders) in enumerate(files):
+    for index, (name, orders) in enumerate(files):
         number = history.reserve(name)
         try:
-            rounds.append(_played(number, place, name, orders, history, play))
+            rounds.append(_clear_and_record(number, index, name, orders, history, clear))
         except BaseException:
             history.fail(number)
             raise
     return {**_totals(rounds), "rounds": rounds}
 
 
-def _played(
-    number: int, place: int, name: str, orders: Orders, history: MarketHistory, play: Play
+def _clear_and_record(
+    number: int, index: int, name: str, orders: Orders, history: MarketHistory, clear: ClearRound
 ) -> dict[str, Any]:
     weights, before = history.weights(), history.members()
     members = set(orders.book.participants)
-    report = play(weighed(orders, weights, number), place)
-    flags = [(one["participant"], one["kind"]) for one in report["flags"]]
-    # What a committee refuses was not made by honest software; a broken row of a file may be.
-    flags += [(one["participant"], "rejected") for one in report["rejected"] if "row" not in one]
+    report = clear(apply_weights(orders, weights, number), index)
+    flags = [(entry["participant"], entry["kind"]) for entry in report["flags"]]
+    # Honest software never sends an input that the committee rejects, but it may write a bad row.
+    flags += [
+        (entry["participant"], "rejected") for entry in report["rejected"] if "row" not in entry
+    ]
     kinds: dict[str, set[str]] = {}
-    for who, kind in flags:
-        kinds.setdefault(who, set()).add(kind)
+    for participant, kind in flags:
+        kinds.setdefault(participant, set()).add(kind)
     after = {
-        one: next_weight(weights.get(one, 1.0), frozenset(kinds.get(one, ())))
-        for one in sorted(members)
-        if one in weights or one in kinds
+        entry: next_weight(weights.get(entry, 1.0), frozenset(kinds.get(entry, ())))
+        for entry in sorted(members)
+        if entry in weights or entry in kinds
     }
-    told = {
+    record = {
         "number": number,
         "bids": name,
         **report,
         "joined": sorted(members - before),
         "left": sorted(before - members),
         "weights": [
-            {"participant": one, "weight": weights[one]}
-            for one in sorted(members & set(weights))
-            if weights[one] < 1
+            {"participant": entry, "weight": weights[entry]}
+            for entry in sorted(members & set(weights))
+            if weights[entry] < 1
         ],
     }
-    history.complete(number, told, members, flags, after)
-    return told
+    history.complete(number, record, members, flags, after)
+    return record
 
 
-def rows_of(members: Iterable[str], number: int) -> list[str]:
-    """Return participants in the order in which a longer side is served in a round."""
+def serving_order(members: Iterable[str], number: int) -> list[str]:
+    """Return the participants in the order in which a rationed side is served in a round."""
     names = sorted(members)
     shift = number % len(names) if names else 0
     return names[shift:] + names[:shift]
 
 
-def weighed(orders: Orders, weights: dict[str, float], number: int) -> Orders:
-    """Return orders with the weights of their participants, in the order of the round's rows."""
+def apply_weights(orders: Orders, weights: dict[str, float], number: int) -> Orders:
+    """Apply the participants' weights and sort the orders into the round's serving order."""
     book = orders.book
-    place = {name: at for at, name in enumerate(rows_of(set(book.participants), number))}
+    place = {name: at for at, name in enumerate(serving_order(set(book.participants), number))}
     order = np.array(
         sorted(range(len(book.participants)), key=lambda row: (place[book.participants[row]], row)),
         np.int64,
@@ -106,20 +108,20 @@ def weighed(orders: Orders, weights: dict[str, float], number: int) -> Orders:
 
 
 def _totals(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    volume = sum(one["volume"] for one in rounds)
-    worth = sum(one["price"] * one["volume"] for one in rounds if one["volume"])
+    volume = sum(report["volume"] for report in rounds)
+    worth = sum(report["price"] * report["volume"] for report in rounds if report["volume"])
     sums: dict[tuple[str, str], list[float]] = {}
-    for one in rounds:
-        for trade in one["trades"]:
+    for report in rounds:
+        for trade in report["trades"]:
             entry = sums.setdefault((trade["participant"], trade["side"]), [0.0, 0.0])
             entry[0] += trade["quantity"]
             entry[1] += trade["payment"]
-    rules = list(dict.fromkeys(one["rule"] for one in rounds))
+    rules = list(dict.fromkeys(report["rule"] for report in rounds))
     return {
         "price": worth / volume if volume else None,
         "volume": volume,
-        "welfare": sum(one["welfare"] for one in rounds),
-        "welfare_optimum": sum(one["welfare_optimum"] for one in rounds),
+        "welfare": sum(report["welfare"] for report in rounds),
+        "welfare_optimum": sum(report["welfare_optimum"] for report in rounds),
         "rule": rules[0] if len(rules) == 1 else "mixed",
         "trades": [
             {
@@ -130,10 +132,16 @@ def _totals(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
             }
             for (name, side), (quantity, payment) in sums.items()
         ],
-        "flags": [{**flag, "round": one["number"]} for one in rounds for flag in one["flags"]],
-        "rejected": [{**who, "round": one["number"]} for one in rounds for who in one["rejected"]],
-        "surplus": round(sum(one["surplus"] for one in rounds), 6),
-        "bidders": max(one["bidders"] for one in rounds),
-        "seconds": sum(one["seconds"] for one in rounds),
-        "bytes": sum(one["bytes"] for one in rounds),
+        "flags": [
+            {**flag, "round": report["number"]} for report in rounds for flag in report["flags"]
+        ],
+        "rejected": [
+            {**rejection, "round": report["number"]}
+            for report in rounds
+            for rejection in report["rejected"]
+        ],
+        "surplus": round(sum(report["surplus"] for report in rounds), 6),
+        "bidders": max(report["bidders"] for report in rounds),
+        "seconds": sum(report["seconds"] for report in rounds),
+        "bytes": sum(report["bytes"] for report in rounds),
     }

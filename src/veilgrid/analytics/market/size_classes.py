@@ -1,8 +1,8 @@
-"""What is usual on one side of a market: classes of size, and tables that follow from them.
+"""Size classes and lookup tables for detecting oversized market orders [figures 6.7].
 
-A size is told by its class: quarters of an octave about the mean of its side. The middle class and
-the middle distance from it are found among a drawn sample, so that comparisons do not grow with
-the number of participants [figures 6.7]. All numbers are integers: shares and plain ones agree.
+A participant's size is quantised to quarter octaves relative to the mean of its side. The median
+class and the median absolute deviation are estimated from a sample, so the number of comparisons
+does not grow with the market. All arithmetic is in integers, so shares and cleartext agree.
 """
 
 from collections.abc import Sequence
@@ -45,9 +45,9 @@ def influence_max(bidder_count: int) -> float:
 
 
 def influence_of(count: int) -> tuple[int, int]:
-    """Return the same as a fraction of small integers."""
-    found = max(Fraction(str(INFLUENCE)), Fraction(INFLUENCE_COUNT, max(count, 1)))
-    return found.numerator, found.denominator
+    """Return :func:`influence_max` as numerator and denominator."""
+    share = max(Fraction(str(INFLUENCE)), Fraction(INFLUENCE_COUNT, max(count, 1)))
+    return share.numerator, share.denominator
 
 
 def edge(place: float) -> int:
@@ -74,7 +74,7 @@ def _influence(count: int) -> int:
 
 @cache
 def limit_table(count: int) -> tuple[tuple[int, ...], ...]:
-    """Return above how many means a participant stands out: [middle class][deviation]."""
+    """Return the outlier threshold in side means, by median class and deviation."""
     least = _influence(count)
     return tuple(
         tuple(
@@ -87,10 +87,10 @@ def limit_table(count: int) -> tuple[tuple[int, ...], ...]:
 
 @cache
 def cap_table(count: int) -> tuple[int, ...]:
-    """Return how many means one who stands out counts for: [middle class]."""
+    """Return an outlier's cap in side means, by median class."""
     most = _influence(count)
     usual = (round(USUAL_MULTIPLE * edge(middle - 0.5)) for middle in range(CLASSES + 1))
-    return tuple(min(one, most) for one in usual)
+    return tuple(min(value, most) for value in usual)
 
 
 def rounding(count: int) -> tuple[int, int]:
@@ -100,13 +100,13 @@ def rounding(count: int) -> tuple[int, int]:
 
 
 def cap_of(total: int, middle: int, count: int) -> int:
-    """Return the steps that one who stands out counts for, as computed on shares."""
+    """Return an outlier's cap in fixed-point units, rounded as on shares."""
     shift, factor = rounding(count)
     return ((total * cap_table(count)[middle] >> (SCALE_BITS + shift)) * factor) >> _PART_BITS
 
 
-def drawn(count: int, draw: int, side: int) -> Integers:
-    """Return which of the participants of a side are looked at to say what is usual."""
+def sample_participants(count: int, draw: int, side: int) -> Integers:
+    """Sample the participants of a side from whom its size profile is estimated."""
     if count <= SAMPLE:
         return np.arange(count)
     stream = Stream(draw.to_bytes(16, "little", signed=True), b"usual %d" % side)
@@ -114,17 +114,17 @@ def drawn(count: int, draw: int, side: int) -> Integers:
 
 
 @dataclass(frozen=True, slots=True)
-class Usual:
-    """What is usual on a side.
+class SizeProfile:
+    """The size profile of one side of the market.
 
     Attributes
     ----------
     middle
-        Class of the middle participant.
+        The median size class.
     deviation
-        Classes within which half of all lie about it.
+        The median absolute deviation, in classes.
     count, total
-        Participants of the side, and all they have, in steps.
+        The number of participants and their total quantity in fixed-point units.
     """
 
     middle: int
@@ -133,22 +133,22 @@ class Usual:
     total: int
 
     def stands_out(self, size: int) -> bool:
-        """Return whether a participant of that size stands out."""
+        """Return whether a participant of this size is an outlier."""
         limit = limit_table(self.count)[self.middle][self.deviation]
         return size * self.count << SCALE_BITS > self.total * limit
 
     @property
     def cap(self) -> int:
-        """Steps that one who stands out counts for."""
+        """The cap of an outlier, in fixed-point units."""
         return cap_of(self.total, self.middle, self.count)
 
 
-def usual_of(sizes: Sequence[int], draw: int, side: int) -> Usual:
-    """Return what is usual among the sizes of a side, in the clear."""
+def compute_profile(sizes: Sequence[int], draw: int, side: int) -> SizeProfile:
+    """Compute the size profile of a side in cleartext."""
     count, total = len(sizes), sum(sizes)
-    chosen = [sizes[int(k)] * count << SCALE_BITS for k in drawn(count, draw, side)]
-    classes = sorted(sum(size >= total * one for one in edges()) for size in chosen)
+    chosen = [sizes[int(k)] * count << SCALE_BITS for k in sample_participants(count, draw, side)]
+    classes = sorted(sum(size >= total * value for value in edges()) for size in chosen)
     half = (len(classes) + 1) // 2
     middle = classes[half - 1]
-    deviation = sorted(abs(one - middle) for one in classes)[half - 1]
-    return Usual(middle, min(deviation, DEVIATIONS), count, total)
+    deviation = sorted(abs(value - middle) for value in classes)[half - 1]
+    return SizeProfile(middle, min(deviation, DEVIATIONS), count, total)

@@ -1,4 +1,4 @@
-"""Rounds of a market and the weights of its participants [figures 6.9]."""
+"""SQLite storage for market rounds and the participants' weights [figures 6.9]."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -23,17 +23,17 @@ CREATE TABLE IF NOT EXISTS flag (
 
 
 class MarketHistory(HistoryFile):
-    """The memory of one market."""
+    """The history file of ``veilgrid market --history``."""
 
     version, tables, kind = 4101, _TABLES, "a market"
     reserving = "INSERT INTO round (bids, state) VALUES (?, 'reserved')"
 
     def weights(self) -> dict[str, float]:
-        """Return everybody's weight after the last whole round; who is not there has one."""
+        """Return the weights after the last completed round; an absent name has weight 1."""
         return dict(self._rows("SELECT participant, weight FROM weight"))
 
     def members(self) -> set[str]:
-        """Return who took part in the last whole round."""
+        """Return the participants of the last completed round."""
         return {name for (name,) in self._rows("SELECT participant FROM member")}
 
     def complete(
@@ -53,7 +53,8 @@ class MarketHistory(HistoryFile):
                 return
             write = self._database.executemany
             write(
-                "INSERT INTO flag VALUES (?, ?, ?)", [(number, *one) for one in sorted(set(flags))]
+                "INSERT INTO flag VALUES (?, ?, ?)",
+                [(number, *flag) for flag in sorted(set(flags))],
             )
             self._database.execute("DELETE FROM member")
             write("INSERT INTO member VALUES (?)", [(name,) for name in sorted(set(members))])

@@ -1,7 +1,8 @@
-"""What looks like manipulation, worked out on shares: only who is flagged opens [figures 6.6].
+"""Market surveillance on shares, which reveals only who is flagged [figures 6.6].
 
-Before clearing, who stands out, offers more than it is able to or trades with itself is named, and
-counts up to its cap. After it, who withheld, and who is needed to meet what is asked for.
+Before clearing, participants are flagged for outsized orders, for exceeding their capability and
+for wash trading, and oversized quantities are capped. After clearing, sellers are flagged for
+withholding and for being pivotal.
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,11 +19,11 @@ from veilgrid.analytics.market.size_classes import (
     SCALE_BITS,
     SIDE_MIN,
     cap_table,
-    drawn,
     edges,
     influence_of,
     limit_table,
     rounding,
+    sample_participants,
 )
 from veilgrid.mpc.comparison import Mpc, clip
 from veilgrid.mpc.engine import Engine
@@ -33,22 +34,22 @@ from veilgrid.mpc.rounds import Steps, together
 from veilgrid.mpc.shares import Shares, concatenate, place_at, public_matrix
 
 CAPS_FROM: Final = 30
-"""With fewer bidders on a side nobody is usual; only proved capabilities bind."""
+"""Number of bidders on a side from which outliers are capped; below it only capabilities apply."""
 
 _PART_BITS: Final = 8
 
 
 @dataclass(frozen=True, eq=False)
 class Groups:
-    """Public: who owns which order, and what each was proved able to trade.
+    """The public grouping of orders by participant and side, with verified capabilities.
 
     Attributes
     ----------
     owners : (order,)
-        Number of the participant.
+        The index of each order's participant.
     is_buy : (order,)
-    capabilities : (order,), steps
-        Below zero where nothing is known.
+    capabilities : (order,), fixed-point units
+        Negative if unknown.
     """
 
     owners: Integers
@@ -76,7 +77,7 @@ class Groups:
 
     @cached_property
     def able(self) -> Integers:
-        """What each group was proved able to trade; below zero where nothing is known."""
+        """The verified capability of each group; negative if unknown."""
         out = np.full(len(self._keys[0]), -1, np.int64)
         np.maximum.at(out, self.of_order, self.capabilities)
         return out
@@ -89,12 +90,12 @@ class Groups:
     def rows(self, group: int) -> Integers:
         """Return the orders of a group."""
         order, starts = self._sorted
-        found: Integers = order[starts[group] : starts[group + 1]]
-        return found
+        indices: Integers = order[starts[group] : starts[group + 1]]
+        return indices
 
     @cached_property
     def largest(self) -> int:
-        """Orders of the largest group."""
+        """The number of orders in the largest group."""
         return int(np.bincount(self.of_order).max(initial=0))
 
     def sums(self, mpc: Mpc, x: Shares) -> Shares:
@@ -105,7 +106,7 @@ class Groups:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Side:
-    """A side while it is looked at; ``groups`` are those on it."""
+    """One side of the market: its groups, their shared total, and the sampled groups."""
 
     groups: Integers
     total: Shares
@@ -117,19 +118,19 @@ class _Side:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Screened:
-    """What is known before clearing.
+class Screening:
+    """The outcome of the screening before clearing.
 
     Attributes
     ----------
     batch
-        With the quantities that count.
+        The orders with capped quantities.
     totals : (group,)
-        As sent, shared.
+        The secret-shared quantities before capping.
     kinds
-        By participant, what it is flagged as.
+        The flags of each participant.
     draw
-        Public seed of the sample from which follows what is usual.
+        The public seed of the sample that determines the typical size.
     """
 
     batch: BulkBatch
@@ -138,8 +139,8 @@ class Screened:
     draw: int
 
 
-def screened(mpc: Mpc, batch: BulkBatch, groups: Groups) -> Steps[Screened]:
-    """Flag who stands out, is beyond its proof or trades with itself; bind them to their caps."""
+def screen_orders(mpc: Mpc, batch: BulkBatch, groups: Groups) -> Steps[Screening]:
+    """Flag outliers, excess over capability and wash trades, and apply the caps."""
     amounts = batch.number("quantity")
     totals = groups.sums(mpc, amounts)
     draw = (yield from mpc.coin()) if isinstance(mpc, Engine) else 0
@@ -149,10 +150,13 @@ def screened(mpc: Mpc, batch: BulkBatch, groups: Groups) -> Steps[Screened]:
         if len(chosen) >= SIDE_MIN:
             orders = int(np.isin(groups.of_order, chosen).sum())
             total = totals[chosen].sum().claim(amounts.bound * orders)
-            sides.append(_Side(chosen, total, chosen[drawn(len(chosen), draw, int(buys))]))
+            sides.append(
+                _Side(chosen, total, chosen[sample_participants(len(chosen), draw, int(buys))])
+            )
     known = np.flatnonzero(groups.able >= 0)
     (spoofs, over, caps), (owners, washed) = yield from together(
-        _unusual(mpc, totals, groups.able, sides, known), _washes(mpc, batch, amounts, groups)
+        _flag_outliers(mpc, totals, groups.able, sides, known),
+        _flag_wash_trades(mpc, batch, amounts, groups),
     )
     listed = np.concatenate([np.zeros(0, np.int64), *(side.groups for side in sides)])
     marks = concatenate([spoofs, over, washed])
@@ -161,49 +165,57 @@ def screened(mpc: Mpc, batch: BulkBatch, groups: Groups) -> Steps[Screened]:
     names = ("spoof", "out-of-capability", "wash")
     places = (groups.owner[listed], groups.owner[known], owners)
     for name, group, bit in zip(
-        np.repeat(names, [len(one) for one in places]), np.concatenate(places), bits, strict=True
+        np.repeat(names, [len(entry) for entry in places]),
+        np.concatenate(places),
+        bits,
+        strict=True,
     ):
         if bit:
             kinds[int(group)] = (*kinds.get(int(group), ()), str(name))
-    caught = {int(one) for one in known[np.array(bits[len(listed) :][: len(known)]) == 1]}
-    out = {int(one) for one in listed[np.array(bits[: len(listed)]) == 1]} - set(known.tolist())
-    capped = yield from _capped(mpc, batch, amounts, groups, caught, _loose(sides, caps, out))
-    return Screened(capped, totals, kinds, draw)
+    caught = {int(entry) for entry in known[np.array(bits[len(listed) :][: len(known)]) == 1]}
+    out = {int(entry) for entry in listed[np.array(bits[: len(listed)]) == 1]} - set(known.tolist())
+    capped = yield from _apply_caps(
+        mpc, batch, amounts, groups, caught, _find_cappable(sides, caps, out)
+    )
+    return Screening(capped, totals, kinds, draw)
 
 
-def _loose(
+def _find_cappable(
     sides: Sequence[_Side], caps: Sequence[Shares], out: set[int]
 ) -> list[tuple[_Side, Shares, list[int]]]:
-    """Return sides that are large enough for caps, with who of them stands out without proof."""
-    found = []
+    """Return the sides that are large enough for caps, with their unverified outliers."""
+    cappable = []
     for side, cap in zip(sides, caps, strict=True):
-        mine = [int(group) for group in side.groups if int(group) in out]
-        if mine and side.count >= CAPS_FROM:
-            found.append((side, cap, mine))
-    return found
+        outliers = [int(group) for group in side.groups if int(group) in out]
+        if outliers and side.count >= CAPS_FROM:
+            cappable.append((side, cap, outliers))
+    return cappable
 
 
 # -- who stands out --------------------------------------------------------------------------------
 
 
-def _unusual(
+def _flag_outliers(
     mpc: Mpc, totals: Shares, able: Integers, sides: Sequence[_Side], known: Integers
 ) -> Steps[tuple[Shares, Shares, list[Shares]]]:
-    """Return who stands out, who is beyond its proof, and for each side what follows for caps."""
-    asked = [_ladder(totals, side) for side in sides]
+    """Return shared flags for outliers and for excess over capability, and each side's cap."""
+    differences = [_ladder(totals, side) for side in sides]
     if len(known):
-        asked.append(mpc.constant(able[known].tolist()) - totals[known])
+        differences.append(mpc.constant(able[known].tolist()) - totals[known])
     nothing = mpc.constant([])
-    if not asked:
+    if not differences:
         return nothing, nothing, []
-    found = _cut((yield from mpc.is_negative(concatenate(asked))), [len(one) for one in asked])
-    over = found[-1] if len(known) else nothing
+    comparisons = _cut(
+        (yield from mpc.is_negative(concatenate(differences))), [len(part) for part in differences]
+    )
+    over = comparisons[-1] if len(known) else nothing
     if not sides:
         return nothing, over, []
     counts = [
-        _column_counts(bits, len(side.sample)) for side, bits in zip(sides, found, strict=False)
+        _column_counts(bits, len(side.sample))
+        for side, bits in zip(sides, comparisons, strict=False)
     ]
-    middles = yield from _middles(mpc, sides, counts)
+    middles = yield from _median_classes(mpc, sides, counts)
     deviations = yield from _deviations(mpc, sides, counts, middles)
     limits = yield from _limits(mpc, sides, middles, deviations)
     caps = [
@@ -225,7 +237,7 @@ def _unusual(
 
 
 def _ladder(totals: Shares, side: _Side) -> Shares:
-    """Return how far each of a sample is above each edge: (participant * edge)."""
+    """Return each sampled participant's distance above each class edge: (participant * edge)."""
     sizes = totals[side.sample] * (side.count << SCALE_BITS)
     steps = side.total * list(edges())
     return sizes.repeat(CLASSES) - steps.tile(len(side.sample))
@@ -242,11 +254,13 @@ def _column_counts(bits: Shares, rows: int) -> Shares:
     return bits[order].sum(rows)
 
 
-def _middles(mpc: Mpc, sides: Sequence[_Side], counts: Sequence[Shares]) -> Steps[list[Shares]]:
-    """Return each side's middle class as a one-hot vector."""
-    gaps = [one * 2 - len(side.sample) for side, one in zip(sides, counts, strict=True)]
+def _median_classes(
+    mpc: Mpc, sides: Sequence[_Side], counts: Sequence[Shares]
+) -> Steps[list[Shares]]:
+    """Return each side's median size class as a one-hot vector."""
+    gaps = [entry * 2 - len(side.sample) for side, entry in zip(sides, counts, strict=True)]
     short = yield from mpc.is_negative(concatenate(gaps))
-    return [_one_hot(mpc, one) for one in _cut(short, [CLASSES] * len(sides))]
+    return [_one_hot(mpc, entry) for entry in _cut(short, [CLASSES] * len(sides))]
 
 
 def _one_hot(mpc: Mpc, falling: Shares) -> Shares:
@@ -258,7 +272,7 @@ def _one_hot(mpc: Mpc, falling: Shares) -> Shares:
 def _deviations(
     mpc: Mpc, sides: Sequence[_Side], counts: Sequence[Shares], middles: Sequence[Shares]
 ) -> Steps[list[Shares]]:
-    """Return within how many classes of the middle half of each side lies, as one-hot vectors."""
+    """Return each side's median absolute deviation, in classes, as a one-hot vector."""
     within = []
     for side, count, middle in zip(sides, counts, middles, strict=True):
         ladder = concatenate([mpc.constant([0]), count, mpc.constant([len(side.sample)])])
@@ -269,17 +283,17 @@ def _deviations(
             lower = np.clip(places - away - 1, -1, CLASSES) + 1
             parts.append((ladder[upper] - ladder[lower]).claim(len(side.sample)))
         within.append(mpc.inner_each(middle, concatenate(parts)))
-    found = yield from together(*within)
+    counts_within = yield from together(*within)
     sizes = np.repeat([len(side.sample) for side in sides], DEVIATIONS)
-    inside = concatenate(found).claim(int(sizes.max()))
+    inside = concatenate(counts_within).claim(int(sizes.max()))
     short = yield from mpc.is_negative(inside * 2 - sizes.tolist())
-    return [_one_hot(mpc, one) for one in _cut(short, [DEVIATIONS] * len(sides))]
+    return [_one_hot(mpc, entry) for entry in _cut(short, [DEVIATIONS] * len(sides))]
 
 
 def _limits(
     mpc: Mpc, sides: Sequence[_Side], middles: Sequence[Shares], deviations: Sequence[Shares]
 ) -> Steps[list[Shares]]:
-    """Return above what a participant of each side stands out, in its own scale."""
+    """Return each side's outlier threshold, in that side's scale."""
     rows = [
         public_matrix(np.array(limit_table(side.count), np.int64), away)
         for side, away in zip(sides, deviations, strict=True)
@@ -299,7 +313,7 @@ def _limits(
 # -- caps ------------------------------------------------------------------------------------------
 
 
-def _capped(
+def _apply_caps(
     mpc: Mpc,
     batch: BulkBatch,
     amounts: Shares,
@@ -307,23 +321,23 @@ def _capped(
     proved: set[int],
     loose: Sequence[tuple[_Side, Shares, list[int]]],
 ) -> Steps[BulkBatch]:
-    """Let those who are flagged count up to their caps, in the order of their rows."""
+    """Cap the flagged participants' quantities, filling their orders in row order."""
     if not proved and not loose:
         return batch
     caps: dict[int, Shares] = {group: mpc.constant([int(groups.able[group])]) for group in proved}
-    for side, factor, mine in loose:
+    for side, factor, outliers in loose:
         shift, part = rounding(side.count)
         cap = yield from mpc.multiply(side.total, factor)
         cap = yield from mpc.truncate(cap, SCALE_BITS + shift)
         cap = yield from mpc.truncate(cap * part, _PART_BITS)
-        caps |= dict.fromkeys(mine, cap)
+        caps |= dict.fromkeys(outliers, cap)
     rows, limits, before = [], [], []
     for group in sorted(caps):
-        own = groups.rows(group)
-        sizes = amounts[own]
-        sums = mpc.wrap(running_sums(sizes.data), amounts.bound * len(own))
-        rows.append(own)
-        limits.append(caps[group].repeat(len(own)))
+        group_rows = groups.rows(group)
+        sizes = amounts[group_rows]
+        sums = mpc.wrap(running_sums(sizes.data), amounts.bound * len(group_rows))
+        rows.append(group_rows)
+        limits.append(caps[group].repeat(len(group_rows)))
         before.append(sums - sizes)
     chosen = np.concatenate(rows)
     counted = yield from clip(
@@ -344,20 +358,20 @@ def _capped(
 # -- who trades with itself ------------------------------------------------------------------------
 
 
-def _washes(
+def _flag_wash_trades(
     mpc: Mpc, batch: BulkBatch, amounts: Shares, groups: Groups
 ) -> Steps[tuple[Integers, Shares]]:
-    """Return who buys and sells, and whether its prices meet."""
+    """Return the participants on both sides and shared bits for whether their prices cross."""
     owners = np.intersect1d(groups.owner[groups.side(True)], groups.owner[groups.side(False)])
     if not len(owners):
         return owners, mpc.constant([])
     rows = np.flatnonzero(np.isin(groups.owners, owners))
-    own = batch.of(rows)
+    orders = batch.of(rows)
     top = RADIX ** digits_of(batch.layout)
     tick = mpc.constant([0] * len(rows))
     for level in range(digits_of(batch.layout)):
         name = PLACE if level == 0 else f"digit {level}"
-        tick = tick * RADIX + own.project(name, np.arange(RADIX))
+        tick = tick * RADIX + orders.project(name, np.arange(RADIX))
     buys = groups.is_buy[rows]
     signs = np.where(buys, 1, -1).tolist()
     keen = (tick * signs + np.where(buys, 1, top).tolist()).claim(top)
@@ -373,8 +387,8 @@ def _largest(mpc: Mpc, x: Shares, index: Integers) -> Steps[Shares]:
     """Return the largest element of each index, in the order of indices."""
     order = np.argsort(index, kind="stable")
     places = np.split(order, np.flatnonzero(np.diff(index[order])) + 1)
-    width = 1 << (max(len(one) for one in places) - 1).bit_length()
-    table = np.array([np.resize(one, width) for one in places])
+    width = 1 << (max(len(entry) for entry in places) - 1).bit_length()
+    table = np.array([np.resize(entry, width) for entry in places])
     values = x[table.T.reshape(-1)]
     while width > 1:
         half = len(values) // 2
@@ -387,13 +401,13 @@ def _largest(mpc: Mpc, x: Shares, index: Integers) -> Steps[Shares]:
 # -- after clearing --------------------------------------------------------------------------------
 
 
-def afterwards(
+def screen_outcome(
     mpc: Mpc, groups: Groups, totals: Shares, volume: Shares, willing: Shares, unit: int
 ) -> Steps[Shares]:
-    """Return marks of who withheld and who is needed: see :func:`kinds_of`.
+    """Return shared flags for pivotal and withholding sellers; see :func:`decode_flags`.
 
-    ``willing`` (order,) is what each has at the price or better; ``unit`` are the weighted steps
-    a step.
+    ``willing`` (order,) is each order's quantity at the price or better. ``unit`` is the weight
+    that represents one.
     """
     sellers = groups.side(False)
     able = _able_sellers(groups)
@@ -404,18 +418,20 @@ def afterwards(
     # Needed, and more than its share: larger than the larger of the two limits.
     limits = [total * (above * unit), (total * unit - volume) * below]
     more = yield from mpc.where_negative(limits[0] - limits[1], limits[1] - limits[0])
-    limit = (limits[0] + more).claim(max(one.bound for one in limits))
-    asked = [limit - totals[sellers] * (below * unit)]
+    limit = (limits[0] + more).claim(max(part.bound for part in limits))
+    differences = [limit - totals[sellers] * (below * unit)]
     if len(able):
-        asked += [
+        differences += [
             totals[able] * 2 - groups.able[able].tolist(),
             -groups.sums(mpc, willing)[able],
         ]
-    found = _cut((yield from mpc.is_negative(concatenate(asked))), [len(one) for one in asked])
+    comparisons = _cut(
+        (yield from mpc.is_negative(concatenate(differences))), [len(part) for part in differences]
+    )
     if not len(able):
-        return found[0]
-    both = yield from mpc.multiply(found[1], found[2])
-    return concatenate([found[0], both]).claim(1)
+        return comparisons[0]
+    both = yield from mpc.multiply(comparisons[1], comparisons[2])
+    return concatenate([comparisons[0], both]).claim(1)
 
 
 def _able_sellers(groups: Groups) -> Integers:
@@ -423,8 +439,8 @@ def _able_sellers(groups: Groups) -> Integers:
     return sellers[groups.able[sellers] > 0]
 
 
-def kinds_of(groups: Groups, marks: Sequence[int]) -> Mapping[int, tuple[str, ...]]:
-    """Return who is flagged as what, from opened marks of :func:`afterwards`."""
+def decode_flags(groups: Groups, marks: Sequence[int]) -> Mapping[int, tuple[str, ...]]:
+    """Decode the opened output of :func:`screen_outcome` into each participant's flags."""
     sellers, able = groups.side(False), _able_sellers(groups)
     out: dict[int, tuple[str, ...]] = {}
     names = ["pivotal"] * len(sellers) + ["withholding"] * len(able)

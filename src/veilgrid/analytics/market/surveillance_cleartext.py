@@ -1,7 +1,7 @@
-"""What looks like manipulation in a round, for the weights of the next one [figures 6.6].
+"""Market surveillance in cleartext, and the weights that follow from its flags [figures 6.6].
 
-A flag never changes the round in which it is raised, and never a price: it lowers the weight with
-which the participant's quantities count next time.
+A flag changes neither the round in which it is raised nor any price. It lowers the weight of the
+participant's quantities in the next round.
 """
 
 from collections.abc import Mapping, Sequence
@@ -13,7 +13,12 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.analytics.market.auction import Mask
-from veilgrid.analytics.market.size_classes import SIDE_MIN, Usual, influence_of, usual_of
+from veilgrid.analytics.market.size_classes import (
+    SIDE_MIN,
+    SizeProfile,
+    compute_profile,
+    influence_of,
+)
 from veilgrid.analytics.market.surveillance import CAPS_FROM, Groups
 from veilgrid.grid.network import Floats
 from veilgrid.mpc.inputs.layout import Integers
@@ -31,7 +36,7 @@ ON_SHARES: Final = frozenset({"spoof", "wash", "withholding", "out-of-capability
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """Who is flagged, as what, and why in words."""
+    """A suspicion of manipulation: the participant, the kind of flag and an explanation."""
 
     participant: str
     kind: str
@@ -40,7 +45,7 @@ class Flag:
 
 @dataclass(frozen=True, eq=False)
 class OrderBook:
-    """All orders of a round, as only a local run or the participants together can see them.
+    """All orders of a round in cleartext, which only a local run has.
 
     Attributes
     ----------
@@ -48,11 +53,11 @@ class OrderBook:
     is_buy : (order,)
     prices, quantities : (order,)
     capabilities : (order,)
-        What the participant was proved able to trade; NaN where nothing is known.
+        The participant's verified capability; NaN if unknown.
     steps : (order,) or None
-        Quantities in whole steps; None: of :data:`STEP` each.
+        Quantities in fixed-point units; None derives them from ``step``.
     step
-        Size of a step.
+        The size of a fixed-point unit.
     """
 
     participants: Sequence[str]
@@ -87,7 +92,7 @@ class OrderBook:
 
     @cached_property
     def totals(self) -> list[int]:
-        """What each group has, in steps."""
+        """The total quantity of each group, in fixed-point units."""
         out = [0] * len(self.groups.owner)
         for group, size in zip(self.groups.of_order.tolist(), self.sizes.tolist(), strict=True):
             out[group] += size
@@ -114,8 +119,8 @@ def _side(book: OrderBook, is_buy: bool) -> _Side:
     return _Side(list(grouped), rows, totals, capabilities)
 
 
-def _middles(book: OrderBook, side: _Side) -> Floats:
-    """Return the middle price of each participant's orders."""
+def _median_prices(book: OrderBook, side: _Side) -> Floats:
+    """Return the median price of each participant's orders."""
     first = book.prices[[rows[0] for rows in side.rows]]
     for place, rows in enumerate(side.rows):
         if len(rows) > 1:
@@ -123,30 +128,30 @@ def _middles(book: OrderBook, side: _Side) -> Floats:
     return first
 
 
-def usual(book: OrderBook, is_buy: bool, draw: int = 0) -> Usual | None:
-    """Return what is usual on a side; None where too few are on it."""
+def side_profile(book: OrderBook, is_buy: bool, draw: int = 0) -> SizeProfile | None:
+    """Return the size profile of a side, or None if it has too few participants."""
     groups = book.groups.side(is_buy)
     if len(groups) < SIDE_MIN:
         return None
-    return usual_of([book.totals[int(group)] for group in groups], draw, int(is_buy))
+    return compute_profile([book.totals[int(group)] for group in groups], draw, int(is_buy))
 
 
-def capped_steps(book: OrderBook, draw: int = 0) -> Integers:
-    """Return the steps that count: none above its proof, no outlier above what is usual.
+def cap_fixed_point(book: OrderBook, draw: int = 0) -> Integers:
+    """Return the fixed-point quantities after caps.
 
-    A participant with a proved capability counts up to it. One without, who stands out, counts up
-    to twice the middle participant of its side, or the share that one bidder may have if that is
-    less. Rows count in their order. The committee does the same on shares.
+    A participant with a verified capability is capped at it. An outlier without one is capped at
+    twice the median participant of its side, or at the maximum share of one bidder if that is less.
+    Orders are filled in row order. The committee computes the same on shares.
     """
     groups, out = book.groups, np.array(book.sizes, np.int64)
     for is_buy in (True, False):
-        found = usual(book, is_buy, draw)
+        profile = side_profile(book, is_buy, draw)
         for group in groups.side(is_buy).tolist():
             total, cap = book.totals[group], int(groups.able[group])
             if cap < 0:
-                if found is None or found.count < CAPS_FROM or not found.stands_out(total):
+                if profile is None or profile.count < CAPS_FROM or not profile.stands_out(total):
                     continue
-                cap = found.cap
+                cap = profile.cap
             if total > cap:
                 rows = groups.rows(group)
                 before = np.cumsum(out[rows]) - out[rows]
@@ -154,16 +159,16 @@ def capped_steps(book: OrderBook, draw: int = 0) -> Integers:
     return out
 
 
-def capped(book: OrderBook, draw: int = 0) -> Floats:
-    """Return the quantities that count."""
-    counted = capped_steps(book, draw)
+def cap_quantities(book: OrderBook, draw: int = 0) -> Floats:
+    """Return the quantities after caps."""
+    counted = cap_fixed_point(book, draw)
     out = np.array(book.quantities, np.float64)
     less = counted < book.sizes
     out[less] = counted[less] * book.step
     return out
 
 
-def flags_of(
+def find_flags(
     book: OrderBook,
     price: float | None,
     volume: float,
@@ -181,28 +186,28 @@ def flags_of(
     price, volume
         What was cleared; no price where nothing was traded.
     price_without
-        For participants of :func:`suspects_of`: the price if they had asked the reference.
+        For participants of :func:`find_high_sellers`: the price if they had asked the reference.
     draw
         What the sample of the round was drawn from.
     is_strict
         Whether orders at the price do not trade: under trade reduction.
     """
-    found: list[Flag] = []
+    flags: list[Flag] = []
     for is_buy in (True, False):
-        found += _beyond(book, is_buy, draw)
-        found += _price_outliers(book, _side(book, is_buy))
-    found += _wash(book)
-    found += _withheld(book, price, is_strict)
+        flags += _flag_oversized(book, is_buy, draw)
+        flags += _price_outliers(book, _side(book, is_buy))
+    flags += _flag_wash_trades(book)
+    flags += _flag_withholding(book, price, is_strict)
     for name, other in price_without.items():
         if price is not None and other is not None and price - other > IMPACT_SHARE * abs(price):
-            found.append(Flag(name, "conduct-impact", f"price {price:g} instead of {other:g}"))
-    found += _pivotal(book, volume)
-    unique = {(one.participant, one.kind): one for one in found}
+            flags.append(Flag(name, "conduct-impact", f"price {price:g} instead of {other:g}"))
+    flags += _flag_pivotal(book, volume)
+    unique = {(flag.participant, flag.kind): flag for flag in flags}
     return [unique[key] for key in sorted(unique)]
 
 
-def _beyond(book: OrderBook, is_buy: bool, draw: int) -> list[Flag]:
-    found, groups, common = [], book.groups, usual(book, is_buy, draw)
+def _flag_oversized(book: OrderBook, is_buy: bool, draw: int) -> list[Flag]:
+    flags, groups, common = [], book.groups, side_profile(book, is_buy, draw)
     chosen = groups.side(is_buy).tolist()
     sent = np.bincount(groups.of_order, book.quantities, len(groups.owner))
     whole = float(sent[chosen].sum())
@@ -212,26 +217,26 @@ def _beyond(book: OrderBook, is_buy: bool, draw: int) -> list[Flag]:
         is_over = 0 <= able < total
         if common is not None and (able < 0 or is_over) and common.stands_out(total):
             reason = f"{100 * sent[group] / whole:.0f} % of its side, far above the others"
-            found.append(Flag(name, "spoof", reason))
+            flags.append(Flag(name, "spoof", reason))
         if is_over:
-            reason = f"{sent[group]:g}, able to {able * book.step:g}"
-            found.append(Flag(name, "out-of-capability", reason))
-    return found
+            reason = f"orders {sent[group]:g} with a capability of {able * book.step:g}"
+            flags.append(Flag(name, "out-of-capability", reason))
+    return flags
 
 
 def _price_outliers(book: OrderBook, side: _Side) -> list[Flag]:
     if len(side.names) < 4:
         return []
-    means = _middles(book, side)
+    means = _median_prices(book, side)
     middle = float(np.median(means))
     spread = max(_SIGMA * float(np.median(np.abs(means - middle))), 0.02 * abs(middle), 1e-12)
     return [
-        Flag(side.names[k], "outlier", f"price {means[k]:g}, the middle one is {middle:g}")
+        Flag(side.names[k], "outlier", f"price {means[k]:g}, the median is {middle:g}")
         for k in np.flatnonzero(np.abs(means - middle) / spread > PRICE_SCORE)
     ]
 
 
-def _wash(book: OrderBook) -> list[Flag]:
+def _flag_wash_trades(book: OrderBook) -> list[Flag]:
     best: dict[str, list[float]] = {}
     for row, name in enumerate(book.participants):
         if book.sizes[row] > 0:
@@ -247,10 +252,10 @@ def _wash(book: OrderBook) -> list[Flag]:
     ]
 
 
-def _withheld(book: OrderBook, price: float | None, is_strict: bool) -> list[Flag]:
+def _flag_withholding(book: OrderBook, price: float | None, is_strict: bool) -> list[Flag]:
     if price is None:
         return []
-    found, groups = [], book.groups
+    flags, groups = [], book.groups
     for group in groups.side(False).tolist():
         able, total = int(groups.able[group]), book.totals[group]
         if able <= 0 or not 0 < 2 * total < able:
@@ -259,11 +264,11 @@ def _withheld(book: OrderBook, price: float | None, is_strict: bool) -> list[Fla
         least = float(book.prices[rows[book.sizes[rows] > 0]].min())
         if least < price or (least == price and not is_strict):
             reason = f"offers {total * book.step:g} of {able * book.step:g} although it would gain"
-            found.append(Flag(book.names[groups.owner[group]], "withholding", reason))
-    return found
+            flags.append(Flag(book.names[groups.owner[group]], "withholding", reason))
+    return flags
 
 
-def _pivotal(book: OrderBook, volume: float) -> list[Flag]:
+def _flag_pivotal(book: OrderBook, volume: float) -> list[Flag]:
     """Return sellers without whom what was traded could not be met."""
     groups = book.groups
     sellers = groups.side(False).tolist()
@@ -277,12 +282,12 @@ def _pivotal(book: OrderBook, volume: float) -> list[Flag]:
     ]
 
 
-def suspects_of(book: OrderBook) -> dict[str, float]:
+def find_high_sellers(book: OrderBook) -> dict[str, float]:
     """Return sellers that ask far more than others do, and the reference to compare with."""
     sellers = _side(book, False)
     if len(sellers.names) < 4:
         return {}
-    means = _middles(book, sellers)
+    means = _median_prices(book, sellers)
     middle = float(np.median(means))
     spread = _SIGMA * float(np.median(np.abs(means - middle)))
     limit = middle + max(3 * spread, 0.5 * abs(middle))
@@ -306,19 +311,20 @@ def payment_cycles(
         first, second = sorted((payer, payee))
         entry = sums.setdefault((first, second), [0.0, 0.0])
         entry[0 if payer == first else 1] += amount
-    found = []
+    flags = []
     for (first, second), (there, back) in sums.items():
         gross = there + back
         if min(there, back) > 0 and gross >= gross_min and abs(there - back) < 0.1 * gross:
             reason = f"{first} and {second} paid each other {gross:g}, {abs(there - back):g} net"
-            found += [Flag(name, "payment-cycle", reason) for name in (first, second)]
-    return found
+            flags += [Flag(name, "payment-cycle", reason) for name in (first, second)]
+    return flags
 
 
 def next_weight(weight: float, kinds: frozenset[str]) -> float:
-    """Return a participant's weight for the next round, from this round's flags only.
+    """Return a participant's weight for the next round from this round's flags.
 
-    Serious flags take it to a tenth, others halve it, none lets it recover by a fifth.
+    A serious flag multiplies it by 0.1 and another flag by 0.5. Without a flag, or if it is only
+    pivotal, it recovers by a fifth.
     """
     if kinds & SERIOUS:
         return max(0.1 * weight, WEIGHT_FLOOR)

@@ -1,4 +1,4 @@
-"""Zones of a market on a radial network: parts that trade among themselves only [figures 6.8]."""
+"""Market splitting on a radial network into zones that clear separately [figures 6.8]."""
 
 from collections.abc import Sequence
 
@@ -28,10 +28,11 @@ def zones_of(tree: Tree, cuts: Sequence[int]) -> Integers:
 
 
 def next_cut(network: Network, findings: Sequence[Finding], cuts: Sequence[int]) -> int | None:
-    """Return the bus below which to cut next because of findings, or None if none is left.
+    """Return the bus at which to split next, given limit violations; None if none is left.
 
-    The loaded branch that is farthest out is cut first. For a voltage, the first branch on the way
-    from the substation that is not cut yet is; where no power flow exists, the first one of all.
+    The outermost overloaded branch is split first. For a voltage violation, it is the first unsplit
+    branch on the path from the substation. If the power flow has no solution, it is the first of
+    all.
     """
     names = {str(bus.name): place for place, bus in enumerate(network.buses)}
     tree = network.tree

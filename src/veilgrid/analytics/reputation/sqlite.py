@@ -1,7 +1,7 @@
-"""Rounds that last in SQLite, with what is known of their sources or participants after each.
+"""Crash-safe SQLite storage for a sequence of rounds.
 
-A round is reserved before it starts; its result and all that changes with it are written in one
-transaction after it. Whatever happens in between, a file says what held after some whole round.
+A round is reserved before it starts. Its result and all changes that follow from it are written in
+one transaction after it ends, so the file always reflects the state after a completed round.
 """
 
 import json
@@ -15,24 +15,25 @@ from veilgrid.errors import SetupError
 
 
 class HistoryFile:
-    """What several rounds have to remember; use it as a context manager.
+    """Base class of the history files; use it as a context manager.
 
     Parameters
     ----------
     path
-        A file; made if it does not exist. ``:memory:`` forgets.
+        The file, which is created if necessary. ``:memory:`` persists nothing.
 
     Attributes
     ----------
     version, tables, kind
-        Each kind of history has its own: none takes another's file.
+        Schema version, schema and description. Each subclass has its own version, so it rejects
+        the files of the others.
     reserving
-        Inserts a round that is reserved, by what it is about.
+        The SQL statement that inserts a reserved round.
 
     Raises
     ------
     SetupError
-        It cannot be opened, or belongs to something else.
+        The file cannot be opened or is not a history of this kind.
     """
 
     version: ClassVar[int]
@@ -65,26 +66,22 @@ class HistoryFile:
         self._database.close()
 
     def reserve(self, about: str) -> int:
-        """Remember, durably, that a round begins; return its number.
-
-        A number is never used twice, also not after a crash.
-        """
+        """Durably record the start of a round and return its number, which is never reused."""
         with self._writing():
             number = self._database.execute(self.reserving, (about,)).lastrowid
         return int(number or 0)
 
     def fail(self, number: int) -> None:
-        """Remember that a round ended without a result."""
+        """Record that a round ended without a result."""
         statement = "UPDATE round SET state = 'failed' WHERE number = ? AND state = 'reserved'"
         with self._writing():
             self._database.execute(statement, (number,))
 
     @contextmanager
     def _completed(self, number: int, result: Mapping[str, Any]) -> Iterator[bool]:
-        """Write a round's result and what is written inside at once.
+        """Write a round's result in one transaction with the body of the ``with`` block.
 
-        Yields whether the round was reserved; one that is not is left as it is: nothing counts
-        twice.
+        Yields whether the round was still reserved. If it was not, it is left unchanged.
         """
         with self._writing():
             changed = self._database.execute(
@@ -96,13 +93,7 @@ class HistoryFile:
 
     @contextmanager
     def _writing(self) -> Iterator[None]:
-        """Write what is done inside at once, or nothing of it.
-
-        Raises
-        ------
-        SetupError
-            The disk is full or fails, or somebody else holds the file.
-        """
+        """Run the ``with`` block as one transaction; raise :class:`SetupError` if it fails."""
         database = self._database
         try:
             database.execute("BEGIN IMMEDIATE")

@@ -1,4 +1,4 @@
-"""Rounds of aggregation and the standing of their sources [figures 2.3]."""
+"""SQLite storage for aggregation rounds and the reputations of their sources [figures 2.3]."""
 
 import json
 from collections.abc import Mapping
@@ -30,13 +30,7 @@ CREATE TABLE IF NOT EXISTS conduct (
 
 @dataclass(frozen=True, slots=True)
 class PastRound:
-    """One round as it was remembered.
-
-    Attributes
-    ----------
-    shares
-        By source, its part of the whole weight in that round.
-    """
+    """A stored round; ``shares`` holds each source's share of the total weight in it."""
 
     number: int
     function: str
@@ -47,13 +41,13 @@ class PastRound:
 
 
 class RoundHistory(HistoryFile):
-    """The memory of one aggregation."""
+    """The history file of ``veilgrid aggregate --history``."""
 
     version, tables, kind = 1, _TABLES, "rounds"
     reserving = "INSERT INTO round (function, state) VALUES (?, 'reserved')"
 
     def standings(self) -> dict[str, Standing]:
-        """Return everybody's standing after the last whole round."""
+        """Return all reputations as of the last completed round."""
         rows = self._rows("SELECT source, good, bad, variance, brier, crps, rounds FROM standing")
         return {
             source: Standing(
@@ -70,9 +64,9 @@ class RoundHistory(HistoryFile):
         shares: Mapping[str, float],
         standings: Mapping[str, Standing],
     ) -> None:
-        """Write a round's result, its conducts and all new standings at once.
+        """Write a round's result, behaviour classes and reputations in one transaction.
 
-        A round that is not reserved any more is left as it is: nothing counts twice.
+        A round that is no longer reserved is left unchanged, so nothing is counted twice.
         """
         with self._completed(number, result) as is_counted:
             if not is_counted:
@@ -87,8 +81,16 @@ class RoundHistory(HistoryFile):
             self._database.executemany(
                 "INSERT OR REPLACE INTO standing VALUES (?, ?, ?, ?, ?, ?, ?)",
                 [
-                    (source, one.good, one.bad, one.variance, one.brier, one.crps, one.rounds)
-                    for source, one in standings.items()
+                    (
+                        source,
+                        reputation.good,
+                        reputation.bad,
+                        reputation.variance,
+                        reputation.brier,
+                        reputation.crps,
+                        reputation.rounds,
+                    )
+                    for source, reputation in standings.items()
                 ],
             )
 
@@ -96,11 +98,11 @@ class RoundHistory(HistoryFile):
         """Return all rounds, oldest first."""
         conducts: dict[int, dict[str, Conduct]] = {}
         shares: dict[int, dict[str, float]] = {}
-        listed = "SELECT round, source, conduct, share FROM conduct"
-        for number, source, conduct, share in self._rows(listed):
+        select_conducts = "SELECT round, source, conduct, share FROM conduct"
+        for number, source, conduct, share in self._rows(select_conducts):
             conducts.setdefault(number, {})[source] = Conduct(conduct)
             shares.setdefault(number, {})[source] = share
-        kept = "SELECT number, function, state, result FROM round ORDER BY number"
+        select_rounds = "SELECT number, function, state, result FROM round ORDER BY number"
         return [
             PastRound(
                 number,
@@ -110,5 +112,5 @@ class RoundHistory(HistoryFile):
                 shares.get(number, {}),
                 conducts.get(number, {}),
             )
-            for number, function, state, result in self._rows(kept)
+            for number, function, state, result in self._rows(select_rounds)
         ]

@@ -1,4 +1,4 @@
-"""What is learnt from a round, for the weights of the next one [figures 2.3]."""
+"""Update reputations after a round and derive the next round's reliabilities [figures 2.3]."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -14,14 +14,10 @@ _CONDUCTS = {
 
 
 def conduct_of(names: Sequence[str], result: Mapping[str, Any]) -> dict[str, Conduct]:
-    """Return what each source did, from what the committee opened.
+    """Return each source's behaviour class from the opened result of a round.
 
-    Parameters
-    ----------
-    names
-        Of all sources, in order.
-    result
-        Of :func:`~veilgrid.analytics.aggregate.query.answer_steps`, of a round that was watched.
+    ``names`` lists all sources in order. ``result`` comes from
+    :func:`~veilgrid.analytics.aggregate.query.answer_steps` with ``is_watched`` set.
     """
     flags: Mapping[str, str] = result["flags"]
     return {
@@ -30,10 +26,10 @@ def conduct_of(names: Sequence[str], result: Mapping[str, Any]) -> dict[str, Con
     }
 
 
-def standings_after(
+def update_reputations(
     standings: Mapping[str, Standing], conducts: Mapping[str, Conduct], settings: TrustSettings
 ) -> dict[str, Standing]:
-    """Return everybody's standing once a round is over; who was not asked keeps its own."""
+    """Return the updated reputations; sources outside the round keep theirs."""
     after = dict(standings)
     for name, conduct in conducts.items():
         after[name] = standings.get(name, Standing()).after(conduct, settings)
@@ -46,7 +42,7 @@ def reliabilities_of(
     settings: TrustSettings,
     given: Sequence[float | None],
 ) -> list[float]:
-    """Return the reliability of each source before a round: its past, times what is given."""
+    """Return each source's reliability: that of its reputation times the given one."""
     return [
         standings.get(name, Standing()).reliability(settings.floor) * (1.0 if at is None else at)
         for name, at in zip(names, given, strict=True)

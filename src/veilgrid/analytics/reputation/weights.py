@@ -1,4 +1,4 @@
-"""Weights of sources, from their tier and from what they did in past rounds [figures 2]."""
+"""Weights of sources, computed from their tier and their reputation [figures 2]."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -18,7 +18,7 @@ WEIGHT_STEPS: Final = 4096
 
 
 class Conduct(IntEnum):
-    """What a source did in a round; the first three are opened by the committee."""
+    """A source's behaviour in one round; the committee reveals the first three classes."""
 
     NEAR = 0
     OFF = 1
@@ -28,29 +28,29 @@ class Conduct(IntEnum):
 
 
 _RESIDUAL: Final = {Conduct.NEAR: 0.6, Conduct.OFF: 2.5, Conduct.FAR: 6.0, Conduct.INVALID: 6.0}
-"""Residual in robust standard deviations that a conduct stands for."""
+"""The residual, in robust standard deviations, that represents each class."""
 
 _BAD: Final = {Conduct.FAR: 1.0, Conduct.INVALID: 1.0, Conduct.MISSING: 1.0 / 3}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrustSettings:
-    """How weights are made.
+    """The parameters of the reputation system.
 
     Attributes
     ----------
     tiers
-        Weight of each tier; the largest at most 4 times the smallest.
+        The weight of each tier; the largest may be at most 4 times the smallest.
     memory : 0..1
-        What a round's evidence is still worth one round later.
+        Factor by which evidence decays in each round.
     severity : > 0
-        How many good rounds one bad round outweighs.
+        The number of good rounds that one bad round outweighs.
     smoothing : 0..1
-        Share of the newest residual in the running variance.
+        Weight of the newest residual in the running variance.
     floor : > 0
-        Least reliability: nobody is silenced for good.
+        The minimum reliability, so that no source is excluded permanently.
     cap : 0..1
-        Largest share of one source; 3 over the number of sources if that is more.
+        Limit on one source's share of the weight; at least 3 over the number of sources.
     """
 
     tiers: Mapping[str, float] = field(default_factory=lambda: dict(TIERS))
@@ -80,18 +80,18 @@ class TrustSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Standing:
-    """What is remembered of a source; it changes only after a round is over.
+    """The reputation of a source, which changes only after a round has ended.
 
     Attributes
     ----------
     good, bad
-        Evidence, fading: parameters of a Beta distribution [Josang and Ismail 2002].
+        Decaying evidence: the parameters of a Beta distribution [Josang and Ismail 2002].
     variance
-        Running mean of squared residuals, in robust standard deviations squared.
+        Running mean of the squared residuals, in robust standard deviations squared.
     brier, crps
-        Running scores of what was expected of it: lower is better [Gneiting and Raftery 2007].
+        Running forecast scores; lower is better [Gneiting and Raftery 2007].
     rounds
-        How many it was asked in.
+        The number of rounds in which it was expected to report.
     """
 
     good: float = 2.0
@@ -103,7 +103,7 @@ class Standing:
 
     @property
     def expectation(self) -> float:
-        """Probability, by its past, that it behaves in the next round."""
+        """The estimated probability that the source behaves well in the next round."""
         return self.good / (self.good + self.bad)
 
     def reliability(self, floor: float) -> float:
@@ -112,7 +112,7 @@ class Standing:
         return max(floor, self.expectation * precision)
 
     def after(self, conduct: Conduct, settings: TrustSettings) -> "Standing":
-        """Return the standing once a round is over."""
+        """Return the reputation updated with one round's behaviour."""
         bad = _BAD.get(conduct, 0.0)
         share, memory = settings.smoothing, settings.memory
         residual = _RESIDUAL.get(conduct)
@@ -152,11 +152,11 @@ def influence_cap(count: int, settings: TrustSettings) -> float:
     return min(max(settings.cap, 3.0 / max(count, 1)), 1.0)
 
 
-def capped(weights: Floats, cap: float) -> Floats:
-    """Return weights of which none is more than ``cap`` of their sum; the order is kept.
+def cap_weights(weights: Floats, cap: float) -> Floats:
+    """Limit each weight to the fraction ``cap`` of the sum of all weights.
 
-    What is cut off goes to nobody: the others keep their weights, so the sum shrinks and the
-    limit with it until it holds.
+    The excess is not redistributed: the other weights stay the same, so the sum and the limit
+    shrink until the constraint holds.
     """
     invariant(bool((weights >= 0).all()) and weights.sum() > 0, "weights are at least 0, some more")
     if cap * np.count_nonzero(weights) <= 1:
@@ -169,8 +169,8 @@ def capped(weights: Floats, cap: float) -> Floats:
         limit = np.inf if cut == 0 else cap * below / (1 - cap * cut)
         if ordered[cut] <= (cap * below if cut == 0 else limit):
             break
-    found: Floats = np.minimum(weights, limit)
-    return found
+    limited: Floats = np.minimum(weights, limit)
+    return limited
 
 
 def weights_for(
@@ -199,7 +199,7 @@ def weights_for(
     trusted = steps * np.maximum(np.asarray(reliabilities, np.float64), settings.floor)
     if sizes is not None:
         trusted = trusted * np.asarray(sizes, np.float64)
-    limited = capped(trusted, influence_cap(len(trusted), settings))
+    limited = cap_weights(trusted, influence_cap(len(trusted), settings))
     scaled = np.floor(limited / limited.max() * WEIGHT_STEPS)
-    found: npt.NDArray[np.int64] = np.maximum(scaled, 1).astype(np.int64)
-    return found
+    weights: npt.NDArray[np.int64] = np.maximum(scaled, 1).astype(np.int64)
+    return weights

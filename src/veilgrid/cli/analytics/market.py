@@ -11,8 +11,8 @@ import numpy as np
 
 from veilgrid.analytics.api.market import RULES, clear_market
 from veilgrid.analytics.api.results import MarketResult
-from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders, grid_of
-from veilgrid.analytics.market.surveillance_cleartext import capped
+from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders, quantise_orders
+from veilgrid.analytics.market.surveillance_cleartext import cap_quantities
 from veilgrid.cli.analytics._output import SEED_HELP, print_rows, terminal_observer
 from veilgrid.errors import VeilgridError
 from veilgrid.report.round_text import (
@@ -129,11 +129,11 @@ def _print_round(result: MarketResult) -> None:
 def _write_page(result: MarketResult, orders: Orders, name: str, out: Path) -> Path:
     from veilgrid.report.round_page import render_market, write_page
 
-    book, report = grid_of(orders).book, result.to_dict()
+    book, report = quantise_orders(orders).book, result.to_dict()
     last = result.rounds[-1] if result.rounds else result
     reduced = {entry.participant: entry.weight for entry in last.weights}
     weights = np.array([reduced.get(owner, 1.0) for owner in book.participants]) * orders.weights
-    quantities = capped(book) * weights / WEIGHT_STEPS
+    quantities = cap_quantities(book) * weights / WEIGHT_STEPS
     return write_page(
         out, "market", report, render_market(name, report, book.is_buy, book.prices, quantities)
     )

@@ -14,21 +14,21 @@ from veilgrid.analytics.aggregate.sensitivity import (
     SAMPLES,
     Floats,
     Influence,
+    ReadingHistory,
     Replay,
-    Replays,
-    Rounds,
+    ReplayBatch,
     Weighting,
     indices,
     influences,
     replay,
-    replay_some,
+    replay_batch,
     warnings_of,
     weightings,
 )
 from veilgrid.analytics.aggregate.tuning import (
     HELD_OUT,
-    PastRounds,
-    Tuned,
+    RoundLabels,
+    TuningResult,
     errors_of,
     targets,
     tune,
@@ -47,8 +47,8 @@ _BATCH_SIZE: Final = 8
 
 
 def study(
-    rounds: Rounds,
-    events: PastRounds | None,
+    rounds: ReadingHistory,
+    events: RoundLabels | None,
     *,
     weighting: Weighting,
     samples: int,
@@ -90,17 +90,17 @@ def study(
 
 
 def _replay_all(
-    rounds: Rounds, choices: list[Weighting], count_min: int, workers: Workers
+    rounds: ReadingHistory, choices: list[Weighting], count_min: int, workers: Workers
 ) -> list[tuple[Weighting, Replay]]:
     """Replay the history with each parameter set and return the pairs in the given order."""
     firsts = range(0, len(choices), _BATCH_SIZE)
     batches = [
-        (str(first), Replays(rounds, tuple(choices[first : first + _BATCH_SIZE]), count_min))
+        (str(first), ReplayBatch(rounds, tuple(choices[first : first + _BATCH_SIZE]), count_min))
         for first in firsts
     ]
     by_batch: dict[str, list[Replay]] = {}
     with counted(len(batches), "parts of the replay") as one_more:
-        for task in each(replay_some, batches, workers):
+        for task in each(replay_batch, batches, workers):
             if task.result is None:
                 raise RunAborted(f"the parameter sets from number {task.name} failed: {task.fault}")
             by_batch[task.name] = task.result
@@ -110,7 +110,7 @@ def _replay_all(
 
 
 def _outputs(
-    rounds: Rounds, events: PastRounds | None, replays: list[tuple[Weighting, Replay]]
+    rounds: ReadingHistory, events: RoundLabels | None, replays: list[tuple[Weighting, Replay]]
 ) -> tuple[Floats, str]:
     """Return one output per parameter set: the error on labels, else the shift from the mean."""
     if events is not None:
@@ -132,7 +132,7 @@ def _outputs(
     return np.array(moved), "distance of the figures from plain means, as part of the range"
 
 
-def _tuning_fields(tuned: Tuned) -> dict[str, Any]:
+def _tuning_fields(tuned: TuningResult) -> dict[str, Any]:
     fields = asdict(tuned)
     fields.update(fields.pop("weighting"))
     return fields

@@ -1,4 +1,4 @@
-"""Where sources reach a committee: HTTPS at its coordinator; and the clock of its intervals."""
+"""The coordinator's HTTPS API for sources, and the timer that ends each interval."""
 
 import asyncio
 import contextlib
@@ -52,22 +52,22 @@ from veilgrid.source.messages import (
 from veilgrid.source.result_page import pages_for
 
 POLL_S: Final = 25.0
-"""A source that asks for the next round hears so late at the latest that there is none yet."""
+"""Timeout of a long poll for the next round."""
 _HEAD_MAX: Final = 1 << 16
 _BODY_MAX: Final = 1 << 20
 _HELD_OFFER_S: Final = 5.0
-"""A round is offered so long at least where a late reading counts in the next one."""
+"""Minimum time for which a round is offered if readings are held."""
 _ASKED_A_SECOND: Final = 50
-"""About so many resting sources ask each second whether their readings are still held."""
+"""Target rate at which idle sources poll whether their readings are still held."""
 _AT_ONCE: Final = 100
 _BUFFER: Final = 1 << 14
-"""Octets that asyncio sets aside for each connection; at its own 256 KiB they are gigabytes."""
+"""Bytes of TLS buffer per connection; asyncio's default of 256 KiB would add up to gigabytes."""
 _OWN_FILES: Final = 64
 _LOOK_S: Final = 5.0
 _ASKING_S: Final = 60
 _RENEW_S: Final = 10.0
 _CODES: Final = {"refused": 403, "unknown": 404, "malformed": 400, "too long": 413, "busy": 503}
-"""Of HTTP, by reason; all that a source has to act on itself is 200."""
+"""HTTP status by reason; responses that a source handles as part of the protocol are 200."""
 
 _log = logging.getLogger("veilgrid.node")
 
@@ -81,8 +81,8 @@ class _Server(uvicorn.Server):
         yield
 
 
-class _BoundedHeads(HttpToolsProtocol):
-    """Hangs up on who sends headers without end; this parser would keep them all."""
+class _BoundedHeaders(HttpToolsProtocol):
+    """Closes connections with oversized headers, which this parser would buffer in full."""
 
     _left = _HEAD_MAX
 
@@ -102,22 +102,22 @@ class _BoundedHeads(HttpToolsProtocol):
 
 
 class Intake:
-    """Sources' requests, handed to the coordinator's machine, and its answers to them.
+    """Forwards sources' HTTP requests to the coordinator's state machine and returns its replies.
 
     Parameters
     ----------
     me
-        The coordinator.
+        The coordinator's node name.
     questions
-        What all have agreed on, by question.
+        The agreed configuration of each query.
     credentials
-        Of the process; sources look at its certificate and have none.
+        The process's TLS credentials. Sources verify its certificate and present none.
     host, port
-        Where to listen.
+        The address to listen on.
     answer_s
-        So long an answer may take, before a source is told to ask again.
+        Timeout after which a source is told to repeat its request.
     verify_keys
-        Of the committee's processes, which may ask for a figure at any time.
+        The public keys of the committee's processes, which may request a result at any time.
     """
 
     def __init__(
@@ -132,8 +132,8 @@ class Intake:
     ) -> None:
         self._me, self._questions, self._credentials = me, questions, credentials
         self._host, self._port, self._answer_s = host, port, answer_s
-        self._count = sum(len(one.rows) for one in questions.values())
-        resting = sum(len(one.rows) for one in questions.values() if one.file.hold_s)
+        self._count = sum(len(agreed.rows) for agreed in questions.values())
+        resting = sum(len(agreed.rows) for agreed in questions.values() if agreed.file.hold_s)
         self._ask_s = math.ceil(resting / _ASKED_A_SECOND)
         self._tickets = itertools.count(1)
         self._waiting: dict[int, asyncio.Future[Answer]] = {}
@@ -157,7 +157,7 @@ class Intake:
         config = uvicorn.Config(
             Router(
                 routes=[
-                    Route("/questions", self._listed),
+                    Route("/questions", self._list_queries),
                     Route("/round", self._round),
                     Route("/held", self._held),
                     Route("/join", self._join, methods=["POST"]),
@@ -170,7 +170,7 @@ class Intake:
             log_config=None,
             log_level="warning",
             access_log=False,
-            http=_BoundedHeads,
+            http=_BoundedHeaders,
             date_header=False,
             server_header=False,
             proxy_headers=False,
@@ -184,7 +184,7 @@ class Intake:
         config.load()
         config.ssl = self._context
         server = _Server(config)
-        serving = asyncio.create_task(self._served(server))
+        serving = asyncio.create_task(self._serve(server))
         try:
             await asyncio.gather(serving, self._renew(), clocks(self._questions, self._post))
         finally:
@@ -192,7 +192,7 @@ class Intake:
             serving.cancel()
             await asyncio.gather(serving, return_exceptions=True)
 
-    async def _served(self, server: uvicorn.Server) -> None:
+    async def _serve(self, server: uvicorn.Server) -> None:
         try:
             await server.serve()
         except SystemExit:  # So uvicorn says that it cannot listen.
@@ -203,10 +203,10 @@ class Intake:
     async def _renew(self) -> None:
         """Take up a new certificate when there is one."""
         certificate = self._credentials.certificate
-        before = _changed(certificate)
+        before = _modified_time(certificate)
         while True:
             await asyncio.sleep(_RENEW_S)
-            now = _changed(certificate)
+            now = _modified_time(certificate)
             if now != before and self._context is not None:
                 before = now
                 self._credentials.load_into(self._context)
@@ -218,7 +218,7 @@ class Intake:
     # -- what the machine says --------------------------------------------------------------------
 
     def hear(self, question: str, outcome: object) -> None:
-        """Pass an outcome of the machine on to who waits for it."""
+        """Deliver an outcome of the state machine to the requests that wait for it."""
         match outcome:
             case RoundOpened(opening):
                 file = self._questions[question].file
@@ -253,15 +253,15 @@ class Intake:
 
     # -- what sources ask -------------------------------------------------------------------------
 
-    async def _listed(self, request: Request) -> Response:
-        """Answer in which questions a source takes part, and what they compute."""
+    async def _list_queries(self, request: Request) -> Response:
+        """List the queries in which a source takes part, with their functions."""
         source = request.query_params.get("source", "")
-        found = {
+        functions = {
             name: agreed.file.function
             for name, agreed in self._questions.items()
             if source in agreed.rows
         }
-        return _json(found, 200) if found else _answered(_stranger(source))
+        return _json(functions, 200) if functions else _to_response(_unknown_source(source))
 
     async def _round(self, request: Request) -> Response:
         """Answer as soon as a round takes readings; 204 if none has begun for a while."""
@@ -269,7 +269,7 @@ class Intake:
         question = request.query_params.get("question", "")
         agreed = self._questions.get(question)
         if agreed is None or source not in agreed.rows:
-            return _answered(_stranger(source))
+            return _to_response(_unknown_source(source))
         last = int(after) if after is not None and after.isdecimal() else 0
         deadline, has_waited = time.monotonic() + POLL_S, False
         while True:
@@ -296,45 +296,47 @@ class Intake:
         return msgspec.structs.replace(offer, **{key: form})
 
     async def _held(self, request: Request) -> Response:
-        """Answer as soon as a source's reading is held no more; 204 while it still is."""
-        asked = request.query_params
-        lapse = self._lapses.get((asked.get("question", ""), asked.get("source", "")))
-        if lapse is not None and asked.get("wait") == "0":
+        """Respond as soon as a source's reading is no longer held; 204 while it still is."""
+        parameters = request.query_params
+        lapse = self._lapses.get((parameters.get("question", ""), parameters.get("source", "")))
+        if lapse is not None and parameters.get("wait") == "0":
             return Response(status_code=204)
         try:
             if lapse is not None:
                 await asyncio.wait_for(lapse.wait(), POLL_S)
         except TimeoutError:
             return Response(status_code=204)
-        return _answered(Answer("again", "the parties hold no reading of this source"))
+        return _to_response(Answer("again", "the parties hold no reading of this source"))
 
     async def _join(self, request: Request) -> Response:
         joining = await _body(request, Joining)
         if isinstance(joining, Answer):
-            return _answered(joining)
-        return _answered(await self._handed(request, joining))
+            return _to_response(joining)
+        return _to_response(await self._forward(request, joining))
 
     async def _reading(self, request: Request) -> Response:
         """Answer when the round is over, with its figure; or at once, why a reading is too late."""
         reading = await _body(request, Reading)
         if isinstance(reading, Answer):
-            return _answered(reading)
-        answer, said = await self._handed(request, reading), reading.submission
+            return _to_response(reading)
+        answer, submission = await self._forward(request, reading), reading.submission
         if not answer.pages or "excerpt" not in request.query_params:
-            return _answered(answer)
-        own = pages_for(answer.pages, said.client, wire.mark_of(said.correction))
-        return _json(Answer("figure", summary=answer.summary, pages=own), 200)
+            return _to_response(answer)
+        own_pages = pages_for(answer.pages, submission.client, wire.mark_of(submission.correction))
+        return _json(Answer("figure", summary=answer.summary, pages=own_pages), 200)
 
-    async def _handed(self, request: Request, message: Joining | Reading) -> Answer:
+    async def _forward(self, request: Request, message: Joining | Reading) -> Answer:
         question = request.query_params.get("question", "")
         if question not in self._questions:
             return Answer("unknown", f"{question[:80]!r} is no question here")
         ticket, file = next(self._tickets), self._questions[question].file
         wait_s = self._answer_s + (file.every_s if file.hold_s else 0)
-        return await self._awaited(ticket, QuestionEvent(question, Handed(ticket, message)), wait_s)
+        return await self._await_reply(
+            ticket, QuestionEvent(question, Handed(ticket, message)), wait_s
+        )
 
-    async def _awaited(self, ticket: int, event: QuestionEvent, wait_s: float) -> Answer:
-        """Hand an event to the machine, and answer what it says of the ticket."""
+    async def _await_reply(self, ticket: int, event: QuestionEvent, wait_s: float) -> Answer:
+        """Post an event to the state machine and wait for the reply to its ticket."""
         waiting = self._waiting[ticket] = asyncio.Future[Answer]()
         try:
             self._post(event)
@@ -350,18 +352,18 @@ class Intake:
         """Answer with the next figure; call a round for it if none is due."""
         asking = await _body(request, Asking)
         if isinstance(asking, Answer):
-            return _answered(asking)
+            return _to_response(asking)
         question = request.query_params.get("question", "")
         refused = self._refusal(asking, question)
         if refused is not None:
-            return _answered(refused)
+            return _to_response(refused)
         self._asked_s[asking.node] = asking.time_s
         ticket, file = next(self._tickets), self._questions[question].file
         self._asking[question].add(ticket)
         try:
             event = QuestionEvent(question, Requested(int(time.time())))
             wait_s = self._answer_s + ROUND_WINDOWS * file.window_s
-            return _answered(await self._awaited(ticket, event, wait_s))
+            return _to_response(await self._await_reply(ticket, event, wait_s))
         finally:
             self._asking[question].discard(ticket)
 
@@ -383,21 +385,22 @@ class Intake:
 
 
 def turn_s(agreed: Agreed, source: str) -> float:
-    """Return how long after its start a round is offered to a source.
+    """Return the delay after the start of a round at which it is offered to a source.
 
-    If thousands answered at once, the rounds of other questions would wait behind them.
+    Staggering the offers keeps thousands of simultaneous readings from delaying other queries'
+    rounds.
     """
     gap_s = min(1 / _ASKED_A_SECOND, min(agreed.file.window_s / 2, POLL_S) / len(agreed.rows))
     return max(agreed.rows[source] - _AT_ONCE, 0) * gap_s
 
 
 def _is_fault(record: logging.LogRecord) -> bool:
-    """Return False for a source that still waited when the process was stopped; it dials again."""
+    """Filter out log records of requests that were cancelled at shutdown; sources reconnect."""
     return not record.exc_info or not isinstance(record.exc_info[1], asyncio.CancelledError)
 
 
 def _allow_connections(count: int) -> None:
-    """Take all open files that the system grants, often 1024 unless asked; say if they are few."""
+    """Raise the open-file limit to its maximum and warn if that is too low."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(ValueError, OSError):  # Where there is no highest number.
         resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
@@ -415,7 +418,9 @@ async def clocks(questions: Mapping[str, Agreed], post: Callable[[QuestionEvent]
     def due(name: str) -> Callable[[Due], None]:
         return lambda ended: post(QuestionEvent(name, ended))
 
-    await asyncio.gather(*(clock(one.file.every_s, due(name)) for name, one in questions.items()))
+    await asyncio.gather(
+        *(clock(agreed.file.every_s, due(name)) for name, agreed in questions.items())
+    )
 
 
 async def clock(every_s: int, post: Callable[[Due], None]) -> None:
@@ -428,22 +433,22 @@ async def clock(every_s: int, post: Callable[[Due], None]) -> None:
 
 
 async def _body(request: Request, kind: type[T]) -> T | Answer:
-    octets = bytearray()
+    content = bytearray()
     async for piece in request.stream():
-        octets += piece
-        if len(octets) > _BODY_MAX:
-            return Answer("too long", f"a message has at most {_BODY_MAX} octets")
+        content += piece
+        if len(content) > _BODY_MAX:
+            return Answer("too long", f"a message has at most {_BODY_MAX} bytes")
     try:
-        return msgspec.json.decode(octets, type=kind)
+        return msgspec.json.decode(content, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         return Answer("malformed", f"no message of this committee: {error}")
 
 
-def _stranger(source: str) -> Answer:
+def _unknown_source(source: str) -> Answer:
     return Answer("unknown", f"{source[:80]} is no source of this committee")
 
 
-def _answered(answer: Answer) -> Response:
+def _to_response(answer: Answer) -> Response:
     whole = msgspec.structs.replace(answer, summary="", pages=())
     return _json(whole, _CODES.get(answer.reason, 200))
 
@@ -452,7 +457,7 @@ def _json(message: Any, code: int) -> Response:
     return Response(msgspec.json.encode(message), code, media_type="application/json")
 
 
-def _changed(path: Path) -> float:
+def _modified_time(path: Path) -> float:
     try:
         return path.stat().st_mtime
     except OSError:

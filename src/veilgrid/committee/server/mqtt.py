@@ -1,7 +1,7 @@
-"""A committee's figures on an MQTT broker.
+"""Publish a committee's signed results to an MQTT broker.
 
-    PREFIX/COMMITTEE/figure             the last signed figure, as in the file of figures
-    PREFIX/COMMITTEE/QUESTION/figure    the same where a committee has several questions
+    PREFIX/COMMITTEE/figure             the latest signed result, as in the results log
+    PREFIX/COMMITTEE/QUESTION/figure    the same for a committee with several queries
 
 Both are retained. Home Assistant's sensor reads a copy at ``…/state`` that is neither retained nor
 sent again after a reconnect, because that would revive a value that has expired.
@@ -15,23 +15,23 @@ from veilgrid.deploy.mqtt import Broker, client_of, connect_failure
 
 
 class FigureTopics:
-    """Keeps the newest figure of each question on a broker, also after the broker was away.
+    """Keeps each query's latest result on a broker and republishes it after a reconnect.
 
     Parameters
     ----------
     broker
-        It is dialled again and again, beside the work of the process.
-    tell
-        Called with a line when it cannot be reached.
+        The broker, to which a background thread keeps reconnecting.
+    notify
+        Receives a message when the broker cannot be reached.
     """
 
-    def __init__(self, broker: Broker, tell: Callable[[str], None]) -> None:
-        self._broker, self._tell = broker, tell
+    def __init__(self, broker: Broker, notify: Callable[[str], None]) -> None:
+        self._broker, self._notify = broker, notify
         self._newest: dict[str, list[Message]] = {}
-        self._is_told = False
+        self._is_outage_reported = False
         self._client = client_of(broker)
         self._client.on_connect = self._on_connect
-        self._client.on_connect_fail = lambda _client, _data: self._missing(connect_failure())
+        self._client.on_connect_fail = lambda _client, _data: self._report_outage(connect_failure())
         self._client.connect_async(broker.host, broker.port, keepalive=30)
         self._client.loop_start()
 
@@ -54,16 +54,16 @@ class FigureTopics:
 
     def _on_connect(self, _client: Any, _data: Any, _flags: Any, reason: Any, _more: Any) -> None:
         if reason.is_failure:
-            self._missing(f"refuses: {reason}")
+            self._report_outage(f"refuses: {reason}")
             return
-        self._is_told = False
+        self._is_outage_reported = False
         for messages in tuple(self._newest.values()):
             self._send(messages)
 
-    def _missing(self, why: str) -> None:
-        if not self._is_told:
-            self._is_told = True
-            self._tell(f"the broker at {self._broker.address} {why}; it is tried again")
+    def _report_outage(self, why: str) -> None:
+        if not self._is_outage_reported:
+            self._is_outage_reported = True
+            self._notify(f"the broker at {self._broker.address} {why}; it is tried again")
 
 
 def _state_topic(figure_topic: str) -> str:

@@ -7,7 +7,7 @@ from veilgrid.committee.server.verify_results import check_lines
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError, TransportError
 from veilgrid.source import messages as wire
-from veilgrid.source.https import Line
+from veilgrid.source.https import CoordinatorConnection
 
 
 def request_result(settings: Settings, question: str, wait_s: float) -> bytes:
@@ -35,7 +35,9 @@ def request_result(settings: Settings, question: str, wait_s: float) -> bytes:
     time_s, scope = int(time.time()), wire.scoped(deployment.name, question)
     about = str(settings.node), time_s
     signature = wire.signed(scope, wire.ASKING, settings.signer(), *about)
-    line = Line(coordinator.host, coordinator.source_port or 0, coordinator.node, authority)
+    line = CoordinatorConnection(
+        coordinator.host, coordinator.source_port or 0, coordinator.node, authority
+    )
     try:
         path = f"/ask?{urlencode({'question': question})}"
         asking = wire.Asking(*about, signature)

@@ -1,4 +1,4 @@
-"""Signed figures of a committee: their file, and a line for people."""
+"""A committee's log of signed results, and a one-line summary of a result."""
 
 import json
 import logging
@@ -11,21 +11,21 @@ import msgspec
 from veilgrid.deploy.node.health import FIGURES_MAX
 from veilgrid.source.messages import SignedFigure
 
-TAIL_OCTETS: Final = 8 << 20
-"""So much of the end of a file is read, however long the committee has run."""
+TAIL_BYTES: Final = 8 << 20
+"""Number of bytes that are read from the end of the log, however long it is."""
 
 _log = logging.getLogger("veilgrid.node")
 
 
 class FigureFile:
-    """Signed figures, one a line, each round of a question once also after a restart."""
+    """An append-only log with one signed result per line and no duplicates after a restart."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         path.parent.mkdir(parents=True, exist_ok=True)
         lines, torn = last_lines(path) if path.exists() else ([], b"")
         if torn:
-            _log.warning("%s ends in half a figure, which is dropped", path)
+            _log.warning("%s ends with an incomplete result, which is dropped", path)
             os.truncate(path, path.stat().st_size - len(torn))
         self.recent = lines[-FIGURES_MAX:]
         self._last: dict[str, int] = {}
@@ -43,27 +43,27 @@ class FigureFile:
 
 
 def last_lines(path: Path) -> tuple[list[bytes], bytes]:
-    """Return the last whole lines of a file, and what there is of one that is not finished."""
+    """Return the last complete lines of a file and any incomplete line after them."""
     with path.open("rb") as file:
-        start = file.seek(max(file.seek(0, os.SEEK_END) - TAIL_OCTETS, 0))
+        start = file.seek(max(file.seek(0, os.SEEK_END) - TAIL_BYTES, 0))
         *lines, rest = file.read().split(b"\n")
     return lines[1 if start else 0 :], rest
 
 
 def figure_in(line: bytes) -> dict[str, Any]:
-    """Return what was signed, from a line of a file of figures."""
-    found: dict[str, Any] = json.loads(bytes(msgspec.json.decode(line, type=SignedFigure).figure))
-    return found
+    """Decode the signed result in a line of the log."""
+    result: dict[str, Any] = json.loads(bytes(msgspec.json.decode(line, type=SignedFigure).figure))
+    return result
 
 
 def why_withheld(figure: dict[str, Any]) -> str:
-    """Return why a figure has no value."""
+    """Return the reason why a result has no value; empty if it was not withheld."""
     faults = figure.get("electrical_check", {}).get("faults", [])
     return figure.get("withheld") or "; ".join(faults)
 
 
 def figure_words(figure: dict[str, Any]) -> str:
-    """Return a line for people."""
+    """Summarise a result in one line."""
     head = f"round {figure['round']}"
     if figure.get("volume") == 0:
         return f"{head}: nobody of {figure['accepted']} sources trades"
