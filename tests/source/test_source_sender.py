@@ -45,7 +45,7 @@ class Coordinator:
 @pytest.fixture
 def both(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Any, Coordinator]]:
     coordinator = Coordinator()
-    monkeypatch.setattr(module, "Line", lambda *_: coordinator)
+    monkeypatch.setattr(module, "CoordinatorConnection", lambda *_: coordinator)
     keys = tuple(wire.PartyKey(f"p{k}", one.verify_key.hex()) for k, one in enumerate(PARTIES))
     nowhere = {"host": "", "port": 0, "coordinator": "", "authority": ""}
     invitation = wire.Invitation(
