@@ -344,7 +344,7 @@ def test_trades_beyond_a_rating_are_cleared_again_by_zone(tmp_path: Path) -> Non
     assert traded == {"a": 1.0, "c": 1.0, "b": 0.5, "d": 0.5}
     assert "bus 'moon'" not in refused(path, "--scenario", "six-bus", "--interval", "9999")
     stranger = written(tmp_path, [("a", "buy", 60, 5, "moon")], HEADER + ",bus")
-    assert "'moon' is no bus" in refused(stranger, "--scenario", "six-bus")
+    assert "'moon' is not a bus" in refused(stranger, "--scenario", "six-bus")
 
 
 @pytest.mark.parametrize(("interval", "offset"), [(2, "+02:00"), (3, "+01:00")])
