@@ -143,7 +143,7 @@ def test_each_member_may_have_a_download_of_its_own() -> None:
 
 
 def test_long_form_gives_each_meter_its_rows_and_errors_their_row() -> None:
-    text = "time,meter,value (kWh)\n" + rows("{t:%F %R},a,{e:.4f}\n{t:%F %R},b,2", LOAD_KW)
+    text = "read on,meter,value (kWh)\n" + rows("{t:%F %R},a,{e:.4f}\n{t:%F %R},b,2", LOAD_KW)
     scenario = meter(text)
     np.testing.assert_allclose(
         [load_kw(scenario, "a"), load_kw(scenario, "b") - 2], [LOAD_KW, [0] * 24], atol=1e-12

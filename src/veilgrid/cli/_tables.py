@@ -1,4 +1,4 @@
-"""What ``run`` and ``compare`` print for a person: in 80 columns, in the words of the report."""
+"""The terminal output of ``run`` and ``compare``, in 80 columns and in the report's wording."""
 
 from pathlib import Path
 
@@ -20,7 +20,7 @@ _TOGETHER = "one process, so that --seed repeats the run: whoever runs it could 
 
 
 def show_day(scenario: Scenario, summary: Summary, where: Path | None) -> None:
-    """Print what came out of a day, why there is no plan, and what to do next."""
+    """Print the result of a day or the reason why there is no plan, and the next steps."""
     console = plain_console()
     title = f"{scenario.name}: scheme {summary['scheme']}, {summary['status']}"
     table = Table(title=title, show_header=False, min_width=64)
@@ -61,7 +61,7 @@ def _facts(scenario: Scenario, summary: Summary) -> list[text.Fact]:
 
 
 def _on_shares(electrical: Summary) -> str:
-    """Say what the power flow on shares found."""
+    """Describe the result of the AC power flow under MPC."""
     if electrical.get("untried"):
         return f"not tried, far too much flows at {len(electrical['untried'])} places"
     beyond = sum(len(electrical[kind]) for kind in ("low", "high", "over"))
@@ -106,7 +106,7 @@ def show_totals(totals: Summary, currency: str) -> None:
 
 
 def tell_done(summary: Summary, number: str, currency: str) -> None:
-    """Say on stderr that one scheme is done, and what came of it."""
+    """Print on stderr that a scheme has finished, with its result."""
     cost = "no plan" if summary["cost"] is None else f"{summary['cost']:,.2f} {currency}"
     ends = [f"{found['case']} {found['outcome']}" for found in summary.get("attacks", ())]
     told = [summary["status"], cost, f"{summary['seconds']:.1f} s", *ends]

@@ -204,7 +204,7 @@ def _run_days(
 
 
 def _check_row_of_days(jobs: int, cluster: str | None) -> None:
-    """Refuse workers for days that are planned one after the other."""
+    """Reject parallel workers for consecutive days, which depend on each other."""
     if jobs != 1 or cluster is not None:
         where = "--jobs" if cluster is None else "--cluster"
         problem = "is for feeders side by side; days in a row wait for each other"
@@ -223,7 +223,7 @@ class _Order:
 
 
 def _planned(order: _Order, warm: object, *, as_json: bool) -> tuple[DayPlan, RunRecord]:
-    """Plan a day, write and show it; what it needs to go on is kept until that is done."""
+    """Plan a day, then write and print it. A sealed day stays resumable until it is written."""
     scenario, target, options = order.scenario, order.target, order.options
     draw, where, is_kept = randomness_of(options.seed), None, False
     with ExitStack() as stack:
@@ -265,7 +265,7 @@ def _tell(line: str) -> None:
 def _finished(
     target: Path, scenario: Scenario, scheme: str, coordination: str | None, dropped: set[str]
 ) -> RunRecord | None:
-    """Return what an earlier run of the same day came to, unless that is to be ``dropped``."""
+    """Return the result of an earlier run of the same day, unless its status is ``dropped``."""
     found = finished(target, scenario, scheme, coordination)
     if found is not None and found.summary.get("status") in dropped:
         return None
@@ -276,14 +276,14 @@ def _finished(
 
 
 def _is_wanted(summary: Summary) -> bool:
-    """Whether a day ended as wanted, by what is told of it."""
+    """Return whether a day converged and passed its checks, which gives exit code 0."""
     is_sound = summary["ac_check"]["passed"] or summary["scheme"] == "alone"
     is_close = summary["certificate"]["accepted"]
     return bool(summary["status"] == "converged" and is_close and is_sound)
 
 
 def _check_kept(targets: list[Path], scheme: str, *, is_resumed: bool) -> None:
-    """Refuse before planning what could not be kept, or gone on with."""
+    """Before planning, reject a run whose state could not be saved or resumed."""
     if is_resumed and not targets:
         problem = "goes on from what a run with --out left"
         raise InputError([Finding("--resume", problem, "name its folder with --out")])
@@ -292,7 +292,7 @@ def _check_kept(targets: list[Path], scheme: str, *, is_resumed: bool) -> None:
 
 
 def _tell_cold(scenario: Scenario, scheme: str, warm: object, *, is_first: bool) -> None:
-    """Say on stderr why a later sealed day does not begin where the last one ended."""
+    """Explain on stderr why a later sealed day cannot be warm-started."""
     if is_first or scheme != "sealed":
         return
     reason = "the last day came to no plan"
@@ -318,7 +318,7 @@ def _targets(out: Path | None, days: list[Scenario]) -> list[Path]:
 
 
 def _check_targets(targets: list[Path]) -> None:
-    """Refuse before planning what could not be written afterwards; all findings together."""
+    """Before planning, reject all result folders that could not be written."""
     findings: dict[Finding, None] = {}
     for target in targets:
         try:
@@ -357,7 +357,7 @@ def _scheme(scheme: str | None, coordination: str | None) -> tuple[str, str | No
 
 
 def _open_all(names: tuple[str, ...], *, is_best_effort: bool) -> list[Scenario]:
-    """Open all scenarios; findings of all broken ones come together."""
+    """Open all scenarios, or raise the errors of all of them at once."""
     opened, findings = [], []
     for name in names:
         try:
@@ -500,7 +500,7 @@ class _Trial:
 
 @dataclass(frozen=True)
 class _Compared:
-    """What a scheme came to."""
+    """The result of one scheme."""
 
     record: RunRecord
     ledger: bytes
@@ -508,7 +508,7 @@ class _Compared:
 
 
 def _compared(trials: list[_Trial], workers: Workers) -> Iterator[tuple[str, _Compared]]:
-    """Yield what each scheme comes to, as soon as it is there."""
+    """Yield the result of each scheme as soon as it is ready."""
     if workers == Workers():
         yield from ((one.scheme, _tried(one)) for one in trials)
         return
@@ -533,7 +533,7 @@ def _tried(trial: _Trial) -> _Compared:
 
 
 def _tried_silently(trial: _Trial) -> _Compared:
-    """Do the same where several work at once and would tell of it over each other."""
+    """Plan without progress output, which parallel workers would interleave."""
     with redirect_stderr(StringIO()):
         return _tried(trial)
 
@@ -549,7 +549,7 @@ def _gap_percent(cost: float | None, optimum: float | None) -> float | None:
 
 
 def _schemes(text: str) -> list[str]:
-    """Read a list of schemes; findings of all that are none come together."""
+    """Parse a comma-separated list of schemes, and reject all unknown ones at once."""
     names = [name.strip() for name in text.split(",") if name.strip()]
     if names == ["all"]:
         return list(SCHEMES)

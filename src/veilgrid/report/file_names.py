@@ -1,4 +1,4 @@
-"""File names made of names that anybody may have written: they never lead out of their folder."""
+"""Derive safe file names from untrusted names, so that they cannot leave their folder."""
 
 import itertools
 import re

@@ -1,4 +1,4 @@
-"""A planned day as the JSON object of the contract, and as a short table for a person."""
+"""The summary of a planned day: the JSON object that ``veilgrid run --json`` prints."""
 
 import math
 from collections.abc import Sequence
@@ -128,7 +128,7 @@ def _ac_check(plan: DayPlan) -> Summary:
 
 
 def _losses(plan: DayPlan) -> Summary:
-    """Return what lines and transformers turn into heat; null without a plan."""
+    """Return the losses of lines and transformers; null without a plan."""
     if not plan.outcome.setpoints:
         return {"mwh": None, "cost": None}
     found = losses(plan.day, plan.outcome.setpoints)
@@ -183,5 +183,5 @@ def record_of(plan: DayPlan, scenario: Scenario, summary: Summary) -> RunRecord:
 
 
 def is_wanted(plan: DayPlan) -> bool:
-    """Whether the run ended as wanted: exit code 0."""
+    """Return whether the run converged and passed its checks, which gives exit code 0."""
     return plan.outcome.status is RunStatus.CONVERGED and plan.is_as_wanted

@@ -39,7 +39,7 @@ _WAIT_S: Final = 30.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Workers:
-    """Who computes.
+    """Where the work runs.
 
     Attributes
     ----------
@@ -59,7 +59,7 @@ class Workers:
 
 @dataclass(frozen=True, slots=True)
 class JobResult(Generic[Result]):
-    """What became of a piece.
+    """The outcome of one piece of work.
 
     Attributes
     ----------
@@ -77,7 +77,7 @@ class JobResult(Generic[Result]):
 def each(
     function: Callable[[Piece], Result], pieces: Iterable[tuple[str, Piece]], workers: Workers
 ) -> Iterator[JobResult[Result]]:
-    """Yield what the function makes of each named piece, as soon as it is there.
+    """Yield the result of the function for each named piece as soon as it is ready.
 
     Function and pieces cross processes, so the function stands in a module and pieces are data.
     Pieces are taken from their iterable as workers become free.
@@ -99,7 +99,7 @@ def each(
 
 
 def check_workers(workers: Workers) -> None:
-    """Refuse numbers that are none.
+    """Reject an invalid number of jobs, or jobs together with a cluster.
 
     Raises
     ------
@@ -179,7 +179,7 @@ def _pooled(
 
 
 def _use_one_processor() -> None:
-    """Leave parallel work to the pieces: libraries that start threads would get in their way."""
+    """Limit numerical libraries to one thread, since the pieces run in parallel."""
     from threadpoolctl import threadpool_limits
 
     threadpool_limits(1)

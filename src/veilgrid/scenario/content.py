@@ -1,4 +1,4 @@
-"""What the files of a scenario say, whichever way they are read or written."""
+"""The data of a scenario, independent of how it is read or written."""
 
 from dataclasses import dataclass, field
 

@@ -1,4 +1,4 @@
-"""Which file of a folder is which table, whatever program saved it and in whatever unit.
+"""Match the files of a folder to the tables of the format, in any file type and unit.
 
 ``load_p_mw.csv`` may as well be ``load_p_kw.csv``, ``load_p.xlsx`` or the sheet ``load_p_kw`` of
 one workbook ``scenario.xlsx``: the name says what it holds and, if it ends with one, in which unit.
@@ -49,7 +49,7 @@ class File:
 
 
 def concerns(name: str, known: Sequence[str]) -> bool:
-    """Whether a file of that name is one of the ``known`` or seems to be meant as one."""
+    """Return whether a file name is one of the ``known`` tables or a misspelling of one."""
     return _meaning_of_file(name, known) is not None or bool(_misspelt(name, known))
 
 
@@ -109,7 +109,7 @@ def found_files(files: Mapping[str, bytes], known: Sequence[str], notes: Notes) 
 def _contents(
     name: str, data: bytes, known: Sequence[str], notes: Notes
 ) -> Iterator[tuple[str, File]]:
-    """Yield what a file holds: itself, or the sheets of a workbook of all tables."""
+    """Yield the tables in a file: the file itself, or the sheets of a scenario workbook."""
     own = _meaning_of_file(name, known)
     is_book = is_workbook(data) and (own is None or own[0].endswith(".toml"))
     if not is_book:

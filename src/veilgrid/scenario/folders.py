@@ -1,4 +1,4 @@
-"""Scenario folders on this machine: opened, saved without halves, and the bundled ones found."""
+"""Open scenario folders, save them atomically, and find the bundled ones."""
 
 import shutil
 import tempfile

@@ -1,4 +1,4 @@
-"""Whether the figures of a scenario can be meant: kW entered as MW, Ohm as per-unit and the like.
+"""Check that the numbers of a scenario are plausible, to catch wrong units such as kW for MW.
 
 A figure is refused only where no network could carry it; what is merely unusual becomes a remark.
 """
@@ -184,7 +184,7 @@ def _check_device(
 
 
 def _check_window(row: Row, horizon: Horizon, notes: Notes) -> None:
-    """Remark a window that may be meant in hours where intervals are shorter."""
+    """Warn of a window given in intervals that may have been meant in hours."""
     texts = [row.cells.get(column, "") for column in ("window_start", "window_end")]
     if horizon.interval_minutes >= 60 or horizon.minutes < 1440 or not all(map(str.isdigit, texts)):
         return
@@ -196,7 +196,7 @@ def _check_window(row: Row, horizon: Horizon, notes: Notes) -> None:
 
 
 def _check_costs(device: Device, where: str, currency: str, notes: Notes) -> None:
-    """Remark marginal costs at full power that no price reaches."""
+    """Warn of marginal costs at full power that exceed any market price."""
     limit = _price_limit(currency)
     powers = ("p_max_mw", "discharge_max_mw", "charge_max_mw")
     sizes = [getattr(device, name, 0.0) for name in powers]
@@ -237,7 +237,7 @@ def _check_forecast(device: Any, limit: float, reading: PartialScenario) -> None
 
 
 def _check_loads(file: str, values: Floats, network: Network, reading: PartialScenario) -> None:
-    """Refuse loads that no site at its voltage draws; remark single ones far above the usual."""
+    """Reject loads that are impossible at their voltage level, and warn of spikes."""
     limits = POWER_PER_KV * network.nominal_kv
     total = float(np.median(np.abs(values).sum(axis=0)))
     for bus, own, limit in zip(network.buses, values, limits, strict=True):
@@ -301,7 +301,7 @@ def _check_prices(parts: dict[str, Any], reading: PartialScenario) -> None:
 
 
 def _check_voltages(parts: dict[str, Any], reading: PartialScenario) -> None:
-    """Note loads that no network with these impedances can carry."""
+    """Reject loads that a network with these impedances cannot carry."""
     network: Network = parts["network"]
     tree, base = network.tree, network.base_mva
     active, reactive = parts["load_p_mw"] / base, parts["load_q_mvar"] / base

@@ -123,7 +123,11 @@ def placed(table: Table, horizon: Horizon, timing: Timing, notes: Notes) -> Plac
     role = next((role for role in ROW_COLUMNS if role in timing.columns), "")
     if not role and len(table.rows) in (1, horizon.interval_count):
         rows = np.arange(horizon.interval_count) % len(table.rows)
-        how = "holds throughout" if len(table.rows) == 1 else "has a row an interval, in order"
+        how = (
+            "holds throughout"
+            if len(table.rows) == 1
+            else "has one row for each interval, in order"
+        )
         notes.remark(table.file, f"says no times: it {how}")
         return Placed.of(table, rows[:, np.newaxis], float(horizon.interval_minutes))
     if not role:

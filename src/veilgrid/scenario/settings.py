@@ -56,7 +56,7 @@ KEYS = (*TEXTS, *NUMBERS)
 
 
 def read_settings(data: bytes, notes: Notes) -> dict[str, Any]:
-    """Return the values of all keys that are sound, and defaults; the rest is noted."""
+    """Return the valid settings with their defaults, and report the invalid ones."""
     text = decoded(FILE, data, notes)
     raw = None if text is None else parsed(FILE, text, notes)
     if raw is None:
@@ -123,7 +123,7 @@ def _number(here: str, key: str, raw: object, rule: _Number, notes: Notes) -> di
 
 
 def _check_units(settings: dict[str, Any], notes: Notes) -> None:
-    """Note units that are none, and prices in another money than the currency."""
+    """Report unknown units, and a price unit in another currency than the scenario's."""
     power, price = settings.get("power_unit"), settings.get("price_unit")
     if power is not None and getattr(unit_of(power), "kind", "") not in ("power", "energy"):
         advice = 'one of "kW", "W", "MW", or "kWh" for energy in each interval'
@@ -186,7 +186,7 @@ def written_settings(scenario: Content) -> str:
 
 
 def toml_line(key: str, value: object) -> str:
-    """Write a setting; what is neither number nor text is written as text, for reading to judge."""
+    """Format a setting. Values of other types are written as text and rejected on reading."""
     plain = value.item() if isinstance(value, np.generic) else value
     if isinstance(plain, int | float) and not isinstance(plain, bool):
         return f"{_quoted(key)} = {plain!r}"

@@ -1,4 +1,4 @@
-"""The time axis that the settings of a scenario name: its start, its zone, its length."""
+"""Build the horizon of a scenario from its settings: start, time zone and length."""
 
 import re
 from datetime import UTC, date, datetime, timedelta
@@ -22,7 +22,7 @@ _DAY: Final = timedelta(days=1)
 
 
 def horizon_of(settings: dict[str, Any], notes: Notes) -> Horizon | None:
-    """Return the time axis, if the settings are sound; the rest is noted."""
+    """Return the horizon, or ``None`` if the settings have errors."""
     zone = _zone(settings, notes)
     if zone is None and "time_zone" in settings:
         return None
@@ -69,7 +69,7 @@ def _zone(settings: dict[str, Any], notes: Notes) -> ZoneInfo | None:
 
 
 def _city(zone: str) -> str:
-    """Return the place in a zone's name; Etc/GMT+2 is west of Greenwich and what nobody means."""
+    """Return the city of a zone. Etc/GMT+2 is left out, because its sign is counter-intuitive."""
     return "" if zone.startswith("Etc/") else zone.rpartition("/")[2].casefold()
 
 

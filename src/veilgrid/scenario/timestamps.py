@@ -186,13 +186,13 @@ def daily(texts: Sequence[str], horizon: Horizon, *, are_ends: bool = False) -> 
 
 
 def _moments(clock: datetime, zone: tzinfo) -> list[datetime]:
-    """Return when clocks of a zone show a time: once, or where they change never or twice."""
+    """Return the instants at which a zone's clock shows a time: one, or none or two at DST."""
     early, late = (clock.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1))
     return [early] if early == late else [early, late] if early < late else []
 
 
 def interval_at(text: str, horizon: Horizon, after: int = 0) -> int | str:
-    """Return the interval that begins at a time, or say why none does.
+    """Return the interval that starts at a time, or a message that explains why none does.
 
     A time without a date is the first of its kind from interval ``after`` on, be it beyond the end.
     """

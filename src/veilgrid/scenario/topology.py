@@ -1,4 +1,4 @@
-"""Whether branches form one tree that hangs from the substation, and if not, where they fail."""
+"""Check that the branches form a single tree rooted at the substation."""
 
 from collections import deque
 
@@ -62,7 +62,7 @@ def check_radial(
 
 
 def _head(group: dict[str, str], bus: str) -> str:
-    """Return the bus that stands for all buses joined with ``bus`` so far."""
+    """Return the representative of a bus's connected component (union-find)."""
     while group[bus] != bus:
         group[bus] = group[group[bus]]
         bus = group[bus]

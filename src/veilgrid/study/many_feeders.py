@@ -100,7 +100,7 @@ def _concerns(file: Path) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Planned:
-    """A feeder that was planned.
+    """The results of one feeder.
 
     Attributes
     ----------

@@ -1,4 +1,4 @@
-"""Which column of a table is which: names in any spelling, with a unit behind them or below."""
+"""Match the header of a table to known columns, in any spelling and with units."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -41,7 +41,7 @@ IF_MISSING: Final = {
 
 @dataclass(frozen=True, kw_only=True)
 class Wanted:
-    """The columns that a caller knows.
+    """The schema of a table: the columns that the caller knows, and their units.
 
     Attributes
     ----------
@@ -82,7 +82,7 @@ class Wanted:
 
     @cached_property
     def named(self) -> frozenset[str]:
-        """The same as ``names``, of which there may be thousands, to look one up."""
+        """The ``names`` as a set, because there may be thousands of them."""
         return frozenset(self.names)
 
     def is_text(self, column: str) -> bool:
@@ -120,7 +120,7 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """What a cell of a header names.
+    """A known column that a header cell may refer to.
 
     Attributes
     ----------
@@ -181,7 +181,7 @@ class Finder:
                     self.stems.setdefault(folded(stem), set()).add(column)
 
     def places(self, cell: str) -> list[Place]:
-        """Return the columns that a cell may name, all in the best way that there is."""
+        """Return the known columns that match a header cell best."""
         if cell in self.names:
             return [Place(self.names[cell])]
         stem, unit = stem_and_unit(cell)
@@ -202,7 +202,7 @@ class Finder:
         return [Place(column, None, NO_UNIT) for column in self.stems.get(short, ())]
 
     def _has_unit(self, column: str, unit: Unit, stem: str) -> bool:
-        """Whether a column can stand in a unit, and its own name says no other before that."""
+        """Return whether a column accepts a unit that does not contradict its own name."""
         own, said = self.wanted.unit_of(column), stem_and_unit(column)[1]
         if self.wanted.is_text(column) or (stem == folded(column) and said not in (None, unit)):
             return False
@@ -350,7 +350,7 @@ def _restated(cell: str) -> list[str]:
 def _check_nameless(
     here: str, header: Sequence[str], body: Sequence[Line], is_complete: bool, notes: Notes
 ) -> None:
-    """Note columns without a name that hold something; what stands behind the last is no column."""
+    """Report columns that have cells but no name, except those after the last name."""
     last = max((at for at, cell in enumerate(header) if cell), default=0)
     for at, cell in enumerate(header):
         if cell or not any(len(cells) > at and cells[at] for _, cells in body):

@@ -1,4 +1,4 @@
-"""The numbers of a table with a decimal point and in the units of the format."""
+"""Convert the numbers of a table to a decimal point and to the units of the format."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -10,7 +10,7 @@ from veilgrid.tables.units import Unit, factor
 
 
 class Unclear(str):
-    """A cell that cannot be handed out as a number; ``problem`` says why."""
+    """A cell that cannot be read as a number; ``problem`` gives the reason."""
 
     __slots__ = ("problem",)
     problem: str
@@ -53,7 +53,7 @@ class Numbers:
     odd: dict[str, Numeral] = field(init=False, default_factory=dict)
 
     def __post_init__(self) -> None:
-        """Read what is not written as the format has it."""
+        """Parse the cells that are not in canonical form."""
         self.is_free = self.wanted is None
         for text in self.texts:
             if text and not is_canonical(text):
@@ -62,7 +62,7 @@ class Numbers:
                     self.odd[text] = numeral
 
     def marks(self) -> set[str]:
-        """Return the decimal marks that cells with one reading show."""
+        """Return the decimal marks that the unambiguous cells use."""
         found = {"."} if any("." in text for text in self.texts if is_canonical(text)) else set()
         for numeral in self.odd.values():
             if not numeral.with_comma:
@@ -83,7 +83,7 @@ class Numbers:
 def canonical(
     file: str, columns: Sequence[Numbers], separator: str, notes: Notes
 ) -> list[dict[str, str]]:
-    """Return for each column how its cells are handed out; cells that stay are left out.
+    """Return the canonical text of each column's cells; unchanged cells are left out.
 
     A number with two readings (1.250) is decided by the other cells of its column, then by those
     of the file. Where they say nothing, a file with commas between cells has decimal points, as
@@ -103,7 +103,7 @@ def canonical(
 
 
 def _settle_units(columns: Sequence[Numbers]) -> None:
-    """Choose a unit where any will do: that of a header, else the first beside a number."""
+    """Give columns without a fixed unit that of a header, or else that of a cell."""
     free = [column for column in columns if column.is_free]
     found: dict[str, Unit] = {}
     for column in free:
@@ -118,7 +118,7 @@ def _settle_units(columns: Sequence[Numbers]) -> None:
 def _column(
     column: Numbers, marks: set[str], is_shown: bool, examples: dict[str, tuple[str, str]]
 ) -> dict[str, str]:
-    """Return how the cells of a column are handed out; ``examples`` gets one of each kind."""
+    """Return the canonical text of a column's cells, and add examples for warnings."""
     times = _factor(column.unit, column) or Decimal(1)
     plain = [text for text in column.texts if is_canonical(text)]
     found = {text: _scaled(text, times) for text in plain} if times != 1 else {}
@@ -155,7 +155,7 @@ def _reading(text: str, numeral: Numeral, marks: set[str], is_shown: bool) -> st
 
 
 def _factor(unit: Unit | None, column: Numbers) -> Decimal | None:
-    """Return how many of the column's unit one of another is; ``None`` if it is none of them."""
+    """Return the factor from a unit to that of the column, or ``None`` if there is none."""
     if unit is None or column.wanted is None:
         return Decimal(1)
     if unit.kind == "money" and column.wanted.kind.startswith("price"):
@@ -167,7 +167,7 @@ def _factor(unit: Unit | None, column: Numbers) -> Decimal | None:
 
 
 def _scaled(text: str, times: Decimal) -> str:
-    """Multiply a number, to the last digit."""
+    """Multiply a number exactly, in decimal arithmetic."""
     value = Decimal(text)
     if times == 1 or not value or abs(value.adjusted()) > 300:
         return text

@@ -1,4 +1,4 @@
-"""Numbers as people and spreadsheets write them: 1.234,5 or 1,234.5, with a sign or unit beside.
+"""Parse numbers as people and spreadsheets write them, such as 1.234,5 or 1,234.5 kW.
 
 One mark may be a decimal mark or stand between thousands: ``1.250`` is 1.25 or 1250. Each number
 is therefore read both ways, and what has only one reading tells how the others are meant.

@@ -1,4 +1,4 @@
-"""Cells that mean a known name in another spelling: ``Home 1`` for ``home-1``, ``solar`` for pv."""
+"""Match cells to known names in other spellings, such as ``Home 1`` or ``solar``."""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -40,7 +40,7 @@ def take_spellings(
     notes: Notes,
     words: Mapping[str, Iterable[str]] | None = None,
 ) -> None:
-    """Let cells of a column be the known names that they mean, with a remark.
+    """Replace the cells of a column by the known names that they mean, with a warning.
 
     A cell means a name if it differs in letter case, spaces and hyphens only, or in what programs
     do to numbers (``7.0`` for ``007``), or is one of its ``words``, and no other name is like it.

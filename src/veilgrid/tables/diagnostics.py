@@ -1,4 +1,4 @@
-"""Findings and remarks in the making, and the words in which they are told."""
+"""Collect validation errors and warnings, and format parts of their messages."""
 
 import difflib
 import re
@@ -11,23 +11,23 @@ REPEATS_FROM = 4
 
 
 class Notes:
-    """Findings that forbid an input and remarks that do not, in the order of discovery."""
+    """Validation errors (``findings``) and warnings (``remarks``), in the order of discovery."""
 
     def __init__(self) -> None:
         self.findings: list[Finding] = []
         self.remarks: list[Finding] = []
 
     def fault(self, where: str, problem: str, advice: str = "") -> None:
-        """Note a broken rule."""
+        """Record an error."""
         self.findings.append(Finding(where, problem, advice))
 
     def remark(self, where: str, problem: str, advice: str = "") -> None:
-        """Note something that a person should know and that is allowed."""
+        """Record a warning."""
         self.remarks.append(Finding(where, problem, advice))
 
 
 def told_once(findings: Iterable[Finding]) -> list[Finding]:
-    """Return findings with those that repeat in a column as one: the first, and the others' rows.
+    """Merge errors that repeat within a column into one that lists the further rows.
 
     They may differ in row and value. A few are told one by one; the order stays.
     """
@@ -49,26 +49,26 @@ def told_once(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def several(names: Iterable[object]) -> str:
-    """List names for a person, the first few only."""
+    """Join the first few names, and count the rest."""
     listed = [str(name) for name in names]
     more = len(listed) - NAMED_MAX
     return ", ".join(listed[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
 def likewise(count: int, where: str = "") -> str:
-    """Say that so many more rows have the same fault; empty if none has."""
+    """Return a phrase that counts further rows with the same error; empty if there are none."""
     return f"; {count} more row{'s' * (count > 1)} {where} likewise".replace("  ", " ") * (
         count > 0
     )
 
 
 def meant(name: str, known: Iterable[str]) -> str:
-    """Advise the known name that resembles ``name``; empty if none does."""
+    """Suggest the known name that is closest to ``name``; empty if none is close."""
     lowered = {word.lower(): word for word in known}
     close = difflib.get_close_matches(name.lower(), list(lowered), n=1, cutoff=0.7)
     return f"did you mean {lowered[close[0]]}?" if close else ""
 
 
 def shown(text: str) -> str:
-    """Quote what was found, shortened."""
+    """Quote a text for a message, shortened if it is long."""
     return repr(text if len(text) <= 40 else text[:37] + "...")

@@ -1,4 +1,4 @@
-"""Bytes of a file as text, whatever program saved them; names in one spelling."""
+"""Detect the encoding of a text file, and normalise the spelling of names."""
 
 import codecs
 import re
@@ -38,7 +38,7 @@ _OTHER_CODE_PAGE: Final = re.compile(
 
 
 def decoded(file: str, data: bytes, notes: Notes) -> str | None:
-    """Return the text of a file; ``None`` if it is none or cannot be told, which is noted.
+    """Return the text of a file, or report that it is binary or in an unknown encoding.
 
     UTF-8 and UTF-16 are told from each other by their marks and zeros; what is neither counts as
     Windows-1252, the code page of Western Europe, if its words can be that, with a remark.
@@ -69,7 +69,7 @@ def decoded(file: str, data: bytes, notes: Notes) -> str | None:
 
 
 def _unmarked(data: bytes) -> str:
-    """Tell UTF-16 by the zeros that it has beside each plain letter."""
+    """Detect UTF-16 without a byte-order mark by its zero bytes."""
     head = data[:400]
     if len(head) >= 4 and len(data) % 2 == 0:
         for name, zeros, letters in (
@@ -82,7 +82,7 @@ def _unmarked(data: bytes) -> str:
 
 
 def _western(data: bytes) -> tuple[str, str] | str:
-    """Decode Windows-1252; return text and a word that shows it, or why it cannot be that."""
+    """Decode Windows-1252 and return the text with a sample word, or the reason for failure."""
     if re.search(rb"[A-Za-z][\xc3-\xc5][\x80-\xbf]([A-Za-z,;\s]|$)", data):
         return "is not UTF-8 text, other rows are"
     text = data.decode("cp1252", errors="replace")
@@ -94,7 +94,7 @@ def _western(data: bytes) -> tuple[str, str] | str:
 
 
 def plain(text: str) -> str:
-    """Return a name with accents joined to their letters, single spaces and nothing invisible."""
+    """Normalise a name to NFC with single spaces and without invisible characters."""
     if not text.isascii():
         text = unicodedata.normalize("NFC", text.translate(_INVISIBLE))
     return " ".join(text.split())
@@ -102,7 +102,7 @@ def plain(text: str) -> str:
 
 @lru_cache(maxsize=1 << 12)  # Headers are looked at once for each separator and file.
 def folded(text: str) -> str:
-    """Return what a name has in common with its other spellings: letters and digits, one case.
+    """Return a key for comparing spellings of a name: its letters and digits in lower case.
 
     Numbers stay apart: ``home 1-2`` is not ``home 12``.
     """

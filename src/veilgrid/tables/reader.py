@@ -71,7 +71,7 @@ TOTALS = re.compile(
 
 
 class Cells(Mapping[str, str]):
-    """The cells of a row by column: looked up when asked for, as tables may be wide and long."""
+    """The cells of a row by column. They are looked up lazily, as tables may be large."""
 
     __slots__ = ("_columns", "_texts")
 
@@ -89,7 +89,7 @@ class Cells(Mapping[str, str]):
         return self._texts[self._columns[column][0]]
 
     def respell(self, column: str, new: Mapping[str, str]) -> None:
-        """Hand out some cells of a column otherwise, in all rows of the table."""
+        """Replace the given texts of a column in all rows of the table."""
         own = self._columns[column][1]
         own |= {**new, **{text: new[now] for text, now in own.items() if now in new}}
 
@@ -147,7 +147,7 @@ class Table:
         return np.where(np.isfinite(found), found, np.nan)
 
     def at(self, line: int, column: str) -> str:
-        """Name a cell as findings do."""
+        """Return the location of a cell for a message."""
         name = self.labels.get(column, in_kilo(column) if column in self.in_kilo else column)
         return f"{self.file} row {line}, column {name}"
 
@@ -260,7 +260,7 @@ def read_sheet(
 
 
 def _check_above(file: str, rows: Sequence[Line], notes: Notes) -> None:
-    """Say that rows above the header are not read; refuse if they look like data."""
+    """Warn that rows above the header are not read, and reject them if they look like data."""
     *above, (head, header) = rows
     titles = [(line, cells) for line, cells in above if not cells[0].startswith(("sep=", "#"))]
     for line, cells in titles:
@@ -377,7 +377,7 @@ def check_strangers(table: Table, known: Sequence[str], notes: Notes) -> None:
 
 
 def number(text: str) -> tuple[float, str]:
-    """Read a finite number; the second result says what is wrong, empty if nothing is."""
+    """Parse a finite number. The second result describes the error, and is empty without one."""
     if isinstance(text, Unclear):
         return math.nan, text.problem
     try:

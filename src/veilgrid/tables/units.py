@@ -1,4 +1,4 @@
-"""Units as people write them beside names and numbers, and how many of one make another."""
+"""Parse the units that stand beside names and numbers, and convert between them."""
 
 import re
 from collections.abc import Mapping
@@ -127,7 +127,7 @@ def written(unit: Unit | None) -> str:
 
 
 def factor(found: Unit, wanted: Unit, hours: float = 0.0) -> Decimal | None:
-    """Return how many of ``wanted`` one of ``found`` is; ``None`` if they measure other things.
+    """Return the factor from ``found`` to ``wanted``, or ``None`` if they are incompatible.
 
     With the ``hours`` of an interval, energy in it counts as its average power.
     """
@@ -171,14 +171,14 @@ def is_kilo(unit: Unit | None) -> bool:
 
 
 def in_kilo(text: str, *, has_figures: bool = False) -> str:
-    """Say in kW and kWh what a text says in MW and MWh; ``has_figures`` if numbers are of these."""
+    """Rewrite MW and MWh in a text as kW and kWh, and its numbers too if ``has_figures``."""
     if has_figures:
         text = _FIGURE.sub(lambda found: f"{float(found[0]) * 1e3:.6g}", text)
     return _OF_MEGA.sub("k", text)
 
 
 def shown_power(megawatt: float) -> str:
-    """Write a power in the unit in which people say it."""
+    """Format a power in W, kW or MW, whichever suits its size."""
     size = abs(megawatt)
     scale, unit = (1.0, "MW") if size >= 1.0 else (1e3, "kW") if size >= 1e-3 else (1e6, "W")
     return f"{megawatt * scale:.4g} {unit}"

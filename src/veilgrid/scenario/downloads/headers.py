@@ -1,6 +1,7 @@
 """The vocabulary of meter exports, forecasts and price lists: which column holds what."""
 
 import re
+import unicodedata
 from collections.abc import Mapping
 from typing import Final
 
@@ -55,6 +56,7 @@ _IMPLIED_UNITS: Final = (
 
 def unit_in(label: str) -> str:
     """Return the unit of power, energy or price that a header contains anywhere, if any."""
+    label = unicodedata.normalize("NFKC", label)
     bracketed = re.findall(r"[\[(]([^\])]*)[\])]", label)
     spaced = re.sub(r"[\s_]*/[\s_]*|[\s_]per[\s_]", "/", label)
     tokens = [

@@ -66,7 +66,7 @@ def member_names(raw: RawTable) -> list[str] | None:
     labels = raw.numeric_columns(rows)
     for at in _distinguishing_columns(raw, rows):
         if headers.IDENTIFIER.search(words_of(raw.header[at])):
-            return list(dict.fromkeys(raw.cells(rows, at)))
+            return list(dict.fromkeys(filter(None, raw.cells(rows, at))))
     words = [words_of(label) for label in labels.values()]
     is_export = any(headers.FEED_IN.search(text) for text in words)
     kept = [label for label in labels.values() if not headers.is_auxiliary(label)]

@@ -1,5 +1,6 @@
 """A table by interval before its numbers are read: its header, time columns and time zone."""
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 from datetime import tzinfo
@@ -15,6 +16,7 @@ from veilgrid.tables.encoding import folded
 from veilgrid.tables.reader import Finder, quantity
 
 _SAMPLE_ROWS: Final = 30
+_SERIAL_DATE: Final = re.compile(r"4\d{4}[.,]\d+")
 
 
 class RawTable:
@@ -69,7 +71,10 @@ class RawTable:
         """Locate the header: by known names, or else above the first rows with times."""
         at, (_, known) = self.finder.header_row(rows)
         first = None
-        if not any(map(self._data_columns, rows[at][1])):
+        # In long form, the known names stand in the rows of data.
+        if any(_has_clock(cell) or _SERIAL_DATE.fullmatch(cell) for cell in rows[at][1]):
+            at, known = 0, 0
+        if not known or not any(map(self._data_columns, rows[at][1])):
             first = _first_dated_row(rows)
         if first is not None:
             width = sum(map(bool, rows[first][1]))
@@ -173,6 +178,7 @@ class RawTable:
 
 
 def _has_clock(cell: str) -> bool:
+    """Return whether a cell has a time of day."""
     return ":" in cell and time_columns.is_time(cell)
 
 
