@@ -209,7 +209,7 @@ def lifted(own: list[int]) -> list[int]:
 
 
 RELIEF = {
-    "all that it can": (list, "claimed"),
+    "all that it can": (list, "do not follow"),
     "nothing": (lambda own: [0] * SET_POINTS.stop + own[SET_POINTS.stop :], "relieves"),
     "less by its multipliers": (lifted, "relieves"),
     "more than its devices can": (plus(SET_POINTS, 2**31), "relieves"),
@@ -235,7 +235,7 @@ def test_who_relieves_less_than_its_bid_lets_it_cannot_have_a_day_called_infeasi
     day, limits = TIGHT.day(), Limits.of(TIGHT.network)
     ended = run_day(day, limits, {STORE: both}, settings=SHORT)
     assert asked[0] == 4
-    assert word == "claimed" or len(asked) == 1
+    assert word == "do not follow" or len(asked) == 1
     assert set(ended.excluded) == {STORE}
     assert word in ended.excluded[STORE]
     assert ended.public["status"] == "converged"

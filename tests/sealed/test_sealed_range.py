@@ -83,5 +83,5 @@ def test_the_largest_state_within_range_is_found_out_as_any_other() -> None:
     """It spoils prices as long as nobody looks; the day must neither stop nor blame others."""
     ended = run_day(DAY, LIMITS, {LIAR: giant(2**36 - 1)})
     assert set(ended.excluded) == {LIAR}
-    assert "its state is not" in ended.excluded[LIAR]
+    assert "do not follow from its bid" in ended.excluded[LIAR]
     assert ended.public["status"] == "converged"

@@ -37,7 +37,7 @@ from veilgrid.sealed.task_kinds import ANSWER, STATE
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.attacks.stalling import STRATEGIES, stalling
 
-STRANGE = "its state is not what its bid makes of its prices"
+STRANGE = "its states or reports do not follow from its bid"
 TIGHT = small(2, rating=0.55, low=0.97).day()
 PLAIN = small(2).day()
 

@@ -318,4 +318,4 @@ def test_a_bid_that_contradicts_itself_proves_no_state(monkeypatch: pytest.Monke
     lie = liar_of(Shape.of(day.sites[STORE]), bid, proof, ("challenge",))
     ended = run_day(day, Limits.of(scenario.network), {STORE: lie}, settings=SHORT)
     assert set(ended.excluded) == {STORE}
-    assert "its state is not" in ended.excluded[STORE]
+    assert "do not follow from its bid" in ended.excluded[STORE]

@@ -443,7 +443,7 @@ class TaskSchedule:
 
     def _on_challenge(self, result: dict[str, Any], iteration: int) -> None:
         if result["strange"]:
-            reason = "its state is not what its bid makes of its prices"
+            reason = "its states or reports do not follow from its bid"
             self._leave_out([[bus, reason] for bus in result["strange"]])
         else:
             self._continue(iteration)
