@@ -34,7 +34,7 @@ from veilgrid.signature import Signer
 def test_every_key_on_shares_equals_its_definition(key):
     net, shares = random_community(5, members=5, intervals=12)
     terms, readings = community_terms(net, key, shares, {0: (4, 12), 3: (0, 7)}, vat_percent=20.0)
-    run = run_on_shares(terms, readings, None, 3, seed=1)
+    run = run_on_shares(terms, readings, None, 4 if key == "pro-rata" else 3, seed=1)
     totals = run.result.totals
     np.testing.assert_allclose(as_array(totals), expected_totals(terms, net), atol=1e-6, rtol=0)
     assert totals.reconciliation is None
