@@ -14,7 +14,7 @@ from veilgrid.billing.run import bill
 from veilgrid.billing.sharing import KEYS
 from veilgrid.billing.statements import ITEMS, make_bill
 from veilgrid.billing.totals import compute_totals
-from veilgrid.cli.bill import bill as bill_command
+from veilgrid.cli.billing.bill import bill as bill_command
 from veilgrid.cli.verify import verify
 from veilgrid.errors import InputError
 from veilgrid.report.statements import save_bill

@@ -20,7 +20,8 @@ _INTERVALS_MAX = 600_000
 def time_labels(table: Table) -> tuple[str, list[str]]:
     """Return the column that dates the rows, and each row's date and time as text."""
     columns: list[str] = [name for name in ("date", "time") if name in table.header]
-    columns = columns or [name for name in ("end", "interval") if name in table.header][:1]
+    if not columns:
+        columns.extend([name for name in ("end", "interval") if name in table.header][:1])
     if not columns:
         advice = "name it time, and fill it with times such as 2026-06-01T00:15+02:00"
         raise InputError([Finding(table.file, "has no time column", advice)])

@@ -118,7 +118,7 @@ def verify(
 
     is_proving = prove_record is not None or prove_prefix is not None or out is not None
     if export is not None and (readings or terms or _is_statement(export)):
-        from veilgrid.cli._verify_statement import check_statement
+        from veilgrid.cli.billing.verify_statement import check_statement
 
         if proofs or evidence or ledger or is_proving:
             raise click.UsageError("the options for ledgers and attestation need a ledger export")
