@@ -12,7 +12,7 @@ DAYS ?= 300
 JOBS ?= 3
 COMETBFT ?= v0.38.27
 
-.PHONY: kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
+.PHONY: spin model kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
 
 help:  ## list these targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -117,6 +117,13 @@ cometbft: $(READY)  ## get CometBFT through the Go proxy into .venv, for `bench 
 
 broker:  ## get the MQTT broker mosquitto from Debian, for the tests of devices (needs root)
 	apt-get install --yes --no-install-recommends mosquitto
+
+spin:  ## get the model checker spin from Debian, for `make model` (needs root)
+	apt-get install --yes --no-install-recommends spin
+
+model: $(READY)  ## check the model of attempts and agreement among four parties, and its broken variants
+	@command -v spin > /dev/null || { echo "spin is not installed; run make spin"; exit 1; }
+	$(BIN)/python -m pytest -q -s tests/sealed/test_sealed_model.py
 
 browser:  ## get the browser Chromium from Debian, for the test of the dashboard (needs root)
 	apt-get install --yes --no-install-recommends chromium chromium-driver

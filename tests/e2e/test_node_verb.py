@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -197,6 +198,23 @@ def test_a_sealed_day_from_files_goes_on_after_kill_9_and_is_recorded(
         ledger = tmp_path / "out" / f"{node}.ledger.json"
         done = subprocess.run([*COMMAND, "verify", str(ledger), "--json"], capture_output=True)
         assert (done.returncode, json.loads(done.stdout)["accepted"]) == (0, True)
+
+
+def test_a_sealed_day_ends_though_one_of_four_parties_is_never_started(
+    crew: Crew, tmp_path: Path
+) -> None:
+    """The others remember the triple that worked, for the next day."""
+    options = ("--sites", "1", "--scheme", "sealed", "--parties", "4", "--validators", "0")
+    nodes = scaffolded(crew, *options)
+    settings = crew.folder / "deployment.toml"
+    text = re.sub(r"(?m)^patience_s.*\n", "", settings.read_text())
+    settings.write_text("patience_s = 5\n" + text)
+    for node in set(nodes) - {"party-1"}:
+        crew.start(node, "--once", "--wait", "15", "--linger", "2", "--out", str(tmp_path / "out"))
+    codes = crew.ended()
+    assert codes == dict.fromkeys(codes, 0), crew.log("party-2")
+    assert json.loads((tmp_path / "out" / "site-1.json").read_text())["status"] == "converged"
+    assert [path.read_text() for path in crew.folder.rglob("*.spare")] == ["party-1"] * 3
 
 
 @pytest.mark.skipif(find_engine() is None, reason=f"CometBFT is not installed: {HOW}")

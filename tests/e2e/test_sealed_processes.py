@@ -26,9 +26,9 @@ DAY = small(6, rating=0.55, low=0.97).day()
 ENDS = DayEnded | Stopped | SiteOutcome | Collected | Told
 
 
-def deployed(day: Day, factory: str = "", **more: Any) -> Deployment:
+def deployed(day: Day, factory: str = "", *, parties: int = 3, **more: Any) -> Deployment:
     public = PublicDay.of(day, Limits.of(day.network), SETTINGS)
-    crew = Crew.drawn(3, len(day.sites), SystemRandomness(), **more)
+    crew = Crew.drawn(parties, len(day.sites), SystemRandomness(), **more)
     specs = sealed_specs(day, public, crew)
     if factory:
         specs = [replace(s, factory=factory) if s.node == VICTIM else s for s in specs]
@@ -73,11 +73,22 @@ def test_a_day_goes_on_after_a_party_and_the_sites_were_killed_at_once() -> None
     assert found.public["excluded"] == {}
 
 
-def test_a_party_that_signs_a_wrong_share_is_named() -> None:
+def test_a_party_of_three_that_signs_a_wrong_share_ends_the_day_as_a_suspect() -> None:
     with deployed(
         DAY, "tests.support.sealed_liar:build_liar", patience_ns=4_000_000_000
     ) as deployment:
         deployment.start()
         found = ended(deployment)
     assert isinstance(found, Stopped)
-    assert found.culprits == ["party-2"]
+    assert (found.culprits, "party-2" in found.reason) == ([], True)
+
+
+def test_four_parties_finish_the_day_when_one_is_killed_midway() -> None:
+    with deployed(DAY, parties=4, patience_ns=4_000_000_000) as deployment:
+        deployment.start()
+        assert deployment.wait_until(lambda: have_bids(deployment), 60)
+        assert not is_over(deployment)
+        deployment.kill(VICTIM)
+        found = ended(deployment)
+    assert isinstance(found, SiteOutcome), found
+    assert (found.public["status"], found.public["excluded"]) == ("converged", {})

@@ -468,7 +468,9 @@ def node_files(folder: Path) -> list[Path]:
 
 def parties_needed(deployment: DeploymentFile) -> int:
     """Return how many parties must be connected before a sealed day starts."""
-    return sum(one.role == "party" for one in deployment.process)
+    count = sum(one.role == "party" for one in deployment.process)
+    is_four = count == 4 and deployment.degree in (None, 1)  # Any three of them can compute.
+    return count - is_four
 
 
 def count_findings(counts: dict[str, int], where: str) -> Iterator[Finding]:

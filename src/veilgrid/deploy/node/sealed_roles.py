@@ -10,6 +10,7 @@ from nacl.signing import SigningKey, VerifyKey
 from veilgrid.coordination.public.float_bytes import doubles_in
 from veilgrid.deploy.attestation import PolicyAssessor, quote_by
 from veilgrid.deploy.attested_roles import attested
+from veilgrid.deploy.node.last_triple import read_spare, write_spare
 from veilgrid.deploy.node.role import (
     SEALED_ROLES,
     Work,
@@ -51,6 +52,7 @@ from veilgrid.sealed.ledger.roles import (
 )
 from veilgrid.sealed.messages import Agreement, Collected, DayEnded
 from veilgrid.sealed.party.factory import party_class
+from veilgrid.sealed.party.four_parties import EliminationParty
 from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.site.journal_records import SiteOutcome, SiteRecord
@@ -123,6 +125,8 @@ def sealed(settings: Settings) -> Work:
     def is_end(outcome: Any) -> bool:
         if isinstance(outcome, SiteOutcome):
             ended.append(outcome)
+        if isinstance(outcome, DayEnded) and outcome.spare:
+            write_spare(settings, outcome.spare)
         if is_site and ledger is not None:
             return isinstance(outcome, Recorded)
         return isinstance(outcome, SiteOutcome | DayEnded)
@@ -206,7 +210,7 @@ def _party(
 
     warm_up()
     signer, public = settings.signer(), known.public
-    return party_class(agreement)(
+    party = party_class(agreement)(
         settings.node,
         agreement,
         TaskSchedule.of(public),
@@ -223,6 +227,9 @@ def _party(
         patience_ns=round(settings.deployment.patience_s * 1e9),
         records=records,
     )
+    if isinstance(party, EliminationParty):
+        party.last_spare = read_spare(settings)
+    return party
 
 
 def _sites(
@@ -280,7 +287,7 @@ def _operator(
         build=build,
         peers=SEALED_ROLES,
         quorum=quorum if ledger is None else ("validator", ledger.genesis.quorum),
-        needed=frozenset(() if ledger is None else ("party",)),
+        needed=frozenset(),
         is_end=lambda outcome: isinstance(outcome, last),
         is_stop=_is_stop,
         is_over=lambda records: any(isinstance(one, last) for one in records),
@@ -312,7 +319,7 @@ def _validator(settings: Settings, known: Known, agreement: Agreement) -> Work:
         build=build,
         peers=SEALED_ROLES,
         quorum=("validator", ledger.genesis.quorum),
-        needed=frozenset({"party"}),
+        needed=frozenset(),
         is_end=is_end,
         is_stop=_is_stop,
     )
