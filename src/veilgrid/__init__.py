@@ -18,17 +18,21 @@ if TYPE_CHECKING:
     from veilgrid.analytics.api.results import AggregateResult, CapacityResult, MarketResult
     from veilgrid.backtesting.replay import backtest
     from veilgrid.backtesting.result import Backtest
+    from veilgrid.billing.run import bill
+    from veilgrid.billing.statements import Bill
     from veilgrid.coordination.outcome import RunStatus
     from veilgrid.errors import Finding, InputError, ScenarioError, VeilgridError
     from veilgrid.grid.lindistflow import Limits
     from veilgrid.plan.day_plan import DayPlan
     from veilgrid.plan.pipeline import plan_day
+    from veilgrid.report.statements import save_bill
     from veilgrid.scenario.folders import bundled_scenarios, open_scenario, save_scenario
     from veilgrid.scenario.scenario import Scenario
 
 __all__ = [
     "AggregateResult",
     "Backtest",
+    "Bill",
     "CapacityResult",
     "DayPlan",
     "Finding",
@@ -42,17 +46,20 @@ __all__ = [
     "VeilgridError",
     "aggregate",
     "backtest",
+    "bill",
     "bundled_scenarios",
     "capacity",
     "clear_market",
     "open_scenario",
     "plan_day",
+    "save_bill",
     "save_scenario",
 ]
 
 _HOMES = {
     "AggregateResult": "veilgrid.analytics.api.results",
     "Backtest": "veilgrid.backtesting.result",
+    "Bill": "veilgrid.billing.statements",
     "CapacityResult": "veilgrid.analytics.api.results",
     "DayPlan": "veilgrid.plan.day_plan",
     "Finding": "veilgrid.errors",
@@ -66,11 +73,13 @@ _HOMES = {
     "VeilgridError": "veilgrid.errors",
     "aggregate": "veilgrid.analytics.api.aggregate",
     "backtest": "veilgrid.backtesting.replay",
+    "bill": "veilgrid.billing.run",
     "bundled_scenarios": "veilgrid.scenario.folders",
     "capacity": "veilgrid.analytics.api.capacity",
     "clear_market": "veilgrid.analytics.api.market",
     "open_scenario": "veilgrid.scenario.folders",
     "plan_day": "veilgrid.plan.pipeline",
+    "save_bill": "veilgrid.report.statements",
     "save_scenario": "veilgrid.scenario.folders",
 }
 

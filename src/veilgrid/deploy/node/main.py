@@ -21,13 +21,12 @@ from veilgrid.deploy.day_files import at_gate_closure, keep_plan, tariff_warning
 from veilgrid.deploy.gate_closure import Turn, following, present
 from veilgrid.deploy.local.masked import result_told
 from veilgrid.deploy.node.health import Board
-from veilgrid.deploy.node.imbalance_settlement import settle_past_days
+from veilgrid.deploy.node.imbalance_settlement import settling_in_background
 from veilgrid.deploy.node.role import Work
 from veilgrid.deploy.node.role_wiring import work_of
 from veilgrid.deploy.node.serve import Manners, serve
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import (
-    InputError,
     RunAborted,
     SetupError,
     TransportError,
@@ -200,7 +199,6 @@ class EveryDay:
         self._read, self._options, self._board = read, options, board
         self._rehearsals = rehearsals
         self._stopped = threading.Event()
-        self._complaint = ""
         self._service = BulletinService(read)
         self.found: dict[str, Any] = {}
 
@@ -210,7 +208,10 @@ class EveryDay:
             signal.signal(number, lambda *_: self._stopped.set())
         settings = self._read()
         is_publisher = settings.deployment.bulletin_port and settings.me.role == "operator"
-        with serving(settings, self._service.respond) if is_publisher else contextlib.nullcontext():
+        with (
+            serving(settings, self._service.respond) if is_publisher else contextlib.nullcontext(),
+            settling_in_background(self._read, self._folder),
+        ):
             return self._run_turns()
 
     def _run_turns(self) -> int:
@@ -228,31 +229,16 @@ class EveryDay:
                 break
         return worst if self._rehearsals else 0
 
-    def _settle(self) -> None:
-        """Settle days of which meter readings have come; what is wrong with them is said."""
-        settings = self._read()
-        if settings.me.role != "site":
-            return
-        try:
-            for path in settle_past_days(settings, self._folder(settings)):
-                _log.info("wrote %s", path)
-        except (InputError, OSError) as error:
-            if str(error) != self._complaint:
-                self._complaint = str(error)
-                _log.error("%s", error)
-
     def _folder(self, settings: Settings) -> Path:
         return self._options.out or settings.deployment_path.parent / "plans"
 
     def _is_again(self, later: Turn, failed_run: int | None) -> bool:
         """Wait for the next turn; True if everybody raises ``run`` to plan a failed one anew."""
         _log.info("%s is planned at its gate closure, in %s", later.name, _hours(later))
-        self._settle()
         while (left := later.begins_s - time.time()) > 0 and not self._stopped.is_set():
             if failed_run is not None and self._read().deployment.run > failed_run:
                 return True
             self._stopped.wait(min(left, _AGAIN_S))  # A clock that is set right counts at once.
-            self._settle()
         return False
 
     def _plan(self, turn: Turn) -> int:
