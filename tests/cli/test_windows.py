@@ -52,6 +52,19 @@ def test_a_backtest_runs_without_posix(tmp_path: Path, capsys: pytest.CaptureFix
     assert (tmp_path / "replay" / "report.html").is_file()
 
 
+def test_a_bill_is_written_without_posix(tmp_path: Path) -> None:
+    times = [f"2026-05-04T0{hour}:00+02:00" for hour in range(3)]
+    readings = ["time,a,b", *(f"{time},1,-0.5" for time in times)]
+    tariff = ["time,buy [EUR/kWh],sell [EUR/kWh]", *(f"{time},0.3,0.08" for time in times)]
+    (tmp_path / "readings_kwh.csv").write_text("\n".join(readings))
+    (tmp_path / "tariff.csv").write_text("\n".join(tariff))
+    command = ["bill", "readings_kwh.csv", "--tariff", "tariff.csv", "--key", "pro-rata"]
+    command += ["--community-price", "0.12 EUR/kWh", "--out", "bills"]
+    [(code, errors)] = run_without_posix(tmp_path, [command])
+    assert code == 0, errors
+    assert any((tmp_path / "bills").iterdir())
+
+
 def test_the_other_commands_say_that_they_need_linux_or_macos(tmp_path: Path) -> None:
     names = [name for name in _VERBS if name not in _PORTABLE]
     results = run_without_posix(tmp_path, [[name] for name in names])
