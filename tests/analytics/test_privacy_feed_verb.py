@@ -135,7 +135,7 @@ def test_a_feed_grows_keeps_what_it_said_and_is_paid_once(
     assert json.loads(out)["feed"] == second["feed"]
     assert b"canary" not in (tmp_path / "budget").read_bytes()
     code, out, err = called(capsys, str(path), *options(tmp_path, 7))
-    assert (code, out) == (2, "")
+    assert (code, json.loads(out)["exit_code"]) == (2, 2)
     assert "interval 1: has no readings" in err
     path = written(tmp_path / "c.csv", [1, 2, 3])
     code, _, err = called(capsys, str(path), *options(tmp_path, 7))

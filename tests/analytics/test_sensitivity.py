@@ -275,7 +275,7 @@ def test_every_fault_of_both_files_is_named_at_once(
     lines.append("6,s3,1,household,0,90")
     files[0].write_text("\n".join(lines) + "\n")
     code, out, err = call(capsys, "sensitivity", files[0], "--json")
-    assert (code, out) == (2, "")
+    assert (code, json.loads(out)["exit_code"]) == (2, 2)
     for place in (
         "row 2, column round",
         "row 3, column value",

@@ -8,6 +8,7 @@ from click.core import ParameterSource
 from rich.console import Console
 from rich.table import Table
 
+from veilgrid.cli._console import plain_console
 from veilgrid.cli._progress import shown
 from veilgrid.cli.warnings import tell
 from veilgrid.coordination.outcome import Interrupted, Progress, ProgressSink, RunStatus
@@ -190,4 +191,4 @@ def _show(found: AttackResult, opened: Scenario, honest_cost: float | None) -> N
     if found.obstacles:
         entries = [obstacle_summary(one) for one in found.obstacles]
         table.add_row("why no plan", "\n".join(why_infeasible(entries, opened.horizon)))
-    Console(highlight=False).print(table)
+    plain_console().print(table)

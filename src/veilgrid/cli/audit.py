@@ -8,6 +8,7 @@ import click
 from rich.console import Console
 from rich.table import Table
 
+from veilgrid.cli._console import plain_console
 from veilgrid.cli._progress import shown
 from veilgrid.cli.attack import DEFAULT_SCHEME, randomness_of, site_of
 from veilgrid.cli.warnings import tell
@@ -246,7 +247,7 @@ def _show(summary: dict[str, Any], name: str) -> None:
             *blind,
             row["how"] + (" (public by design)" if row.get("in_table") else ""),
         )
-    console = Console(highlight=False)
+    console = plain_console()
     console.print(table)
     if "tests" in summary:
         _show_tests(summary, console)

@@ -146,10 +146,12 @@ def _bid(
         if inputs is None
         else _under(inputs, typical, files)
     )
-    reports, notes = read_reports(reports_folder(settings)), Notes()
-    written = read_states(table_in(own, ENERGY, notes), notes)
+    reports, notes = read_reports(reports_folder(settings), scenario.horizon), Notes()
+    written = read_states(table_in(own, ENERGY, notes), notes, scenario.horizon)
     if notes.findings:
         raise InputError(notes.findings)
+    for name in [name for name, state in reports.states.items() if not _is_recent(state, turn)]:
+        notes.remark(f"reported state of {name}", "is not used: it is more than an hour old")
     scenario = replace(scenario, remarks=(*scenario.remarks, *notes.remarks))
     recent = {name: one for name, one in reports.states.items() if _is_recent(one, turn)}
     held = {} if "devices.csv" in tables_among(files) else _held(settings, turn)

@@ -14,6 +14,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.report.page import _page
 from veilgrid.report.plots.style import Picture, axis, fixed, layout, level, names_axis, plain, safe
 from veilgrid.report.results import REPORT, _built_aside, check_target
+from veilgrid.report.schedules import spreadsheet_csv
 from veilgrid.report.text import Fact
 from veilgrid.tables.cells import escape_formula
 
@@ -43,7 +44,7 @@ def write_backtest(path: Path, result: Backtest) -> Path:
                 table[column] = table[column].map(
                     {x: escape_formula(x) for x in set(table[column])}
                 )
-            table.to_csv(folder / f"{name}.csv", index=False, lineterminator="\n")
+            (folder / f"{name}.csv").write_text(spreadsheet_csv(table), "utf-8", newline="")
         summary = json.dumps(result.summary(), indent=2, ensure_ascii=False, allow_nan=False)
         (folder / SUMMARY).write_text(summary + "\n", encoding="utf-8")
         (folder / REPORT).write_text(render_backtest(result), encoding="utf-8")

@@ -35,6 +35,7 @@ from veilgrid.report import text as words
 from veilgrid.report.file_names import file_names
 from veilgrid.report.page import asset, embedded
 from veilgrid.report.plots.style import fixed
+from veilgrid.report.schedules import spreadsheet_csv
 from veilgrid.web.catalogue import Catalogue, Missing
 from veilgrid.web.committee import committee_view
 from veilgrid.web.events import HEARTBEAT_S, EventFeed, follow
@@ -356,7 +357,7 @@ def _schedule(request: Request) -> Response:
     site, schedule = _of(request).catalogue.schedule(name, number)
     file = quote(file_names([site], "site")[0])
     headers = {"content-disposition": f"attachment; filename*=UTF-8''{file}.csv"}
-    text = schedule.to_csv(index=False, lineterminator="\n")
+    text = spreadsheet_csv(schedule)
     return Response(text, headers=headers, media_type="text/csv; charset=utf-8")
 
 

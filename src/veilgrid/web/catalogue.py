@@ -25,7 +25,7 @@ from veilgrid.report.plots.style import Picture, View
 from veilgrid.report.results import MARKER, REPORT, SUMMARY, RunRecord, damage, read_run
 from veilgrid.report.results import SCENARIO as OWN_SCENARIO
 from veilgrid.report.round_text import figure_words, market_title, promise
-from veilgrid.report.schedules import heading, site_schedules
+from veilgrid.report.schedules import heading, site_schedules, spreadsheet_csv
 from veilgrid.report.time_format import clock
 from veilgrid.scenario.folders import bundled_scenarios
 from veilgrid.web.model import (
@@ -207,7 +207,7 @@ class Catalogue:
         """Return a table of a run as CSV."""
         if table not in COLUMNS:
             raise Missing(table)
-        text: str = self.record(name).tables.named()[table].to_csv(index=False, lineterminator="\n")
+        text = spreadsheet_csv(self.record(name).tables.named()[table])
         return text
 
     def html(self, name: str) -> str:
