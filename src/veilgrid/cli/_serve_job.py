@@ -19,6 +19,7 @@ from veilgrid.coordination.outcome import Progress
 from veilgrid.deploy.local.sealed import ByProcesses
 from veilgrid.errors import InputError, VeilgridError
 from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.schemes import scheme_named
 from veilgrid.report.results import write_run
 from veilgrid.report.summary import is_wanted, record_of, summary_of
 from veilgrid.scenario.folders import open_scenario
@@ -52,7 +53,7 @@ def plan(scenario_folder: Path, scheme: str, target: Path) -> int:
             emit(Event(kind="note", text=str(remark)))
         begin = time.perf_counter()
         drive = ByProcesses(tell=lambda line: emit(Event(kind="note", text=line)))
-        more: dict[str, Any] = {"drive": drive} if scheme == "sealed" else {}
+        more: dict[str, Any] = {"drive": drive} if scheme_named(scheme).uses_mpc else {}
         day_plan = plan_day(scenario.day(), scheme, None, sink, **more)
         summary = summary_of(day_plan, scenario, time.perf_counter() - begin)
         write_run(target, record_of(day_plan, scenario, summary))

@@ -27,7 +27,7 @@ from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.plan.carry_over import KEEP_OPTION, DayEnd
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.run_options import RunOptions
-from veilgrid.plan.schemes import COORDINATIONS, SCHEMES
+from veilgrid.plan.schemes import SCHEMES
 from veilgrid.report.page import render_compare
 from veilgrid.report.results import (
     LEDGER,
@@ -228,7 +228,7 @@ def _planned(order: _Order, warm: object, *, as_json: bool) -> tuple[DayPlan, Ru
     draw, where, is_kept = randomness_of(options.seed), None, False
     with ExitStack() as stack:
         more: dict[str, Any] = {"start": warm}
-        is_sealed = options.scheme == "sealed"
+        is_sealed = SCHEMES[options.scheme].uses_mpc
         for line in shortcomings(scenario.day()) if is_sealed else ():
             _tell(line)
         if is_sealed and options.is_alone_in_network:
@@ -287,7 +287,7 @@ def _check_kept(targets: list[Path], scheme: str, *, is_resumed: bool) -> None:
     if is_resumed and not targets:
         problem = "goes on from what a run with --out left"
         raise InputError([Finding("--resume", problem, "name its folder with --out")])
-    for target in targets if scheme == "sealed" else []:
+    for target in targets if SCHEMES[scheme].uses_mpc else []:
         check_kept(target)
 
 
@@ -342,8 +342,8 @@ def _scheme(scheme: str | None, coordination: str | None) -> tuple[str, str | No
     chosen = scheme or ("exchange" if coordination == "exchange" else "neighbour")
     if coordination == ("exchange" if chosen == "masked" else chosen):
         return chosen, None
-    if (chosen, coordination) not in COORDINATIONS:
-        known = [own for name, own in COORDINATIONS if name == chosen]
+    if coordination not in SCHEMES[chosen].variants:
+        known = list(SCHEMES[chosen].variants)
         raise InputError(
             [
                 Finding(
@@ -382,7 +382,7 @@ def _plan(
 ) -> tuple[DayPlan, Summary]:
     """Plan a day while showing progress; ``more`` is passed to ``plan_day``."""
     scheme = options.scheme
-    if scheme == "sealed":
+    if SCHEMES[scheme].uses_mpc:
         count = len(scenario.network.buses)
         _tell(f"{scenario.name}: {count} sites share their bids with three parties")
         if "drive" not in more:
@@ -392,7 +392,7 @@ def _plan(
         plan, lacking = options.plan(scenario, progress=progress, randomness=draw, **more)
         seconds = time.perf_counter() - begin
     summary = summary_of(plan, scenario, seconds, options.coordination, lacking)
-    if scheme == "sealed":
+    if SCHEMES[scheme].uses_mpc:
         summary["apart"] = "drive" in more
     return plan, summary
 
@@ -522,7 +522,8 @@ def _tried(trial: _Trial) -> _Compared:
     """Plan a day under one scheme, and attack it if that is asked for."""
     scheme, scenario = trial.scheme, trial.scenario
     draw = randomness_of(trial.seed)
-    more = {"drive": ByProcesses(tell=_tell)} if scheme == "sealed" and trial.seed is None else {}
+    is_apart = SCHEMES[scheme].uses_mpc and trial.seed is None
+    more = {"drive": ByProcesses(tell=_tell)} if is_apart else {}
     options = RunOptions(scheme=scheme, is_best_effort=trial.is_best_effort)
     plan, summary = _plan(scenario, options, draw, **more)
     if summary["status"] == "aborted":

@@ -141,7 +141,10 @@ def begun_with(
     carried: list[tuple[float, float]] = []
     for device in scenario.devices:
         chosen = device
-        if device.name in stored and hasattr(device, _INITIAL):
+        if device.name in stored and getattr(device, "window_end", None) is not None:
+            problem = f"is a car: it arrives with the energy of its files, not that {source}"
+            remarks.append(Finding(device.name, problem))
+        elif device.name in stored and hasattr(device, _INITIAL):
             own, most = getattr(device, _INITIAL), getattr(device, "energy_max_mwh", 0.0)
             energy = round(min(max(stored[device.name], 0.0), most), 9)
             chosen = replace(device, **{_INITIAL: energy})  # type: ignore[type-var]

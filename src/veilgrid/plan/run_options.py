@@ -7,6 +7,7 @@ from veilgrid.masked.scheme import check_size as check_masked_size
 from veilgrid.plan.best_effort import Shortfall, plan_best_effort
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.size_limits import check_size as check_sealed_size
 
@@ -39,7 +40,7 @@ class RunOptions:
 
     def check_size(self, scenario: Scenario) -> None:
         """Raise :class:`~veilgrid.errors.InputError` if the day is too large for the scheme."""
-        if self.scheme == "sealed":
+        if SCHEMES[self.scheme].uses_mpc:
             check_sealed_size(scenario)
         elif self.scheme == "masked":
             check_masked_size(scenario.day())

@@ -309,6 +309,3 @@ SCHEMES: dict[str, Scheme] = {
         ),
     )
 }
-
-COORDINATIONS = tuple((name, way) for name, scheme in SCHEMES.items() for way in scheme.variants)
-"""The variants of all schemes, as pairs of scheme and coordination."""

@@ -69,7 +69,8 @@ def unused_files(files: Iterable[str], known: Sequence[str]) -> list[str]:
 
 def _misspelt(name: str, known: Sequence[str]) -> str:
     is_table = _ENDINGS.search(name) and not name.casefold().endswith(".json")
-    return meant(name, known) if is_table else ""
+    # So short a name resembles too many others, such as log.csv and costs.csv.
+    return meant(name, [file for file in known if file != "cop.csv"]) if is_table else ""
 
 
 def _meaning_of_file(name: str, known: Sequence[str]) -> tuple[str, str] | None:

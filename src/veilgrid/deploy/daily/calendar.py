@@ -49,7 +49,9 @@ def moved(scenario: Scenario, horizon: Horizon) -> Scenario:
     wall, target_wall = _wall_minutes(source), np.maximum.accumulate(_wall_minutes(horizon))
 
     def boundary(interval: int) -> int:
-        if interval >= source.interval_count:
+        if interval > source.interval_count:  # A daily window that ends on the next day.
+            return horizon.days_later(boundary(source.days_later(interval, -1)), 1)
+        if interval == source.interval_count:
             return horizon.interval_count
         return int(np.searchsorted(target_wall, wall[interval]))
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from veilgrid.coordination.baselines import with_own_rule_choices
 from veilgrid.deploy.attested_roles import Files, software_files
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -49,7 +50,7 @@ def specs_of(
     ``evidence`` names a software root and a policy: with them, all but the operator show evidence
     of attestation, and validators ask for it.
     """
-    limits = Limits.of(day.network)
+    day, limits = with_own_rule_choices(day), Limits.of(day.network)
     agreement = agreement_of(
         day,
         validator_count=size.validators,

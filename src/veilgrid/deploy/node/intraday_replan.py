@@ -95,6 +95,12 @@ def fixed(
     def load(name: str) -> Floats:
         return np.concatenate([kept[name][:count], getattr(site, name)[count:]])
 
+    # A grid rule binds only what is still to come.
+    is_ahead = np.arange(site.interval_count) >= count
+    conditions = tuple(
+        rule._replace(bound=np.where(is_ahead, rule.bound, row_upper[rule.row :][: len(is_ahead)]))
+        for rule in site.conditions
+    )
     usual = np.where(past, x, site.uncontrolled)
     return replace(
         site,
@@ -102,6 +108,7 @@ def fixed(
         upper=upper,
         row_lower=row_lower,
         row_upper=row_upper,
+        conditions=conditions,
         uncontrolled=usual,
         load_p=load("load_p"),
         load_q=load("load_q"),

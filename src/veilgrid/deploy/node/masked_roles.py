@@ -5,6 +5,7 @@ from typing import Any, Final
 
 import msgspec
 
+from veilgrid.coordination.baselines import with_own_rule_choices
 from veilgrid.deploy.attested_roles import attested
 from veilgrid.deploy.node.role import Work, agreement_in, check, ordered, planned, provider_of
 from veilgrid.deploy.node.serve import Part
@@ -32,6 +33,7 @@ ROLES: Final = frozenset({"operator", "site", "validator", "worker"})
 
 def masked(settings: Settings, day: Day, base_mva: float) -> Work:
     """Return what a process does on a masked day, by its role."""
+    day = with_own_rule_choices(day)
     buses, limits = [str(site.name) for site in day.sites], Limits.of(day.network)
     check(settings, buses, ROLES, is_flexible=bool(day.flexible))
     agreement = agreement_in(settings, day.name, buses, day.flexible)

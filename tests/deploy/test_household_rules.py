@@ -1,0 +1,54 @@
+"""Household rules from one day of a deployment to the next, and when a day is planned again."""
+
+from dataclasses import replace
+
+import numpy as np
+
+from tests.support.households import home, series
+from veilgrid.coordination.baselines import central as solve_convex
+from veilgrid.coordination.baselines import chosen_alone, with_own_rule_choices
+from veilgrid.coordination.integer_choices import is_broken
+from veilgrid.deploy.daily.calendar import moved
+from veilgrid.deploy.node.intraday_replan import fixed
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.plan.carry_over import begun_after
+
+SIZES = {"charge_max_kw": 5, "discharge_max_kw": 5, "energy_max_kwh": 10}
+CAR = {"device": "car", "kind": "battery", **SIZES, "window_start": "18:00", "window_end": "07:00"}
+
+
+def test_an_overnight_window_keeps_its_times_on_another_date() -> None:
+    typical = home([CAR])
+    horizon = replace(typical.horizon, start="2026-03-29T00:00:00+01:00", interval_count=23)
+    windows = moved(typical, horizon).devices[0].windows(horizon)
+    assert [(window.start, window.end) for window in windows] == [(0, 6), (17, 23)]
+
+
+def test_a_car_arrives_with_the_energy_of_its_files() -> None:
+    following = begun_after(home([CAR]), {"car": 0.009}, "yesterday")
+    assert following.devices[0].energy_initial_mwh == 0.0
+    assert "is a car" in str(following.remarks[-1])
+
+
+def test_a_single_convex_run_keeps_a_minimum_run() -> None:
+    dryer = {"device": "dryer", "kind": "flexible_load", "p_max_kw": 2, "energy_required_kwh": 4}
+    cells = {"window_start": 0, "window_end": 4, "min_run_minutes": 120}
+    tariff = series(buy=[0.1, 0.3, 0.1, 0.4], sell=[0.0] * 4)
+    day = home([dryer | cells], 4, tariff=tariff).day()
+    for problem, is_kept in ((day, False), (with_own_rule_choices(day), True)):
+        setpoints = solve_convex(problem, Limits.of(day.network)).setpoints
+        assert is_broken(day.sites[1], setpoints[1]) is not is_kept
+
+
+def test_a_new_forecast_does_not_make_past_charging_break_the_grid_rule() -> None:
+    battery = {"device": "battery", "kind": "battery", **SIZES, "charge_from_grid": "no"}
+    devices = [{"device": "roof", "kind": "pv"}, battery]
+    sun = series(roof=[1.0, 0.0, 0.0, 0.0])
+    before = home(devices, 4, available_kw=sun).day()
+    site = before.sites[1]
+    x = chosen_alone(before, site)
+    assert x[4] > 0.0
+    after = home(devices, 4, available_kw=sun, load_p_kw=series(home=[2.0] * 4)).day()
+    kept = {"x": x, "load_p": site.load_p, "load_q": site.load_q}
+    again = chosen_alone(after, fixed(after.sites[1], kept, 1, {}, 1.0))
+    np.testing.assert_allclose(again[4], x[4])
