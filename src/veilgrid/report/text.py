@@ -195,6 +195,8 @@ def headline(summary: Mapping[str, Any], currency: str, period: str = "day") -> 
     if status in ("infeasible", "aborted") or cost is None:
         return f"There is no plan: the run {STATUSES.get(status, status)}."
     text = f"The {period} {'costs' if cost >= 0.0 else 'earns'} {money(abs(cost), currency)}"
+    if part(summary, "opened").get("fallback"):
+        return f"No common plan was found, so every site takes its fallback schedule. {text}."
     compared = against_alone(summary, currency)
     return f"{text}, {compared}." if compared else f"{text}."
 
@@ -210,6 +212,9 @@ def facts(summary: Mapping[str, Any], currency: str, period: str = "day") -> lis
             verdict="" if cost is not None else "bad",
         )
     ]
+    if part(summary, "opened").get("fallback"):
+        detail = "no common plan was found within the iteration limit"
+        found.append(Fact(label="Schedules", value="fallback", detail=detail, verdict="bad"))
     compared = (_saved(summary, currency), _gains(summary, currency), _losses(summary, currency))
     found += [fact for fact in compared if fact is not None]
     seconds = number(summary.get("seconds"))

@@ -160,7 +160,8 @@ class OneDay:
         octets = json.dumps(self.found, indent=1).encode() + b"\n"
         if not is_ended or octets == self._written:
             return
-        if is_wanted(self._last):  # Devices follow what is kept, and the next day begins there.
+        # Devices follow what is kept, and the next day begins there.
+        if is_wanted(self._last) or _status(self._last) == "iteration_limit":
             keep_plan(self.settings, [one for one in sites if "kept" in one])
         self._written, folder = octets, self.options.out
         if folder is None:

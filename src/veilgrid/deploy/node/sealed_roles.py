@@ -157,6 +157,8 @@ def _site_plans(known: Known, outcome: SiteOutcome) -> list[dict[str, Any]]:
         x = doubles_in(outcome.setpoints[bus]) if is_planned else site.uncontrolled
         payment, alone = outcome.payments.get(bus), known.costs_alone[bus]
         plans.append(planned(site, x, base_mva, payment=payment, cost_alone=alone))
+        is_excluded = str(bus) in outcome.public["excluded"]
+        plans[-1]["fallback"] = is_excluded or outcome.public["status"] == "iteration_limit"
         if is_planned:
             price = doubles_in(outcome.price_p[bus]) / (known.hours * base_mva)
             plans[-1]["price"] = [round(float(value), 6) for value in price]

@@ -77,8 +77,8 @@ def certificate_program(
     )
     times = register.interval_count
     runs = {bus: shapes[bus].proof_runs for bus in proved.vectors}
-    claimed = [(2 * times, POWER_MAX), (2, CLAIM_MAX)]
-    told = {"answer": (heads(answers, 2 * times + 2), claimed)}
+    claimed = [(2 * times, POWER_MAX), (1, CLAIM_MAX)]
+    told = {"answer": (heads(answers, 2 * times + 1), claimed)}
     told["site_gap"] = (site_gaps, [(1, CLAIM_MAX)])
     proved = yield from ranged(mpc, proved, runs, told)
     if proved.flags:
@@ -110,7 +110,7 @@ def certificate_program(
         "electrical": untried(places) if places else {},
         OWN: {},
     }
-    if any(failed) or differ:
+    if any(failed) or differ or not result["is_close"]:  # Nobody pays for this plan.
         return result | {"electrical": {}}
     amounts = found.payments, found.own_costs, found.costs_alone, found.exchanged
     proved_values = [*plan, *amounts]
@@ -132,8 +132,7 @@ def _settle(
     if electrical:
         paid = yield from settled(mpc, *amounts)
     else:
-        is_shown = may_narrow and result["is_close"]
-        checked = electrical_check(mpc, register, demand_p, demand_q, is_shown=is_shown)
+        checked = electrical_check(mpc, register, demand_p, demand_q, is_shown=may_narrow)
         electrical, paid = yield from together(checked, settled(mpc, *amounts))
     own: dict[int, Words] = {}
     if "shown" not in electrical:  # A plan that is planned again is paid by nobody.
