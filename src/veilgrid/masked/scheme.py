@@ -4,8 +4,6 @@ The machines of a deployment plan it, in this process. What is added here is wha
 all data can do: collect the set-points, and say why a day has no plan.
 """
 
-import os
-import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -29,6 +27,7 @@ from veilgrid.masked.in_memory import SETTINGS, MaskedDay, MaskedSettings
 from veilgrid.masked.masking.dense_solver import DenseSolution
 from veilgrid.masked.masking.transform import MaskedProblem
 from veilgrid.masked.session import Session
+from veilgrid.runtime.memory import memory_limit
 from veilgrid.secret import Randomness
 
 _Held = TypeVar("_Held")
@@ -87,7 +86,7 @@ class Watched(NamedTuple):
 def check_size(day: Day) -> None:
     """Raise :class:`InputError` if the dense masks of a day do not fit into the memory."""
     sizes = [len(site.linear) for site in day.sites]
-    needed, available = BYTES_PER_ENTRY * sum(size**2 for size in sizes), _memory_limit()
+    needed, available = BYTES_PER_ENTRY * sum(size**2 for size in sizes), memory_limit(MEMORY_MAX)
     if needed > available and len(sizes) > 1:
         problem = (
             f"is too large for the scheme masked: {len(sizes):,} buses over "
@@ -96,17 +95,6 @@ def check_size(day: Day) -> None:
         )
         advice = "plan fewer intervals or feeders at a time, or use --scheme exchange"
         raise InputError([Finding(day.name, problem, advice)])
-
-
-def _memory_limit() -> int:
-    """Return the smallest of :data:`MEMORY_MAX`, the physical memory and the process's limit."""
-    limits = [MEMORY_MAX]
-    if sys.platform != "win32":
-        import resource
-
-        limits.append(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
-        limits.append(resource.getrlimit(resource.RLIMIT_AS)[0])
-    return min(limit for limit in limits if limit > 0)
 
 
 def plan_masked(

@@ -12,7 +12,7 @@ from veilgrid.scenario.timestamps import times_of
 from veilgrid.tables.cells import Line
 from veilgrid.tables.encoding import folded
 
-ROW_COLUMNS: Final = ("interval", "date", "time", "end")
+ROW_COLUMNS: Final[tuple[str, ...]] = ("interval", "date", "time", "end")
 """Roles of the columns that say when a row applies."""
 ALIASES: Final = {
     "interval": (
