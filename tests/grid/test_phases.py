@@ -96,6 +96,12 @@ def test_limits_are_tightened_until_every_phase_passes(scheme: str, scenario) ->
     assert 0.9 < max(used) <= 1.0
 
 
+def test_a_car_that_needs_most_of_the_room_gets_it() -> None:
+    plan = plan_day(street(cars(energy_kwh=14.5)), "exchange")
+    assert plan.is_as_wanted
+    assert plan.replans
+
+
 def test_a_phase_that_no_plan_can_keep_fails_the_check() -> None:
     plan = plan_day(street(cars(energy_kwh=40.0)), "central")
     assert not plan.is_as_wanted

@@ -8,6 +8,7 @@ import os
 import pytest
 
 from tests.support.household_oracle import RULES, Household, Program, random_household
+from tests.support.households import home, series
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.secret import SeededRandomness
@@ -44,3 +45,19 @@ def test_every_scheme_keeps_the_rules_together(scheme: str) -> None:
     household.tables["import_max_kw"] = {"home": [7.0, 9.0] * 4}
     optimum = Program(household).least_cost()
     assert planned_cost(household, scheme) == pytest.approx(optimum, abs=TOLERANCE)
+
+
+@pytest.mark.parametrize("limit", ["inverter", "export"])
+def test_a_sealed_battery_does_not_waste_clipped_energy_by_cycling(limit: str) -> None:
+    battery = {"device": "battery", "kind": "battery", "energy_max_kwh": 4}
+    powers = {"charge_max_kw": 5, "discharge_max_kw": 5, "charge_efficiency": 0.9}
+    devices = [{"device": "roof", "kind": "pv"}, battery | powers]
+    files = {"available_kw": series(roof=[0, 8, 9, 9, 8, 0])}
+    if limit == "inverter":
+        devices.append({"device": "hybrid", "kind": "inverter", "s_max_kva": 4})
+    else:
+        files["contracts"] = "bus,export_max_kw\nhome,4\n"
+    scenario = home(devices, 6, **files)
+    plan = plan_day(scenario, "sealed", randomness=SeededRandomness(1))
+    assert plan.is_as_wanted
+    assert plan.cost == pytest.approx(plan_day(scenario, "central").cost, abs=TOLERANCE)

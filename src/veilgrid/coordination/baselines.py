@@ -13,6 +13,7 @@ from veilgrid.coordination.integer_choices import (
     choices_of,
     is_broken,
     must_choose_before_bidding,
+    worth_of,
 )
 from veilgrid.coordination.outcome import Coordination, Progress, RunStatus
 from veilgrid.errors import Finding, InputError
@@ -141,7 +142,7 @@ def with_own_choices(day: Day, site: Site) -> Site:
     if not must_choose_before_bidding(site, day.sell):
         return site
     x = chosen_alone(day, site)
-    return replace(bounded(site, x, day.sell), uncontrolled=x)
+    return replace(bounded(site, x, worth_of(site, day.sell)), uncontrolled=x)
 
 
 def with_own_rule_choices(day: Day) -> Day:

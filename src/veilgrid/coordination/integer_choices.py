@@ -84,7 +84,36 @@ def chooses(site: Site) -> bool:
 
 def must_choose_before_bidding(site: Site, sell: Floats) -> bool:
     """Whether a convex plan at prices down to ``sell`` may break one of the site's decisions."""
-    return bool(site.least.any() or site.conditions or gains(site, sell).any())
+    return bool(site.least.any() or site.conditions or gains(site, worth_of(site, sell)).any())
+
+
+def worth_of(site: Site, price: Floats) -> Floats:
+    """Return the least worth of energy inside a site at a price at its bus, (interval,).
+
+    Where an inverter, a fuse or an export limit clips generation, surplus energy is worthless, and
+    a convex plan may waste it by charging and discharging at once.
+    """
+    count = site.interval_count
+
+    def is_clipped(groups: tuple[str, ...]) -> "np.typing.NDArray[np.bool_]":
+        x, first, clipped = site.lower.copy(), 0, np.zeros(count, dtype=bool)
+        for span in (span for span in site.spans if span.group in groups):
+            x[span.start : span.start + count] = site.upper[span.start : span.start + count]
+        x = x * site.variables_of({span.device for span in site.spans if span.kind != "inverter"})
+        activity = site.matrix @ x
+        excess = np.maximum(activity - site.row_upper, site.row_lower - activity)
+        for _, what, length in site.row_names:
+            if what.startswith(("power of the inverter", "limit of phase")):
+                clipped |= (excess[first : first + length].reshape(-1, count) > 1e-12).any(axis=0)
+            elif what == "net demand":
+                export_max = site.upper[(len(site.spans) + 1) * count :][:count]
+                clipped |= -site.demand_p(x) > export_max + 1e-12
+            first += length
+        return clipped
+
+    if not site.either or not is_clipped(("p",)).any():
+        return price
+    return np.where(is_clipped(("p", "discharge")), -np.inf, price)
 
 
 def gains(site: Site, price: Floats) -> "np.typing.NDArray[np.bool_]":

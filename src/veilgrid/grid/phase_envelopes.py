@@ -7,7 +7,7 @@ the sites that cause it give way in proportion to their contribution. Where ther
 site gets a part of it in proportion to what it could use.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final, Literal, NamedTuple
 
@@ -25,6 +25,9 @@ MARGIN: Final = 1e-4
 
 ROOM_SHARE: Final = 0.9
 """The part of the room that is handed out; the rest covers the error of the linearisation."""
+
+SLACK_PU: Final = 1e-7
+"""Added to each envelope, so that the set-points it is built around lie strictly inside."""
 
 LIMITS_PER_KIND: Final = 4
 """How many buses or branches are added for each phase and direction after a rejected plan."""
@@ -68,52 +71,48 @@ def _peaks(network: Network, excess: Floats) -> list[int]:
     return list(peaks[np.argsort(-worst[peaks], kind="stable")][:LIMITS_PER_KIND].tolist())
 
 
-def with_envelopes(
-    day: Day,
-    setpoints: list[Floats],
-    state: PhaseState,
-    limits: Collection[PhaseLimit],
-    *,
-    divides_room: bool = True,
-) -> Day | None:
-    """Return the day with each site's share of some limits; ``None`` if one is out of reach.
+class LinearLimit(NamedTuple):
+    """A limit as ``sum of effects[bus] @ x[bus] <= bound`` over the flexible sites.
 
-    Parameters
-    ----------
-    day
-        To which the rows are added.
-    setpoints, state
-        The rejected plan and its three-phase power flow.
-    limits
-        What the envelopes have to keep.
-    divides_room
-        Whether intervals that keep a limit are bounded too. Otherwise load may move there and
-        exceed it in the next plan, but no site is short of room that another does not use.
+    Each effect has shape (interval, variable), and ``bound`` has shape (interval,).
     """
-    sites, members = list(day.sites), list(day.flexible)
-    if not members:
-        return None
-    for limit in sorted(limits):
-        weights, room = _linearised(day.network, state, limit)
-        effects = []
-        for bus in members:
-            site = day.sites[bus]
-            own = weights[bus] @ site.phase_shares[1]
-            effect = site.inject_p @ sparse.diags(own.real) + site.inject_q @ sparse.diags(own.imag)
-            effects.append(sparse.csr_matrix(-effect))
-        pairs = list(zip(members, effects, strict=True))
+
+    name: str
+    effects: dict[int, sparse.csr_matrix]
+    bound: Floats
+
+
+def linear_limit(
+    day: Day, setpoints: list[Floats], state: PhaseState, limit: PhaseLimit
+) -> LinearLimit:
+    """Linearise a limit at a plan and its three-phase power flow."""
+    weights, room = _linearised(day.network, state, limit)
+    effects = {}
+    for bus in day.flexible:
+        site = day.sites[bus]
+        own = weights[bus] @ site.phase_shares[1]
+        effect = site.inject_p @ sparse.diags(own.real) + site.inject_q @ sparse.diags(own.imag)
+        effects[bus] = sparse.csr_matrix(-effect)
+    now = sum(effect @ setpoints[bus] for bus, effect in effects.items())
+    name = f"limit on the {limit.quantity} of phase {PHASES[limit.phase]}"
+    return LinearLimit(name, effects, now + np.where(room > 0.0, ROOM_SHARE * room, room))
+
+
+def with_envelopes(day: Day, setpoints: list[Floats], limits: Sequence[LinearLimit]) -> Day | None:
+    """Return the day with limits divided around set-points; ``None`` if one is out of reach."""
+    sites = list(day.sites)
+    for name, effects, bound in limits:
+        pairs = list(effects.items())
         now = np.array([effect @ setpoints[bus] for bus, effect in pairs])
         low, high = np.array([day.sites[bus].range_of(own) for bus, own in pairs]).swapaxes(0, 1)
-        bounds = _divided(room, now, low, high)
+        bounds = _divided(bound - now.sum(axis=0), now, low, high)
         if bounds is None:
             return None
-        bounds = bounds if divides_room else np.where(room < 0.0, bounds, high)
-        what = f"limit on the {limit.quantity} of phase {PHASES[limit.phase]}"
-        for (bus, effect), bound, most in zip(pairs, bounds, high, strict=True):
+        for (bus, effect), own, most in zip(pairs, bounds, high, strict=True):
             scale = float(np.abs(effect.data).max(initial=0.0))
-            if scale > 0.0 and (bound < most).any():
-                rows = effect / scale, -np.inf, bound / scale
-                sites[bus] = sites[bus].with_rows("network", what, *rows)
+            if scale > 0.0 and (own < most).any():
+                rows = effect / scale, -np.inf, own / scale + SLACK_PU
+                sites[bus] = sites[bus].with_rows("network", name, *rows)
     return replace(day, sites=tuple(sites))
 
 
@@ -133,8 +132,13 @@ def _linearised(network: Network, state: PhaseState, limit: PhaseLimit) -> tuple
     # Three times the mutual impedance of the shared path, and three times its self-impedance.
     impedance = np.outer(zero - positive, np.ones(3)) + np.outer(3.0 * positive, np.eye(3)[phase])
     voltage, bounds = state.magnitude[bus, phase], network.voltage_limits_pu[sign < 0]
-    distance = sign * (voltage - (0.0 if bounds is None else bounds[bus])) - MARGIN
-    room = distance * voltage / tree.base_pu[bus] ** 2
+    base = tree.base_pu[bus]
+    present, allowed = (
+        voltage / base,
+        ((0.0 if bounds is None else bounds[bus]) + sign * MARGIN) / base,
+    )
+    # A constant-power load at voltage v causes a drop with v (v0 - v) = Z S; this is its secant.
+    room = sign * (present - allowed) * (present + allowed - tree.slack_voltage_pu)
     return sign * impedance * _ROTATION / _ROTATION[phase], room
 
 
@@ -145,8 +149,8 @@ def _divided(room: Floats, now: Floats, low: Floats, high: Floats) -> Floats | N
         total = capacity.sum(axis=0)
         return np.asarray(capacity * np.clip(amount / np.where(total > 0.0, total, 1.0), 0.0, 1.0))
 
-    if not (-room <= (now - low).sum(axis=0)).all():
+    if not (-room <= (now - low).sum(axis=0) + SLACK_PU).all():
         return None
     own = shares(-room, np.maximum(now - np.maximum(low, 0.0), 0.0))
     support = shares(-room - own.sum(axis=0), now - own - low)
-    return np.asarray(now - own - support + shares(ROOM_SHARE * room, high - now))
+    return np.asarray(now - own - support + shares(room, high - now))

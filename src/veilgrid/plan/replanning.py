@@ -4,7 +4,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from veilgrid.coordination.baselines import alone
+import numpy as np
+from scipy import sparse
+
+from veilgrid.coordination.baselines import Central, alone, stack, unstack
+from veilgrid.coordination.integer_choices import choices_of
 from veilgrid.coordination.outcome import RefusedPlan, RunStatus
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.ac_power_flow import electrical_check
@@ -12,11 +16,18 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.loss_margins import corrected, margin_pu, rating_share
 from veilgrid.grid.network import Floats, Network
-from veilgrid.grid.phase_envelopes import PhaseLimit, exceeded_limits, with_envelopes
+from veilgrid.grid.phase_envelopes import (
+    LinearLimit,
+    PhaseLimit,
+    exceeded_limits,
+    linear_limit,
+    with_envelopes,
+)
 from veilgrid.grid.phase_flow import PhaseState, planned_phases, with_phase_check
 from veilgrid.plan.day_plan import DayPlan, Replan
 from veilgrid.plan.integer_choices import coordinated
 from veilgrid.plan.schemes import Scheme, Solver
+from veilgrid.qp.mixed_integer import solve_mixed
 
 REPLAN_COUNT_MAX = 6
 """How often limits are tightened before a plan that fails the AC power flow is given up."""
@@ -114,12 +125,42 @@ def _tightened(
     if phases is None or not exceeded:
         return narrower
     kept = attempt.phase_limits | exceeded
-    for day, divides_room in ((original, True), (attempt.day, False)):
-        bounded = with_envelopes(day, setpoints, phases, kept, divides_room=divides_room)
+    if not original.flexible:
+        return narrower
+    rows = [linear_limit(original, setpoints, phases, limit) for limit in sorted(kept)]
+    for is_joint in (False, True):
+        around = _joint_plan(original, rows) if is_joint else setpoints
+        bounded = with_envelopes(original, around, rows) if around else None
         fallback = None if bounded is None else _feasible_alone(bounded)
         if bounded is not None and fallback is not None:
             return Attempt(bounded, attempt.limits, fallback, None, kept)
     return narrower
+
+
+def _joint_plan(day: Day, limits: Sequence[LinearLimit]) -> list[Floats]:
+    """Return a central plan within linearised limits of phases; empty if there is none.
+
+    It is the last resort where dividing the limits in proportion leaves a site too little.
+    """
+    sites, count = list(day.sites), day.interval_count
+    program = Central(day, Limits.of(day.network), stack(sites), []).problem()
+    blanks = [sparse.csr_matrix((count, len(site.linear))) for site in sites]
+    exchange = sparse.csr_matrix((count, 2 * count))
+    rows = [
+        sparse.hstack(
+            [*(own.effects.get(bus, blank) for bus, blank in enumerate(blanks)), exchange]
+        )
+        for own in limits
+    ]
+    bounds = np.concatenate([own.bound for own in limits])
+    program = replace(
+        program,
+        matrix=sparse.vstack([program.matrix, *rows], format="csc"),
+        lower=np.append(program.lower, np.full(len(bounds), -np.inf)),
+        upper=np.append(program.upper, bounds),
+    )
+    x = solve_mixed(program, choices_of(sites, 2 * count)).x
+    return unstack(sites, x) if len(x) else []
 
 
 def _feasible_alone(day: Day) -> list[Floats] | None:
