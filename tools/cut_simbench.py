@@ -1,6 +1,7 @@
 """Cut the bundled scenarios out of SimBench: ``python tools/cut_simbench.py scenarios``.
 
-Writes one folder for each day of a summer and a winter week, the same bytes on every run.
+Writes one folder for each day of a summer and a winter week, and one for six weeks of a street. The
+bytes are the same on every run.
 scenarios/README.md says what is cut and why; scenarios/NOTICE.md names the licences.
 """
 
@@ -12,12 +13,13 @@ from pathlib import Path
 
 import numpy as np
 
-from veilgrid.grid.devices import Battery, Device, Generator, Wind
+from veilgrid.grid.devices import Battery, Device, Generator, Photovoltaic, Wind
 from veilgrid.grid.network import Branch, Bus
-from veilgrid.scenario.folders import save_scenario
+from veilgrid.scenario.folders import save_files, save_scenario
 from veilgrid.scenario.importers.pandapower import ImportChoices
 from veilgrid.scenario.importers.simbench import SimbenchGrid, from_simbench, open_simbench
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.tables.reader import csv_text
 
 CODE = "1-MV-rural--2-sw"
 FEEDERS_LEFT_OUT = ("MV1.101_Feeder3", "MV1.101_Feeder6", "MV1.101_Feeder7")
@@ -37,6 +39,31 @@ STATE_OF_CHARGE = 0.5
 BATTERY_WEAR, WIND_COST, HYDRO_COST = 20.0, 5.0, 5.0
 BIOMASS_COST, BIOMASS_COST_QUADRATIC = 90.0, 40.0
 """Currency/MWh (and currency/MWh/MW): assumptions of this case."""
+
+STREET_CODE = "1-LV-rural1--2-sw"
+STREET_START, STREET_DAYS = "2016-04-04", 42
+STREET_PV_KW = 15
+STREET_BATTERY = "5,5,10,0.95,0.95"
+"""Charging and discharging power in kW, capacity in kWh and the two efficiencies."""
+STREET_SETTINGS = f"""name = "street"
+description = "13 homes and farms, 8 with PV and a battery; from SimBench {STREET_CODE}; ODbL 1.0"
+start = "{STREET_START} 00:00"
+time_zone = "Europe/Berlin"
+interval_minutes = 15
+currency = "EUR"
+base_kv = 0.4
+load_power_factor = 0.95
+slack_voltage_pu = 1.025
+voltage_min_pu = 0.9
+voltage_max_pu = 1.1
+"""
+STREET_TARIFF = """time,buy [EUR/kWh],sell [EUR/kWh]
+00:00,0.24,0.08
+06:00,0.32,0.08
+17:00,0.40,0.08
+21:00,0.32,0.08
+"""
+"""A time-of-use tariff that is an assumption of this case."""
 
 
 def days() -> list[date]:
@@ -147,6 +174,43 @@ def _rounded_device(device: Device, grid: SimbenchGrid) -> Device:
     )
 
 
+def cut_street(grid: SimbenchGrid) -> dict[str, bytes]:
+    """Return the files of the street: SimBench's network and profiles, with home-sized devices."""
+    grid.net.bus["name"] = [name.rpartition(" ")[2] for name in grid.net.bus["name"]]
+    is_loaded = grid.net.bus.index.isin(grid.net.load.bus)
+    grid.net.bus["name"] = np.where(is_loaded, "home-" + grid.net.bus["name"], "busbar")
+    grid.net.bus.loc[grid.net.ext_grid.bus, "name"] = "substation"
+    choices = ImportChoices(name="street", buy=0.0, sell=0.0)
+    imported = from_simbench(grid, STREET_START, day_count=STREET_DAYS, choices=choices)
+    times = [f"{time:%Y-%m-%d %H:%M}" for time in imported.horizon.local_times()]
+
+    def table(columns: dict[str, np.ndarray]) -> str:
+        rows = np.round(1e3 * np.array(list(columns.values())).T, 2) + 0.0
+        cells = ((time, *(f"{kw:g}" for kw in row)) for time, row in zip(times, rows, strict=True))
+        return csv_text(("time", *columns), cells)
+
+    plants = [device for device in imported.devices if isinstance(device, Photovoltaic)]
+    plants.sort(key=lambda plant: int(plant.bus.removeprefix("home-")))
+    devices = ["device,bus,kind,p_max_kw,charge_max_kw,discharge_max_kw,energy_max_kwh,"]
+    devices[0] += "charge_efficiency,discharge_efficiency"
+    available = {}
+    for plant in plants:
+        number = plant.bus.removeprefix("home-")
+        available[f"pv-{number}"] = plant.available_mw * (STREET_PV_KW / 1e3 / plant.p_max_mw)
+        devices.append(f"pv-{number},{plant.bus},pv,{STREET_PV_KW},,,,,")
+        devices.append(f"battery-{number},{plant.bus},battery,,{STREET_BATTERY}")
+    buses = zip(imported.network.buses, imported.load_p_mw, strict=True)
+    texts = {
+        "scenario.toml": STREET_SETTINGS,
+        "devices.csv": "\n".join(devices) + "\n",
+        "load_p_kw.csv": table({bus.name: load for bus, load in buses if load.any()}),
+        "available_kw.csv": table(available),
+        "tariff.csv": STREET_TARIFF,
+    }
+    network = {name: imported.files()[name] for name in ("buses.csv", "branches.csv")}
+    return network | {name: text.encode() for name, text in texts.items()}
+
+
 def main(out: Path) -> None:
     """Write all days into folders below ``out``; folders of the same names are replaced."""
     grid = open_cut()
@@ -156,6 +220,8 @@ def main(out: Path) -> None:
         if (old / "scenario.toml").is_file():
             shutil.rmtree(old)
         print(save_scenario(scenario, old))
+    shutil.rmtree(out / "street", ignore_errors=True)
+    print(save_files(cut_street(open_simbench(STREET_CODE)), out / "street"))
 
 
 if __name__ == "__main__":

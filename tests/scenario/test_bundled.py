@@ -17,7 +17,12 @@ from veilgrid.grid.ac_power_flow import ac_flow, electrical_check
 from veilgrid.grid.devices import DEVICE_KINDS
 from veilgrid.grid.lindistflow import flows
 from veilgrid.scenario.folders import bundled_scenarios, open_scenario
-from veilgrid.scenario.importers.simbench import SimbenchGrid, from_simbench, open_simbench
+from veilgrid.scenario.importers.simbench import (
+    SimbenchGrid,
+    days_in_range,
+    from_simbench,
+    open_simbench,
+)
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 
 BUNDLED = bundled_scenarios()
@@ -98,6 +103,18 @@ def test_the_bundled_days_are_what_the_tool_cuts_today(tool: ModuleType, grid) -
         day = date.fromisoformat(name.removeprefix("simbench-rural-"))
         for file, contents in tool.cut(grid, day).files().items():
             assert (BUNDLED[name] / file).read_bytes() == contents, file
+
+
+@pytest.mark.slow
+def test_the_bundled_street_is_what_the_tool_cuts_today(tool: ModuleType) -> None:
+    files = tool.cut_street(open_simbench(tool.STREET_CODE))
+    assert files == {file.name: file.read_bytes() for file in BUNDLED["street"].iterdir()}
+
+
+def test_a_range_of_days_includes_both_ends() -> None:
+    assert days_in_range("2016-02-28", "2016-03-01") == 3
+    with pytest.raises(ScenarioError, match="swap the two dates"):
+        days_in_range("2016-03-01", "2016-02-28")
 
 
 @pytest.mark.slow

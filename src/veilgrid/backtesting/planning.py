@@ -13,6 +13,7 @@ from veilgrid.control.envelope import (
     error_contribution,
     narrow,
     path_positions,
+    planning_margins,
     safety_factor,
     site_envelope,
     site_paths,
@@ -123,7 +124,7 @@ def _margins(
     aggregator: Aggregator,
     factor: float,
 ) -> tuple[Margins, Margins] | None:
-    """Return the margins for all forecast errors, and for those that no site can control."""
+    """Return the margins of the plan, and the reserve for errors that no site can control."""
     horizon = outlook.scenario.horizon
     block, count = max(60 // horizon.interval_minutes, 1), horizon.interval_count
     firm = outlook.load_errors.copy()
@@ -138,7 +139,9 @@ def _margins(
         inputs = {bus: error_contribution(active[bus], reactive[bus], block) for bus in models}
         margins.append(combine_errors(limits, inputs, aggregator, factor, block, count))
     whole, uncontrollable = margins
-    return None if whole is None or uncontrollable is None else (whole, uncontrollable)
+    if whole is None or uncontrollable is None:
+        return None
+    return planning_margins(limits, whole, uncontrollable), uncontrollable
 
 
 def _plan(

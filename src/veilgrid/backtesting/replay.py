@@ -14,6 +14,7 @@ from veilgrid.backtesting.flows import FlowRecord
 from veilgrid.backtesting.operation import operate
 from veilgrid.backtesting.planning import DEFAULT_SCHEME, prepare_day, site_models
 from veilgrid.backtesting.result import Backtest, ForecastQuality, NetworkResult, SiteResult
+from veilgrid.billing.terms_input import parse_amount
 from veilgrid.control.sums import MIN_GROUP_SIZE, Aggregator, ClearAggregator
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import History, dates_of, open_history, parse_date
@@ -70,7 +71,7 @@ def backtest(
     scheme: str = DEFAULT_SCHEME,
     risk: float | None = None,
     *,
-    community_price: float | None = None,
+    community_price: str | None = None,
     forecasts: str | Path | None = None,
     estimate_prices: bool = False,
     min_group_size: int = MIN_GROUP_SIZE,
@@ -92,7 +93,8 @@ def backtest(
         Accepted share of intervals that break a network limit. It enables margins and operating
         envelopes; the period is then replayed a second time without them, to report their cost.
     community_price
-        The price of shared energy per kWh; by default the mean of ``buy`` and ``sell``.
+        The price of shared energy, such as ``"0.18 EUR/kWh"``; by default
+        the mean of ``buy`` and ``sell``.
     forecasts
         A folder of external forecasts, named like the measured tables.
     estimate_prices
@@ -117,7 +119,10 @@ def backtest(
     warnings = history.check_history(first, 1 if risk is None else RISK_HISTORY_DAYS, "--from")
     period = _period(history, first, last)
     recorded, start, stop = history.scenario, period.bounds[0], period.bounds[-1]
-    price = None if community_price is None else 1e3 * community_price
+    price = None
+    if community_price:
+        option = "--community-price"
+        price = 1e3 * parse_amount(community_price, option, recorded.currency, per_kwh=True)
     if risk is not None and Limits.of(recorded.network).are_absent:
         warnings.append(Finding("--risk", "has no effect, because the network has no limits"))
         options = replace(options, risk=None)

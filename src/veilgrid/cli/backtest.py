@@ -49,8 +49,8 @@ MEMBERS_SHOWN = 20
 )
 @click.option(
     "--community-price",
-    type=float,
-    help="Price of shared energy per kWh. Default: the mean of buy and sell.",
+    metavar="PRICE",
+    help='Price of shared energy, e.g. "0.18 EUR/kWh". Default: the mean of buy and sell.',
 )
 @click.option(
     "--forecasts",

@@ -14,7 +14,7 @@ from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.scenario.folders import save_scenario
 from veilgrid.scenario.importers.pandapower import ImportChoices, all_from_pandapower, read_net
 from veilgrid.scenario.importers.profiles import read_profiles
-from veilgrid.scenario.importers.simbench import from_simbench, open_simbench
+from veilgrid.scenario.importers.simbench import days_in_range, from_simbench, open_simbench
 from veilgrid.scenario.scenario import Scenario
 
 Command = Callable[..., None]
@@ -29,13 +29,17 @@ def _shared_options(command: Command) -> Command:
     """Add the options that both formats take."""
     for option in (
         click.option("--json", "as_json", is_flag=True, help="Print one JSON object."),
-        click.option("--seed", type=int, help="Accepted by every verb; nothing here is random."),
+        click.option(
+            "--seed", type=int, help="Accepted by every command; no result here is random."
+        ),
         click.option(
             "--sell", type=float, help="Flat price for export, per MWh. Default: half of --buy."
         ),
         click.option("--buy", type=float, help="Flat price for import, per MWh. Default: 100."),
-        click.option("--currency", default="EUR", show_default=True, help="Of the prices."),
-        click.option("--name", help="Of the scenario. Default: from the source."),
+        click.option(
+            "--currency", default="EUR", show_default=True, help="Currency of the prices."
+        ),
+        click.option("--name", help="Name of the scenario. Default: from the source."),
         click.option(
             "--out",
             type=click.Path(path_type=Path),
@@ -48,20 +52,26 @@ def _shared_options(command: Command) -> Command:
 
 @import_.command()
 @click.argument("code")
-@click.option("--day", required=True, help="First day, e.g. 2016-06-15; profiles are of 2016.")
 @click.option(
-    "--days", type=click.IntRange(1, 366), default=1, show_default=True, help="Length in days."
+    "--day", "--from", "day", required=True, help="First day, e.g. 2016-06-15; profiles cover 2016."
 )
+@click.option("--to", "last_day", help="Last day, included. Default: the first day.")
+@click.option("--days", type=click.IntRange(1, 366), help="Number of days, instead of --to.")
 @_shared_options
-def simbench(code: str, day: str, days: int, as_json: bool, **options: Any) -> None:
-    """Import the SimBench grid CODE, e.g. 1-MV-rural--2-sw, with its profiles of one day or more.
+def simbench(
+    code: str, day: str, last_day: str | None, days: int | None, as_json: bool, **options: Any
+) -> None:
+    """Import the SimBench grid CODE, e.g. 1-MV-rural--2-sw, with the profiles of a range of days.
 
     Needs the extra: pip install "veilgrid[simbench]".
     """
 
     def build() -> list[Scenario]:
         choices = _choices(options["name"] or f"{code}-{day}", options)
-        return [from_simbench(open_simbench(code), day, day_count=days, choices=choices)]
+        if last_day is not None and days is not None:
+            raise InputError([Finding("option --to", "is given with --days", "use one of them")])
+        count = days or (1 if last_day is None else days_in_range(day, last_day))
+        return [from_simbench(open_simbench(code), day, day_count=count, choices=choices)]
 
     _run(build, options["out"], as_json)
 
@@ -76,7 +86,10 @@ def simbench(code: str, day: str, days: int, as_json: bool, **options: Any) -> N
     "sgen_q_mvar.csv.",
 )
 @click.option(
-    "--time-zone", default="Europe/Berlin", show_default=True, help="Whose clocks profiles show."
+    "--time-zone",
+    default="Europe/Berlin",
+    show_default=True,
+    help="Time zone of the profiles' timestamps.",
 )
 @_shared_options
 def pandapower(
@@ -155,7 +168,8 @@ def _run(build: Callable[[], list[Scenario]], out: Path | None, as_json: bool) -
             f"{horizon.interval_count} intervals of {horizon.interval_minutes} minutes"
         )
         click.echo(str(folder))
-        click.echo(f"next: veilgrid run {folder}", err=True)
+        command = "backtest" if horizon.minutes > 3 * 24 * 60 else "run"
+        click.echo(f"next: veilgrid {command} {folder}", err=True)
 
 
 def _folder(scenario: Scenario, out: Path | None, number: int) -> Path:

@@ -20,10 +20,13 @@ from scipy.special import stdtrit
 from veilgrid.control.model import SiteModel
 from veilgrid.control.sums import Aggregator, Contributions
 from veilgrid.grid.lindistflow import INNER_RADIUS, Correction, Limits
-from veilgrid.grid.network import Floats
+from veilgrid.grid.network import Floats, Tree
 
 IMPORT, EXPORT = 0, 1
 """Indices of the two directions."""
+
+MARGIN_SHARE_MAX: Final = 0.1
+"""The share of a limit's room that a plan gives up at most for controllable errors."""
 
 LOSS_ALLOWANCE: Final = 1.5
 """LinDistFlow overstates a squared voltage by about the square of its drop; so many are kept."""
@@ -89,6 +92,22 @@ def combine_errors(
     rating = np.zeros((count, interval_count))
     rating[rated] = np.hypot(*np.split(margin[count:], 2))
     return Margins(margin[:count], rating)
+
+
+def planning_margins(limits: Limits, whole: Margins, uncontrollable: Margins) -> Margins:
+    """Return the margins of all errors, capped at :data:`MARGIN_SHARE_MAX` of each limit's room.
+
+    Controllers can absorb the remaining errors of generation by curtailment. The margin for the
+    errors that they cannot absorb is never capped.
+    """
+    slack = limits.tree.slack_voltage_pu**2
+    sides = [side for side in (limits.squared_min, limits.squared_max) if side is not None]
+    voltage = MARGIN_SHARE_MAX * min((abs(side - slack) for side in sides), default=0.0)
+    rating = MARGIN_SHARE_MAX * limits.tree.rating_pu[:, np.newaxis]
+    return Margins(
+        np.maximum(np.minimum(whole.voltage, voltage), uncontrollable.voltage),
+        np.maximum(np.minimum(whole.rating, rating), uncontrollable.rating),
+    )
 
 
 def narrow(limits: Limits, margins: Margins) -> Limits:
@@ -167,6 +186,17 @@ def site_envelope(paths: Floats, positions: tuple[Floats, Floats]) -> Envelope:
     )
 
 
+def _voltage_allowance(tree: Tree, drop: float) -> Floats:
+    """Estimate how far LinDistFlow can overstate each squared voltage, (bus,).
+
+    The error has a part in phase with the drop and a part from the angle across the reactances. A
+    branch carries at most its rating, and at most the flow that causes the whole drop.
+    """
+    flow = np.minimum(tree.rating_pu, drop / np.maximum(tree.resistance_pu, 1e-12))
+    angle = tree.path.multiply(tree.reactance_pu * flow).max(axis=1).toarray().ravel()
+    return np.asarray(np.minimum(LOSS_ALLOWANCE * (drop**2 + angle**2), 1.5 * drop))
+
+
 def _directed_rows(limits: Limits, direction: int, interval_count: int) -> tuple[Floats, Floats]:
     """Return the limits that growing import or export can break, as weights and bounds.
 
@@ -180,7 +210,7 @@ def _directed_rows(limits: Limits, direction: int, interval_count: int) -> tuple
     numbers, allowances = [], []
     if (limits.squared_min, limits.squared_max)[direction] is not None:
         numbers += [direction * count + bus for bus in range(count) if bus != tree.root]
-        allowances += [LOSS_ALLOWANCE * (slack - lowest) ** 2] * len(numbers)
+        allowances += np.delete(_voltage_allowance(tree, slack - lowest), tree.root).tolist()
     for side in np.flatnonzero(sign * np.cos(limits.angles) > _SIDE_COSINE_MIN):
         numbers += ((2 + side) * count + limits.rated).tolist()
         allowances += (tree.rating_pu[limits.rated] * (1.0 - lowest / slack)).tolist()

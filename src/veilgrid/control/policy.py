@@ -110,12 +110,16 @@ class Policy:
         One entry for each store of the site's model.
     planned_peak : per-unit
         The import up to which the plan accepts the peak charge.
+    is_damped
+        Whether batteries respond gradually to prices between ``sell`` and ``buy``. With short
+        intervals, an exact response would make similar batteries take turns at full power.
     """
 
     terms: SiteTerms
     plan: Floats = field(repr=False)
     values: tuple[StoreValue, ...] = field(repr=False)
     planned_peak: float = math.inf
+    is_damped: bool = False
 
 
 def day_ahead_contribution(model: SiteModel, plan: Floats, errors: Floats, hours: float) -> Floats:
@@ -160,7 +164,9 @@ def make_policy(
         balancing = planned - np.minimum(share, 1.0) * sums[:-1]
         cost = _StageCost(model, store, terms, balancing, planned - own, peak)
         values.append(_value_store(model, store, plan, cost))
-    return Policy(terms=terms, plan=plan, values=tuple(values), planned_peak=peak)
+    return Policy(
+        terms=terms, plan=plan, values=tuple(values), planned_peak=peak, is_damped=hours < 0.25
+    )
 
 
 def _net_samples(model: SiteModel, plan: Floats, errors: Floats) -> Floats:

@@ -279,6 +279,8 @@ def _merit_order(
             best[group] = np.minimum(room[:-1] / -gain, worthwhile).max(axis=1)
     best = np.minimum(np.maximum(best, lower[:, np.newaxis]), upper[:, np.newaxis])
     _net_out(model, best)
+    if policy.is_damped:
+        _damp(policy, model, t, state, prices, best)
     _enforce_rows(model, model.rows[t], model.bounds[t], best, lower, upper)
     points = np.repeat(best, 2, axis=1)[:, :-1]
     for store in model.stores:
@@ -287,6 +289,34 @@ def _merit_order(
     _enforce_rows(model, model.rows[t], model.bounds[t], points, lower, upper)
     _enforce_gates(model, t, points)
     return points
+
+
+def _damp(
+    policy: Policy, model: SiteModel, t: int, state: SiteState, prices: Floats, best: Floats
+) -> None:
+    """Make the power of batteries proportional to their gain at the inner prices, in place.
+
+    The response at ``buy`` and at the value of surplus stays exact and bounds the inner ones.
+    """
+    terms = policy.terms
+    high = terms.buy[t] + terms.import_price[t]
+    low = min(max(terms.sell[t], 0.0), terms.buy[t]) - terms.export_price[t]
+    inner = np.flatnonzero((prices < high) & (prices > low))
+    if not len(inner) or inner[0] == 0 or inner[-1] == len(prices) - 1:
+        return
+    for store, value, energy in zip(model.stores, policy.values, state.energy, strict=True):
+        if store.discharge is None:
+            continue
+        levels = value.levels[t]
+        marginal = np.interp(energy, (levels[1:] + levels[:-1]) / 2.0, value.marginal[t])
+        gains = (
+            marginal * store.charge_gain[t] - prices[inner],
+            prices[inner] - marginal * store.discharge_gain[t],
+        )
+        for group, gain in zip(store.groups, gains, strict=True):
+            power = model.upper[group, t] * (gain - model.linear[group, t]) / (high - low)
+            least, most = sorted(best[group, [inner[0] - 1, inner[-1] + 1]])
+            best[group, inner] = np.clip(power, least, most)
 
 
 def _net_out(model: SiteModel, setpoints: Floats) -> None:

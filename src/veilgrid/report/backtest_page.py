@@ -71,7 +71,7 @@ def facts(result: Backtest) -> list[Fact]:
         Fact("Cost", _money(result, result.cost), "metered flows and device costs"),
         Fact("Alone", _money(result, result.cost_alone), "batteries follow their own meter"),
         Fact("Perfect foresight", _money(result, result.cost_perfect), "within network limits"),
-        Fact("Better off than alone", f"{gains} of {len(result.sites)} members"),
+        Fact("Better off than alone", f"{gains} of {len(result.sites)}", "members"),
         Fact(
             "Forecast error",
             f"{forecast['mae_kw']:,.1f} kW",
@@ -80,8 +80,8 @@ def facts(result: Backtest) -> list[Fact]:
     ]
     if Limits.of(result.period.network).are_absent and not network.intervals:
         return items
-    value = f"{network.intervals:,} intervals ({100 * network.share:.2f} %)"
-    detail = f"by AC power flow; {result.violations_alone.intervals:,} alone"
+    value = f"{100 * network.share:.2f} %"
+    detail = f"{network.intervals:,} intervals; {result.violations_alone.intervals:,} alone"
     verdict = "bad" if network.share > (result.risk or 0.0) else "good"
     items.append(Fact("Limit violations", value, detail, verdict))
     if result.cost_without_risk is not None and result.violations_without_risk is not None:

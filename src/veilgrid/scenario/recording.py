@@ -5,7 +5,7 @@ The tables are read twice by the usual reader: once to find their extent, and on
 
 import math
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
@@ -16,14 +16,14 @@ from veilgrid.errors import Finding, ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import File, found_files
-from veilgrid.scenario.downloads.series import Column
+from veilgrid.scenario.downloads.series import Column, PartTable
 from veilgrid.scenario.downloads.sources import TARIFF, Source
 from veilgrid.scenario.load import _begin, _read_tables
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.resample import ROW_COLUMNS
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.timestamps import daily, parse_times
-from veilgrid.tables.reader import Notes, Table, told_once
+from veilgrid.tables.reader import Notes, Table, Wanted, told_once
 
 MEASURED_FILES: Final = {
     "load_p_mw.csv": "MW",
@@ -36,7 +36,9 @@ MEASURED_FILES: Final = {
 _DAY: Final = 1440
 _INTERVAL_COUNT_MAX: Final = 1_000_000
 _NO_READING: Final = re.compile(r"|[-–]+|nan|n/?[ae]|null|none|unknown|unavailable", re.IGNORECASE)
-_SUPERSEDED: Final = re.compile("holds only once|which count as 0|lie outside the horizon")
+_SUPERSEDED: Final = re.compile(
+    "holds only once|which count as 0|read as 0|lie outside the|each holds until"
+)
 """Warnings of the reader that do not apply to a recording."""
 
 Gaps = dict[tuple[str, str], NDArray[np.bool_]]
@@ -84,10 +86,25 @@ class _GapReader(PartialScenario):
 
     gaps: Gaps = field(default_factory=dict)
 
-    def _sources_of(self, file: str) -> Iterator[tuple[Source, File]]:
-        for source, own in super()._sources_of(file):
-            is_lenient = file in MEASURED_FILES and not source.missing
-            yield replace(source, missing="zero") if is_lenient else source, own
+    def _read_source(
+        self, file: str, source: Source, own: File, wanted: Wanted, needed: Sequence[str]
+    ) -> list[PartTable]:
+        before = len(self.notes.findings)
+        parts = super()._read_source(file, source, own, wanted, needed)
+        if file not in MEASURED_FILES or source.missing or all(part.placed for part in parts):
+            return parts
+        # Place the rows again with gaps allowed. That rule would also fill empty cells with zeros,
+        # so the cells are kept from the first attempt.
+        del self.notes.findings[before:]
+        lenient = super()._read_source(file, replace(source, missing="zero"), own, wanted, needed)
+        return [
+            replace(
+                part,
+                placed=other.placed,
+                columns=[(name, replace(one, placed=other.placed)) for name, one in part.columns],
+            )
+            for part, other in zip(parts, lenient, strict=False)
+        ]
 
     def values(
         self,
@@ -101,7 +118,11 @@ class _GapReader(PartialScenario):
                 for name in columns:
                     plain = Column(table, self.places.get(table.file), name)
                     masks = map(_mark_gaps, self.parts.get((table.file, name), [plain]))
-                    if found := [mask for mask in masks if mask.any()]:
+                    is_night = any(
+                        one.where == table.file and "for the night" in one.problem
+                        for one in self.notes.remarks
+                    )
+                    if (found := [mask for mask in masks if mask.any()]) and not is_night:
                         key = (file.removesuffix(".csv"), name)
                         self.gaps.setdefault(key, np.logical_or.reduce(found))
         return super().values(table, columns, rule)

@@ -1,0 +1,107 @@
+"""Stability of the control loop, safety of envelopes, and the secure sums against cleartext."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from tests.support.recorded_days import community_tables, write_community
+from veilgrid import open_scenario
+from veilgrid.backtesting.operation import operate
+from veilgrid.backtesting.planning import prepare_day, site_models
+from veilgrid.control.envelope import path_positions, site_envelope
+from veilgrid.control.realtime import SUM_COUNT, clearing_position
+from veilgrid.control.secure_sums import SecureAggregator
+from veilgrid.control.sums import PATH_STEPS, ClearAggregator
+from veilgrid.forecast.history import open_history
+from veilgrid.forecast.outlook import forecast_scenario
+from veilgrid.forecast.rolling import cut
+from veilgrid.grid.ac_power_flow import electrical_check
+from veilgrid.grid.lindistflow import Limits
+
+MEMBERS = (2, 3, 4, 5, 6)
+MINUTES = 60
+
+
+@pytest.fixture(scope="module")
+def evening(tmp_path_factory):
+    """Five homes on one-minute data, whose loads are constant but for a step at minute 20."""
+    tables = community_tables(days=3, homes=5, minutes=1)
+    tables["tariff"].iloc[:, 0] = 0.3
+    tables["devices"].loc[tables["devices"]["kind"] == "battery", "energy_initial_kwh"] = 3.5
+    start = 2 * 1440 + 21 * 60
+    tables["load_p_kw"].iloc[start:] = 0.5
+    tables["load_p_kw"].iloc[start + 20 :, 0] = 5.5
+    folder = write_community(tmp_path_factory.mktemp("minutes") / "in", tables, minutes=1)
+    recorded = open_history(folder).scenario
+    outlook = forecast_scenario(recorded, start, start + 180)
+    policies = prepare_day(outlook, MEMBERS, "exchange", ClearAggregator(), None, 2).policies
+    actual = cut(recorded, start, start + 180)
+    return policies, site_models(actual, actual.day(), MEMBERS)
+
+
+def net_kw(evening, aggregator, **options):
+    policies, measured = evening
+    setpoints = operate(policies, measured, MINUTES, aggregator, **options).setpoints
+    return np.array([100 * measured[bus].net_demand(setpoints[bus])[0] for bus in MEMBERS])
+
+
+@pytest.mark.parametrize(("steps", "delay"), [(1, 0), (6, 1), (1, 1), (1, 5)])
+def test_late_sums_and_silent_sites_cause_no_oscillation(evening, steps, delay) -> None:
+    net = net_kw(evening, ClearAggregator(), steps=steps, delay=delay, silent={6})
+    exchange, late = net.sum(axis=0), delay / steps
+    settled = np.delete(exchange, np.arange(20, 20 + int(np.ceil(late))))
+    assert np.abs(settled).max() < 0.05
+    # The step of 5 kW shows for as long as the sums are late, and never overshoots.
+    assert exchange.sum() == pytest.approx(5 * late, abs=0.1)
+    assert np.abs(np.diff(exchange)).sum() <= 2 * 5 + 0.2
+    # No battery goes back and forth against the others either.
+    assert np.abs(np.diff(net)).sum(axis=1).max() <= 3 * 5
+
+
+def test_without_sums_each_site_covers_its_own_load(evening) -> None:
+    net = net_kw(evening, ClearAggregator(min_group_size=6))
+    np.testing.assert_allclose(net[1:], 0, atol=1e-9)
+    np.testing.assert_allclose(net[0, 20:], 5.5 - 3)
+
+
+def test_the_clearing_position_is_where_the_sums_cross_zero() -> None:
+    sums = np.arange(SUM_COUNT) - 2.25
+    assert clearing_position(sums) == 2.25
+    assert clearing_position(sums + 9) == 0
+    assert clearing_position(sums - 99) == SUM_COUNT - 1
+
+
+@pytest.mark.parametrize("rating", [0.16, np.inf])
+def test_the_ac_power_flow_is_safe_everywhere_within_the_envelopes(rating) -> None:
+    network, random = open_scenario("street").network, np.random.default_rng(3)
+    branches = tuple(replace(branch, rating_mva=rating) for branch in network.branches)
+    network, count = replace(network, branches=branches), len(network.buses)
+    paths = {}
+    for bus in range(1, count):
+        knots = np.cumsum(random.uniform(0, 0.1, (4, 20)), axis=0) * [[0], [0.02], [1], [1]]
+        paths[bus] = np.stack([[knots, 0 * knots], [-knots, 0 * knots]])
+    positions = path_positions(Limits.of(network), paths, ClearAggregator())
+    assert 1 < np.min(positions) <= np.max(positions) < 3  # The limits bind.
+    envelopes = np.array([site_envelope(path, positions) for path in paths.values()])
+    lower, upper = (np.vstack([np.zeros(20), envelopes[:, side]]) for side in (0, 1))
+    for share in (0.0, 1.0, random.integers(0, 2, lower.shape)):
+        assert electrical_check(network, lower + share * (upper - lower), 0 * lower).passed
+    assert not electrical_check(network, 1.4 * lower, 0 * lower).passed
+
+
+def test_secure_results_equal_the_cleartext_ones() -> None:
+    random = np.random.default_rng(5)
+    inputs = {bus: np.cumsum(random.uniform(0, 0.1, (2, 4, 5)), axis=1) for bus in (0, 2, 3)}
+    weights, bounds = random.uniform(0, 1, (3, 4, 2)), np.tile([0.01, 0.3, 0.4, 0.5, 9.0], (3, 1))
+    clear, secure = ClearAggregator(), SecureAggregator((0, 1, 2, 3))  # Site 1 is silent.
+    np.testing.assert_allclose(secure.total(inputs), clear.total(inputs), atol=1e-6)
+    deviations = secure.deviation(inputs, weights), clear.deviation(inputs, weights)
+    np.testing.assert_allclose(*deviations, rtol=1e-3)
+    positions = secure.furthest(inputs, weights, bounds), clear.furthest(inputs, weights, bounds)
+    np.testing.assert_allclose(*positions, atol=1 / PATH_STEPS)
+    assert (positions[0][0], positions[0][-1]) == (-1, 3)
+
+
+def test_the_parties_reveal_nothing_of_too_small_a_group() -> None:
+    assert SecureAggregator((0, 1, 2)).total({0: np.ones(2), 2: np.ones(2)}) is None

@@ -1,0 +1,75 @@
+"""Forecasts from a meter history, and the tables that ``veilgrid forecast`` writes."""
+
+import json
+
+import numpy as np
+import pandas as pd
+import pytest
+from click.testing import CliRunner
+
+from tests.support.recorded_days import add_devices, community_tables, write_community
+from veilgrid import open_scenario
+from veilgrid.cli import cli
+from veilgrid.forecast.export import forecast_day
+from veilgrid.forecast.profiles import Calendar, estimate_prices, forecast_series
+from veilgrid.grid.horizon import Horizon
+
+SPRING = Horizon(
+    start="2024-03-18T00:00:00+01:00",
+    interval_minutes=60,
+    interval_count=1,
+    time_zone="Europe/Berlin",
+)
+KNOWN = SPRING.days_later(0, 15)
+CALENDAR = Calendar.of(SPRING, 0, KNOWN + 36)
+CLOCK = np.array([float(SPRING.local_time(at).hour) for at in range(KNOWN + 36)])
+
+
+def test_a_daily_pattern_survives_gaps_and_a_change_of_the_clocks() -> None:
+    history = CLOCK[:KNOWN].copy()
+    history[-60:-30] = np.nan
+    later = CLOCK[KNOWN:] > 3  # The hour that the clocks skip has no counterpart.
+    np.testing.assert_allclose(forecast_series(history, CALENDAR).mean[later], CLOCK[KNOWN:][later])
+    np.testing.assert_allclose(estimate_prices(CLOCK[:KNOWN], CALENDAR), CLOCK)
+
+
+def test_quantiles_cover_their_share_of_the_readings() -> None:
+    random, covered = np.random.default_rng(0), []
+    for _ in range(100):
+        series = random.gamma(2.0, size=KNOWN + 36)
+        low, high = forecast_series(series[:KNOWN], CALENDAR).quantiles([0.1, 0.9])
+        covered.append((low <= series[KNOWN:]) & (series[KNOWN:] <= high))
+    assert np.mean(covered) == pytest.approx(0.8, abs=0.04)
+
+
+def test_an_external_forecast_is_used_with_its_own_past_errors(tmp_path) -> None:
+    tables = community_tables()
+    (tmp_path / "weather").mkdir()
+    (tables["available_kw"][["pv-1"]] + 0.1).to_csv(tmp_path / "weather" / "available_kw.csv")
+    folder = write_community(tmp_path / "in", tables)
+    series = forecast_day(folder, "2024-05-04", forecasts=tmp_path / "weather").outlook.series
+    forecast = series["available_mw", "pv-1"]
+    np.testing.assert_allclose(1e3 * forecast.mean, tables["available_kw"]["pv-1"][72:108] + 0.1)
+    np.testing.assert_allclose(1e3 * forecast.errors, -0.1)
+
+
+def test_the_command_writes_a_scenario_that_extends_beyond_midnight(tmp_path) -> None:
+    tables = community_tables()
+    car = {"device": "car", "bus": "home-1", "kind": "ev_charger", "charge_max_kw": 4}
+    add_devices(
+        tables, car | {"energy_required_kwh": 9, "window_start": "18:00", "window_end": "07:00"}
+    )
+    for name in ("load_p_kw", "available_kw"):
+        tables[name] = tables[name][:-24]  # Tomorrow has prices but no readings.
+    folder, out = write_community(tmp_path / "in", tables), tmp_path / "out"
+    arguments = ["forecast", str(folder), "--out", str(out), "--json"]
+    answer = json.loads(CliRunner().invoke(cli, arguments, catch_exceptions=False).stdout)
+    assert any("no prices from 2024-05-06 00:00" in warning for warning in answer["warnings"])
+    scenario = open_scenario(out)
+    assert scenario.horizon.start.startswith("2024-05-05T00:00")
+    assert scenario.horizon.interval_count == 36
+    assert (scenario.devices[-1].window_start, scenario.devices[-1].window_end) == (18, 31)
+    np.testing.assert_allclose(scenario.buy[:24], 1e3 * tables["tariff"].iloc[-24:, 0])
+    quantiles = pd.read_csv(answer["quantiles"])
+    assert (quantiles["p10"] <= quantiles["p90"]).all()
+    assert set(quantiles["series"]) == {"load_p_kw", "available_kw"}
