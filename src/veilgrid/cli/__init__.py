@@ -1,4 +1,4 @@
-"""The one command ``veilgrid``: parse, call, print, exit."""
+"""Entry point of ``veilgrid``: the list of commands, error reporting and exit codes."""
 
 import importlib
 import json
@@ -45,45 +45,45 @@ _VERBS = {
     "serve": "veilgrid.cli.serve:serve",
     "devices": "veilgrid.cli.deploy.devices:devices",
 }
-"""Where each verb lives; loaded when it is called, so that help and errors come at once."""
+"""Import path of each command. A command is imported on use, so that startup stays fast."""
 
 _ABOUT = {
-    "run": "Plan a day, or several, on one network.",
-    "compare": "Plan one day under several schemes, side by side.",
+    "run": "Plan the dispatch of one or more days.",
+    "compare": "Compare coordination schemes on one day.",
     "backtest": "Replay recorded days with forecasts, real-time control and bills.",
     "forecast": "Forecast loads and generation from the meter history.",
-    "attack": "Manipulate a day and see what it gains.",
-    "audit": "Recover what each role can learn of a site.",
-    "report": "Render the report of a run anew.",
-    "new": "Write a small scenario folder to start from.",
-    "import": "Make a scenario folder from another format.",
-    "aggregate": "Compute one figure of many readings nobody shows.",
-    "committee": "Set up organisations that compute such figures, day in, day out.",
-    "send": "Hand one source's reading in to a committee.",
-    "sensitivity": "Show which source could sway such a figure.",
-    "capacity": "Say what a fleet that may fail can be relied on for.",
-    "market": "Clear a market without showing any bid.",
+    "attack": "Run an attack against a scheme and report its outcome.",
+    "audit": "Measure how much of a site's data each role can recover.",
+    "report": "Render the report of an earlier run again.",
+    "new": "Create a small example scenario to edit.",
+    "import": "Import a scenario from SimBench or pandapower.",
+    "aggregate": "Compute a private aggregate of meter readings (MPC).",
+    "committee": "Set up and query a service for private aggregates.",
+    "send": "Send a meter reading or a market order to a committee.",
+    "sensitivity": "Measure each source's influence on an aggregate.",
+    "capacity": "Compute the firm capacity of a fleet of devices.",
+    "market": "Clear a double auction on secret-shared bids.",
     "bill": "Bill a community's members from meter readings.",
-    "bench": "Measure veilgrid beside its peers in the same run.",
-    "simulate": "Run a day on a simulated network, with faults.",
-    "up": "Run a day by processes on this machine.",
+    "bench": "Run benchmarks against reference implementations.",
+    "simulate": "Simulate a day with injected network and process faults.",
+    "up": "Run a multi-process deployment on this machine.",
     "node": "Run one process of a deployment.",
     "verify": "Check a statement, a ledger export or an attestation.",
-    "init": "Make the folder of a new deployment.",
-    "join": "Take part in a deployment with keys of your own.",
+    "init": "Create the folder of a new deployment.",
+    "join": "Join a deployment with your own keys.",
     "member": "Add or remove a member of a running deployment.",
-    "key": "Make, replace and look at keys of a deployment.",
-    "serve": "Show results in a browser.",
-    "devices": "Hand set-points on to devices, take their reports in.",
+    "key": "Create, rotate and inspect the keys of a deployment.",
+    "serve": "Serve a dashboard of results.",
+    "devices": "Send set-points to devices and receive their reports.",
 }
-"""What the list of verbs says of each, without loading it."""
+"""One-line summary of each command, so that ``--help`` need not import it."""
 
 _PORTABLE = frozenset({"backtest", "bill", "forecast", "import", "new", "report", "run"})
 """Commands that need no other process and therefore also run on Windows."""
 
 
-class _Verbs(click.Group):
-    """A group that imports a verb only when it is needed."""
+class _LazyGroup(click.Group):
+    """A group that imports a command only when it is needed."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
         return list(_VERBS)
@@ -107,12 +107,12 @@ class _Verbs(click.Group):
             formatter.write_dl(list(_ABOUT.items()))
 
 
-@click.group(cls=_Verbs)
+@click.group(cls=_LazyGroup)
 @click.version_option(package_name="veilgrid")
 def cli() -> None:
-    """Plan and settle distributed energy resources together without handing over data.
+    """Plan, control and bill distributed energy resources without sharing private data.
 
-    Start with: veilgrid run. It plans the bundled day and prints what came out.
+    Start with `veilgrid run`, which plans the bundled example day and prints a summary.
     """
 
 
@@ -166,6 +166,6 @@ def _fail(message: str, code: int, findings: Sequence[Finding] = (), *, as_json:
 
 
 def _drop_output() -> None:
-    """Let what is left for a stdout that takes nothing more go nowhere, not into a traceback."""
+    """Redirect a broken stdout to the null device, so that the final flush cannot fail."""
     with suppress(OSError, ValueError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

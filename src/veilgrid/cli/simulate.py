@@ -139,7 +139,7 @@ def _faults(path: Path | None) -> Faults:
     try:
         text = path.read_text(encoding="utf-8")
     except UnicodeDecodeError:
-        raise InputError([Finding(str(path), "is no UTF-8 text")]) from None
+        raise InputError([Finding(str(path), "is not UTF-8 text")]) from None
     return load(text, Faults, str(path))
 
 

@@ -1,4 +1,4 @@
-"""What every ``veilgrid up`` has: a dashboard, the events that it follows, and an orderly end."""
+"""Shared parts of ``veilgrid up``: the dashboard, its event file and graceful shutdown."""
 
 import json
 import math
@@ -20,22 +20,24 @@ RESULT = "result.json"
 
 @contextmanager
 def stoppable() -> Iterator[None]:
-    """Let Ctrl-C and SIGTERM end this process in order, and its processes with it."""
+    """Turn SIGINT and SIGTERM into ``KeyboardInterrupt``, so that child processes are stopped."""
 
     def stop(_number: int, _frame: FrameType | None) -> None:
         raise KeyboardInterrupt
 
-    held = {number: signal.signal(number, stop) for number in (signal.SIGTERM, signal.SIGINT)}
+    previous_handlers = {
+        number: signal.signal(number, stop) for number in (signal.SIGTERM, signal.SIGINT)
+    }
     try:
         yield
     finally:
-        for number, former in held.items():
+        for number, former in previous_handlers.items():
             signal.signal(number, former)
 
 
 @contextmanager
 def dashboard(folder: Path) -> Iterator[str]:
-    """Start the dashboard of a folder on a free port; end it when done."""
+    """Serve the dashboard of a folder on a free port, yield its URL, and stop it on exit."""
     command = [sys.executable, "-m", "veilgrid", "serve", str(folder)]
     process = subprocess.Popen(  # noqa: S603 - our own interpreter, our own module
         [*command, "--port", "0", "--read-only", "--json"],
@@ -74,10 +76,10 @@ class EventFile:
             file.write(as_line({"kind": kind, "time": moment, **fields}))
 
 
-def as_line(told: dict[str, Any], indent: int | None = None) -> str:
-    """Write JSON; what is infinite, as the residual of a first step, is null there."""
-    known = {
+def as_line(payload: dict[str, Any], indent: int | None = None) -> str:
+    """Return a line of JSON in which non-finite numbers, such as a first residual, are null."""
+    finite = {
         key: None if isinstance(value, float) and not math.isfinite(value) else value
-        for key, value in told.items()
+        for key, value in payload.items()
     }
-    return json.dumps(known, indent=indent, allow_nan=False) + "\n"
+    return json.dumps(finite, indent=indent, allow_nan=False) + "\n"

@@ -1,6 +1,6 @@
-"""``veilgrid up --scheme sealed``: parties, sites and operator of a sealed day, each a process.
+"""``veilgrid up --scheme sealed``: run the parties, sites and operator as local processes.
 
-What is shown and written is what the operator may know: what opened to all, and who pays what.
+The output holds only what the operator may know: the public outputs and the payments.
 """
 
 import json
@@ -44,13 +44,13 @@ def up_sealed(
     once: bool,
     as_json: bool,
 ) -> int:
-    """Run a sealed day by processes with a dashboard; return the exit code."""
+    """Run a sealed day in local processes with a dashboard; return the exit code."""
     day, code = scenario.day(), 1
     _check(party_count, site_processes)
     remarks = tell(scenario.remarks)
     public = PublicDay.of(day, Limits.of(day.network))
-    more = {"degree": (party_count - 1) // 2, "site_processes": site_processes}
-    crew = Crew.drawn(party_count, len(day.sites), SystemRandomness(), **more)
+    options = {"degree": (party_count - 1) // 2, "site_processes": site_processes}
+    crew = Crew.drawn(party_count, len(day.sites), SystemRandomness(), **options)
     with stoppable(), tempfile.TemporaryDirectory(prefix="veilgrid-up-") as temporary:
         folder = out if out is not None else Path(temporary)
         folder.mkdir(parents=True, exist_ok=True)
@@ -58,34 +58,34 @@ def up_sealed(
         for remark in remarks:
             events.write("note", source=scenario.name, text=remark)
         try:
-            with dashboard(folder) as url, deployed(day, public, crew, tell=_say) as running:
+            with dashboard(folder) as url, deployed(day, public, crew, tell=_log) as running:
                 _show_processes(running, url, folder, remarks, as_json=as_json)
                 began = time.monotonic()
                 ended = _watch(running, events, public.register.unit)
                 result = _result(day, ended, time.monotonic() - began)
                 _show_result(result, folder / RESULT, events)
-                is_wanted = result["status"] == "converged" and result["ac_check"]["passed"]
-                code = 0 if is_wanted else 1
+                is_successful = result["status"] == "converged" and result["ac_check"]["passed"]
+                code = 0 if is_successful else 1
                 if not (once or as_json):
-                    click.echo("the day has ended; Ctrl-C ends all processes")
+                    click.echo("the run has finished; Ctrl-C stops all processes")
                     while True:
                         running.deployment.wait(0)
                         time.sleep(0.5)
         except KeyboardInterrupt:
-            _say("stopped; all processes have ended")
+            _log("stopped; all processes have ended")
     return code
 
 
-def _say(line: str) -> None:
+def _log(line: str) -> None:
     click.echo(line, err=True)
 
 
 def _check(party_count: int, site_processes: int) -> None:
     findings = []
     if not 3 <= party_count <= 7:
-        findings.append(Finding("--parties", f"is {party_count}, must be 3 to 7", "take 3"))
+        findings.append(Finding("--parties", f"is {party_count}, must be 3 to 7", "use 3"))
     if site_processes < 1:
-        findings.append(Finding("--sites", f"is {site_processes}", "take 3"))
+        findings.append(Finding("--sites", f"is {site_processes}, must be at least 1", "use 3"))
     if findings:
         raise InputError(findings)
 
@@ -95,30 +95,34 @@ def _show_processes(
 ) -> None:
     processes = running.processes
     if as_json:
-        told = {"processes": processes, "dashboard": url, "out": str(folder), "remarks": remarks}
-        click.echo(json.dumps(told))
+        payload = {"processes": processes, "dashboard": url, "out": str(folder), "remarks": remarks}
+        click.echo(json.dumps(payload))
         sys.stdout.flush()
         return
-    for one in processes:
-        click.echo(f"{one['node']:<14}{one['role']:<11}pid {one['pid']}")
+    for process in processes:
+        click.echo(f"{process['node']:<14}{process['role']:<11}pid {process['pid']}")
     click.echo(f"dashboard: {url}")
     victim = processes[0]["pid"]
-    click.echo(f"try: kill -9 {victim}, it is started again and the day goes on; Ctrl-C ends all")
+    click.echo(f"try: kill -9 {victim} (it is restarted and resumes); Ctrl-C stops all processes")
 
 
 def _watch(running: SealedDay, events: EventFile, unit: float) -> Collected | Stopped:
-    """Wait for the end of the day, and tell the dashboard; return how it ended for the operator."""
-    for one in running.processes:
-        events.write("process", source=one["node"], status="running", text=one["role"])
+    """Forward progress to the dashboard until the day is planned; return the operator's result."""
+    for process in running.processes:
+        events.write("process", source=process["node"], status="running", text=process["role"])
 
-    def watch(node: NodeId, told: Told) -> None:
-        if isinstance(told, Iterated) and node == "party-1":
-            numbers = {"primal": told.residual, "dual": told.gap * unit, "cost": told.cost * unit}
-            events.write("iteration", source="operator", iteration=told.iteration, **numbers)
+    def watch(node: NodeId, payload: Told) -> None:
+        if isinstance(payload, Iterated) and node == "party-1":
+            numbers = {
+                "primal": payload.residual,
+                "dual": payload.gap * unit,
+                "cost": payload.cost * unit,
+            }
+            events.write("iteration", source="operator", iteration=payload.iteration, **numbers)
 
     def restarted(node: NodeId) -> None:
-        events.write("process", source=node, status="running", text="was killed, started again")
-        _say(f"{node} was killed and is started again")
+        events.write("process", source=node, status="running", text="restarted")
+        _log(f"{node} was killed and has been restarted")
 
     while not running.wait(60.0, watch, restarted):
         pass
@@ -126,11 +130,16 @@ def _watch(running: SealedDay, events: EventFile, unit: float) -> Collected | St
 
 
 def _result(day: Day, ended: Collected | Stopped, seconds: float) -> dict[str, Any]:
-    """Write how a day ended, as JSON has it."""
+    """Return the contents of ``result.json``."""
     if isinstance(ended, Stopped):
-        told = {"status": "aborted", "reason": ended.reason, "culprits": ended.culprits}
+        payload = {"status": "aborted", "reason": ended.reason, "culprits": ended.culprits}
         nothing = dict.fromkeys(("vm_min_pu", "vm_max_pu"))
-        return {**told, "cost": None, "ac_check": {"passed": False, **nothing}, "seconds": seconds}
+        return {
+            **payload,
+            "cost": None,
+            "ac_check": {"passed": False, **nothing},
+            "seconds": seconds,
+        }
     public = ended.public
     certificate, names = public["certificate"], [str(site.name) for site in day.sites]
     electrical = certificate.get("electrical", {})
@@ -155,7 +164,7 @@ def _show_result(result: dict[str, Any], path: Path, events: EventFile) -> None:
     path.write_text(as_line(result, indent=1), encoding="utf-8")
     status, cost = result["status"], result["cost"]
     events.write("job", source="day", status=status, text="the day has ended", cost=cost)
-    known = "unknown" if cost is None else f"{cost:,.2f}"
+    cost_text = "unknown" if cost is None else f"{cost:,.2f}"
     reason = f" ({result['reason']})" if "reason" in result else ""
-    _say(f"{status}{reason}: cost {known}, {result['seconds']:.1f} s by processes")
-    _say(f"result: {path}")
+    _log(f"{status}{reason}: cost {cost_text}, {result['seconds']:.1f} s")
+    _log(f"result: {path}")

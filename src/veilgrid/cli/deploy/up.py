@@ -1,6 +1,6 @@
-"""``veilgrid up``: a day by real processes on this machine, with a dashboard [masked 11].
+"""``veilgrid up``: run a multi-process deployment on this machine, with a dashboard [masked 11].
 
-What runs where, and what was not tried, is in [privacy 1].
+[privacy 1] describes which role runs where, and which setups are untested.
 """
 
 import json
@@ -38,17 +38,37 @@ _DAY_TIMEOUT_S = 1800.0
     "--scheme",
     type=click.Choice(["masked", "sealed"]),
     default="masked",
-    help="How sites' data stays shut. Default: masked.",
+    help="Scheme that protects the sites' data. Default: masked.",
 )
-@click.option("--validators", default=4, help="Of a masked day; 3f + 1 bear f liars. Default: 4.")
-@click.option("--workers", default=2, help="Of a masked day: third parties that solve. Default: 2.")
-@click.option("--parties", default=3, help="Of a sealed day, 3 to 7. Default: 3.")
-@click.option("--sites", "site_processes", default=3, help="Processes of edge devices. Default: 3.")
+@click.option(
+    "--validators",
+    default=4,
+    help="Number of validators (masked only); 3f + 1 tolerate f Byzantine faults. Default: 4.",
+)
+@click.option(
+    "--workers", default=2, help="Number of third-party solvers (masked only). Default: 2."
+)
+@click.option(
+    "--parties", default=3, help="Number of MPC parties (sealed only), 3 to 7. Default: 3."
+)
+@click.option(
+    "--sites",
+    "site_processes",
+    default=3,
+    help="Number of processes that run the sites. Default: 3.",
+)
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for events and the result.")
-@click.option("--rehearse", default=0, help="Where gates close daily: plan so many days at once.")
-@click.option("--once", is_flag=True, help="End when the day has ended, as --json does.")
-@click.option("--seed", type=int, help="Accepted by every verb; real processes are not repeatable.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object when all run.")
+@click.option(
+    "--rehearse",
+    default=0,
+    help="For a deployment that plans daily: plan this many days now, without waiting for gate "
+    "closure.",
+)
+@click.option("--once", is_flag=True, help="Exit when the day is planned; implied by --json.")
+@click.option("--seed", type=int, help="Ignored: runs of real processes are not reproducible.")
+@click.option(
+    "--json", "as_json", is_flag=True, help="Print one JSON object once all processes have started."
+)
 def up(
     scenario: str,
     scheme: str,
@@ -62,12 +82,12 @@ def up(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Run a day of SCENARIO by processes on this machine, with mutual TLS.
+    """Plan SCENARIO with one process per role on this machine, connected by mutual TLS.
 
-    Operator, validators, workers and the sites' edge devices of a masked day are processes of their
-    own. Any worker and f of 3f + 1 validators may be killed, and the day ends the same. Of a sealed
-    day so are the parties, the sites and the operator; who is killed is started again and goes on.
-    Ctrl-C ends all.
+    The masked scheme runs an operator, validators, workers and the sites' edge devices. Any worker
+    and f of 3f + 1 validators may be killed without changing the result. The sealed scheme runs
+    the MPC parties, the sites and an operator; a killed process is restarted and resumes from its
+    journal. Ctrl-C stops all processes.
 
     If SCENARIO is a deployment's folder, its processes on this host run instead, day after day.
 
@@ -81,90 +101,98 @@ def up(
       veilgrid up my-grid
     """
     if is_deployment(Path(scenario)):
-        given = ["--out", str(out or results_folder(Path(scenario))), *(["--once"] if once else [])]
-        given += ["--rehearse", str(rehearse)] if rehearse else []
-        return run_host(Path(scenario), given, lambda text: click.echo(text, err=True))
+        arguments = [
+            "--out",
+            str(out or results_folder(Path(scenario))),
+            *(["--once"] if once else []),
+        ]
+        arguments += ["--rehearse", str(rehearse)] if rehearse else []
+        return run_host(Path(scenario), arguments, lambda text: click.echo(text, err=True))
     if rehearse:
         advice = "leave it out, or name a folder of `veilgrid init --closes`"
         raise InputError([Finding("--rehearse", "is for deployments that plan every day", advice)])
-    opened = open_scenario(scenario)
+    loaded = open_scenario(scenario)
     if scheme == "sealed":
-        return up_sealed(opened, parties, site_processes, out, once=once, as_json=as_json)
-    day = opened.day()
+        return up_sealed(loaded, parties, site_processes, out, once=once, as_json=as_json)
+    day = loaded.day()
     size = _size(validators, workers, site_processes, len(day.flexible))
-    remarks = tell(opened.remarks)
+    remarks = tell(loaded.remarks)
     with stoppable(), tempfile.TemporaryDirectory(prefix="veilgrid-up-") as temporary:
         folder = out if out is not None else Path(temporary)
         folder.mkdir(parents=True, exist_ok=True)
         events = EventFile(folder / EVENTS)
         for remark in remarks:
-            events.write("note", source=opened.name, text=remark)
+            events.write("note", source=loaded.name, text=remark)
         try:
             with dashboard(folder) as url, deployed(day, size) as running:
-                _tell(running, url, folder, remarks, as_json=as_json)
+                _show_processes(running, url, folder, remarks, as_json=as_json)
                 ended = _watch(running, events)
                 result = _show(ended, folder / RESULT, running.seconds)
                 if not (once or as_json):
-                    click.echo("the day has ended; Ctrl-C ends all processes")
+                    click.echo("the run has finished; Ctrl-C stops all processes")
                     while True:
                         running.deployment.wait(0)
                         time.sleep(0.5)
         except KeyboardInterrupt:
             click.echo("stopped; all processes have ended", err=True)
             result = _read(folder / RESULT)
-        return 0 if result is not None and _is_wanted(result) else 1
+        return 0 if result is not None and _is_successful(result) else 1
 
 
-def _is_wanted(result: dict[str, Any]) -> bool:
+def _is_successful(result: dict[str, Any]) -> bool:
     return bool(result["status"] == "converged" and result["ac_check"]["passed"])
 
 
 def _read(path: Path) -> dict[str, Any] | None:
-    found: dict[str, Any] | None = json.loads(path.read_text()) if path.exists() else None
-    return found
+    result: dict[str, Any] | None = json.loads(path.read_text()) if path.exists() else None
+    return result
 
 
 def _size(validators: int, workers: int, site_processes: int, flexible: int) -> Size:
     findings = []
     if validators < 4 or validators % 3 != 1:
-        findings.append(Finding("--validators", f"is {validators}, must be 3f + 1", "take 4"))
+        findings.append(Finding("--validators", f"is {validators}, must be 3f + 1", "use 4"))
     if workers < 1:
-        findings.append(Finding("--workers", f"is {workers}", "take 2"))
+        findings.append(Finding("--workers", f"is {workers}, must be at least 1", "use 2"))
     if site_processes < 1:
-        findings.append(Finding("--sites", f"is {site_processes}", "take 3"))
+        findings.append(Finding("--sites", f"is {site_processes}, must be at least 1", "use 3"))
     if not flexible:
-        findings.append(Finding("SCENARIO", "no site has a choice", "there is nothing to plan"))
+        findings.append(Finding("SCENARIO", "has no flexible devices", "there is nothing to plan"))
     if findings:
         raise InputError(findings)
     return Size(validators=validators, workers=workers, site_processes=site_processes)
 
 
-def _tell(
+def _show_processes(
     running: DayDeployment, url: str, folder: Path, remarks: list[str], *, as_json: bool
 ) -> None:
-    """Say what runs, where, and what can be done."""
+    """Print the running processes, the dashboard's address and a hint."""
     processes = running.processes
     if as_json:
-        told = {"processes": processes, "dashboard": url, "out": str(folder), "remarks": remarks}
-        click.echo(json.dumps(told))
+        payload = {"processes": processes, "dashboard": url, "out": str(folder), "remarks": remarks}
+        click.echo(json.dumps(payload))
         sys.stdout.flush()
         return
-    for one in processes:
-        click.echo(f"{one['node']:<14}{one['role']:<11}pid {one['pid']}")
-    victim = next(one["pid"] for one in processes if one["role"] == "validator")
+    for process in processes:
+        click.echo(f"{process['node']:<14}{process['role']:<11}pid {process['pid']}")
+    victim = next(process["pid"] for process in processes if process["role"] == "validator")
     click.echo(f"dashboard: {url}")
-    click.echo(f"try: kill -9 {victim}, and the day goes on; Ctrl-C ends all")
+    click.echo(f"try: kill -9 {victim} (planning continues); Ctrl-C stops all processes")
 
 
 def _watch(running: DayDeployment, events: EventFile) -> DayResult | None:
-    """Wait for the end of the day, and tell the dashboard."""
-    alive = {str(one["node"]): str(one["role"]) for one in running.processes}
+    """Wait until the day is planned, forwarding progress to the dashboard."""
+    alive = {str(process["node"]): str(process["role"]) for process in running.processes}
     for name, role in alive.items():
         events.write("process", source=name, status="running", text=role)
 
-    def step(one: StepEnded) -> None:
+    def step(ended: StepEnded) -> None:
         events.write(
-            "iteration", source="operator", iteration=one.step, primal=one.primal, dual=one.dual
+            "iteration",
+            source="operator",
+            iteration=ended.step,
+            primal=ended.primal,
+            dual=ended.dual,
         )
 
     deadline = time.monotonic() + _DAY_TIMEOUT_S
@@ -184,14 +212,14 @@ def _watch(running: DayDeployment, events: EventFile) -> DayResult | None:
 
 
 def _show(result: DayResult | None, path: Path, seconds: float) -> dict[str, Any] | None:
-    """Write and print how the day ended; standard output is not touched."""
+    """Write the result to ``path`` and summarise it on standard error."""
     if result is None:
-        click.echo("the day did not end: the operator's process has gone or time ran out", err=True)
+        click.echo("no result: the operator's process exited or the run timed out", err=True)
         return None
-    told = {**result_told(result), "seconds": seconds}
-    path.write_text(as_line(told, indent=1), encoding="utf-8")
+    payload = {**result_told(result), "seconds": seconds}
+    path.write_text(as_line(payload, indent=1), encoding="utf-8")
     cost = "unknown" if result.cost is None else f"{result.cost:,.2f}"
-    what = f"cost {cost}, {result.iterations} iterations, {seconds:.1f} s by processes"
-    click.echo(f"{result.status}: {what}", err=True)
+    summary = f"cost {cost}, {result.iterations} iterations, {seconds:.1f} s"
+    click.echo(f"{result.status}: {summary}", err=True)
     click.echo(f"result: {path}", err=True)
-    return told
+    return payload
