@@ -14,7 +14,7 @@ from veilgrid.analytics.capacity.program import (
     FILL_STEPS,
     Bins,
     Capacity,
-    History,
+    FailureModel,
     Tally,
     bins_of,
     exact_capacity,
@@ -40,7 +40,7 @@ def exact_masses(units: np.ndarray, failure: np.ndarray) -> np.ndarray:
     return masses
 
 
-def exact(units: np.ndarray, history: History, miss: float) -> tuple[int, float]:
+def exact(units: np.ndarray, history: FailureModel, miss: float) -> tuple[int, float]:
     """Return the largest sum that is missed with at most ``miss``, and the mean of the worst."""
     masses = sum(
         weight * exact_masses(units, row)
@@ -54,7 +54,7 @@ def exact(units: np.ndarray, history: History, miss: float) -> tuple[int, float]
 
 
 def found(
-    capacities: np.ndarray, history: History, confidence: float, step: float = 0.0
+    capacities: np.ndarray, history: FailureModel, confidence: float, step: float = 0.0
 ) -> Capacity:
     bins = bins_of(float(capacities[capacities > 0].min()), float(capacities.max()), step)
     mpc, classes = Plain(), history.classes()
@@ -63,10 +63,10 @@ def found(
     return mpc.run(saddlepoint_capacity(mpc, sums, bins, history, classes, confidence))
 
 
-def shocked(rng: np.random.Generator, count: int) -> History:
+def shocked(rng: np.random.Generator, count: int) -> FailureModel:
     base = rng.choice([0.01, 0.02, 0.05, 0.1], count)
     hit = np.where(rng.random(count) < 0.1, 0.9, base)
-    return History(np.array([0.95, 0.03, 0.02]), np.stack([base, base + 0.1, hit]))
+    return FailureModel(np.array([0.95, 0.03, 0.02]), np.stack([base, base + 0.1, hit]))
 
 
 @pytest.mark.parametrize("confidence", [0.9, 0.99])
@@ -107,7 +107,7 @@ def test_the_certified_figure_never_exceeds_the_exact_quantile(
     sizes = np.array(units)
     base = np.array(failures[: len(units)])
     both = np.stack([base, np.minimum(base + shock, 1.0)])
-    history = History(np.array([0.9, 0.1]), both)
+    history = FailureModel(np.array([0.9, 0.1]), both)
     place, _ = exact(sizes, history, 1 - confidence)
     ours = found(sizes / 1.0, history, confidence)
     assert ours.certified_kw <= place
@@ -118,7 +118,7 @@ def test_certified_stays_below_when_failure_probabilities_are_all_different() ->
     """Mixing two public classes must round to the safe side."""
     rng = np.random.default_rng(5)
     units = rng.integers(1, 9, 200)
-    history = History(np.ones(1), rng.uniform(0, 0.2, (1, 200)))
+    history = FailureModel(np.ones(1), rng.uniform(0, 0.2, (1, 200)))
     assert history.classes()[0].above_weight.any()
     place, _ = exact(units, history, 0.01)
     ours = found(units / 1.0, history, 0.99)
@@ -131,7 +131,7 @@ def test_equal_batteries_are_found_to_the_battery() -> None:
 
     P(none) = 0.001, P(at most one) = 0.028, P(at most two) = 0.271.
     """
-    history = History(np.ones(1), np.full((1, 3), 0.1))
+    history = FailureModel(np.ones(1), np.full((1, 3), 0.1))
     tens = np.full(3, 10.0)
     assert found(tens, history, 0.99, 10.0).capacity_kw == pytest.approx(10)
     assert found(tens, history, 0.95, 10.0).capacity_kw == pytest.approx(20)
@@ -139,7 +139,7 @@ def test_equal_batteries_are_found_to_the_battery() -> None:
 
 
 def test_a_fleet_that_never_fails_is_there() -> None:
-    history = History(np.ones(1), np.zeros((1, 4)))
+    history = FailureModel(np.ones(1), np.zeros((1, 4)))
     ours = found(np.array([1.0, 2.0, 3.0, 4.0]), history, 0.99)
     assert ours.capacity_kw == pytest.approx(10, rel=1e-6)
     assert 9.9 < ours.certified_kw <= 10
@@ -147,9 +147,9 @@ def test_a_fleet_that_never_fails_is_there() -> None:
 
 def test_the_independent_model_promises_too_much_under_a_common_shock() -> None:
     """A 2 % event that hits a tenth of the fleet: why scenarios are required."""
-    alone = History(np.ones(1), np.full((1, 1000), 0.02))
+    alone = FailureModel(np.ones(1), np.full((1, 1000), 0.02))
     hit = np.where(np.arange(1000) < 100, 1.0, 0.02)
-    common = History(np.array([0.98, 0.02]), np.stack([alone.failure[0], hit]))
+    common = FailureModel(np.array([0.98, 0.02]), np.stack([alone.failure[0], hit]))
     fives = np.full(1000, 5.0)
     apart, together = (found(fives, one, 0.99, 5.0) for one in (alone, common))
     assert apart.capacity_kw / together.capacity_kw > 1.08
@@ -230,7 +230,7 @@ def test_small_fleets_are_counted_and_exact(
     """A handful of large units is far from any smooth distribution."""
     sizes = np.array(units)
     base = np.array(failures[: len(units)])
-    history = History(np.array([0.9, 0.1]), np.stack([base, np.maximum(base, 0.25)]))
+    history = FailureModel(np.array([0.9, 0.1]), np.stack([base, np.maximum(base, 0.25)]))
     place, worst = exact(sizes, history, 1 - confidence)
     bins = public_bins(sizes / 1.0, None)
     mpc, classes = Plain(), history.classes()
@@ -246,13 +246,13 @@ def test_small_fleets_are_counted_and_exact(
 TABLES = """
 import hashlib
 import numpy as np
-from veilgrid.analytics.capacity.program import History, bins_of, log_moments
+from veilgrid.analytics.capacity.program import FailureModel, bins_of, log_moments
 from veilgrid.analytics.capacity.tail_bounds import Moments, bound_points_of, points_of
 
 random, found = np.random.default_rng(1), hashlib.sha256()
 for k in range(20):
     bins, weights = bins_of(2.0 + k / 7, 12.0 + k), np.array([0.8, 0.1, 0.1])
-    levels = History(np.ones(1), random.uniform(0, 0.2, (1, 200))).classes()[0].levels
+    levels = FailureModel(np.ones(1), random.uniform(0, 0.2, (1, 200))).classes()[0].levels
     moments = Moments(random.uniform(1, 90, 3), random.uniform(0.1, 9, 3))
     for points in (points_of(moments)[0], -bound_points_of(moments, weights, 0.01)):
         for table in log_moments(levels, bins.edges_kw / bins.top_kw, points):

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from veilgrid.analytics.aggregate.query import Question, Source
+from veilgrid.analytics.aggregate.query import AggregateSpec, Source
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.api.aggregate import aggregate
 from veilgrid.analytics.dp.accountant import Charge
@@ -36,7 +36,7 @@ def released(
     function: str, privacy: PrivacySettings, count: int = 30, **changed: Any
 ) -> tuple[dict[str, Any], list[str]]:
     told: list[str] = []
-    question = Question(function=function, **changed)
+    question = AggregateSpec(function=function, **changed)
     read = readings(count)
     report, _ = private_aggregate(read, question, privacy, HERE, TrustSettings(), told.append)
     return report, told

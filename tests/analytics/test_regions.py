@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from veilgrid.analytics.aggregate import hierarchy
 from veilgrid.analytics.aggregate.program import AggregateRound
-from veilgrid.analytics.aggregate.query import Question, Source, answer_steps, decode_answer
+from veilgrid.analytics.aggregate.query import AggregateSpec, Source, answer_steps, decode_answer
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.run import aggregate_by_region, aggregate_readings
 from veilgrid.analytics.local_committee import CommitteeConfig
@@ -74,7 +74,7 @@ def test_figures_by_region_are_the_flat_ones(
     """Nothing but a few bits of the spread may be lost where sums of squares are large."""
     values = np.random.default_rng(seed).uniform(-5, 10, count).round(3)
     round_ = AggregateRound(
-        question=Question(function=function, method="histogram"),
+        question=AggregateSpec(function=function, method="histogram"),
         sources=sources_of(count, baselines),
     )
     plan, mpc = round_.plan(), Plain()
@@ -99,7 +99,7 @@ def test_a_gateway_cannot_hand_on_what_its_sources_bounds_do_not_allow() -> None
     """It is left out with its sources; the figure of the others stands."""
     for function in ("mean", "trimmed-mean"):
         round_ = AggregateRound(
-            question=Question(function=function, method="histogram"), sources=sources_of(9)
+            question=AggregateSpec(function=function, method="histogram"), sources=sources_of(9)
         )
         members = ((0, 3, 6), (1, 4, 7), (2, 5, 8))
         asked = hierarchy.CrossRegionalRound(
@@ -143,7 +143,7 @@ def test_shares_by_region_give_the_flat_figure_and_cost_the_big_committee_less(
 ) -> None:
     """Bad and missing readings are left out where they arise."""
     method = "histogram" if function == "trimmed-mean" else None
-    question = Question(function=function, method=method)
+    question = AggregateSpec(function=function, method=method)
     flat = aggregate_readings(readings(), question, SETTING).report
     done, found = aggregate_by_region(readings(), question, SETTING, way)  # type: ignore[arg-type]
     report, told = done.report, done.report["regions"]
@@ -166,7 +166,7 @@ def test_shares_by_region_give_the_flat_figure_and_cost_the_big_committee_less(
 
 
 def test_what_is_no_hierarchy_or_would_show_too_much_is_refused() -> None:
-    whole, question = readings(), Question(function="sum")
+    whole, question = readings(), AggregateSpec(function="sum")
     for wrong, words in (
         (replace(whole, regions=("a",) * COUNT), "at least two"),
         (replace(whole, regions=()), "needs the column region"),
@@ -174,7 +174,7 @@ def test_what_is_no_hierarchy_or_would_show_too_much_is_refused() -> None:
         with pytest.raises(InputError, match=words):
             aggregate_by_region(wrong, question, SETTING, "clear")
     with pytest.raises(InputError, match="histogram"):
-        aggregate_by_region(whole, Question(function="median"), SETTING, "committee")
+        aggregate_by_region(whole, AggregateSpec(function="median"), SETTING, "committee")
     lonely = replace(whole, regions=("alone", *REGIONS[1:]))
     with pytest.raises(InputError, match="region alone"):
         aggregate_by_region(lonely, question, SETTING, "committee")

@@ -6,7 +6,7 @@ import msgspec
 import numpy as np
 
 from veilgrid.analytics.aggregate.program import AggregateRound, mailbox_of, program_of
-from veilgrid.analytics.aggregate.query import Question, Source
+from veilgrid.analytics.aggregate.query import AggregateSpec, Source
 from veilgrid.mpc.inputs.gateways import gateways_of
 from veilgrid.mpc.session.messages import Message
 from veilgrid.mpc.session.run_local import (
@@ -28,7 +28,7 @@ from veilgrid.signature import Signer
 
 def test_machines_made_of_what_processes_are_told_give_the_same_figure() -> None:
     sources = tuple(Source(f"m{row}", "household", 0.0, 20.0) for row in range(9))
-    round_ = AggregateRound(question=Question(function="sum"), sources=sources, silent=(4,))
+    round_ = AggregateRound(question=AggregateSpec(function="sum"), sources=sources, silent=(4,))
     plan = round_.plan()
     encoded = plan.encode([float(row) for row in range(9)])
     rows = gateways_of(9, plan.layout.size, round_.silent)

@@ -11,7 +11,7 @@ from scipy import integrate, stats
 from tests.support.collusion_table import Households
 from veilgrid.analytics.aggregate.query import (
     AggregateAnswer,
-    Question,
+    AggregateSpec,
     RoundPlan,
     Source,
     answer_steps,
@@ -21,7 +21,7 @@ from veilgrid.analytics.aggregate.query import (
 from veilgrid.analytics.reputation.update import conduct_of, reliabilities_of, update_reputations
 from veilgrid.analytics.reputation.weights import (
     Conduct,
-    Standing,
+    Reputation,
     TrustSettings,
     cap_weights,
     crps_normal,
@@ -40,8 +40,10 @@ class Rounds:
 
     def __init__(self, sources: list[Source], **question: Any) -> None:
         self.sources = sources
-        self.question = Question(**{"function": "trimmed-mean", "is_watched": True, **question})
-        self.standings: dict[str, Standing] = {}
+        self.question = AggregateSpec(
+            **{"function": "trimmed-mean", "is_watched": True, **question}
+        )
+        self.standings: dict[str, Reputation] = {}
 
     def plan(self) -> RoundPlan:
         names = [one.name for one in self.sources]
@@ -96,7 +98,7 @@ def test_a_fifth_of_bad_sensors_hardly_matters_and_loses_its_weight(how: str) ->
 
 
 def test_who_turns_bad_after_a_good_year_loses_half_in_two_rounds() -> None:
-    standing = Standing()
+    standing = Reputation()
     for _ in range(300):
         standing = standing.after(Conduct.NEAR, SETTINGS)
     before = standing.reliability(SETTINGS.floor)
@@ -108,7 +110,7 @@ def test_who_turns_bad_after_a_good_year_loses_half_in_two_rounds() -> None:
 @pytest.mark.parametrize("period", [2, 3, 4, 6])
 def test_on_off_attackers_are_down_to_half_within_twelve_rounds(period: int) -> None:
     """Who is good in between, to recover, loses all the same."""
-    attacker = honest = Standing()
+    attacker = honest = Reputation()
     reached = None
     for number in range(1, 41):
         is_bad = number % period == 0
@@ -285,13 +287,13 @@ def test_scores_are_those_of_the_literature() -> None:
             + integrate.quad(gap, max(residual, 0), 30)[0]
         )
         assert crps_normal(residual, deviation) == pytest.approx(right, rel=1e-5)
-    standing = Standing(good=3, bad=1)
+    standing = Reputation(good=3, bad=1)
     assert standing.after(Conduct.NEAR, SETTINGS).brier == pytest.approx(0.25**2)
     assert standing.after(Conduct.FAR, SETTINGS).brier == pytest.approx(0.75**2)
 
 
 def test_silence_costs_less_than_lies_and_nobody_is_silenced_for_good() -> None:
-    silent = liar = Standing()
+    silent = liar = Reputation()
     for number in range(50):
         silent = silent.after(Conduct.MISSING, SETTINGS)
         liar = liar.after(Conduct.INVALID, SETTINGS)

@@ -4,13 +4,13 @@ import signal
 
 import pytest
 
-from veilgrid.cli.interrupt import blocked, on_first_interrupt
+from veilgrid.cli.interrupt import block_interrupts, on_first_interrupt
 
 
 def test_the_first_interrupt_calls_back_and_the_second_raises(monkeypatch) -> None:
     monkeypatch.delattr(signal, "pthread_sigmask")
     previous_handler, calls = signal.getsignal(signal.SIGINT), []
-    with blocked(), on_first_interrupt(lambda: calls.append("first")):
+    with block_interrupts(), on_first_interrupt(lambda: calls.append("first")):
         signal.raise_signal(signal.SIGINT)
         assert calls == ["first"]
         with pytest.raises(KeyboardInterrupt):

@@ -9,7 +9,7 @@ import pytest
 
 from tests.committee.test_standing_committee import run
 from tests.support.standing_committee import Played, agreed_on
-from veilgrid.analytics.capacity.program import History
+from veilgrid.analytics.capacity.program import FailureModel
 from veilgrid.analytics.capacity.run import FleetTable, compute_capacity
 from veilgrid.committee.capacity_query import GROUP_MIN, group_failure_probabilities
 from veilgrid.committee.config import Agreed
@@ -69,12 +69,12 @@ def test_no_device_of_a_small_fleet_is_told_by_how_often_it_fails() -> None:
     """An attacker who knows everybody's probabilities finds five or more behind each size."""
     rng = np.random.default_rng(2)
     for count in (2, 4, 9, 23, 64):
-        given = History(np.array(CHANCES), rng.choice([0.01, 0.02, 0.03, 0.2], (2, count)))
+        given = FailureModel(np.array(CHANCES), rng.choice([0.01, 0.02, 0.03, 0.2], (2, count)))
         shared = group_failure_probabilities(given)
         assert (shared.failure >= given.failure).all()
         _, sizes = np.unique(shared.failure, axis=1, return_counts=True)
         assert sizes.min() >= min(count, GROUP_MIN)
-    alike = History(np.ones(1), np.repeat([[0.01, 0.02, 0.05]], 5, axis=1))
+    alike = FailureModel(np.ones(1), np.repeat([[0.01, 0.02, 0.05]], 5, axis=1))
     assert (group_failure_probabilities(alike).failure == alike.failure).all()
 
 
@@ -85,7 +85,7 @@ def test_a_large_fleet_has_the_figures_of_the_verb() -> None:
     failure = np.stack([rng.choice([0.01, 0.05], 80), np.full(80, 0.2)], axis=1)
     said = {f"meter-{k}": float(value) for k, value in enumerate(uppers)}
     (figure,) = run(Played(fleet_of(uppers, failure), [said]))
-    history = History(np.array(CHANCES), failure.T)
+    history = FailureModel(np.array(CHANCES), failure.T)
     verb = compute_capacity(
         FleetTable(list(said), uppers, ["usual", "storm"], history), CONFIDENCE, seed=1
     )

@@ -12,7 +12,7 @@ from tests.committee.test_standing_committee import run
 from tests.support.standing_committee import Played, Source, agreed_on, parties_of
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
-from veilgrid.analytics.market.run import play
+from veilgrid.analytics.market.run import clear_round
 from veilgrid.committee.config import Agreed
 from veilgrid.errors import InputError
 from veilgrid.machine import Effect, Event, Machine
@@ -40,7 +40,9 @@ class Trader(Source):
             opening.session, self.name, elements, *self.kept[opening.members]
         )
         about = wire.about_reading(said)
-        return wire.Reading(said, wire.signed(self.agreed.name, wire.READING, self.signer, *about))
+        return wire.Reading(
+            said, wire.sign_statement(self.agreed.name, wire.READING, self.signer, *about)
+        )
 
     def award(self, figure: dict[str, Any], session: bytes) -> float:
         form = self.agreed.form(self.name)
@@ -81,7 +83,9 @@ def by_the_verb(said: dict[str, tuple[float, float]], tmp_path: Any, rule: str) 
     ]
     path = tmp_path / "bids.csv"
     path.write_text("\n".join(["participant,side,price,quantity", *rows]))
-    return play(read_orders(open_table(path), with_bus=False, skips_bad_rows=False)[0], rule, 1)
+    return clear_round(
+        read_orders(open_table(path), with_bus=False, skips_bad_rows=False)[0], rule, 1
+    )
 
 
 @pytest.mark.parametrize("rule", ["uniform-price", "trade-reduction"])

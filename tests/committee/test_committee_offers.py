@@ -8,7 +8,7 @@ import pytest
 from tests.support.standing_committee import COORDINATOR, agreed_on
 from veilgrid.committee.messages import RoundOpened
 from veilgrid.committee.server import http_api
-from veilgrid.committee.server.http_api import POLL_S, Intake, turn_s
+from veilgrid.committee.server.http_api import POLL_S, SourceApi, turn_s
 from veilgrid.source.https import REQUEST_S
 from veilgrid.source.messages import Opening
 
@@ -29,7 +29,9 @@ def test_who_waited_is_offered_a_closed_round_only_where_readings_are_held(
 ) -> None:
     clock = SimpleNamespace(monotonic=lambda: 0.0)
     monkeypatch.setattr(http_api, "time", clock)
-    intake = Intake(COORDINATOR, {"": agreed_on("sum", 2, 3, hold_s=hold_s)}, None, "", 0, 1.0, {})
+    intake = SourceApi(
+        COORDINATOR, {"": agreed_on("sum", 2, 3, hold_s=hold_s)}, None, "", 0, 1.0, {}
+    )
 
     async def answered() -> int:
         request = SimpleNamespace(query_params={"source": "meter-0"})

@@ -19,13 +19,13 @@ from veilgrid.committee.config import (
 from veilgrid.committee.config_checks import check_committee
 from veilgrid.committee.messages import Published, RollCall
 from veilgrid.committee.multiplexer import (
+    QueryMultiplexer,
     QuestionMessage,
     QuestionRecord,
-    Several,
-    needed,
     records_of,
+    retention_for,
 )
-from veilgrid.committee.reputation import Learnt
+from veilgrid.committee.reputation import ReputationsUpdated
 from veilgrid.errors import ConfigError
 from veilgrid.machine import (
     START,
@@ -74,10 +74,10 @@ def test_each_question_is_answered_for_its_own_sources() -> None:
     }
     makes = {name: parties_of(one) for name, one in agreed.items()}
     everyone: dict[NodeId, Machine] = {
-        party_index: Several({name: make[party_index](()) for name, make in makes.items()})
+        party_index: QueryMultiplexer({name: make[party_index](()) for name, make in makes.items()})
         for party_index in ALL_PARTIES
     }
-    memory = InMemory({**everyone, COORDINATOR: Several(played)})
+    memory = InMemory({**everyone, COORDINATOR: QueryMultiplexer(played)})
     memory.run(lambda: all(one.at < len(one.intervals) for one in played.values()))
     for name in (COORDINATOR, *ALL_PARTIES):
         found = {
@@ -97,21 +97,29 @@ class Speaking:
     """Says and keeps something whatever happens."""
 
     def handle(self, event: Event) -> list[Effect]:  # noqa: ARG002
-        return [Send(ALL_PARTIES[0], RollCall(1)), Persist(Learnt(2)), SetTimer("later", 3)]
+        return [
+            Send(ALL_PARTIES[0], RollCall(1)),
+            Persist(ReputationsUpdated(2)),
+            SetTimer("later", 3),
+        ]
 
 
 def test_an_only_question_says_and_keeps_what_it_did_before_there_were_several() -> None:
     """A folder of an earlier version goes on: its frames and its journal have no names in them."""
-    only = Several({"": Speaking()}).handle(TimerFired(START))
-    assert only == [Send(ALL_PARTIES[0], RollCall(1)), Persist(Learnt(2)), SetTimer("/later", 3)]
-    assert Several({"": Speaking()}).handle(TimerFired("/later")) == only
-    named = Several({"load": Speaking()}).handle(TimerFired(START))
+    only = QueryMultiplexer({"": Speaking()}).handle(TimerFired(START))
+    assert only == [
+        Send(ALL_PARTIES[0], RollCall(1)),
+        Persist(ReputationsUpdated(2)),
+        SetTimer("/later", 3),
+    ]
+    assert QueryMultiplexer({"": Speaking()}).handle(TimerFired("/later")) == only
+    named = QueryMultiplexer({"load": Speaking()}).handle(TimerFired(START))
     assert named[:2] == [
         Send(ALL_PARTIES[0], QuestionMessage("load", RollCall(1))),
-        Persist(QuestionRecord("load", Learnt(2))),
+        Persist(QuestionRecord("load", ReputationsUpdated(2))),
     ]
     assert (
-        Several({"load": Speaking()}).handle(
+        QueryMultiplexer({"load": Speaking()}).handle(
             Received(ALL_PARTIES[0], QuestionMessage("else", RollCall(1)))
         )
         == []
@@ -121,15 +129,18 @@ def test_an_only_question_says_and_keeps_what_it_did_before_there_were_several()
 def test_a_journal_keeps_what_each_question_needs() -> None:
     """Records of one question are never read by another."""
     records = [
-        QuestionRecord("a", Learnt(1)),
-        QuestionRecord("b", Learnt(5)),
-        QuestionRecord("a", Learnt(2)),
-        Learnt(9),
+        QuestionRecord("a", ReputationsUpdated(1)),
+        QuestionRecord("b", ReputationsUpdated(5)),
+        QuestionRecord("a", ReputationsUpdated(2)),
+        ReputationsUpdated(9),
     ]
-    kept = needed(("a", "b"), party.needed)(records)
-    assert kept == [QuestionRecord("a", Learnt(2)), QuestionRecord("b", Learnt(5))]
-    assert records_of("a", kept) == [Learnt(2)]
-    assert records_of("", records) == [Learnt(9)]
+    kept = retention_for(("a", "b"), party.needed)(records)
+    assert kept == [
+        QuestionRecord("a", ReputationsUpdated(2)),
+        QuestionRecord("b", ReputationsUpdated(5)),
+    ]
+    assert records_of("a", kept) == [ReputationsUpdated(2)]
+    assert records_of("", records) == [ReputationsUpdated(9)]
 
 
 def test_what_is_wrong_with_questions_is_said_at_once() -> None:

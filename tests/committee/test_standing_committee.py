@@ -18,11 +18,11 @@ from tests.support.standing_committee import (
     signer_of,
 )
 from veilgrid.analytics.reputation.update import reliabilities_of
-from veilgrid.analytics.reputation.weights import Standing, TrustSettings, weights_for
+from veilgrid.analytics.reputation.weights import Reputation, TrustSettings, weights_for
 from veilgrid.committee.config import Agreed
 from veilgrid.committee.dp_budget import NUMBERS_PER_DAY, Charged
 from veilgrid.committee.messages import Due, Published, Requested, RoundTime
-from veilgrid.committee.reputation import Learnt, read
+from veilgrid.committee.reputation import ReputationsUpdated, decode_reputations
 from veilgrid.machine import (
     START,
     Decide,
@@ -275,7 +275,7 @@ def test_weights_follow_what_sources_did_also_where_a_party_was_away() -> None:
     figures = [json.loads(line)["figure"] for line in lines]
     assert ["p4" in one["parties"] for one in figures] == [False, True, True, True, True]
     names, tiers, settings = list(agreed.rows), ["household"] * COUNT, TrustSettings()
-    standings: dict[str, Standing] = {}
+    standings: dict[str, Reputation] = {}
     shares = []
     for figure, sent in zip(figures, intervals, strict=True):
         known = reliabilities_of(names, standings, settings, [None] * COUNT)
@@ -283,7 +283,7 @@ def test_weights_follow_what_sources_did_also_where_a_party_was_away() -> None:
         expected = np.average([sent[name] for name in names], weights=weights)
         assert figure["value"] == pytest.approx(expected, abs=1e-5)
         shares.append(weights[0] / weights.sum())
-        standings = read(figure)
+        standings = decode_reputations(figure)
     assert shares == sorted(shares, reverse=True)
     assert shares[-1] < shares[0] / 4
 
@@ -291,7 +291,7 @@ def test_weights_follow_what_sources_did_also_where_a_party_was_away() -> None:
 def test_nobody_makes_a_committee_forget() -> None:
     """A party that knows a later figure goes by no earlier one, and not by none."""
     agreed = agreed_on("weighted-mean", COUNT, 3, learns=True)
-    party = parties_of(agreed)[agreed.terms.parties[0]]([Learnt(5)])
+    party = parties_of(agreed)[agreed.terms.parties[0]]([ReputationsUpdated(5)])
     party.handle(Received(COORDINATOR, RoundTime(6, 60)))
     call = Call(agreed.terms.committee, 6, 0, [1, 2, 3], agreed.terms.degree, [])
     (told,) = party.handle(Received(COORDINATOR, signed_call(call, signer_of(COORDINATOR))))

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from veilgrid.committee.server import results_log
-from veilgrid.committee.server.results_log import FigureFile
+from veilgrid.committee.server.results_log import ResultsLog
 
 
 def line(number: int) -> bytes:
@@ -17,7 +17,7 @@ def line(number: int) -> bytes:
 def test_half_a_line_from_a_power_cut_does_not_keep_a_process_down(tmp_path: Path) -> None:
     path = tmp_path / "party.jsonl"
     path.write_bytes(line(1) + b"\n" + line(2)[:30])
-    file = FigureFile(path)
+    file = ResultsLog(path)
     assert [file.write(line(number), "", number) for number in (1, 2)] == [False, True]
     assert path.read_bytes().splitlines() == [line(1), line(2)]
 
@@ -28,7 +28,7 @@ def test_a_long_file_is_not_read_whole(tmp_path: Path, monkeypatch: pytest.Monke
     path.write_bytes(b"".join(line(number) + b"\n" for number in range(1, 3001)))
     tracemalloc.start()
     try:
-        file = FigureFile(path)
+        file = ResultsLog(path)
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

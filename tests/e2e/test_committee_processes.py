@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.committee_sum import LAYOUT, mailbox_of, program_of
 from veilgrid.analytics.aggregate import program
-from veilgrid.analytics.aggregate.query import Question, Source
+from veilgrid.analytics.aggregate.query import AggregateSpec, Source
 from veilgrid.errors import InputError
 from veilgrid.machine import NodeId
 from veilgrid.mpc.inputs.gateways import gateways_of
@@ -122,7 +122,7 @@ def test_a_killed_party_that_is_started_again_is_back_for_the_next_round(tmp_pat
 
 def test_a_round_of_processes_gives_what_one_process_gives() -> None:
     sources = tuple(Source(name, "household", 0, 10) for name in SECRETS)
-    told = program.AggregateRound(question=Question(function="variance"), sources=sources)
+    told = program.AggregateRound(question=AggregateSpec(function="variance"), sources=sources)
     task = NamedProgram(program.program_of, told, program.mailbox_of)
     plan = told.plan()
     (gateway,) = gateways_of(len(SECRETS), plan.layout.size)

@@ -26,7 +26,7 @@ from paho.mqtt.enums import CallbackAPIVersion
 from tests.support.free_ports import free_ports
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
-from veilgrid.analytics.market.run import play
+from veilgrid.analytics.market.run import clear_round
 from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
 from veilgrid.committee.multiplexer import QuestionRecord
 from veilgrid.deploy.node.health import ask_health
@@ -277,7 +277,7 @@ def check_trades(told: dict[tuple[str, int], dict[str, Any]], tmp_path: Path) ->
         rows = [",".join(map(str, (name, *ORDERS[name]))) for name in results]
         path = tmp_path / "bids.csv"
         path.write_text("\n".join(["participant,side,quantity,price", *rows]))
-        verb = play(
+        verb = clear_round(
             read_orders(open_table(path), with_bus=False, skips_bad_rows=False)[0],
             "uniform-price",
             1,

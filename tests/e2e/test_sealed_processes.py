@@ -7,8 +7,8 @@ from typing import Any
 
 from tests.support.sealed_days import small
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
-from veilgrid.deploy.local.progress import Gathered, Told
-from veilgrid.deploy.local.sealed import Crew, sealed_specs
+from veilgrid.deploy.local.progress import BidsGathered, ProgressEvent
+from veilgrid.deploy.local.sealed import Participants, sealed_specs
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
@@ -23,12 +23,12 @@ VICTIM = NodeId("party-2")
 
 
 DAY = small(6, rating=0.55, low=0.97).day()
-ENDS = DayEnded | Stopped | SiteOutcome | Collected | Told
+ENDS = DayEnded | Stopped | SiteOutcome | Collected | ProgressEvent
 
 
 def deployed(day: Day, factory: str = "", *, parties: int = 3, **more: Any) -> Deployment:
     public = PublicDay.of(day, Limits.of(day.network), SETTINGS)
-    crew = Crew.drawn(parties, len(day.sites), SystemRandomness(), **more)
+    crew = Participants.drawn(parties, len(day.sites), SystemRandomness(), **more)
     specs = sealed_specs(day, public, crew)
     if factory:
         specs = [replace(s, factory=factory) if s.node == VICTIM else s for s in specs]
@@ -37,14 +37,14 @@ def deployed(day: Day, factory: str = "", *, parties: int = 3, **more: Any) -> D
 
 def is_over(deployment: Deployment) -> bool:
     """Whether the sites said more than how far the day is."""
-    return any(not isinstance(one, Told) for one in deployment.outcomes(SITES, ENDS))
+    return any(not isinstance(one, ProgressEvent) for one in deployment.outcomes(SITES, ENDS))
 
 
 def have_bids(deployment: Deployment) -> bool:
     """Whether every party keeps what the sites committed to."""
     parties = [NodeId(f"party-{k}") for k in (1, 2, 3)]
     return all(
-        any(isinstance(one, Gathered) for one in deployment.outcomes(party, ENDS))
+        any(isinstance(one, BidsGathered) for one in deployment.outcomes(party, ENDS))
         for party in parties
     )
 
@@ -53,7 +53,7 @@ def ended(deployment: Deployment, seconds: float = 120) -> Any:
     assert deployment.wait_until(lambda: is_over(deployment), seconds)
     results = deployment.stop(ENDS)
     found: Sequence[Any] = next(one.outcomes for one in results if one.node == SITES)
-    return next(one for one in found if not isinstance(one, Told))
+    return next(one for one in found if not isinstance(one, ProgressEvent))
 
 
 def test_a_day_goes_on_after_a_party_and_the_sites_were_killed_at_once() -> None:

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from scipy import stats
 
 from veilgrid.analytics.reputation.store import RoundHistory
-from veilgrid.analytics.reputation.weights import Standing
+from veilgrid.analytics.reputation.weights import Reputation
 from veilgrid.cli.analytics.aggregate import aggregate
 
 ROWS = """source,value,tier,lower,upper
@@ -300,7 +300,7 @@ def test_history_weighs_by_past_rounds_and_survives_a_crash(tmp_path: Path) -> N
         assert history.standings() == before
         states = [one.state for one in history.rounds()]
         assert states == ["done", "done", "failed", "reserved"]
-        history.complete(1, {"value": 0}, {}, {}, {"s3": Standing()})
+        history.complete(1, {"value": 0}, {}, {}, {"s3": Reputation()})
         assert history.standings() == before
         assert history.rounds()[0].result["value"] == first["value"]
         assert history.rounds()[1].shares["s3"] < history.rounds()[1].shares["s4"]

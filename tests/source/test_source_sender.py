@@ -16,7 +16,9 @@ from veilgrid.source import sender as module
 
 PARTIES = [fresh_signer() for _ in range(3)]
 ABOUT = (1, b"session", (1, 2, 3), 1)
-VOUCHED = tuple((k, wire.signed("c", wire.ROUND, one, *ABOUT)) for k, one in enumerate(PARTIES, 1))
+VOUCHED = tuple(
+    (k, wire.sign_statement("c", wire.ROUND, one, *ABOUT)) for k, one in enumerate(PARTIES, 1)
+)
 OFFER = wire.RoundOffer(
     wire.Opening(*ABOUT, 60, VOUCHED), 30, 60, wire.ReadingForm(1, 1, 0, (2, 1))
 )
@@ -31,7 +33,7 @@ class Coordinator:
     def ask(self, _method: str, _path: str, message: Any, *_: Any) -> Any:
         if isinstance(message, wire.Joining):
             about = wire.about_keys(message.enrolment, message.registration)
-            receipts = [wire.signed("c", wire.RECEIPT, one, *about) for one in self.signers]
+            receipts = [wire.sign_statement("c", wire.RECEIPT, one, *about) for one in self.signers]
             return wire.Answer("registered", receipts=tuple(receipts))
         if isinstance(message, wire.Reading):
             self.readings.append(message)
@@ -79,7 +81,7 @@ def test_of_a_long_figure_a_source_believes_its_own_signed_pages(
     sender, coordinator = both
     rejected = [{"source": name, "reason": "left out"} for name in ("s", *map(str, range(5000)))]
     whole = json.dumps({"committee": "c", "round": 1, "value": 2, "rejected": rejected}).encode()
-    summary, pages = result_page.paged(whole)
+    summary, pages = result_page.paginate(whole)
     signers = PARTIES[: 1 if lie == "one signer" else 2]
     signed = {
         f"p{k}": one.sign(result_page.SUMMARY, summary).hex() for k, one in enumerate(signers)

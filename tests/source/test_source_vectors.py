@@ -60,12 +60,12 @@ def fixed() -> dict[str, Any]:
             "canonical": canonical(wire.ENROLMENT, wire.statement(COMMITTEE, SOURCE, key)).hex(),
         },
         "enrolment": wire.Enrolment(
-            SOURCE, key, wire.signed(COMMITTEE, wire.ENROLMENT, inviter, SOURCE, key)
+            SOURCE, key, wire.sign_statement(COMMITTEE, wire.ENROLMENT, inviter, SOURCE, key)
         ),
         "masters": [[list(members), master.hex()] for members, master in masters.items()],
         "codes": [code.hex() for code in codes],
         "session": SESSION.hex(),
-        "reading": wire.Reading(said, wire.signed(COMMITTEE, wire.READING, signer, *about)),
+        "reading": wire.Reading(said, wire.sign_statement(COMMITTEE, wire.READING, signer, *about)),
     }
 
 

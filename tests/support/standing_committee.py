@@ -55,7 +55,7 @@ class Source:
         agreed = self.agreed
         invitation = signer_of(f"invitation {self.name.removeprefix('meter-')}")
         key = self.signer.verify_key
-        signature = wire.signed(agreed.name, wire.ENROLMENT, invitation, self.name, key)
+        signature = wire.sign_statement(agreed.name, wire.ENROLMENT, invitation, self.name, key)
         members = opening.members
         scope = wire.scope_of(agreed.name, members, opening.degree, agreed.form(self.name))
         boxes = [box_of(signer_of(agreed.terms.parties[one - 1]).verify_key) for one in members]
@@ -71,7 +71,7 @@ class Source:
             opening.session, self.name, elements, *self.kept[opening.members]
         )
         about = wire.about_reading(said)
-        signature = wire.signed(self.agreed.name, wire.READING, self.signer, *about)
+        signature = wire.sign_statement(self.agreed.name, wire.READING, self.signer, *about)
         return wire.Reading(said, signature)
 
 

@@ -4,11 +4,11 @@ from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
 from veilgrid.analytics.aggregate.query import AggregateAnswer
-from veilgrid.analytics.reputation.weights import Standing
+from veilgrid.analytics.reputation.weights import Reputation
 from veilgrid.mpc import Mailbox, Program
 from veilgrid.mpc.inputs.layout import Layout
 
-Reputations = Mapping[str, Standing]
+Reputations = Mapping[str, Reputation]
 """The reputation of each source, by name."""
 
 REJECTION_REASONS: Final = {

@@ -102,7 +102,7 @@ def _hierarchy(count: int, regions: int) -> list[dict[str, Any]]:
     A committee's parties and clients run sequentially in this process, and regions are assumed to
     run in parallel. The reference is the flat aggregation.
     """
-    from veilgrid.analytics.aggregate.query import Question
+    from veilgrid.analytics.aggregate.query import AggregateSpec
     from veilgrid.analytics.aggregate.readings import Readings
     from veilgrid.analytics.aggregate.run import (
         aggregate_by_region,
@@ -117,12 +117,12 @@ def _hierarchy(count: int, regions: int) -> list[dict[str, Any]]:
     config = CommitteeConfig(parties=PARTIES, degree=DEGREE)
     rows = []
     for function, ways in REGIONAL:
-        flat = aggregate_readings(readings, Question(function=function), config).report
+        flat = aggregate_readings(readings, AggregateSpec(function=function), config).report
         what = f"{function} of {count} sources"
         rows.append(_timing_row(f"{what}, flat", flat["seconds"], flat["bytes"], flat["seconds"]))
         for way in ways:
             done, hierarchy = aggregate_by_region(
-                readings, Question(function=function), config, way
+                readings, AggregateSpec(function=function), config, way
             )
             label = f"{what}, {regions} {WAYS[way]} first"
             if abs(float(done.report["value"]) / float(flat["value"]) - 1) > 1e-6:

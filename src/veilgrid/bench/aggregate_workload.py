@@ -12,7 +12,7 @@ import msgspec
 import numpy as np
 
 from veilgrid.analytics.aggregate.program import AggregateRound, program_of
-from veilgrid.analytics.aggregate.query import Question, Source, answer_steps
+from veilgrid.analytics.aggregate.query import AggregateSpec, Source, answer_steps
 from veilgrid.machine import NodeId
 from veilgrid.mpc import Party, Program, Steps
 from veilgrid.mpc.cleartext import Plain
@@ -59,7 +59,7 @@ def round_of(work: AggregateWorkload) -> AggregateRound:
         for row in range(work.count)
     )
     return AggregateRound(
-        question=Question(function=work.function, method="histogram"), sources=sources
+        question=AggregateSpec(function=work.function, method="histogram"), sources=sources
     )
 
 

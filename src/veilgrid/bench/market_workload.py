@@ -16,7 +16,7 @@ import numpy.typing as npt
 from veilgrid.analytics.capacity.program import (
     Bins,
     Classes,
-    History,
+    FailureModel,
     Tally,
     bins_of,
     saddlepoint_capacity,
@@ -80,7 +80,7 @@ def orders_of(count: int) -> tuple[Integers, Integers, npt.NDArray[np.bool_]]:
     return ticks.astype(np.int64), quantities, is_buy
 
 
-def fleet_of(count: int) -> tuple[Bins, Integers, History]:
+def fleet_of(count: int) -> tuple[Bins, Integers, FailureModel]:
     """Return bins, devices' inputs and their history under sixteen scenarios."""
     generator = np.random.Generator(np.random.PCG64(7))
     bins = bins_of(2.0, 12.0)
@@ -88,7 +88,7 @@ def fleet_of(count: int) -> tuple[Bins, Integers, History]:
     rows = [usual]
     rows += [np.where(generator.random(count) < 0.1, 0.5, usual) for _ in range(SCENARIOS - 1)]
     weights = np.array([0.925] + [0.005] * (SCENARIOS - 1))
-    return bins, bins.encode(generator.uniform(2, 12, count)), History(weights, np.stack(rows))
+    return bins, bins.encode(generator.uniform(2, 12, count)), FailureModel(weights, np.stack(rows))
 
 
 def inputs_of(work: MarketWorkload) -> tuple[Layout, Integers]:
@@ -152,10 +152,10 @@ def _without_pads(mpc: Mpc, work: MarketWorkload, padded: bytes) -> bytes:
     return bytes(octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(unpadded))))
 
 
-_KNOWN: dict[int, tuple[Bins, Integers, History, list[Classes]]] = {}
+_KNOWN: dict[int, tuple[Bins, Integers, FailureModel, list[Classes]]] = {}
 
 
-def _fleet(count: int) -> tuple[Bins, Integers, History]:
+def _fleet(count: int) -> tuple[Bins, Integers, FailureModel]:
     if count not in _KNOWN:
         bins, inputs, history = fleet_of(count)
         _KNOWN[count] = (bins, inputs, history, history.classes())

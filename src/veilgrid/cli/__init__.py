@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 
 import click
 
-from veilgrid.cli.interrupt import blocked
+from veilgrid.cli.interrupt import block_interrupts
 from veilgrid.errors import Finding, InputError, InvariantError, SetupError, VeilgridError
 from veilgrid.runtime.gc_tuning import tune
 from veilgrid.runtime.posix import require_posix
@@ -94,7 +94,7 @@ class _LazyGroup(click.Group):
         if cmd_name not in _PORTABLE:
             require_posix(f"`veilgrid {cmd_name}`")
         module, _, attribute = _VERBS[cmd_name].partition(":")
-        with blocked():  # Threads that libraries start on import must leave Ctrl-C to us.
+        with block_interrupts():  # Threads that libraries start on import must leave Ctrl-C to us.
             command: click.Command = getattr(importlib.import_module(module), attribute)
         return command
 

@@ -15,7 +15,7 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.signature import KEY_LENGTH
 
 
-def judged(
+def verify_evidence_files(
     paths: tuple[Path, ...],
     policy: Path | None,
     public_key: str | None,

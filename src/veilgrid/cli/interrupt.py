@@ -14,7 +14,7 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def blocked() -> Iterator[None]:
+def block_interrupts() -> Iterator[None]:
     """Block SIGINT in this thread and in those that it starts; a signal is delivered afterwards."""
     if not hasattr(signal, "pthread_sigmask"):
         yield
@@ -62,7 +62,7 @@ def _waiting_thread(handle: Callable[[], None]) -> Iterator[None]:
                 _thread.interrupt_main()
 
     thread = threading.Thread(target=wait, name="Ctrl-C", daemon=True)
-    with blocked():
+    with block_interrupts():
         thread.start()
         try:
             yield

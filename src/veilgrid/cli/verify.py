@@ -127,7 +127,7 @@ def verify(
         raise click.UsageError("a proof needs --out and either --prove-record or --prove-prefix")
     attestations = []
     if evidence:
-        attestations = _verify_attestation.judged(
+        attestations = _verify_attestation.verify_evidence_files(
             evidence, policy, public_key, nonce, report_data, now
         )
     if export is None:

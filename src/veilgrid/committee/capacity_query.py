@@ -16,7 +16,7 @@ from veilgrid.analytics.capacity.program import (
     EXACT_MAX,
     FILL_STEPS,
     Bins,
-    History,
+    FailureModel,
 )
 from veilgrid.analytics.capacity.query import CapacityQuery, method_for
 from veilgrid.errors import Finding, InputError
@@ -47,7 +47,7 @@ class Fleet:
     lower_kw: Floats
     upper_kw: Floats
     scenarios: tuple[str, ...]
-    history: History
+    history: FailureModel
     step_kw: float = 0.0
 
     def __post_init__(self) -> None:
@@ -97,7 +97,7 @@ class FleetCapacity(CapacityQuery):
             )
 
 
-def group_failure_probabilities(history: History) -> History:
+def group_failure_probabilities(history: FailureModel) -> FailureModel:
     """Raise failure probabilities until at least :data:`GROUP_MIN` devices share each set.
 
     For a small fleet, the device counts per size and failure probability are revealed, so a device
@@ -114,7 +114,7 @@ def group_failure_probabilities(history: History) -> History:
     for start, end in pairwise([*starts, len(order)]):
         rows = order[start:end]
         shared[:, rows] = failure[:, rows].max(axis=1, keepdims=True)
-    return History(history.weights, shared)
+    return FailureModel(history.weights, shared)
 
 
 def _edges_of(fleet: Fleet, *, is_exact: bool) -> tuple[float, Integers]:

@@ -12,11 +12,11 @@ import numpy as np
 
 from veilgrid.analytics.aggregate.confidence import LEVEL, Side
 from veilgrid.analytics.aggregate.program import AggregateQuery
-from veilgrid.analytics.aggregate.query import Question, Source
+from veilgrid.analytics.aggregate.query import AggregateSpec, Source
 from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
 from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.query import Query
-from veilgrid.committee.market_query import Market, Prices
+from veilgrid.committee.market_query import MarketQuery, Prices
 from veilgrid.committee.queries import releases_a_day
 from veilgrid.config import load
 from veilgrid.errors import invariant
@@ -106,7 +106,7 @@ class QuestionTable(msgspec.Struct, frozen=True, kw_only=True):
     price_step: float | None = None
     rule: Literal["", "uniform-price", "trade-reduction"] = ""
 
-    def question(self) -> Question:
+    def question(self) -> AggregateSpec:
         """Return what is computed, where it is a function of ``veilgrid aggregate``.
 
         Raises
@@ -114,7 +114,7 @@ class QuestionTable(msgspec.Struct, frozen=True, kw_only=True):
         InputError
             It is not offered.
         """
-        return Question(
+        return AggregateSpec(
             function=self.function,
             level=self.level,
             trim=self.trim,
@@ -198,7 +198,7 @@ def _alone(asked: NamedQuestion, file: QuestionsFile) -> CommitteeFile:
 
 def _capacity_of(file: CommitteeFile) -> Query:
     # Only who computes a capacity waits for the statistics that it needs.
-    from veilgrid.analytics.capacity.program import History
+    from veilgrid.analytics.capacity.program import FailureModel
     from veilgrid.committee.capacity_query import Fleet, FleetCapacity
 
     bounds = np.array([(one.lower, one.upper) for one in file.source], np.float64)
@@ -208,13 +208,13 @@ def _capacity_of(file: CommitteeFile) -> Query:
         np.maximum(bounds[:, 0], 0.0),  # Below zero is for what the same source sells or feeds in.
         bounds[:, 1],
         file.scenarios,
-        History(np.array(file.chances, np.float64), failure),
+        FailureModel(np.array(file.chances, np.float64), failure),
         file.step or 0.0,
     )
     return FleetCapacity(fleet, file.confidence, file.minimum)
 
 
-def _market_of(file: CommitteeFile) -> Market:
+def _market_of(file: CommitteeFile) -> MarketQuery:
     bounds = np.array([(one.lower, one.upper) for one in file.source], np.float64)
     prices = Prices(
         lower=Fraction(str(file.price_lower or 0.0)),
@@ -222,7 +222,7 @@ def _market_of(file: CommitteeFile) -> Market:
         step=Fraction(str(file.price_step)),
     )
     names = [one.name for one in file.source]
-    return Market(names, bounds[:, 0], bounds[:, 1], prices, file.rule, file.minimum)
+    return MarketQuery(names, bounds[:, 0], bounds[:, 1], prices, file.rule, file.minimum)
 
 
 def agreed_on(
@@ -312,7 +312,7 @@ class Agreed:
 
     def _form(self, row: int) -> ReadingForm | OrderForm:
         asked = self.computation
-        if isinstance(asked, Market):
+        if isinstance(asked, MarketQuery):
             return asked.form(row)
         parts = {part.name: part for part in asked.layout.of_rows(np.array([row])).parts}
         value, offset = parts["value"], parts.get("offset")

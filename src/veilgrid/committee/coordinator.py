@@ -511,7 +511,7 @@ class CommitteeCoordinator:
         self, line: bytes, figure: bytes, alike: Mapping[str, PartyFigure]
     ) -> wire.Answer:
         """Return the answer to sources: the figure, and its summary if all have signed that."""
-        summary, pages = result_page.paged(figure)
+        summary, pages = result_page.paginate(figure)
         signatures = {name: one.summary_signature.hex() for name, one in alike.items()}
         signed = wire.SignedFigure(msgspec.Raw(summary), signatures)
         keys = {name: self._keys[NodeId(name)] for name in alike}

@@ -47,7 +47,7 @@ class Prices:
         return float(self.lower + tick * self.step)
 
 
-class Market:
+class MarketQuery:
     """The :class:`~veilgrid.analytics.query.Query` for a market.
 
     Parameters

@@ -3,7 +3,7 @@
 import msgspec
 
 from veilgrid.committee.dp_budget import Charged
-from veilgrid.committee.reputation import Learnt
+from veilgrid.committee.reputation import ReputationsUpdated
 from veilgrid.mpc.inputs.registered_keys import Registration
 from veilgrid.mpc.session import messages
 from veilgrid.mpc.session.coordinator import Called, Concluded
@@ -85,7 +85,7 @@ class Published(msgspec.Struct, frozen=True, tag=True):
 Message = (
     messages.Message | RoundTime | RollCall | Joined | Admitted | Entry | PartyFigure | Published
 )
-PartyRecord = messages.Record | Joined | Charged | Learnt
+PartyRecord = messages.Record | Joined | Charged | ReputationsUpdated
 CoordinatorRecord = Called | Concluded | Joined | Charged | Published
 
 

@@ -50,7 +50,7 @@ class QuestionEvent:
     what: Any
 
 
-class Several:
+class QueryMultiplexer:
     """A state machine that dispatches events to ``machines``, which are keyed by query name."""
 
     def __init__(self, machines: Mapping[str, Machine]) -> None:
@@ -106,7 +106,7 @@ def records_of(question: str, records: Iterable[Any]) -> list[Any]:
     ]
 
 
-def needed(
+def retention_for(
     questions: Iterable[str], retain_one: Callable[[Sequence[Any]], Sequence[Any]]
 ) -> Callable[[Sequence[Any]], list[Any]]:
     """Extend a single query's journal compaction function to all queries."""

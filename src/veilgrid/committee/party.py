@@ -28,7 +28,7 @@ from veilgrid.committee.messages import (
     RollCall,
     RoundTime,
 )
-from veilgrid.committee.reputation import Learnt, Memory
+from veilgrid.committee.reputation import ReputationState, ReputationsUpdated
 from veilgrid.errors import invariant
 from veilgrid.machine import Decide, Effect, Event, NodeId, Persist, Received, Send
 from veilgrid.mpc import Mailbox, Program
@@ -85,7 +85,7 @@ class CommitteeParty:
         self._signer, self._keys_of, self._box_key = signer, dict(verify_keys), box_key
         self.party_index = agreed.terms.parties.index(me) + 1
         self._moments: dict[int, RoundTime] = {}
-        self._memory = Memory(self._is_signed, records)
+        self._memory = ReputationState(self._is_signed, records)
         self._standings: Reputations = {}
         self._now_s: int | None = None
         self._budget = DayBudget(agreed.computation, records)
@@ -173,7 +173,9 @@ class CommitteeParty:
         reason = "" if is_known else self._admit(joined)
         about = wire.about_keys(joined.enrolment, joined.registration)
         receipt = (
-            b"" if reason else wire.signed(self._agreed.name, wire.RECEIPT, self._signer, *about)
+            b""
+            if reason
+            else wire.sign_statement(self._agreed.name, wire.RECEIPT, self._signer, *about)
         )
         told = Send(self._coordinator, Admitted(*together, source, reason, receipt))
         return [told] if is_known or reason else [Persist(joined), told]
@@ -275,7 +277,7 @@ class CommitteeParty:
     def _entry(self, entered: Entered) -> Send:
         members, degree = self._together
         about = (entered.number, entered.session, members, degree)
-        signature = wire.signed(self._agreed.name, wire.ROUND, self._signer, *about)
+        signature = wire.sign_statement(self._agreed.name, wire.ROUND, self._signer, *about)
         return Send(self._coordinator, Entry(*about, signature, self._former))
 
     def _found(self, outcome: Outcome) -> list[Effect]:
@@ -285,7 +287,7 @@ class CommitteeParty:
         time_s = self._time_s(outcome.number)
         figure = figure_of(self._agreed, outcome, time_s, self._standings, marks)
         signature = self._signer.sign(wire.FIGURE, figure)
-        summary, _ = result_page.paged(figure)
+        summary, _ = result_page.paginate(figure)
         second = self._signer.sign(result_page.SUMMARY, summary) if summary else b""
         return [Send(self._coordinator, PartyFigure(outcome.number, figure, signature, second))]
 
@@ -294,7 +296,7 @@ class CommitteeParty:
             return []
         learnt: list[Effect] = []
         if self._agreed.file.learns and not self._memory.take(published.line):
-            learnt = [Persist(Learnt(self._memory.number))]
+            learnt = [Persist(ReputationsUpdated(self._memory.number))]
         return [*learnt, Decide(published)]
 
     def _is_signed(self, octets: bytes) -> bool:
@@ -310,7 +312,7 @@ class CommitteeParty:
 def needed(records: Sequence[PartyRecord]) -> list[PartyRecord]:
     """Return which of a journal's records a party still needs when it starts."""
     rounds = [one for one in records if isinstance(one, Entered | Ended)]
-    learnt = [one for one in records if isinstance(one, Learnt)]
+    learnt = [one for one in records if isinstance(one, ReputationsUpdated)]
     last = max((k for k, one in enumerate(rounds) if isinstance(one, Entered)), default=0)
     joined = {
         (one.members, one.degree, one.enrolment.source): one

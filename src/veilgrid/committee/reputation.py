@@ -11,25 +11,25 @@ from typing import Any
 import msgspec
 
 from veilgrid.analytics.query import Reputations
-from veilgrid.analytics.reputation.weights import Standing
+from veilgrid.analytics.reputation.weights import Reputation
 from veilgrid.source.messages import SignedFigure
 
 
-class Learnt(msgspec.Struct, frozen=True, tag="Learnt"):
+class ReputationsUpdated(msgspec.Struct, frozen=True, tag="Learnt"):
     """Journal record that the committee has signed the result of this round."""
 
     number: int
 
 
-def read(figure: Mapping[str, Any]) -> dict[str, Standing]:
+def decode_reputations(figure: Mapping[str, Any]) -> dict[str, Reputation]:
     """Decode the reputations in a signed result."""
     return {
-        name: Standing(good=good, bad=bad, variance=variance, rounds=int(rounds))
+        name: Reputation(good=good, bad=bad, variance=variance, rounds=int(rounds))
         for name, (good, bad, variance, rounds) in figure.get("standings", {}).items()
     }
 
 
-class Memory:
+class ReputationState:
     """The latest reputations that a party knows.
 
     Parameters
@@ -42,7 +42,7 @@ class Memory:
 
     def __init__(self, is_signed: Callable[[bytes], bool], records: Iterable[object]) -> None:
         self._is_signed = is_signed
-        learnt = [record.number for record in records if isinstance(record, Learnt)]
+        learnt = [record.number for record in records if isinstance(record, ReputationsUpdated)]
         self.number = max(learnt, default=0)
         self.standings: Reputations = {}
 
@@ -55,5 +55,5 @@ class Memory:
         figure = json.loads(bytes(msgspec.json.decode(line, type=SignedFigure).figure))
         if figure["round"] < self.number:
             return f"the coordinator goes by round {figure['round']}, not by round {self.number}"
-        self.number, self.standings = figure["round"], read(figure)
+        self.number, self.standings = figure["round"], decode_reputations(figure)
         return ""

@@ -289,7 +289,7 @@ def is_vouched(committee: str, opening: Opening, keys: tuple[bytes, ...], degree
     return len(indices) > degree
 
 
-def signed(committee: str, domain: str, signer: Signs, *about: Any) -> bytes:
+def sign_statement(committee: str, domain: str, signer: Signs, *about: Any) -> bytes:
     """Return the signature of a statement."""
     return signer.sign(domain, statement(committee, *about))
 

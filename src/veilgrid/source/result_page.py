@@ -25,7 +25,7 @@ def page_of(key: str, count: int) -> int:
 
 
 @lru_cache(maxsize=4)
-def paged(figure: bytes) -> tuple[bytes, tuple[str, ...]]:
+def paginate(figure: bytes) -> tuple[bytes, tuple[str, ...]]:
     """Return the summary and pages of a result; both are empty if it is short."""
     whole = json.loads(figure)
     listed = {name: whole.pop(name) for name in _LISTED if name in whole}

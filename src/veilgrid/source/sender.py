@@ -250,7 +250,7 @@ class Sender:
         source = self.invitation.source
         submission = submission_of(session, source, elements, dict(keys.masters), keys.codes)
         about = wire.about_reading(submission)
-        signature = wire.signed(self._committee, wire.READING, self._own.signer, *about)
+        signature = wire.sign_statement(self._committee, wire.READING, self._own.signer, *about)
         wait_s = offer.closes_in_s + REQUEST_S + (offer.every_s if offer.hold_s else 0)
         try:
             path = self._path("/reading", excerpt=1)
@@ -352,7 +352,7 @@ class Sender:
         registration, masters, codes = register(scope, source, degree, boxes, signer, draw)
         inviter = Signer(Secret(bytes.fromhex(invitation.key)))
         about = source, signer.verify_key
-        signature = wire.signed(self._committee, wire.ENROLMENT, inviter, *about)
+        signature = wire.sign_statement(self._committee, wire.ENROLMENT, inviter, *about)
         enrolment = wire.Enrolment(source, signer.verify_key, signature)
         joining = wire.Joining(members, degree, enrolment, registration)
         answer = self._post_with_retries(self._path("/join"), joining)

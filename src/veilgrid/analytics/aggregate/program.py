@@ -7,7 +7,7 @@ from typing import Any
 
 from veilgrid.analytics.aggregate.query import (
     AggregateAnswer,
-    Question,
+    AggregateSpec,
     RoundPlan,
     Source,
     answer_steps,
@@ -41,7 +41,7 @@ class AggregateRound:
         Indices of the sources that have no reading.
     """
 
-    question: Question
+    question: AggregateSpec
     sources: tuple[Source, ...]
     settings: TrustSettings = field(default_factory=TrustSettings)
     reliabilities: tuple[float, ...] = ()
@@ -83,7 +83,7 @@ class AggregateQuery:
     """
 
     def __init__(
-        self, question: Question, sources: Sequence[Source], trust: TrustSettings | None = None
+        self, question: AggregateSpec, sources: Sequence[Source], trust: TrustSettings | None = None
     ) -> None:
         self._round = AggregateRound(
             question=question, sources=tuple(sources), settings=trust or TrustSettings()

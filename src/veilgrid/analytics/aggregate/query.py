@@ -91,7 +91,7 @@ class Source:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Question:
+class AggregateSpec:
     """The statistic to compute and its parameters.
 
     Attributes
@@ -174,7 +174,7 @@ class RoundPlan:
         ``linear``, ``exact`` or ``histogram``.
     """
 
-    question: Question
+    question: AggregateSpec
     names: tuple[str, ...]
     scale: float
     lower: Integers
@@ -215,7 +215,7 @@ class RoundPlan:
 
 
 def plan_of(
-    question: Question,
+    question: AggregateSpec,
     sources: Sequence[Source],
     settings: TrustSettings,
     reliabilities: Sequence[float] | None = None,
@@ -277,7 +277,7 @@ def plan_of(
     )
 
 
-def _method(question: Question, count: int, is_ratio: bool) -> str:
+def _method(question: AggregateSpec, count: int, is_ratio: bool) -> str:
     if question.function in _LINEAR and not is_ratio:
         return "linear"
     return question.method or ("exact" if count <= EXACT_MAX else "histogram")
@@ -401,7 +401,7 @@ def _linear(
     return (yield from exact_between(mpc, value, int(plan.lower.min()), listed, 0, mass))
 
 
-def _levels(question: Question, count: float) -> list[float]:
+def _levels(question: AggregateSpec, count: float) -> list[float]:
     """Return the quantile's level and the levels of its rank-based confidence bounds."""
     from scipy import special
 
@@ -515,7 +515,11 @@ def decode_answer(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateAnswer
 
 
 def _variance(
-    variance: float, size: int, question: Question, reach: tuple[float, float], influence: float
+    variance: float,
+    size: int,
+    question: AggregateSpec,
+    reach: tuple[float, float],
+    influence: float,
 ) -> AggregateAnswer:
     """Return the variance with the interval that holds for normal readings."""
     from scipy import special

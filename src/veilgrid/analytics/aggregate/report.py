@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from veilgrid.analytics.aggregate.query import AggregateAnswer, Question
+from veilgrid.analytics.aggregate.query import AggregateAnswer, AggregateSpec
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.query import REJECTION_REASONS
@@ -11,7 +11,7 @@ from veilgrid.mpc.session.run_local import SecureResult
 
 
 def build_report(
-    question: Question,
+    question: AggregateSpec,
     estimate: AggregateAnswer,
     config: CommitteeConfig,
     *,

@@ -13,7 +13,12 @@ from veilgrid.analytics.aggregate.program import (
     mailbox_of,
     program_of,
 )
-from veilgrid.analytics.aggregate.query import AggregateAnswer, Question, RoundPlan, decode_answer
+from veilgrid.analytics.aggregate.query import (
+    AggregateAnswer,
+    AggregateSpec,
+    RoundPlan,
+    decode_answer,
+)
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.report import build_report, describe_cost, list_rejected
 from veilgrid.analytics.aggregate.run_hierarchy import HierarchyRun, RegionMode, run_hierarchy
@@ -24,7 +29,7 @@ from veilgrid.analytics.reputation.update import conduct_of, update_reputations
 from veilgrid.analytics.reputation.weights import Conduct, TrustSettings
 from veilgrid.errors import VeilgridError
 from veilgrid.grid.network import Floats
-from veilgrid.mpc.inputs.batch import Told, untold
+from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
 from veilgrid.mpc.inputs.gateways import gateways_of
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.session.run_local import NamedProgram, SecureResult, secure_round
@@ -41,11 +46,11 @@ class AggregateRun:
 
 def aggregate_readings(
     readings: Readings,
-    question: Question,
+    question: AggregateSpec,
     config: CommitteeConfig,
     trust: TrustSettings | None = None,
     history: RoundHistory | None = None,
-    progress: Told = untold,
+    progress: ProgressCallback = no_progress,
 ) -> AggregateRun:
     """Compute an aggregate in one committee, and record the round in ``history`` if it is given.
 
@@ -82,7 +87,7 @@ def _run_parties(
     plan: RoundPlan,
     readings: Readings,
     config: CommitteeConfig,
-    progress: Told,
+    progress: ProgressCallback,
 ) -> SecureResult:
     """Share the readings through gateways and run the parties."""
     silent = tuple(row for row, value in enumerate(readings.values) if value is None)
@@ -105,7 +110,7 @@ def _encode_rows(plan: RoundPlan, values: Floats, rows: Integers) -> Integers:
 
 def aggregate_by_region(
     readings: Readings,
-    question: Question,
+    question: AggregateSpec,
     config: CommitteeConfig,
     way: RegionMode,
     trust: TrustSettings | None = None,

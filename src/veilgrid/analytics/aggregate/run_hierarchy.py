@@ -23,7 +23,7 @@ from veilgrid.analytics.aggregate.hierarchy import (
     sums_of,
 )
 from veilgrid.analytics.aggregate.program import AggregateRound
-from veilgrid.analytics.aggregate.query import Question, RoundPlan
+from veilgrid.analytics.aggregate.query import AggregateSpec, RoundPlan
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.reputation.weights import TrustSettings
@@ -119,7 +119,7 @@ class HierarchyRun:
 
 def run_hierarchy(
     readings: Readings,
-    question: Question,
+    question: AggregateSpec,
     way: RegionMode,
     config: CommitteeConfig,
     trust: TrustSettings,

@@ -17,7 +17,7 @@ from veilgrid.analytics.reputation.update import reliabilities_of, update_reputa
 from veilgrid.analytics.reputation.weights import (
     TIERS,
     Conduct,
-    Standing,
+    Reputation,
     TrustSettings,
     influence_cap,
     weights_for,
@@ -167,14 +167,14 @@ def classify_deviations(values: Floats, weights: Floats, floor: float) -> npt.ND
 def replay(rounds: ReadingHistory, weighting: Weighting, count_min: int = 2) -> Replay:
     """Replay all rounds, computing each round's weights from the rounds before it."""
     settings = weighting.settings()
-    standings: dict[str, Standing] = {}
+    standings: dict[str, Reputation] = {}
     is_valid, sizes = rounds.is_valid, rounds.baseline
     readings = rounds.values if sizes is None else rounds.values / sizes
     span = _span_of_readings(rounds)
     figures = np.zeros(len(rounds.labels))
     shares = np.zeros(rounds.values.shape)
     is_answered = is_valid.sum(axis=1) >= count_min
-    known: dict[tuple[Standing, Conduct], Standing] = {}
+    known: dict[tuple[Reputation, Conduct], Reputation] = {}
     for k in range(len(rounds.labels)):
         reliabilities = reliabilities_of(
             rounds.names, standings, settings, [None] * len(rounds.names)
@@ -218,15 +218,15 @@ def _span_of_readings(rounds: ReadingHistory) -> float:
 
 def _update_reputations(
     names: Sequence[str],
-    standings: dict[str, Standing],
+    standings: dict[str, Reputation],
     levels: npt.NDArray[np.int64],
     settings: TrustSettings,
-    known: dict[tuple[Standing, Conduct], Standing],
-) -> dict[str, Standing]:
+    known: dict[tuple[Reputation, Conduct], Reputation],
+) -> dict[str, Reputation]:
     """Return all reputations after a round, computing identical updates only once."""
     after = {}
     for name, level in zip(names, levels.tolist(), strict=True):
-        key = (standings.get(name, Standing()), Conduct(level))
+        key = (standings.get(name, Reputation()), Conduct(level))
         if key not in known:
             known[key] = update_reputations({name: key[0]}, {name: key[1]}, settings)[name]
         after[name] = known[key]

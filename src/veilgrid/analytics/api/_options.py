@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from veilgrid.analytics.aggregate.confidence import Side
-from veilgrid.analytics.aggregate.query import Question
+from veilgrid.analytics.aggregate.query import AggregateSpec
 from veilgrid.analytics.dp.continual_program import PER_DAY
 from veilgrid.analytics.dp.mechanisms import MODES, Guarantee, delta_default
 from veilgrid.analytics.dp.run import PrivacySettings
@@ -52,7 +52,7 @@ def collect(errors: list[Finding]) -> Iterator[None]:
 class AggregateRequest:
     """The validated arguments of :func:`~veilgrid.aggregate`."""
 
-    question: Question
+    question: AggregateSpec
     config: CommitteeConfig
     trust: TrustSettings
     privacy: PrivacySettings | None
@@ -107,7 +107,7 @@ class AggregateOptions:
         """Return the request, or raise an :class:`InputError` that lists the invalid arguments."""
         errors: list[Finding] = []
         with collect(errors):
-            question = Question(
+            question = AggregateSpec(
                 function=self.function,
                 level=self.level,
                 trim=self.trim,

@@ -11,7 +11,7 @@ from veilgrid.analytics.api.results import MarketResult, MarketUnits
 from veilgrid.analytics.inputs.orders import read_orders, read_transfers
 from veilgrid.analytics.inputs.table import ORDERS_MAX, TableInput, TableLike, open_table
 from veilgrid.analytics.market.orders import Orders
-from veilgrid.analytics.market.run import flags_to_json, play
+from veilgrid.analytics.market.run import clear_round, flags_to_json
 from veilgrid.analytics.market.run_series import clear_rounds
 from veilgrid.analytics.market.store import MarketHistory
 from veilgrid.analytics.market.surveillance_cleartext import payment_cycles
@@ -90,7 +90,7 @@ def clear_market(
     def clear_next(orders: Orders, index: int) -> dict[str, Any]:
         round_seed = None if seed is None else int(seed) + index
         if network is None:
-            report = play(orders, rule, round_seed, observer.progress)
+            report = clear_round(orders, rule, round_seed, observer.progress)
         else:
             from veilgrid.analytics.market.network_check import clear_on_network
 

@@ -121,7 +121,7 @@ def bins_of(low_kw: float, top_kw: float, step_kw: float = 0.0) -> Bins:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class History:
+class FailureModel:
     """The public failure model of a fleet.
 
     Attributes
@@ -334,7 +334,7 @@ def saddlepoint_capacity(
     mpc: Mpc,
     sums: Tally,
     bins: Bins,
-    history: History,
+    history: FailureModel,
     classes: Sequence[Classes],
     confidence: float,
     levels: Sequence[float] = (),
@@ -397,7 +397,7 @@ def exact_capacity(
     mpc: Mpc,
     sums: Tally,
     bins: Bins,
-    history: History,
+    history: FailureModel,
     classes: Sequence[Classes],
     confidence: float,
     levels: Sequence[float] = (),

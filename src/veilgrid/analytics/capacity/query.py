@@ -10,7 +10,7 @@ from veilgrid.analytics.capacity.program import (
     EXACT_MAX,
     Bins,
     Capacity,
-    History,
+    FailureModel,
     exact_capacity,
     saddlepoint_capacity,
     tally,
@@ -60,7 +60,7 @@ class CapacityQuery:
 
     def __init__(
         self,
-        history: History,
+        history: FailureModel,
         scenarios: Sequence[str],
         confidence: float,
         bins: Bins,
@@ -117,7 +117,7 @@ class CapacityQuery:
 
 
 def _to_fields(
-    answer: Capacity, history: History, scenarios: Sequence[str], confidence: float
+    answer: Capacity, history: FailureModel, scenarios: Sequence[str], confidence: float
 ) -> dict[str, Any]:
     normal = normal_quantile(answer.moments, history.weights, 1 - confidence)
     return {

@@ -6,11 +6,11 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.analytics.capacity.program import EXACT_MAX, Bins, History, bins_of
+from veilgrid.analytics.capacity.program import EXACT_MAX, Bins, FailureModel, bins_of
 from veilgrid.analytics.capacity.query import CapacityQuery
 from veilgrid.analytics.query import REJECTION_REASONS
 from veilgrid.grid.network import Floats
-from veilgrid.mpc.inputs.batch import Told, untold
+from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
 from veilgrid.mpc.session.run_local_batch import DEGREE, PARTY_COUNT, bulk_round
 
 _REASONS: Final = REJECTION_REASONS | {
@@ -26,7 +26,7 @@ class FleetTable:
     devices: list[str]
     capacities_kw: Floats
     scenarios: list[str]
-    history: History
+    history: FailureModel
 
 
 def public_bins(capacities_kw: Floats, step_kw: float | None) -> Bins:
@@ -54,7 +54,7 @@ def compute_capacity(
     *,
     step_kw: float | None = None,
     seed: int | None = None,
-    progress: Told = untold,
+    progress: ProgressCallback = no_progress,
 ) -> dict[str, Any]:
     """Run the capacity query and return the JSON object of ``veilgrid capacity``."""
     bins = public_bins(fleet.capacities_kw, step_kw)

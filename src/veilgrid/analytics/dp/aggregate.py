@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Any, Final
 
-from veilgrid.analytics.aggregate.query import TRIM, AggregateAnswer, Question, Source
+from veilgrid.analytics.aggregate.query import TRIM, AggregateAnswer, AggregateSpec, Source
 from veilgrid.analytics.dp.mechanisms import Guarantee, Participants, delta_default, warnings_of
 from veilgrid.analytics.dp.program import layout_of, program_of
 from veilgrid.analytics.dp.query import (
@@ -50,7 +50,7 @@ class NoisyAggregateQuery:
 
     def __init__(
         self,
-        question: Question,
+        question: AggregateSpec,
         sources: Sequence[Source],
         config: CommitteeConfig,
         epsilon: float,

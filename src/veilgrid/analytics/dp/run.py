@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from veilgrid.analytics.aggregate.query import AggregateAnswer, Question
+from veilgrid.analytics.aggregate.query import AggregateAnswer, AggregateSpec
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.report import build_report, describe_cost, list_rejected
 from veilgrid.analytics.dp import program
@@ -49,7 +49,7 @@ class PrivacySettings:
 
 def private_aggregate(
     readings: Readings,
-    question: Question,
+    question: AggregateSpec,
     privacy: PrivacySettings,
     config: CommitteeConfig,
     trust: TrustSettings,
@@ -125,7 +125,7 @@ def describe_budget(
 
 
 def _run_parties(
-    readings: Readings, question: Question, query: NoisyAggregateQuery, config: CommitteeConfig
+    readings: Readings, question: AggregateSpec, query: NoisyAggregateQuery, config: CommitteeConfig
 ) -> dict[str, Any]:
     """Run the round and return its result in the form that the budget file stores."""
     committee, calibrated = config.create(b"private"), query.parameters.question
@@ -156,7 +156,10 @@ def _run_parties(
 
 
 def _fingerprint(
-    readings: Readings, question: Question, privacy: PrivacySettings, calibrated: CalibratedQuery
+    readings: Readings,
+    question: AggregateSpec,
+    privacy: PrivacySettings,
+    calibrated: CalibratedQuery,
 ) -> bytes:
     """Serialise all that determines the result except its noise; only a keyed hash is stored."""
     weights = calibrated.weights

@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.analytics.aggregate.query import AggregateAnswer, Question
+from veilgrid.analytics.aggregate.query import AggregateAnswer, AggregateSpec
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.report import build_report, describe_cost
 from veilgrid.analytics.dp.budget import BudgetFile, open_budget
@@ -84,7 +84,7 @@ class FeedRequest:
 
 def publish_feed(
     readings: Readings,
-    question: Question,
+    question: AggregateSpec,
     request: FeedRequest,
     config: CommitteeConfig,
     notify: Callable[[str], None],
@@ -314,7 +314,7 @@ def _run_interval(
 def _report(
     feed: Feed,
     request: FeedRequest,
-    question: Question,
+    question: AggregateSpec,
     config: CommitteeConfig,
     numbers: Sequence[Mapping[str, Any]],
     budget: Mapping[str, Any],

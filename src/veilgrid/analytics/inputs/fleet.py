@@ -4,7 +4,7 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.analytics.capacity.program import SCENARIO_COUNT_MAX, History
+from veilgrid.analytics.capacity.program import SCENARIO_COUNT_MAX, FailureModel
 from veilgrid.analytics.capacity.query import BASE_SCENARIO
 from veilgrid.analytics.capacity.run import FleetTable
 from veilgrid.analytics.inputs.table import (
@@ -72,7 +72,7 @@ def read_fleet(
         names.append(name)
     possible = [index for index, weight in enumerate(weights) if weight > 0]
     share = np.array([weights[index] for index in possible])
-    history = History(
+    history = FailureModel(
         share / share.sum(), np.array([rows[index] for index in possible], np.float64)
     )
     fleet = FleetTable(

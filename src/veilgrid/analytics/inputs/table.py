@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.mpc.inputs.batch import Told, untold
+from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
 from veilgrid.tables.reader import Notes, Row, Table, Wanted, number, read_table, told_once
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class TableInput:
 
     name: str
     content: Path | bytes
-    progress: Told = untold
+    progress: ProgressCallback = no_progress
 
     def read_bytes(self) -> bytes:
         """Return the content, or raise :class:`InputError` if the file cannot be read."""
@@ -86,7 +86,9 @@ class TableInput:
             yield from rows[start : start + _PROGRESS_ROWS]
 
 
-def open_table(table: TableLike, name: str = "table", progress: Told = untold) -> TableInput:
+def open_table(
+    table: TableLike, name: str = "table", progress: ProgressCallback = no_progress
+) -> TableInput:
     """Wrap a path or a DataFrame; ``name`` stands for a DataFrame in error messages.
 
     A DataFrame is validated like a file: its header is row 1, and a named index counts as a column.

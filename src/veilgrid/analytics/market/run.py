@@ -35,7 +35,7 @@ from veilgrid.analytics.market.surveillance_cleartext import (
 from veilgrid.errors import invariant
 from veilgrid.mpc.cleartext import Plain
 from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.inputs.batch import BulkBatch, Told, plain_batch, untold
+from veilgrid.mpc.inputs.batch import BulkBatch, ProgressCallback, no_progress, plain_batch
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.inputs.private_output import read_each
 from veilgrid.mpc.rounds import Steps
@@ -82,7 +82,7 @@ def clear_orders(
     *,
     plain: bool = False,
     screens: bool = True,
-    told: Told = untold,
+    told: ProgressCallback = no_progress,
 ) -> MarketRound:
     """Clear the orders on a committee, or in cleartext if ``plain`` is set.
 
@@ -162,8 +162,11 @@ def _empty_clearing(rule: str) -> Cleared:
     return Cleared(rule, 0, 0, 0, 0, 0, 0, 0)
 
 
-def play(
-    orders: Orders, rule: str = "auto", seed: int | None = None, told: Told = untold
+def clear_round(
+    orders: Orders,
+    rule: str = "auto",
+    seed: int | None = None,
+    told: ProgressCallback = no_progress,
 ) -> dict[str, Any]:
     """Clear one round and return the JSON object of ``veilgrid market``."""
     book, grid = orders.book, quantise_orders(orders)

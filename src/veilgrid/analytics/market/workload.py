@@ -4,7 +4,7 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.analytics.capacity.program import EXACT_MAX, History
+from veilgrid.analytics.capacity.program import EXACT_MAX, FailureModel
 from veilgrid.analytics.capacity.run import FleetTable, compute_capacity
 from veilgrid.analytics.market.auction import RADIX, UNIFORM, encode, layout_of
 from veilgrid.analytics.market.program import trade
@@ -35,5 +35,5 @@ def warm_up_rounds() -> None:
         lambda mpc, batch: trade(mpc, batch, groups, weights, UNIFORM),
         seed=0,
     )
-    history = History(np.ones(1), np.full((1, _COUNT), 0.05))
+    history = FailureModel(np.ones(1), np.full((1, _COUNT), 0.05))
     compute_capacity(FleetTable(names, np.sqrt(rows + 4.0), ["usual"], history), 0.99, seed=0)

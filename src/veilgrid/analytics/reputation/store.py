@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from veilgrid.analytics.reputation.sqlite import HistoryFile
-from veilgrid.analytics.reputation.weights import Conduct, Standing
+from veilgrid.analytics.reputation.weights import Conduct, Reputation
 
 _TABLES: Final = """
 CREATE TABLE IF NOT EXISTS round (
@@ -46,11 +46,11 @@ class RoundHistory(HistoryFile):
     version, tables, kind = 1, _TABLES, "rounds"
     reserving = "INSERT INTO round (function, state) VALUES (?, 'reserved')"
 
-    def standings(self) -> dict[str, Standing]:
+    def standings(self) -> dict[str, Reputation]:
         """Return all reputations as of the last completed round."""
         rows = self._rows("SELECT source, good, bad, variance, brier, crps, rounds FROM standing")
         return {
-            source: Standing(
+            source: Reputation(
                 good=good, bad=bad, variance=variance, brier=brier, crps=crps, rounds=rounds
             )
             for source, good, bad, variance, brier, crps, rounds in rows
@@ -62,7 +62,7 @@ class RoundHistory(HistoryFile):
         result: Mapping[str, Any],
         conducts: Mapping[str, Conduct],
         shares: Mapping[str, float],
-        standings: Mapping[str, Standing],
+        standings: Mapping[str, Reputation],
     ) -> None:
         """Write a round's result, behaviour classes and reputations in one transaction.
 

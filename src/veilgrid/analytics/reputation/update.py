@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from veilgrid.analytics.reputation.weights import Conduct, Standing, TrustSettings
+from veilgrid.analytics.reputation.weights import Conduct, Reputation, TrustSettings
 
 _CONDUCTS = {
     "invalid": Conduct.INVALID,
@@ -27,29 +27,29 @@ def conduct_of(names: Sequence[str], result: Mapping[str, Any]) -> dict[str, Con
 
 
 def update_reputations(
-    standings: Mapping[str, Standing], conducts: Mapping[str, Conduct], settings: TrustSettings
-) -> dict[str, Standing]:
+    standings: Mapping[str, Reputation], conducts: Mapping[str, Conduct], settings: TrustSettings
+) -> dict[str, Reputation]:
     """Return the updated reputations; sources outside the round keep theirs."""
     after = dict(standings)
     for name, conduct in conducts.items():
-        after[name] = standings.get(name, Standing()).after(conduct, settings)
+        after[name] = standings.get(name, Reputation()).after(conduct, settings)
     return after
 
 
 def reliabilities_of(
     names: Sequence[str],
-    standings: Mapping[str, Standing],
+    standings: Mapping[str, Reputation],
     settings: TrustSettings,
     given: Sequence[float | None],
 ) -> list[float]:
     """Return each source's reliability: that of its reputation times the given one."""
     return [
-        standings.get(name, Standing()).reliability(settings.floor) * (1.0 if at is None else at)
+        standings.get(name, Reputation()).reliability(settings.floor) * (1.0 if at is None else at)
         for name, at in zip(names, given, strict=True)
     ]
 
 
-def encode_reputations(standings: Mapping[str, Standing]) -> dict[str, list[float]]:
+def encode_reputations(standings: Mapping[str, Reputation]) -> dict[str, list[float]]:
     """Return reputations in the form of the ``standings`` field of a signed result."""
     return {
         name: [standing.good, standing.bad, standing.variance, standing.rounds]

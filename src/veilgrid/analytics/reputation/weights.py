@@ -79,7 +79,7 @@ class TrustSettings:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Standing:
+class Reputation:
     """The reputation of a source, which changes only after a round has ended.
 
     Attributes
@@ -111,7 +111,7 @@ class Standing:
         precision = min(1.0, 1.0 / max(self.variance, 1e-9))
         return max(floor, self.expectation * precision)
 
-    def after(self, conduct: Conduct, settings: TrustSettings) -> "Standing":
+    def after(self, conduct: Conduct, settings: TrustSettings) -> "Reputation":
         """Return the reputation updated with one round's behaviour."""
         bad = _BAD.get(conduct, 0.0)
         share, memory = settings.smoothing, settings.memory

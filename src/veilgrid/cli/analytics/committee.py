@@ -360,7 +360,7 @@ def ask(
       veilgrid committee ask street
     """
     from veilgrid.committee.server.on_demand import request_result
-    from veilgrid.committee.server.results_log import figure_in, figure_words, why_withheld
+    from veilgrid.committee.server.results_log import figure_in, summarise_result, why_withheld
     from veilgrid.deploy.node.supervise import nodes_here
     from veilgrid.deploy.settings import read_settings
 
@@ -368,5 +368,5 @@ def ask(
         raise InputError([Finding("--wait", f"found {wait_s:g}, expected above 0 and up to 86400")])
     line = request_result(read_settings(nodes_here(folder)[0]), question, wait_s)
     figure = figure_in(line)
-    click.echo(line.decode() if as_json else figure_words(figure))
+    click.echo(line.decode() if as_json else summarise_result(figure))
     return 1 if why_withheld(figure) else 0

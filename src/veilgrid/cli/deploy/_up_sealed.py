@@ -22,8 +22,8 @@ from veilgrid.cli.deploy._up_progress import (
 )
 from veilgrid.cli.warnings import tell
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.deploy.local.progress import Iterated, Told
-from veilgrid.deploy.local.sealed import Crew, SealedDay, deployed
+from veilgrid.deploy.local.progress import Iterated, ProgressEvent
+from veilgrid.deploy.local.sealed import Participants, SealedDay, deployed
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -50,7 +50,7 @@ def up_sealed(
     remarks = tell(scenario.remarks)
     public = PublicDay.of(day, Limits.of(day.network))
     options = {"degree": (party_count - 1) // 2, "site_processes": site_processes}
-    crew = Crew.drawn(party_count, len(day.sites), SystemRandomness(), **options)
+    crew = Participants.drawn(party_count, len(day.sites), SystemRandomness(), **options)
     with stoppable(), tempfile.TemporaryDirectory(prefix="veilgrid-up-") as temporary:
         folder = out if out is not None else Path(temporary)
         folder.mkdir(parents=True, exist_ok=True)
@@ -111,7 +111,7 @@ def _watch(running: SealedDay, events: EventFile, unit: float) -> Collected | St
     for process in running.processes:
         events.write("process", source=process["node"], status="running", text=process["role"])
 
-    def watch(node: NodeId, payload: Told) -> None:
+    def watch(node: NodeId, payload: ProgressEvent) -> None:
         if isinstance(payload, Iterated) and node == "party-1":
             numbers = {
                 "primal": payload.residual,

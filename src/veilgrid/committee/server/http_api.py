@@ -101,7 +101,7 @@ class _BoundedHeaders(HttpToolsProtocol):
         super().on_message_complete()
 
 
-class Intake:
+class SourceApi:
     """Forwards sources' HTTP requests to the coordinator's state machine and returns its replies.
 
     Parameters

@@ -35,17 +35,17 @@ from veilgrid.committee.messages import (
     SourceAnswer,
 )
 from veilgrid.committee.multiplexer import (
+    QueryMultiplexer,
     QuestionEvent,
     QuestionMessage,
     QuestionRecord,
-    Several,
-    needed,
     records_of,
+    retention_for,
 )
 from veilgrid.committee.party import CommitteeParty
-from veilgrid.committee.server.http_api import Intake, clocks
+from veilgrid.committee.server.http_api import SourceApi, clocks
 from veilgrid.committee.server.mqtt import FigureTopics
-from veilgrid.committee.server.results_log import FigureFile, figure_in, figure_words
+from veilgrid.committee.server.results_log import ResultsLog, figure_in, summarise_result
 from veilgrid.deploy.node.health import Board
 from veilgrid.deploy.node.role import names_of
 from veilgrid.deploy.node.sealed_roles import box_key_of
@@ -117,7 +117,7 @@ class CommitteeProcess:
         """Return the exit code: 0 after a stop."""
         settings, questions = self.settings, agreed_of(self.settings)
         folder = self.out or settings.deployment_path.parent / FIGURES
-        file = FigureFile(folder / f"{settings.node}.jsonl")
+        file = ResultsLog(folder / f"{settings.node}.jsonl")
         self.board.lines.extend(file.recent)
         intake = None
         if settings.me.role == "coordinator":
@@ -128,7 +128,7 @@ class CommitteeProcess:
             port = settings.me.source_port or 0
             address = settings.listen_host, port, answer_s
             keys = {str(node): key for node, key in _keys(settings).items()}
-            intake = Intake(settings.node, questions, settings.credentials, *address, keys)
+            intake = SourceApi(settings.node, questions, settings.credentials, *address, keys)
         part = _part(settings, questions, intake)
         broker = settings.broker
         topics = None if broker is None else FigureTopics(broker, _log.warning)
@@ -169,8 +169,8 @@ class CommitteeProcess:
 
     def _on_outcome(
         self,
-        file: FigureFile,
-        intake: Intake | None,
+        file: ResultsLog,
+        intake: SourceApi | None,
         topics: FigureTopics | None,
         concerning: QuestionEvent,
     ) -> None:
@@ -181,7 +181,7 @@ class CommitteeProcess:
             case Published(number, line):
                 if file.write(line, question, number):
                     found = figure_in(line)
-                    _log.info("%s%s", head, figure_words(found))
+                    _log.info("%s%s", head, summarise_result(found))
                     self.board.figure(line, found["time"])
                     if topics is not None:
                         topics.publish(line, found)
@@ -219,7 +219,7 @@ async def _keep_time(me: NodeId, questions: Mapping[str, Agreed], member: NodePr
     await clocks(questions, post)
 
 
-def _part(settings: Settings, questions: Mapping[str, Agreed], intake: Intake | None) -> Part:
+def _part(settings: Settings, questions: Mapping[str, Agreed], intake: SourceApi | None) -> Part:
     """Return what a process does: which machines, which records, what runs beside them."""
     is_party = intake is None
     make = _party if is_party else _coordinator
@@ -228,7 +228,7 @@ def _part(settings: Settings, questions: Mapping[str, Agreed], intake: Intake | 
     def build(records: Sequence[Any]) -> Machine:
         if is_party:
             _warm_up(questions)
-        return Several(
+        return QueryMultiplexer(
             {
                 name: make(settings, agreed, records_of(name, records))
                 for name, agreed in questions.items()
@@ -244,7 +244,7 @@ def _part(settings: Settings, questions: Mapping[str, Agreed], intake: Intake | 
         quorum=("party", MEMBERS_MIN),
         needed=frozenset({"coordinator"}),
         is_end=lambda _: False,
-        kept=needed(questions, of_one),
+        kept=retention_for(questions, of_one),
         beside=partial(_keep_time, settings.node, questions) if intake is None else intake.run,
         what="the committee",
         state="computing",

@@ -34,7 +34,7 @@ def request_result(settings: Settings, question: str, wait_s: float) -> bytes:
     authority = (settings.keys_folder / f"{settings.node}.ca.pem").read_text(encoding="ascii")
     time_s, scope = int(time.time()), wire.scoped(deployment.name, question)
     about = str(settings.node), time_s
-    signature = wire.signed(scope, wire.ASKING, settings.signer(), *about)
+    signature = wire.sign_statement(scope, wire.ASKING, settings.signer(), *about)
     line = CoordinatorConnection(
         coordinator.host, coordinator.source_port or 0, coordinator.node, authority
     )

@@ -17,7 +17,7 @@ TAIL_BYTES: Final = 8 << 20
 _log = logging.getLogger("veilgrid.node")
 
 
-class FigureFile:
+class ResultsLog:
     """An append-only log with one signed result per line and no duplicates after a restart."""
 
     def __init__(self, path: Path) -> None:
@@ -62,7 +62,7 @@ def why_withheld(figure: dict[str, Any]) -> str:
     return figure.get("withheld") or "; ".join(faults)
 
 
-def figure_words(figure: dict[str, Any]) -> str:
+def summarise_result(figure: dict[str, Any]) -> str:
     """Summarise a result in one line."""
     head = f"round {figure['round']}"
     if figure.get("volume") == 0:

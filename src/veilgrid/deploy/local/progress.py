@@ -20,7 +20,7 @@ from veilgrid.secret import Randomness
 from veilgrid.signature import Signs
 
 
-class Gathered(msgspec.Struct, frozen=True, tag=True):
+class BidsGathered(msgspec.Struct, frozen=True, tag="Gathered"):
     """Gate closure is over: the digest of each site's committed bid, by bus; the party keeps it."""
 
     digests: dict[int, bytes]
@@ -35,13 +35,13 @@ class Iterated(msgspec.Struct, frozen=True, tag=True):
     residual: float
 
 
-class Stood(msgspec.Struct, frozen=True, tag=True):
+class FinalState(msgspec.Struct, frozen=True, tag="Stood"):
     """Where the sites of a process stood when the day had its plan. Secret."""
 
     last_states: SplittingStates
 
 
-Told = Gathered | Iterated | Stood
+ProgressEvent = BidsGathered | Iterated | FinalState
 
 
 class WatchedParty:
@@ -58,7 +58,7 @@ class WatchedParty:
             for effect in effects
         )
         is_back = self._has_bids and event == TimerFired(START)
-        gathered = [Decide(Gathered(self._party.bid_digests()))] if is_kept or is_back else []
+        gathered = [Decide(BidsGathered(self._party.bid_digests()))] if is_kept or is_back else []
         return [*self._iterated(), *effects, *gathered]
 
     def _iterated(self) -> list[Effect]:
@@ -82,7 +82,7 @@ class WatchedSites:
             isinstance(effect, Decide) and isinstance(effect.outcome, SiteOutcome)
             for effect in effects
         )
-        return [Decide(Stood(self._group.stand())), *effects] if is_planned else effects
+        return [Decide(FinalState(self._group.stand())), *effects] if is_planned else effects
 
 
 def build_party(

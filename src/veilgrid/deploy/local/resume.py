@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.deploy.local.sealed import SITE_PROCESSES, ByProcesses, Crew
+from veilgrid.deploy.local.sealed import SITE_PROCESSES, ByProcesses, Participants
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.plan.carry_over import KEEP_OPTION
@@ -36,7 +36,7 @@ _KEY: Final = "key"
 _SUFFIX: Final = ".journal"
 _ENDING_S: Final = 10.0
 
-Tell = Callable[[str], None]
+LogCallback = Callable[[str], None]
 
 
 def folder_of(target: Path) -> Path:
@@ -84,7 +84,7 @@ class Unfinished:
     folder: Path
     opened: DayBegun
     records: dict[NodeId, Sequence[Any]]
-    tell: Tell
+    tell: LogCallback
     _key: Secret[bytes]
     _open: dict[NodeId, Journal] = field(default_factory=dict)
     _keepers: set[NodeId] = field(default_factory=set)
@@ -100,7 +100,7 @@ class Unfinished:
 
     def drive(self) -> ByProcesses:
         """Return how the day goes on where processes play it."""
-        crew = Crew(
+        crew = Participants(
             keys=self.opened.keys(),
             name=self.opened.day,
             site_processes=self.opened.site_processes,
@@ -136,7 +136,7 @@ def kept(
     target: Path,
     scenario: Scenario,
     randomness: Randomness,
-    tell: Tell,
+    tell: LogCallback,
     *,
     is_resumed: bool,
     is_by_processes: bool,

@@ -23,7 +23,7 @@ from veilgrid.coordination.outcome import (
 from veilgrid.coordination.public.float_bytes import doubles_in, octets_of
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay, plans_alone
 from veilgrid.coordination.public.serialise import pack_public, pack_site
-from veilgrid.deploy.local.progress import Gathered, Iterated, Stood, Told
+from veilgrid.deploy.local.progress import BidsGathered, FinalState, Iterated, ProgressEvent
 from veilgrid.errors import RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -63,7 +63,7 @@ Journals = Callable[[NodeId], tuple[Path, Secret[bytes]]]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Crew:
+class Participants:
     """Who plays a sealed day.
 
     Attributes
@@ -85,7 +85,7 @@ class Crew:
     @classmethod
     def drawn(
         cls, party_count: int, site_count: int, randomness: Randomness, **more: Any
-    ) -> "Crew":
+    ) -> "Participants":
         """Draw fresh keys for a day."""
         keys = Keys.drawn(party_count, site_count, randomness)
         return cls(keys=keys, name=b"day " + randomness.octets(16).hex().encode(), **more)
@@ -103,7 +103,7 @@ class Crew:
 def sealed_specs(
     day: Day,
     public: PublicDay,
-    crew: Crew,
+    crew: Participants,
     start: SplittingStates | None = None,
     journals: Journals | None = None,
     alone: Mapping[int, Floats] | None = None,
@@ -218,7 +218,7 @@ class SealedDay:
     def wait(
         self,
         timeout_s: float,
-        watch: Callable[[NodeId, Told], None] | None = None,
+        watch: Callable[[NodeId, ProgressEvent], None] | None = None,
         restarted: Callable[[NodeId], None] | None = None,
     ) -> bool:
         """Wait until everybody has ended the day; False if time ran out.
@@ -255,8 +255,8 @@ class SealedDay:
                     restarted(node)
         return False
 
-    def _take(self, node: NodeId, watch: Callable[[NodeId, Told], None] | None) -> None:
-        fresh = self.deployment.outcomes(node, _ENDS | Told, self._read.get(node, 0))
+    def _take(self, node: NodeId, watch: Callable[[NodeId, ProgressEvent], None] | None) -> None:
+        fresh = self.deployment.outcomes(node, _ENDS | ProgressEvent, self._read.get(node, 0))
         for one in fresh:
             self._read[node] = self._read.get(node, 0) + 1
             if isinstance(one, _ENDS):
@@ -287,7 +287,7 @@ class SealedDay:
 
     def stop(self) -> tuple[Driven, list[ProcessResult]]:
         """End all processes; return how the day ended for each, sites together, and their work."""
-        results = self.deployment.stop(_ENDS | Told)
+        results = self.deployment.stop(_ENDS | ProgressEvent)
         ends: dict[NodeId, list[Any]] = {node: [end] for node, end in self._ends.items()}
         sites = [self._ends.get(node) for node, role in self.roles.items() if role == "site"]
         planned = [one for one in sites if isinstance(one, SiteOutcome)]
@@ -321,7 +321,7 @@ def _together(ends: list[SiteOutcome]) -> SiteOutcome:
 def deployed(
     day: Day,
     public: PublicDay,
-    crew: Crew,
+    crew: Participants,
     *,
     start: SplittingStates | None = None,
     journals: Journals | None = None,
@@ -373,7 +373,7 @@ class ByProcesses:
 
     tell: Callable[[str], None]
     site_processes: int = SITE_PROCESSES
-    crew: Crew | None = None
+    crew: Participants | None = None
     journals: Journals | None = None
     kept: Callable[[int], None] | None = None
     _planned: list[str] = field(default_factory=list)
@@ -392,7 +392,7 @@ class ByProcesses:
         crew, journals, kept = self.crew, self.journals, self.kept
         if crew is None or self._planned:
             more = {"site_processes": self.site_processes}
-            crew, journals, kept = Crew.drawn(3, len(day.sites), draw, **more), None, None
+            crew, journals, kept = Participants.drawn(3, len(day.sites), draw, **more), None, None
         self._planned.append(day.name)
         watch = _Watch(public.register.unit, progress, kept, len(crew.keys.boxes))
         fitted = Start.fitted(start, day)
@@ -409,11 +409,11 @@ class ByProcesses:
         found = coordination_of(day, driven, SITES, public.register.unit, limits)
         if found.status is not RunStatus.CONVERGED:
             return found
-        stood = [one.last_states for one in sealed.told(Stood)]
+        stood = [one.last_states for one in sealed.told(FinalState)]
         if day.flexible and len(stood) == len(crew.groups(day)):
             found = replace(found, warm=Start.of(day, _joined(stood)))
         salts = {bus: keys.salt(crew.name, bus) for bus, keys in crew.keys.sites.items()}
-        digests: Mapping[int, bytes] = sealed.told(Gathered)[-1].digests
+        digests: Mapping[int, bytes] = sealed.told(BidsGathered)[-1].digests
         return on_ledger(day, found, digests, salts, draw)
 
     def _restarted(self, node: NodeId) -> None:
@@ -439,10 +439,10 @@ class _Watch:
         self._party_count, self._keepers = party_count, set[NodeId]()
         self.history: list[Progress] = []
 
-    def __call__(self, node: NodeId, told: Told) -> None:
+    def __call__(self, node: NodeId, told: ProgressEvent) -> None:
         """Take what a process tells."""
         match told:
-            case Gathered(digests):
+            case BidsGathered(digests):
                 self._keepers.add(node)
                 if self._kept is not None and len(self._keepers) == self._party_count:
                     self._kept(len(digests))
@@ -500,7 +500,7 @@ def run_sealed(
     """
     check_size(day)
     public = PublicDay.of(day, limits, settings)
-    crew = Crew.drawn(party_count, len(day.sites), SystemRandomness(), degree=degree)
+    crew = Participants.drawn(party_count, len(day.sites), SystemRandomness(), degree=degree)
     with deployed(day, public, crew, wiring=wiring) as sealed:
         if not sealed.wait(timeout_s):
             raise RunAborted(f"the day did not end in {timeout_s:.0f} s")

@@ -46,7 +46,7 @@ _record = msgspec.msgpack.Decoder(Record).decode
 _VOTES: Final = (PrePrepare, Prepare, Commit)
 
 
-def folded(day: str, records: Sequence[bytes]) -> DayView:
+def build_view(day: str, records: Sequence[bytes]) -> DayView:
     """Build the view of a day from its records."""
     view = DayView(day)
     for data in records:

@@ -48,11 +48,11 @@ _ELEMENTS: Final = 1 << 20
 """Elements that are checked at a time."""
 
 
-Told = Callable[[str], None]
+ProgressCallback = Callable[[str], None]
 """Is told how far a long round is."""
 
 
-def untold(text: str) -> None:
+def no_progress(text: str) -> None:
     """Tell nobody."""
 
 
@@ -96,7 +96,7 @@ class BulkMailbox(Mailbox):
         self.received = Rows(
             self, layout.size, box_octets=self.box_octets, signature_octets=self.signature_octets
         )
-        self.told: Told = untold
+        self.told: ProgressCallback = no_progress
 
     def fill(self, shares: Words, pads: Words | None = None) -> None:
         """Put in shares of all inputs at once, as if messages had been read: for measuring."""
@@ -323,7 +323,7 @@ class Inputs(Protocol):
 
     layout: Layout
     fallback: Integers | None
-    told: Told
+    told: ProgressCallback
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -414,7 +414,11 @@ def _valid_once(mpc: Engine, mailbox: BulkMailbox, data: Words, chosen: Mask) ->
 
 
 def _valid(
-    mpc: Engine, layout: Layout, data: Words | Blockwise, chosen: Mask, told: Told = untold
+    mpc: Engine,
+    layout: Layout,
+    data: Words | Blockwise,
+    chosen: Mask,
+    told: ProgressCallback = no_progress,
 ) -> Steps[Mask]:
     """Return which inputs are valid; open one number if all are, one a client if not.
 

@@ -18,7 +18,7 @@ import numpy as np
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import Words, words_of
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
-from veilgrid.mpc.inputs.batch import Blockwise, Mask, Told, untold
+from veilgrid.mpc.inputs.batch import Blockwise, Mask, ProgressCallback, no_progress
 from veilgrid.mpc.inputs.client import Enrolled, Mailbox
 from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.messages import Submission
@@ -97,7 +97,7 @@ class GatewayMailbox(Mailbox):
     ) -> None:
         super().__init__(party, n, degree, session, clients, box_key)
         self.names, self.layout, self.rows = names, layout, rows
-        self.told: Told = untold
+        self.told: ProgressCallback = no_progress
         self._kept: list[_Checked] = []
 
     @cached_property

@@ -13,7 +13,7 @@ import numpy as np
 from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.machine import Machine, NodeId
 from veilgrid.mpc import Program
-from veilgrid.mpc.inputs.batch import Told, untold
+from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
 from veilgrid.mpc.inputs.client import Enrolled, Mailbox, Seeds, submit_with_seeds
 from veilgrid.mpc.inputs.gateways import GatewayMailbox
 from veilgrid.mpc.inputs.layout import Integers
@@ -170,7 +170,7 @@ def secure_round(
     processes: bool = False,
     timing: Timing | None = None,
     timeout_s: float = 600.0,
-    told: Told = untold,
+    told: ProgressCallback = no_progress,
 ) -> SecureResult:
     """Let every client send its input in shares and the parties run one program.
 
@@ -333,7 +333,7 @@ def _machines(
     inputs: Mapping[str, Input | None],
     task: NamedProgram,
     waits: Timing,
-    told: Told,
+    told: ProgressCallback,
 ) -> tuple[dict[NodeId, Machine], PlayedClients]:
     from nacl.public import PrivateKey
 

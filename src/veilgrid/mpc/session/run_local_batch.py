@@ -9,7 +9,7 @@ import numpy as np
 
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import PRIME_FIELD, Words
-from veilgrid.mpc.inputs.batch import BulkBatch, Told, bulk_intake, untold
+from veilgrid.mpc.inputs.batch import BulkBatch, ProgressCallback, bulk_intake, no_progress
 from veilgrid.mpc.inputs.gateways import GatewayMailbox, gateways_of
 from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.rounds import Steps
@@ -64,7 +64,7 @@ def bulk_round(
     *,
     seed: int | None = None,
     count_min: int = 1,
-    told: Told = untold,
+    told: ProgressCallback = no_progress,
 ) -> BulkResult:
     """Let every client send its input in shares; check all and run one program on them.
 

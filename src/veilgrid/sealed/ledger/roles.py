@@ -27,7 +27,7 @@ from veilgrid.ledger.day.operations import (
     ProposeIteration,
     subject_of,
 )
-from veilgrid.ledger.day.replica import DayReplica, folded
+from veilgrid.ledger.day.replica import DayReplica, build_view
 from veilgrid.ledger.day.view import DayView
 from veilgrid.ledger.pbft.export import exported
 from veilgrid.machine import (
@@ -478,5 +478,5 @@ def _first_pledges(
 
 def _is_told(records: Sequence[bytes], day: str) -> bool:
     """Whether records tell a day to its end."""
-    view = folded(day, records)
+    view = build_view(day, records)
     return view.last is not None or view.refusals > 0
