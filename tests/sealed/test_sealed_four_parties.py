@@ -1,4 +1,4 @@
-"""Four parties finish a sealed day whatever one of them does [sealed 4.11]."""
+"""Four parties finish a sealed day whatever one of them does [sealed 4.12]."""
 
 import msgspec
 import pytest

@@ -1,6 +1,6 @@
 """Remember which of four parties sat out, so that the next day begins with the triple that worked.
 
-The record is only a hint [sealed 4.11]. Without it a day may lose one attempt to a timeout.
+The record is only a hint [sealed 4.12]. Without it a day may lose one attempt to a timeout.
 """
 
 from contextlib import suppress

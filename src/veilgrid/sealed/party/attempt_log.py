@@ -1,4 +1,4 @@
-"""Agreement of four parties on which attempt runs, and on which result counts [sealed 4.11].
+"""Agreement of four parties on which attempt runs, and on which result counts [sealed 4.12].
 
 The parties are the replicas and the clients of a small pBFT log. Its operations report that an
 attempt was aborted or has finished, and :class:`AttemptRules` folds them into one state that is the

@@ -1,4 +1,4 @@
-"""A computing party of four, which finish the day whatever one of them does [sealed 4.11].
+"""A computing party of four, which finish the day whatever one of them does [sealed 4.12].
 
 Sites share their bids once among all four. Each attempt runs on three of them with fresh keys, and
 a pBFT log (:mod:`veilgrid.sealed.party.attempt_log`) decides when the next one begins and which
