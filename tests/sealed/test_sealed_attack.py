@@ -45,11 +45,20 @@ def test_stalling_is_prevented_without_iterations_and_rejected_where_not_impleme
         attack(DAY, "stalling-site", "masked", SeededRandomness(2))
 
 
-def test_a_party_that_changes_what_it_says_is_named_and_replaced(honest: DayPlan) -> None:
+def test_a_party_that_changes_what_it_says_is_replaced_without_being_named(honest: DayPlan) -> None:
     found = attack_plan(honest, "colluding-dispatcher", SeededRandomness(2))
     assert found.outcome is AttackOutcome.CONTAINED
-    assert found.culprit == "party-2"
+    assert found.culprit is None
     assert abs(found.cost_change_percent) < 1e-3
+
+
+@pytest.mark.parametrize(("parties", "outcome"), [(3, "stalled"), (4, "contained"), (5, "stalled")])
+def test_only_four_parties_outlast_a_corrupt_one(
+    honest: DayPlan, parties: int, outcome: str
+) -> None:
+    result = attack_plan(honest, "corrupt-party", SeededRandomness(2), party_count=parties)
+    assert (result.outcome, result.culprit) == (outcome, None)
+    assert ("suspects" in result.why) == (parties != 4)
 
 
 def test_a_refusing_site_is_named_and_the_others_plan_on(honest: DayPlan) -> None:
@@ -59,14 +68,16 @@ def test_a_refusing_site_is_named_and_the_others_plan_on(honest: DayPlan) -> Non
     assert found.cost_change_percent > 0.0
 
 
-@pytest.mark.parametrize(("task", "place"), [(0, 2), (2, 3), (4, 5)])
-def test_a_wrong_share_in_any_task_names_its_party(task: int, place: int) -> None:
+@pytest.mark.parametrize(("task", "place"), [(0, 4), (2, 3), (4, 5)])
+def test_a_wrong_share_in_any_task_aborts_with_its_party_as_a_suspect(
+    task: int, place: int
+) -> None:
     """Bids, an answer, a later state: nothing opens that a corrupt party could have bent."""
     limits = Limits.of(DAY.network)
     deviant = (NodeId("party-3"), task, place)
     ended = play(DAY, limits, SeededRandomness(5), deviant=deviant)
     assert ended.coordination is None
-    assert ended.culprits == ("party-3",)
+    assert (ended.culprits, "party-3" in ended.reason) == ((), True)
 
 
 NARROW = small(2, rating=0.25).day()

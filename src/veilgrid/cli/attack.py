@@ -29,7 +29,7 @@ from veilgrid.study.attacks.cases import (
     attack_plan,
     check_case,
 )
-from veilgrid.study.attacks.setting import AttackResult
+from veilgrid.study.attacks.setting import PARTY_COUNT, AttackResult
 
 DEFAULT_SCHEME = "masked"
 
@@ -132,18 +132,33 @@ def _extra_cost(change_percent: float, honest_cost: float) -> float:
     "--scheme",
     type=click.Choice(ATTACKED),
     default=DEFAULT_SCHEME,
-    help=f"Scheme to attack. Default: {DEFAULT_SCHEME}, but sealed for {', '.join(FURTHER_CASES)}.",
+    help=f"Scheme to attack. Default: {DEFAULT_SCHEME}, but sealed with --parties "
+    f"and for {' and '.join(FURTHER_CASES)}.",
+)
+@click.option(
+    "--parties",
+    type=click.IntRange(3, 7),
+    help=f"Number of computing parties under sealed. Default: {PARTY_COUNT}.",
 )
 @click.option("--site", help="Bus of the attacker. Default: the site that could gain most.")
 @click.option("--seed", type=click.IntRange(min=0), help="Seed for masks and keys.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def attack(
-    scenario: str, case: str, scheme: str, site: str | None, seed: int | None, as_json: bool
+    scenario: str,
+    case: str,
+    scheme: str,
+    parties: int | None,
+    site: str | None,
+    seed: int | None,
+    as_json: bool,
 ) -> int:
     """Run an attack on SCENARIO under a scheme and report its outcome."""
     source = click.get_current_context().get_parameter_source("scheme")
-    if case in FURTHER_CASES and source is ParameterSource.DEFAULT:
-        scheme = FURTHER_CASES[case][0]
+    if (case in FURTHER_CASES or parties) and source is ParameterSource.DEFAULT:
+        scheme = "sealed"
+    if parties and scheme != "sealed":
+        problem = f"the scheme {scheme} has no computing parties"
+        raise InputError([Finding("--parties", problem, "leave it out, or use --scheme sealed")])
     check_case(case, scheme)
     opened = open_scenario(scenario)
     day = opened.day()
@@ -153,7 +168,7 @@ def attack(
         draw = randomness_of(seed)
         sink = all_or_nothing(progress)
         honest = plan_day(day, scheme, None, sink, draw)
-        found = attack_plan(honest, case, draw, index, sink)
+        found = attack_plan(honest, case, draw, index, sink, parties or PARTY_COUNT)
     if as_json:
         click.echo(json.dumps({**attack_summary(found), "remarks": remarks}))
     else:
@@ -176,7 +191,9 @@ def _show(found: AttackResult, opened: Scenario, honest_cost: float | None) -> N
     table.add_column(style="bold")
     table.add_column(overflow="fold")
     table.add_row("outcome", f"{found.outcome}: {_OUTCOMES[found.outcome]}")
-    table.add_row("attacker", f"site {found.site}")
+    table.add_row(
+        "attacker", "a computing party" if found.case == "corrupt-party" else f"site {found.site}"
+    )
     gain = round(found.attacker_gain, 2) + 0.0
     table.add_row(
         "attacker loses" if gain < 0.0 else "attacker gains", f"{abs(gain):,.2f} {currency}"

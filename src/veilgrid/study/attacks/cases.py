@@ -9,9 +9,10 @@ scheme's own checks act, and reads the outcome off the money and the status.
   cheaper, and paid a premium that all others bear.
 * ``refusing-site``: a site stops answering in the third iteration.
 
-A further case is not in the paper:
+Two further cases are not in the paper:
 
 * ``stalling-site``: a site keeps answering, but shares states that prevent convergence.
+* ``corrupt-party``: a computing party of `sealed` sends wrong shares.
 """
 
 from collections.abc import Callable
@@ -36,14 +37,22 @@ from veilgrid.plan.settlement import MICRO, settle_alone
 from veilgrid.secret import Randomness
 from veilgrid.study.attacks.dispatcher import colluding_dispatcher
 from veilgrid.study.attacks.sealed import (
+    CORRUPT_PARTY,
     STALLING,
     colluding_party,
+    corrupt_party,
     default_bus,
     dishonest_site,
     refusing_site,
     stalling_site,
 )
-from veilgrid.study.attacks.setting import AttackOutcome, AttackResult, AttackSetting, without
+from veilgrid.study.attacks.setting import (
+    PARTY_COUNT,
+    AttackOutcome,
+    AttackResult,
+    AttackSetting,
+    without,
+)
 from veilgrid.study.simulation.adversaries import cast_of
 from veilgrid.study.simulation.faults import Liar
 
@@ -56,7 +65,10 @@ REFUSES_AT: Final = 3
 CASES: Final = ("dishonest-site", "colluding-dispatcher", "refusing-site")
 """The source paper's cases, which can be run against every scheme."""
 
-FURTHER_CASES: Final = {STALLING: ("sealed", "alone", "central", "ledger")}
+FURTHER_CASES: Final = {
+    STALLING: ("sealed", "alone", "central", "ledger"),
+    CORRUPT_PARTY: ("sealed",),
+}
 """Further cases with the schemes that each can be run against, its default scheme first."""
 
 ATTACKED: Final = (
@@ -76,6 +88,7 @@ PUBLISHED: Final = {
     "colluding-dispatcher": "takes 2083 to 2221 CNY, cost +0.35 to +0.4 %, under a central plan",
     "refusing-site": "stops plain neighbours; excluding it costs 1.5 % under masking",
     STALLING: "not examined",
+    CORRUPT_PARTY: "not examined",
 }
 """What the source paper reports, to set beside [model 8]."""
 
@@ -185,6 +198,7 @@ def attack_plan(
     randomness: Randomness,
     site: int | None = None,
     progress: ProgressSink | None = None,
+    party_count: int = PARTY_COUNT,
 ) -> AttackResult:
     """Carry out one case against the scheme of an honest plan that is known already."""
     check_case(case, honest.scheme)
@@ -201,6 +215,7 @@ def attack_plan(
         site=_chosen(honest.day, case, honest.scheme) if site is None else site,
         randomness=randomness,
         progress=progress,
+        party_count=party_count,
     )
     if honest.scheme == "sealed":
         return _SEALED[case](setting)
@@ -403,5 +418,6 @@ _SEALED: dict[str, Callable[[AttackSetting], AttackResult]] = {
     "dishonest-site": dishonest_site,
     "colluding-dispatcher": colluding_party,
     "refusing-site": refusing_site,
+    CORRUPT_PARTY: corrupt_party,
     STALLING: stalling_site,
 }

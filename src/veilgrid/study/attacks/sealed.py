@@ -18,6 +18,8 @@ from veilgrid.study.attacks.stalling import STRATEGIES, stalling
 
 STALLING: Final = "stalling-site"
 
+CORRUPT_PARTY: Final = "corrupt-party"
+
 DISHONEST: Final = "dishonest-site"
 
 LIAR: Final = NodeId("party-2")
@@ -25,8 +27,8 @@ LIAR: Final = NodeId("party-2")
 NETWORK_STEP: Final = 1
 """The task whose computation a corrupt party meddles with: the first network step."""
 
-ROUNDS: Final = (2, 6)
-"""In which of its rounds."""
+LYING_ROUND: Final = 2
+"""The round of that task in which it sends the wrong share."""
 
 REFUSES_AT: Final = 3
 """Iteration from which a refusing site stays silent."""
@@ -45,7 +47,9 @@ def dishonest_site(setting: AttackSetting, lies: tuple[str, ...] = ("load",)) ->
 def _lied(setting: AttackSetting, lie: str) -> AttackResult:
     case = DISHONEST
     limits = Limits.of(setting.day.network)
-    ended = play_lie(setting.day, limits, setting.randomness, setting.site, lie)
+    ended = play_lie(
+        setting.day, limits, setting.randomness, setting.site, lie, setting.party_count
+    )
     what = f"it {LIES[lie]}"
     plan = ended.coordination
     if plan is None or plan.status is not RunStatus.CONVERGED:
@@ -65,7 +69,8 @@ def _lied(setting: AttackSetting, lie: str) -> AttackResult:
 
 def _played(setting: AttackSetting, **deviation: Any) -> Attacked:
     """Run the day as it begins: within its own limits, not those of an honest plan made again."""
-    return play(setting.day, Limits.of(setting.day.network), setting.randomness, **deviation)
+    day, count = setting.day, setting.party_count
+    return play(day, Limits.of(day.network), setting.randomness, party_count=count, **deviation)
 
 
 def _gain(setting: AttackSetting, ended: Attacked, plan: Coordination) -> float:
@@ -93,32 +98,28 @@ def _stopped(setting: AttackSetting, case: str, ended: Attacked, what: str) -> A
     return setting.left_alone(case, outcome, f"{what}: {why}", plan, culprit)
 
 
-def colluding_party(setting: AttackSetting) -> AttackResult:
-    """Let a party of the committee change what it says; then another takes its place."""
-    case, named = "colluding-dispatcher", set()
-    for place in ROUNDS:
-        ended = _played(setting, deviant=(LIAR, NETWORK_STEP, place))
-        taken = ended.coordination
-        if taken is not None and taken.setpoints:
-            gain, cost = setting.gain(taken), setting.day.cost(taken.setpoints)
-            outcome = AttackOutcome.SUCCEEDED if setting.is_gain(gain) else AttackOutcome.PREVENTED
-            why = "a changed message of a party was taken"
-            return setting.result(case, outcome, why, gain=gain, cost=cost)
-        named |= set(ended.culprits)
-        if named != {LIAR}:
-            return _stopped(setting, case, ended, "a party changed what it said")
-    again = _played(setting)
-    plan = again.coordination
+def corrupt_party(setting: AttackSetting, case: str = CORRUPT_PARTY) -> AttackResult:
+    """Let a computing party send a wrong share in the first network step of every attempt."""
+    ended = _played(setting, deviant=(LIAR, NETWORK_STEP, LYING_ROUND))
+    plan, what = ended.coordination, f"{LIAR} of {setting.party_count} parties sent a wrong share"
     if plan is None or plan.status is not RunStatus.CONVERGED:
-        return _stopped(setting, case, again, "another party took its place")
-    why = (
-        "nobody dispatches; a party that changed what it said and signed it was named before "
-        "anything opened, and the day ran again with another in its place"
-    )
+        return _stopped(setting, case, ended, what)
     gain, cost = setting.gain(plan), setting.day.cost(plan.setpoints)
-    return setting.result(
-        case, AttackOutcome.CONTAINED, why, gain=gain, cost=cost, culprit=str(LIAR)
+    if ended.attempt_count == 1:
+        outcome = AttackOutcome.SUCCEEDED if setting.is_gain(gain) else AttackOutcome.PREVENTED
+        return setting.result(
+            case, outcome, f"{what}, and it was not noticed", gain=gain, cost=cost
+        )
+    why = (
+        f"{what}; each attempt with it aborted without revealing anything, and attempt "
+        f"{ended.attempt_count} finished on the other three"
     )
+    return setting.result(case, AttackOutcome.CONTAINED, why, gain=gain, cost=cost)
+
+
+def colluding_party(setting: AttackSetting) -> AttackResult:
+    """Attack by a computing party, which is the nearest that `sealed` has to a dispatcher."""
+    return corrupt_party(setting, "colluding-dispatcher")
 
 
 def refusing_site(setting: AttackSetting) -> AttackResult:
@@ -166,4 +167,11 @@ def stalling_site(setting: AttackSetting, strategy: str = "oscillation") -> Atta
     )
 
 
-__all__ = ["colluding_party", "default_bus", "dishonest_site", "refusing_site", "stalling_site"]
+__all__ = [
+    "colluding_party",
+    "corrupt_party",
+    "default_bus",
+    "dishonest_site",
+    "refusing_site",
+    "stalling_site",
+]

@@ -11,6 +11,7 @@ deployment, and what it came to is read off the money, the status and who is nam
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -22,10 +23,13 @@ from veilgrid.errors import RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.site import Site
-from veilgrid.machine import Effect, Event, NodeId, Send
+from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc.messages import Said, sign_broadcast, sign_private
 from veilgrid.sealed.keys import SITES
+from veilgrid.sealed.messages import DayEnded
+from veilgrid.sealed.party.four_parties import EliminationParty
 from veilgrid.sealed.party.party import SealedParty
+from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.scheme import cast_of, coordination_of, step_in_memory
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.sealed.task_kinds import SITE_GAP, STATE
@@ -70,29 +74,38 @@ class DeviantGroup(SiteGroup):
         return super()._submit(changed, name)
 
 
-class DeviantParty(SealedParty):
-    """A party that adds to what it says in one round of one task, and signs that."""
+class _SendsWrongShares(TaskRunner):
+    """Changes its message in one round of one task, in every attempt, and signs the change."""
 
     task_number: int
     round_number: int
 
-    def handle(self, event: Event) -> list[Effect]:
-        """Answer as an honest party does, but for the lie."""
-        return [self._changed(effect) for effect in super().handle(event)]
+    def _passed(self, effects: list[Effect]) -> list[Effect]:
+        return super()._passed([self._changed(effect) for effect in effects])
 
     def _changed(self, effect: Effect) -> Effect:
-        session = self.agreement.session(self.task_number)
         if not isinstance(effect, Send) or not isinstance(effect.message, Said):
             return effect
         said = effect.message
-        if said.session != session or said.round != self.round_number:
+        if (said.session, said.round) != (
+            self.agreement.session(self.task_number),
+            self.round_number,
+        ):
             return effect
+        sender, receiver = (self._members.index(name) + 1 for name in (self.me, effect.to))
         if said.shared:
             lie = msgspec.structs.replace(said, shared=_added(said.shared))
-            return Send(effect.to, sign_broadcast(lie, self._number, self._signer))
+            return Send(effect.to, sign_broadcast(lie, sender, self._signer))
         lie = msgspec.structs.replace(said, private=_added(said.private))
-        receiver = self.agreement.parties.index(effect.to) + 1
-        return Send(effect.to, sign_private(lie, self._number, receiver, self._signer))
+        return Send(effect.to, sign_private(lie, sender, receiver, self._signer))
+
+
+class DeviantParty(_SendsWrongShares, SealedParty):
+    """One of three, or of five to seven parties, that sends a wrong share."""
+
+
+class DeviantEliminationParty(_SendsWrongShares, EliminationParty):
+    """One of four parties that sends a wrong share."""
 
 
 def _added(octets: bytes) -> bytes:
@@ -114,12 +127,15 @@ class Attacked:
         Parties that are named where the day stopped.
     reason
         Why it stopped.
+    attempt_count
+        The number of attempts of a day that ended with a result.
     """
 
     coordination: Coordination | None
     excluded: Mapping[int, str]
     culprits: tuple[str, ...]
     reason: str
+    attempt_count: int = 1
 
 
 def play(
@@ -130,6 +146,7 @@ def play(
     lies: Mapping[int, Change] | None = None,
     pretended: Mapping[int, Site] | None = None,
     deviant: tuple[NodeId, int, int] | None = None,
+    party_count: int = 3,
 ) -> Attacked:
     """Run a day in which some deviate.
 
@@ -141,9 +158,14 @@ def play(
         What dishonest sites send, or as whom they act.
     deviant
         A party that lies, in which task and round.
+    party_count
+        The number of computing parties. The degree is the highest that they allow.
     """
     public = PublicDay.of(day, limits)
-    cast = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), randomness)
+    sites, degree = dict(enumerate(day.sites)), (party_count - 1) // 2
+    cast = cast_of(
+        public, sites, plans_alone(day), randomness, party_count=party_count, degree=degree
+    )
     if lies or pretended:
         group = cast.group
         group.__class__ = DeviantGroup
@@ -151,8 +173,10 @@ def play(
     if deviant is not None:
         name, task, place = deviant
         party = cast.machines[name]
-        invariant(isinstance(party, SealedParty), "a party deviates")
-        party.__class__ = DeviantParty
+        invariant(isinstance(party, TaskRunner), "a party deviates")
+        party.__class__ = (
+            DeviantParty if isinstance(party, SealedParty) else DeviantEliminationParty
+        )
         party.task_number, party.round_number = task, place  # type: ignore[attr-defined]
     with cast.pool:
         driven = step_in_memory(cast.machines, until=SITES)
@@ -162,7 +186,9 @@ def play(
         named = tuple(name for name in (stopped.culprit or "").split(", ") if name)
         return Attacked(None, {}, named, str(stopped.reason))
     excluded = {int(bus): str(why) for bus, why in found.opened["excluded"].items()}
-    return Attacked(replace(found, limits=found.limits or limits), excluded, (), "")
+    ends = [end for each in driven.outcomes.values() for end in each if isinstance(end, DayEnded)]
+    plan = replace(found, limits=found.limits or limits)
+    return Attacked(plan, excluded, (), "", ends[0].over.attempt + 1)
 
 
 # -- lies of a site -------------------------------------------------------------------------------
@@ -209,16 +235,18 @@ LIES: Final = {
 """What a dishonest site tries, one after the other."""
 
 
-def play_lie(day: Day, limits: Limits, randomness: Randomness, bus: int, lie: str) -> Attacked:
+def play_lie(
+    day: Day, limits: Limits, randomness: Randomness, bus: int, lie: str, party_count: int = 3
+) -> Attacked:
     """Run a day in which one site tells one of :data:`LIES`."""
-    site = day.sites[bus]
+    site, run = day.sites[bus], partial(play, day, limits, randomness, party_count=party_count)
     if lie == "load":
-        return play(day, limits, randomness, pretended={bus: less_load(site)})
+        return run(pretended={bus: less_load(site)})
     if lie == "cost":
         pretended = {bus: cheaper_devices(site)}
-        return play(day, limits, randomness, pretended=pretended, lies={bus: _no_site_gap})
+        return run(pretended=pretended, lies={bus: _no_site_gap})
     invariant(lie == "state", "a lie is one of the known ones")
-    return play(day, limits, randomness, lies={bus: _shortfall(day.interval_count)})
+    return run(lies={bus: _shortfall(day.interval_count)})
 
 
 def default_bus(day: Day) -> int | None:

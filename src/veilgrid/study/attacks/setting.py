@@ -15,6 +15,9 @@ from veilgrid.plan.infeasibility import Obstacle, obstacles
 from veilgrid.plan.settlement import MICRO, Settlement, settle, settle_told
 from veilgrid.secret import Randomness
 
+PARTY_COUNT: Final = 4
+"""Computing parties of an attacked sealed day by default: the number that `init` recommends."""
+
 GAIN_MIN: Final = 1e-5
 """Share of the cost of all alone above which a gain counts as one."""
 
@@ -75,6 +78,8 @@ class AttackSetting:
         The attacker, or whom the dispatcher favours.
     progress
         Called once an iteration of each run; must raise nothing but what ends the attack.
+    party_count
+        The number of computing parties under `sealed`.
     """
 
     day: Day
@@ -83,6 +88,7 @@ class AttackSetting:
     site: int
     randomness: Randomness
     progress: ProgressSink | None = None
+    party_count: int = PARTY_COUNT
 
     @property
     def limits(self) -> Limits:
