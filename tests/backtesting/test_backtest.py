@@ -165,6 +165,13 @@ def test_contracts_and_device_costs_are_billed(mixed) -> None:
     assert result.saving_share > 0.7
 
 
+def test_perfect_foresight_stays_ahead_when_selling_pays_more_than_buying(tmp_path) -> None:
+    tables = community_tables()
+    tables["tariff"].iloc[105:110, 0] = -0.1
+    result = veilgrid.backtest(write_community(tmp_path / "in", tables), LAST)
+    assert result.cost_perfect <= result.cost < result.cost_alone
+
+
 def test_envelopes_keep_the_limits_that_forecast_errors_break(tmp_path) -> None:
     tables = community_tables(days=10)
     tables["available_kw"] *= 4

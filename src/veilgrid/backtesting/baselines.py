@@ -2,18 +2,22 @@
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from itertools import pairwise
 from typing import Any, Final
 
 from veilgrid.backtesting.flows import FlowRecord
 from veilgrid.backtesting.operation import operate_alone
 from veilgrid.backtesting.planning import site_models, site_terms, without_network_limits
 from veilgrid.coordination.baselines import central
+from veilgrid.coordination.outcome import Coordination
 from veilgrid.errors import InputError
 from veilgrid.forecast.rolling import cut, has_window, horizon_end, relax_unreachable
+from veilgrid.grid.contract import charges_of
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.loss_margins import with_whole_ratings
 from veilgrid.grid.network import Floats
+from veilgrid.plan.integer_choices import Choosing, coordinated
 from veilgrid.scenario.scenario import Scenario
 
 WINDOW_DAYS: Final = 7
@@ -79,19 +83,21 @@ def run_alone(period: Period, record: FlowRecord, advance: Callable[[int], None]
 def run_perfect(period: Period, record: FlowRecord, advance: Callable[[int], None]) -> list[int]:
     """Record the optimum for the real data; return the windows in which a limit had to be dropped.
 
-    On/off decisions are relaxed, so with them the result is a lower bound on the cost.
+    On/off decisions are relaxed, so with them the result is a lower bound on the cost. A week in
+    which selling pays more than buying costs has no useful relaxation. It is planned day by day
+    with the integer decisions of the central scheme, which are close to optimal.
     """
     unlimited = []
-    for start, end in period.windows(WINDOW_DAYS):
-        part = relax_unreachable(period.horizon(start, end, OVERLAP_HOURS, record))[0]
-        day = part.day()
-        solution = _optimum(day)
+    for start, end, overlap_hours in _perfect_windows(period):
+        part = relax_unreachable(period.horizon(start, end, overlap_hours, record))[0]
+        day, is_relaxed = part.day(), not _pays_to_sell(part)
+        solution = _optimum(day, is_relaxed)
         if not solution:
             unlimited.append(start)
-            solution = _optimum(without_network_limits(day))
+            solution = _optimum(without_network_limits(day), is_relaxed)
         if not solution:
             day = replace(part, contracts=()).day()
-            solution = _optimum(without_network_limits(day)) or day.uncontrolled
+            solution = _optimum(without_network_limits(day), is_relaxed) or day.uncontrolled
         models = site_models(part, day, period.members)
         setpoints = {bus: models[bus].by_group(solution[bus])[:, : end - start] for bus in models}
         record.add(part, start, models, setpoints)
@@ -99,9 +105,34 @@ def run_perfect(period: Period, record: FlowRecord, advance: Callable[[int], Non
     return unlimited
 
 
-def _optimum(day: Day) -> list[Floats]:
+def _pays_to_sell(part: Scenario) -> bool:
+    """Return whether some meter earns more for export than it pays for import at some time."""
+    names = [str(bus.name) for bus in part.network.buses]
+    charges = charges_of(part.contracts, names, part.buy, part.sell)
+    return any(own and (own.import_price + own.export_price < 0.0).any() for own in charges)
+
+
+def _perfect_windows(period: Period) -> Iterator[tuple[int, int, int]]:
+    """Yield the start, the end and the hours of overlap of each optimisation."""
+    for start, end in period.windows(WINDOW_DAYS):
+        stop = min(horizon_end(period.sessions, end, OVERLAP_HOURS), period.bounds[-1])
+        if _pays_to_sell(cut(period.sessions, start, stop)):
+            days = [bound for bound in period.bounds if start <= bound <= end]
+            yield from ((first, last, OVERLAP_HOURS // 2) for first, last in pairwise(days))
+        else:
+            yield start, end, OVERLAP_HOURS
+
+
+def _optimum(day: Day, is_relaxed: bool) -> list[Floats]:
     """Return the optimal set-points, or an empty list if the limits cannot be met."""
+    limits = with_whole_ratings(Limits.of(day.network, margin_pu=0.0))
+
+    def run(part: Day, _start: object) -> Coordination:
+        return central(part, limits)
+
     try:
-        return central(day, with_whole_ratings(Limits.of(day.network, margin_pu=0.0))).setpoints
+        if is_relaxed:
+            return run(day, None).setpoints
+        return coordinated(run, day, limits, None, Choosing.TOGETHER, day.uncontrolled).setpoints
     except InputError:
         return []

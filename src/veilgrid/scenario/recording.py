@@ -37,7 +37,8 @@ _DAY: Final = 1440
 _INTERVAL_COUNT_MAX: Final = 1_000_000
 _NO_READING: Final = re.compile(r"|[-–]+|nan|n/?[ae]|null|none|unknown|unavailable", re.IGNORECASE)
 _SUPERSEDED: Final = re.compile(
-    "holds only once|which count as 0|read as 0|lie outside the|each holds until"
+    "holds only once|cuts the daily window|which count as 0|"
+    "read as 0|lie outside the|each holds until"
 )
 """Warnings of the reader that do not apply to a recording."""
 
