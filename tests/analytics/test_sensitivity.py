@@ -289,7 +289,12 @@ def test_every_fault_of_both_files_is_named_at_once(
     files[1].write_text("round,source,truth\n99,s1,\n1,nobody,\n2,,\n3,,1\n3,,2\n")
     code, _, err = call(capsys, "sensitivity", files[0], "--events", files[1], "--samples", 8)
     assert code == 2
-    for place in ("99 is not a round", "nobody is not a source", "row 4", "already has another one"):
+    for place in (
+        "99 is not a round",
+        "nobody is not a source",
+        "row 4",
+        "already has another one",
+    ):
         assert place in err, place
     code, _, err = call(
         capsys, "sensitivity", files[0], "--samples", 7, "--trim", 0.6, "--minimum", 1
