@@ -37,8 +37,7 @@ _DAY: Final = 1440
 _INTERVAL_COUNT_MAX: Final = 1_000_000
 _NO_READING: Final = re.compile(r"|[-–]+|nan|n/?[ae]|null|none|unknown|unavailable", re.IGNORECASE)
 _SUPERSEDED: Final = re.compile(
-    "holds only once|cuts the daily window|which count as 0|"
-    "read as 0|lie outside the|each holds until"
+    "holds only once|cuts the daily window|lie outside the|each holds until"
 )
 """Warnings of the reader that do not apply to a recording."""
 
@@ -97,7 +96,9 @@ class _GapReader(PartialScenario):
         # Place the rows again with gaps allowed. That rule would also fill empty cells with zeros,
         # so the cells are kept from the first attempt.
         del self.notes.findings[before:]
+        remark_count = len(self.notes.remarks)
         lenient = super()._read_source(file, replace(source, missing="zero"), own, wanted, needed)
+        del self.notes.remarks[remark_count:]
         return [
             replace(
                 part,
