@@ -31,7 +31,7 @@ def named(vectors: dict[str, list[int]], n: int = 3, degree: int = 1, seed: int 
     def program(mpc: Engine) -> Steps[dict[str, Any]]:
         parts = {
             name: BoundedVector(
-                mpc.source.constant(PRIME_FIELD.vector([v % PRIME for v in values])),
+                PRIME_FIELD.vector([v % PRIME for v in values]),
                 [(len(values) // 2, 2**38), (len(values) // 2, 2**48)],
             )
             for name, values in vectors.items()
@@ -93,7 +93,7 @@ def test_signs_of_numbers_of_any_size_are_right() -> None:
     values = [0, 1, -1, 5, 2**60, -(2**60), 2**100, -(2**100), 2**119, -(2**119)]
 
     def program(mpc: Engine) -> Steps[dict[str, Any]]:
-        shared = mpc.wrap(mpc.source.constant(encode(values)), 1)
+        shared = mpc.wrap(encode(values), 1)
         return {"fine": (yield from not_negative(mpc, shared, 2**60))}
 
     for outcome in run(parties_of(3, 1, program)).values():

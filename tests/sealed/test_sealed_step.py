@@ -64,8 +64,8 @@ def projected(register: Register, state: np.ndarray, active: ActiveSet | None = 
 def prices_of(result: StepResult) -> np.ndarray:
     """Prices of all buses, (active then reactive bus, interval), currency per per-unit."""
     register = result.register
-    buses, zero = np.arange(register.bus_count), Plain().constant([0])
-    own = [result.prices(zero, buses, is_reactive=kind) for kind in (False, True)]
+    buses = np.arange(register.bus_count)
+    own = [result.prices(buses, is_reactive=kind) for kind in (False, True)]
     numbers = np.array([float(v) for part in own for v in decode(part.data)])
     return numbers.reshape(2 * register.bus_count, -1) / SCALE * register.unit
 

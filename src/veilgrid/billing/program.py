@@ -81,7 +81,7 @@ def _fraction_bits(terms: BillingTerms) -> int:
 def _scale(x: Shares, factors: Integers) -> Shares:
     """Multiply by an array of public, non-negative integers, element by element."""
     data = PRIME_FIELD.multiply(x.data, encode_words(factors))
-    return Shares(data, x.bound * int(factors.max()), x.constant)
+    return Shares(data, x.bound * int(factors.max()))
 
 
 def _sum_by_interval(block: Shares, intervals: int) -> Shares:

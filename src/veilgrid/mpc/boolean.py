@@ -241,11 +241,11 @@ def _prefix_levels(count: int, wanted: tuple[int, ...]) -> list[npt.NDArray[np.i
     return levels[::-1]
 
 
-def _ones(engine: Arithmetic, like: Words) -> Words:
+def _ones(like: Words) -> Words:
     """Return shares of ones in the shape of ``like``."""
     ones = np.zeros(like.shape, np.uint64)
     ones[..., 0] = np.uint64(2**64 - 1)
-    return engine.source.constant(ones)
+    return ones
 
 
 def negative_bits(engine: Arithmetic, x: Shares, dropped: int = 0, added: int = 0) -> Steps[Words]:
@@ -271,7 +271,7 @@ def lost_max(engine: Arithmetic, dropped: int) -> int:
 def _top_bits(engine: Arithmetic, terms: list[Words]) -> Steps[Words]:
     """Return the complement of the highest bit of a sum, bit-sliced (word, 3)."""
     u, v = yield from save_carry(engine, terms)
-    top: Words = u[-1] ^ v[-1] ^ _ones(engine, u[-1])
+    top: Words = u[-1] ^ v[-1] ^ _ones(u[-1])
     blocks = yield from _block_carries(engine, u[:-1], v[:-1])
     del u, v
     return top ^ (yield from top_carry(engine, *blocks))
@@ -373,7 +373,7 @@ def _upper_places(engine: Arithmetic, split: _Split, shift: int) -> Shares:
     What the low places of the masks carry, at most their number, is added to the result.
     """
     opened = PRIME_FIELD.from_words(split.opened)
-    total = engine.source.constant(_shifted(opened[:, 0], opened[:, 1], shift))
+    total = _shifted(opened[:, 0], opened[:, 1], shift)
     masks = [_shifted(one[:, 0], one[:, 1], shift) for one in split.masks.values()]
     known = engine.source.with_known(PRIME_FIELD.zeros(split.count), masks)
     return engine.wrap(PRIME_FIELD.subtract(total, known), 0)
@@ -498,7 +498,7 @@ def numbers_of(engine: Arithmetic, planes: Words, count: int, twins: TwinBits) -
     """Turn bit-sliced bits (plane, word, 3) into numbers 0 and 1, plane by plane [mpc 5.2]."""
     sign = yield from _opened_signs(engine, planes, count, twins)
     product = PRIME_FIELD.multiply(sign, twins.sign)
-    one = engine.source.constant(_repeated(1, sign.shape[0]))
+    one = _repeated(1, sign.shape[0])
     half = PRIME_FIELD.vector([_HALF])
     return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(one, product)), 1)
 
@@ -605,7 +605,7 @@ def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
 def random_bits(engine: Arithmetic, count: int) -> Steps[Shares]:
     """Return random bits that nobody knows, as numbers."""
     twins = yield from twin_bits(engine, 1, count)
-    one = engine.source.constant(_repeated(1, count))
+    one = _repeated(1, count)
     half = PRIME_FIELD.vector([_HALF])
     return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(one, twins.sign)), 1)
 
@@ -629,8 +629,8 @@ def below_public(
     drawn = _spread_bits(engine, bits * count, width).reshape(bits, count * width, 3)
     public = np.zeros_like(drawn)
     public[..., 0] = np.tile(limits, count)
-    inverted = drawn ^ _ones(engine, drawn)
-    propagate = inverted ^ engine.source.constant(public)
+    inverted = drawn ^ _ones(drawn)
+    propagate = inverted ^ public
     generate = inverted & public[..., :1]
     below, twins = yield from together(
         top_carry(engine, generate, propagate), twin_bits(engine, count, len(thresholds))

@@ -31,7 +31,7 @@ class Plain:
 
     def wrap(self, data: Words, bound: int) -> Shares:
         """Return a vector whose magnitude is below ``bound``."""
-        return Shares(data, bound, lambda vector: vector)
+        return Shares(data, bound)
 
     def _vector(self, numbers: Sequence[int], bound: int) -> Shares:
         return self.wrap(encode(numbers), bound)

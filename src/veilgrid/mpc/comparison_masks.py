@@ -124,15 +124,15 @@ def negative_bits(engine: Arithmetic, x: Shares, masks: Masks) -> Steps[Words]:
     planes = binary.slice_bits(PRIME_FIELD.from_words(opened.reshape(-1)), 0, bits + 1)
     public[:bits] = planes[:bits]
     inverted = ~public
-    generate, propagate = groups_of(engine, masks.products, inverted)
+    generate, propagate = groups_of(masks.products, inverted)
     borrow = yield from boolean.top_carry(engine, generate, propagate)
     # The opened bit, the mask's bit and the borrow make the number's bit; it is one from zero up.
     known = np.zeros_like(masks.top)
     known[:, 0] = ~planes[bits]
-    return masks.top ^ borrow ^ engine.source.constant(known)
+    return masks.top ^ borrow ^ known
 
 
-def groups_of(engine: Arithmetic, products: Words, inverted: Words) -> tuple[Words, Words]:
+def groups_of(products: Words, inverted: Words) -> tuple[Words, Words]:
     """Return where a group of the mask exceeds, and where it equals, that of the opened number."""
     n0, n1, n2 = (inverted[k::_GROUP, :, np.newaxis] for k in range(_GROUP))
     r0, r1, r2, r01, r02, r12, r012 = products
@@ -143,7 +143,7 @@ def groups_of(engine: Arithmetic, products: Words, inverted: Words) -> tuple[Wor
     equal = equal ^ (r2 & (n1 & n0)) ^ (r1 & (n2 & n0)) ^ (r0 & (n2 & n1))
     always = np.zeros_like(equal)
     always[..., 0] = (n0 & n1 & n2)[..., 0]
-    return generate, equal ^ engine.source.constant(always)
+    return generate, equal ^ always
 
 
 def where_negative(engine: Arithmetic, x: Shares, values: Shares, masks: Masks) -> Steps[Shares]:

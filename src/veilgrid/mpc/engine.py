@@ -81,11 +81,11 @@ class Engine:
         """Return shares of public integers."""
         numbers = [int(value) for value in values]
         bound = max((abs(number) for number in numbers), default=0)
-        return Shares(self.source.constant(encode(numbers)), bound, self.source.constant)
+        return Shares(encode(numbers), bound)
 
     def wrap(self, data: Words, bound: int) -> Shares:
         """Return own shares of a vector whose magnitude is below ``bound``, which is vouched."""
-        return Shares(data, bound, self.source.constant)
+        return Shares(data, bound)
 
     def uniform(self, count: int) -> Words:
         """Return own shares of uniform field elements that nobody knows."""
@@ -178,7 +178,7 @@ class Engine:
                 part = slice(first, first + _STEP)
                 mask[part], said[part] = self._masked(field, local[part])
         opened = yield from self._gather(field, said)
-        return field.subtract(self.source.constant(opened), mask)
+        return field.subtract(opened, mask)
 
     def _masked(self, field: Field, local: Words) -> tuple[Words, Words]:
         """Return shares of masks, and the own summands of the masked products."""
@@ -235,7 +235,7 @@ class Engine:
             opened = self._xor([one.shared for one in incoming])
         else:
             opened = yield from self._xor_by_kings(said.reshape(-1))
-        result = np.bitwise_xor(self.source.constant(opened.reshape(-1, 3)), mask, out=mask)
+        result = np.bitwise_xor(opened.reshape(-1, 3), mask, out=mask)
         del said, opened, mask  # A check may follow, which takes memory.
         self.gates.append((left, right, result))
         self.gate_count += 64 * count

@@ -169,7 +169,7 @@ def upper_half(engine: Arithmetic, elements: Words, drawn: Drawn) -> Steps[Words
     """
     opened = yield from engine.reveal(PRIME_FIELD.add(elements, drawn.masks))
     planes = binary.slice_bits(PRIME_FIELD.from_words(opened.reshape(-1)), _FIRST, _PLACES + 1)
-    generate, propagate = comparison_masks.groups_of(engine, drawn.products, ~planes[:-1])
+    generate, propagate = comparison_masks.groups_of(drawn.products, ~planes[:-1])
     first = 0
     for count in _GROUPS:
         terms = drawn.terms[:, first : first + count]
@@ -178,7 +178,7 @@ def upper_half(engine: Arithmetic, elements: Words, drawn: Drawn) -> Steps[Words
     # The opened bit, the mask's bit and the borrow make the element's.
     known = np.zeros_like(generate[0])
     known[:, 0] = planes[-1]
-    top: Words = drawn.top ^ generate[0] ^ engine.source.constant(known)
+    top: Words = drawn.top ^ generate[0] ^ known
     return top
 
 

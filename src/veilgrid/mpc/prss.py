@@ -153,10 +153,6 @@ class Keyring:
         factor = np.array([octal_spike(self.n, members, self.me)], np.uint64)
         return binary.octal_combine(factor, elements.reshape(1, -1)).reshape(elements.shape)
 
-    def constant(self, vector: Words) -> Words:
-        """Return this party's share of something public."""
-        return vector
-
     def raw(self, members: Members, count: int) -> Words:
         """Return the next ``count`` words of the key of ``members``."""
         return self._sets[members].words(count)

@@ -255,8 +255,7 @@ class BulkBatch:
         values = self._projected(name, factors)
         lower = np.broadcast_to(np.asarray(part.lower, np.int64), self.is_counted.shape)
         offsets = encode_words(np.where(self.is_counted | self.is_replaced, lower, 0))
-        constant = _constant(self.mpc, offsets)
-        return self.mpc.wrap(PRIME_FIELD.add(values, constant), part.bound)
+        return self.mpc.wrap(PRIME_FIELD.add(values, offsets), part.bound)
 
     def rows(self, name: str) -> Shares:
         """Return the elements of one part, client by client: (client * element)."""
@@ -291,10 +290,6 @@ class BulkBatch:
         largest = np.abs(table).max(initial=0) if is_single else np.abs(table).sum(axis=1).max()
         bound = (self.layout.bound(name) if is_single else 1) * int(largest)
         return self.mpc.wrap(self._projected(name, encoded), bound)
-
-
-def _constant(mpc: Engine | Plain, vector: Words) -> Words:
-    return mpc.source.constant(vector) if isinstance(mpc, Engine) else vector
 
 
 def plain_batch(
@@ -364,7 +359,7 @@ def bulk_intake(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> Steps[BulkB
         data[~valid] = 0
     if mailbox.fallback is not None and replaced.any() and isinstance(data, np.ndarray):
         stand_ins = np.ascontiguousarray(mailbox.fallback[replaced])
-        constant = mpc.source.constant(encode_words(stand_ins.reshape(-1)))
+        constant = encode_words(stand_ins.reshape(-1))
         data[replaced] = constant.reshape(*stand_ins.shape, 2)
     ordered = {name: flags[name] for name in names if name in flags} if flags else {}
     return BulkBatch(mpc, names, mailbox.layout, data, valid, replaced, ordered, pads)
@@ -435,7 +430,7 @@ def _valid(
     total, done, pending = PRIME_FIELD.zeros(1), 0, 0
     for rows, part, block in _cut(layout, data):
         told(f"{done:,} of {count:,} inputs checked")
-        left, right, rest = _claims(mpc, part, block, Stream(seed, b"bulk validity"))
+        left, right, rest = _claims(part, block, Stream(seed, b"bulk validity"))
         own = np.ascontiguousarray(weights[rows])
         _weigh(left, own)
         product = yield from mpc.product(
@@ -455,7 +450,7 @@ def _valid(
         kept = np.flatnonzero(chosen[rows])
         if not kept.size:
             continue
-        left, right, rest = _claims(mpc, part, block, Stream(seed, b"bulk validity"))
+        left, right, rest = _claims(part, block, Stream(seed, b"bulk validity"))
         each = yield from mpc.product(
             PRIME_FIELD, left[kept].reshape(-1, 2), right[kept].reshape(-1, 2), left.shape[1]
         )
@@ -524,7 +519,7 @@ class _Factors:
         self._at = end
 
 
-def _claims(mpc: Engine, layout: Layout, data: Words, stream: Stream) -> tuple[Words, Words, Words]:
+def _claims(layout: Layout, data: Words, stream: Stream) -> tuple[Words, Words, Words]:
     """Return, for each client, factors whose products and a rest add up to its error.
 
     The error is a random combination of all that has to be zero; if anything is not, it is zero
@@ -548,7 +543,7 @@ def _claims(mpc: Engine, layout: Layout, data: Words, stream: Stream) -> tuple[W
         once = project(data, start, draw[np.newaxis])
         if isinstance(part, Scaled):
             unit = project(data, layout.start(part.one_hot), draw[np.newaxis])
-            value = _value(mpc, layout, data, part.quantity)
+            value = _value(layout, data, part.quantity)
             factors.put(PRIME_FIELD.scale(scale, unit), value)
             rest = PRIME_FIELD.subtract(rest, PRIME_FIELD.scale(scale, once))
             continue
@@ -558,42 +553,42 @@ def _claims(mpc: Engine, layout: Layout, data: Words, stream: Stream) -> tuple[W
         ones = encode_words(np.ones(size, np.int64))
         total = project(data, start, ones[np.newaxis])
         if isinstance(part, Spike):
-            quantity = _value(mpc, layout, data, part.quantity)
+            quantity = _value(layout, data, part.quantity)
             minus = PRIME_FIELD.vector([-PRIME_FIELD.numbers(scale)[0] % PRIME])
             factors.put(PRIME_FIELD.scale(minus, quantity), twice)
         else:
-            quantity = mpc.source.constant(encode_words(np.ones(count, np.int64)))
+            quantity = encode_words(np.ones(count, np.int64))
             rest = PRIME_FIELD.subtract(rest, PRIME_FIELD.scale(scale, twice))
         factor = PRIME_FIELD.from_words(stream.words(2))
         off = PRIME_FIELD.subtract(total, quantity)
         rest = PRIME_FIELD.add(rest, PRIME_FIELD.scale(factor, off))
     for equation in layout.equations:
         factor = PRIME_FIELD.from_words(stream.words(2))
-        off = _difference(mpc, layout, data, equation)
+        off = _difference(layout, data, equation)
         rest = PRIME_FIELD.add(rest, PRIME_FIELD.scale(factor, off))
     return factors.left, factors.right, rest
 
 
-def _value(mpc: Engine, layout: Layout, data: Words, name: str) -> Words:
+def _value(layout: Layout, data: Words, name: str) -> Words:
     """Return shares of a number of every client, whether it counts or not."""
     part = layout.part(name)
     invariant(isinstance(part, Number), "a quantity is a number")
     weights = part.weights()  # type: ignore[union-attr]
     factors = encode_words(weights.reshape(-1)).reshape(*weights.shape, 2)
     lower = np.broadcast_to(np.asarray(part.lower, np.int64), (data.shape[0],))  # type: ignore[union-attr]
-    offsets = mpc.source.constant(encode_words(np.ascontiguousarray(lower)))
+    offsets = encode_words(np.ascontiguousarray(lower))
     return PRIME_FIELD.add(project(data, layout.start(name), factors), offsets)
 
 
-def _difference(mpc: Engine, layout: Layout, data: Words, equation: Equal) -> Words:
+def _difference(layout: Layout, data: Words, equation: Equal) -> Words:
     """Return, for each client, by how much an equation is off."""
     count = data.shape[0]
     constant = np.broadcast_to(np.asarray(equation.constant, np.int64), (count,))
-    shared = mpc.source.constant(encode_words(np.ascontiguousarray(constant)))
+    shared = encode_words(np.ascontiguousarray(constant))
     off = PRIME_FIELD.subtract(PRIME_FIELD.zeros(count), shared)
     for name, factor in equation.terms:
         if isinstance(layout.part(name), Number):
-            value = _value(mpc, layout, data, name)
+            value = _value(layout, data, name)
             one = encode_words(np.atleast_1d(np.asarray(factor, np.int64)))
             off = PRIME_FIELD.add(off, PRIME_FIELD.scale(one, value))
         else:

@@ -89,7 +89,7 @@ def carried(mpc: Engine, data: Words, purpose: bytes) -> Words:
 
 def taken_up(mpc: Engine, opened: bytes, purpose: bytes) -> Words:
     """Return shares of what opened as :func:`carried`; nothing is said."""
-    public = mpc.source.constant(PRIME_FIELD.from_words(words_of(opened)))
+    public = PRIME_FIELD.from_words(words_of(opened))
     return PRIME_FIELD.subtract(public, carried(mpc, PRIME_FIELD.zeros(len(public)), purpose))
 
 

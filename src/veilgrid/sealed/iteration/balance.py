@@ -48,7 +48,7 @@ def out_of_balance(
     register, times = priced[iterations[-1]].register, sent.interval_count
     past = PastStates(mpc, sent)
     needed = sorted({*iterations, *(k - 1 for k in iterations)})
-    prices = {k: site_prices(mpc, priced[k].step(mpc), sent.buses) for k in needed}
+    prices = {k: site_prices(priced[k].step(mpc), sent.buses) for k in needed}
     of_prices = [(prices[k] - prices[k - 1]) * _FACTOR for k in iterations]
     of_targets = [_target_move(mpc, past, priced, prices, k) for k in iterations]
     shift = POWER_BITS + FACTOR_BITS + _FACTOR.bit_length() - 1 - MOVE_BITS

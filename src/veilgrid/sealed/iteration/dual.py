@@ -182,7 +182,6 @@ class StepResult:
 
     def prices(
         self,
-        constant: "Shares",
         buses: Integers,
         *,
         is_reactive: bool = False,
@@ -206,7 +205,7 @@ class StepResult:
             parts = PRIME_FIELD.multiply(encode_words(weights), np.tile(entries, (len(buses), 1)))
             index = np.add.outer(times * np.arange(len(buses), dtype=np.int64), places).ravel()
             total = PRIME_FIELD.add(total, sums_by_index(parts, index, len(total)))
-        return Shares(total, COMPARED_BOUND, constant.constant)
+        return Shares(total, COMPARED_BOUND)
 
     def entries(self, interval: int, numbers: tuple[int, ...]) -> Words:
         """Return an interval's price and the shadow prices of some rows, zero if not in play."""
@@ -214,7 +213,7 @@ class StepResult:
         padded = np.concatenate([self.duals[interval], PRIME_FIELD.zeros(1)])
         return padded[[0, *(places.get(number, -1) for number in numbers)]]
 
-    def rent(self, constant: "Shares") -> Shares:
+    def rent(self) -> Shares:
         """Return what all binding rows collect, one element, scale 2**62 price units."""
         bounds = [
             0.0 if number is None else self.register.bound(number, interval)
@@ -223,7 +222,7 @@ class StepResult:
         ]
         encoded = public_words(np.array(bounds), FACTOR_BITS)
         total = PRIME_FIELD.inner(np.concatenate(self.duals), encoded)
-        return Shares(total, COMPARED_BOUND, constant.constant)
+        return Shares(total, COMPARED_BOUND)
 
 
 class Duals:

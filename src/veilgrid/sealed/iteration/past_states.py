@@ -51,10 +51,10 @@ def scaled(mpc: Engine, vector: Shares, weights: Integers) -> Shares:
     return mpc.wrap(data, COMPARED_BOUND)
 
 
-def site_prices(mpc: Engine, step: StepResult, buses: Sequence[int]) -> Shares:
+def site_prices(step: StepResult, buses: Sequence[int]) -> Shares:
     """Return the prices of a network step, scale 2**62, (part, site, interval)."""
-    zero, indices = mpc.constant([0]), np.array(buses, dtype=np.int64)
-    return concatenate([step.prices(zero, indices), step.prices(zero, indices, is_reactive=True)])
+    indices = np.array(buses, dtype=np.int64)
+    return concatenate([step.prices(indices), step.prices(indices, is_reactive=True)])
 
 
 @dataclass(frozen=True)

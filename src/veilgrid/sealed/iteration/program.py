@@ -220,7 +220,7 @@ def state_program(
             return _refused(outside)
     buses = sorted(taken.vectors)
     duals = carried(mpc, np.concatenate(step.duals), pads.purpose)
-    found, prices = Binding.of(step.active), _both(mpc, step, buses)
+    found, prices = Binding.of(step.active), _bus_prices(step, buses)
     if buses:
         prices = prices[:, [*range(times), *(times + one for one in found.congested)]]
     opened, own = yield from pads.open(mpc, duals, _by_bus(buses, prices))
@@ -275,14 +275,14 @@ def _refused(buses: Sequence[int]) -> dict[str, Any]:
     return {"missing": [[bus, OUT_OF_RANGE] for bus in buses]}
 
 
-def _both(mpc: Engine, step: StepResult, buses: Sequence[int], *, is_ray: bool = False) -> Words:
+def _bus_prices(step: StepResult, buses: Sequence[int], *, is_ray: bool = False) -> Words:
     """Return prices of buses, (bus, active then reactive, word); reactive only under limits."""
-    zero, own = mpc.constant([0]), np.array(buses, dtype=np.int64)
+    own = np.array(buses, dtype=np.int64)
     if not buses:
         return np.zeros((0, 0, 2), np.uint64)
-    parts = [step.prices(zero, own, is_ray=is_ray)]
+    parts = [step.prices(own, is_ray=is_ray)]
     if not step.register.limits.are_absent:
-        parts.append(step.prices(zero, own, is_reactive=True))
+        parts.append(step.prices(own, is_reactive=True))
     return np.concatenate([part.data.reshape(len(own), -1, 2) for part in parts], axis=1)
 
 
@@ -358,12 +358,12 @@ def _cost_and_gap(
     mpc: Engine, step: StepResult, demands: Mapping[int, Shares], own_cost: Shares, exchange: Words
 ) -> Steps[tuple[float, float]]:
     """Open the total cost, and exchange cost plus rent minus all payments, in price units."""
-    price = mpc.wrap(_both(mpc, step, list(demands)).reshape(-1, 2), NARROW_PRICE)
+    price = mpc.wrap(_bus_prices(step, list(demands)).reshape(-1, 2), NARROW_PRICE)
     width = len(price) // len(demands)
     demand = concatenate([one[:width] for one in demands.values()]).claim(POWER_MAX)
     payments = yield from mpc.inner(price, demand)
     # Reports can be any field element, so no bound is tracked and any result is accepted.
-    bought, rent = mpc.wrap(exchange, 1), step.rent(mpc.constant([0])).claim(1)
+    bought, rent = mpc.wrap(exchange, 1), step.rent().claim(1)
     cost = bought * 2**POWER_BITS + own_cost.claim(1) * 2 ** (WIDE_BITS - AMOUNT_BITS)
     gap = (bought + rent) * 2**POWER_BITS - payments.claim(1)
     opened = yield from mpc.open_elements(concatenate([cost, gap]).data)
@@ -375,7 +375,7 @@ def _total(parts: Sequence[Shares]) -> Shares | None:
         return None
     ones = constants(PRIME_FIELD, (1,) * len(parts))
     total = PRIME_FIELD.combine(ones, np.array([part.data for part in parts]))
-    return Shares(total, PRODUCT_MAX if parts[1:] else parts[0].bound, parts[0].constant)
+    return Shares(total, PRODUCT_MAX if parts[1:] else parts[0].bound)
 
 
 def _exchange_cost(register: Register, total: Shares, directions: Sequence[int]) -> Words:
@@ -410,6 +410,6 @@ def ray_program(
 ) -> Steps[dict[str, Any]]:
     """Open to each site the part of its prices that comes from network rows."""
     buses = sorted(members)
-    rays = _both(mpc, priced.step(mpc), buses, is_ray=True)
+    rays = _bus_prices(priced.step(mpc), buses, is_ray=True)
     _, own = yield from pads.open(mpc, PRIME_FIELD.zeros(0), _by_bus(buses, rays))
     return {OWN: own}

@@ -214,7 +214,7 @@ def active_demands(stack: Stack) -> Shares:
         if len(signs):
             moved = PRIME_FIELD.multiply(own.data[variables], encode_words(signs))
             total = gathered(moved, times, shape.interval_count)
-            load = Shares(PRIME_FIELD.subtract(load.data, total), load.bound, load.constant)
+            load = Shares(PRIME_FIELD.subtract(load.data, total), load.bound)
         out.append(load)
         start += shape.variable_count
         time += shape.interval_count

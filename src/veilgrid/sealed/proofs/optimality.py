@@ -94,10 +94,9 @@ def certify(
     step
         The network step whose prices were agreed.
     """
-    zero = mpc.constant([0])
-    wide = [step.prices(zero, buses)]
+    wide = [step.prices(buses)]
     if not register.limits.are_absent:
-        wide.append(step.prices(zero, buses, is_reactive=True))
+        wide.append(step.prices(buses, is_reactive=True))
     prices = yield from rounded(mpc, concatenate(wide))
     count = len(wide[0])
     price_p, price_q = prices[:count], prices[count:] if wide[1:] else mpc.constant([0] * count)
@@ -155,9 +154,7 @@ def _totals(
     mpc: Mpc, step: StepResult, exchange: Shares, gaps: Shares, paid: Shares, own: Shares
 ) -> Steps[tuple[float, float, float, float]]:
     """Open cost, gap, cost of the exchange and rent, in price units."""
-    rent = (step.rent(mpc.constant([0])) * 2 ** (COST_BITS + 1 - POWER_BITS - FACTOR_BITS)).claim(
-        COMPARED_BOUND
-    )
+    rent = (step.rent() * 2 ** (COST_BITS + 1 - POWER_BITS - FACTOR_BITS)).claim(COMPARED_BOUND)
     cost = own.claim(2**70).sum() + exchange
     gap = gaps.claim(2**70).sum() + exchange - paid.claim(2**70).sum() + rent
     opened = yield from mpc.open(concatenate([cost, gap, exchange, rent]).claim(SUM_MAX))

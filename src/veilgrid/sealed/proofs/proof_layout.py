@@ -92,7 +92,7 @@ def _idle(shape: Shape, bid: Shares) -> Shares:
 def _where(chosen: "np.typing.NDArray[np.bool_]", data: Words, otherwise: Shares) -> Shares:
     """Take other shares at some places."""
     mixed = np.where(chosen[:, np.newaxis], data, otherwise.data)
-    return Shares(np.ascontiguousarray(mixed), otherwise.bound, otherwise.constant)
+    return Shares(np.ascontiguousarray(mixed), otherwise.bound)
 
 
 def owners_of(counts: Sequence[int]) -> Integers:

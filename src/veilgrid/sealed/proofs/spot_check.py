@@ -204,7 +204,7 @@ def _prices(
 ) -> Steps[tuple[list[Shares], list[Shares]]]:
     """Return for each proof the prices that sites were given, and those at which it must hold."""
     buses, checked = challenge.sent.buses, challenge.by_proof
-    offered = [site_prices(mpc, one.priced.step(mpc), buses) for one in checked]
+    offered = [site_prices(one.priced.step(mpc), buses) for one in checked]
     marginal = []
     for proof, one in enumerate(checked[: len(challenge.check.iterations)]):
         weights = _RATIO_SCALE * _price_factors(one.priced.register, one.register, buses)
