@@ -4,11 +4,11 @@ VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
 READY := $(VENV)/.ready
-# How long `make sim` looks: seeds for each member of the ledger's cast, trials of secure computation.
+# The size of `make sim`: seeds for each ledger adversary, trials of secure computation, simulated days.
 SEEDS ?= 850
 TRIALS ?= 10000
 DAYS ?= 300
-# Files of tests at a time: some wait for processes. 0 runs them one after the other, as a debugger needs.
+# Number of test files that run in parallel. Use 0 to run them in one process, as a debugger needs.
 JOBS ?= 3
 COMETBFT ?= v0.38.27
 
@@ -17,7 +17,7 @@ COMETBFT ?= v0.38.27
 help:  ## list these targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
 
-# What runs veilgrid; what checks and tests it needs 1.6 GB more.
+# Install the runtime dependencies. The tools for checks and tests take another 1.6 GB.
 $(INSTALLED): pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Python 3.11 or newer is needed; set PYTHON=..."; exit 1; }
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
@@ -38,22 +38,22 @@ test: $(READY)  ## set up, check, run every test, JOBS=3 files at a time
 	@$(MAKE) --no-print-directory -j2 check kernels
 	$(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile --no-loadscope-reorder --randomly-seed=1
 
-# Once, or each of the processes that tests start side by side would compile the same.
+# Compile the kernels once, so that parallel test processes do not each compile them.
 kernels: $(READY)
 	@$(BIN)/python -m compileall -q src tests
 	@$(BIN)/python -c 'from veilgrid.analytics.market.workload import warm_up_rounds as warm; warm()'
 	@$(BIN)/veilgrid run six-bus --json > /dev/null 2>&1
 
-check: $(READY)  ## formatting, lint, types, directions of imports
+check: $(READY)  ## check formatting, lint, types and import rules
 	$(BIN)/ruff format --check --quiet .
 	$(BIN)/ruff check --quiet .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-fast: $(READY)  ## tests but those that take more than ten seconds
+fast: $(READY)  ## run all tests except those that take more than ten seconds
 	$(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile -m "not slow"
 
-sim: $(READY)  ## long simulations with liars; SEEDS=850 of the ledger, TRIALS=10000 of secure computation
+sim: $(READY)  ## long simulations with Byzantine participants; SEEDS=850 for the ledger, TRIALS=10000 for MPC
 	$(BIN)/python -m tests.support.ledger_sweep --seeds $(SEEDS)
 	$(BIN)/python -m tests.support.mpc_malice --trials $(TRIALS)
 	$(BIN)/python -m tests.support.mpc_naming --trials $(TRIALS)
@@ -70,14 +70,13 @@ fuzz-sealed: $(READY)  ## SEALED_DAYS=200 sealed days from seed FIRST=0 on: any 
 every-day: $(READY)  ## all bundled days, or FOLDERS, sealed on different processors, also with tight limits
 	$(BIN)/python -m tests.support.sealed_every_day $(FOLDERS)
 
-TIGHT ?= ../shared/scenarios/yingkou-2023-11-09
-misreport: $(READY)  ## what a site gains by its best bid: six-bus, the bundled day, TIGHT with impedances times 3
-	$(BIN)/python tools/best_response.py six-bus:farm --tight $(TIGHT):49
+misreport: $(READY)  ## measure what a site gains by its best bid; TIGHT=FOLDER:BUS adds a day with tripled impedances
+	$(BIN)/python tools/best_response.py six-bus:farm $(if $(TIGHT),--tight $(TIGHT))
 	$(BIN)/python tools/best_response.py --exact --budget 120 simbench-rural-2016-01-18:14
 	$(BIN)/python tools/best_response.py --exact --budget 40 simbench-rural-2016-01-18:21
 
-OUTAGE_DAY ?= ../shared/scenarios/yingkou-2023-11-09
-outage: $(READY)  ## kill -9 a validator and a worker of OUTAGE_DAY by processes, in about a minute
+OUTAGE_DAY ?= six-bus
+outage: $(READY)  ## plan OUTAGE_DAY under masked as processes, and kill a validator and a worker
 	VEILGRID_DAY=$(OUTAGE_DAY) $(BIN)/python -m pytest -q -s tests/e2e/test_up.py -k paper
 
 ROW ?= 3
@@ -98,7 +97,7 @@ DELAY_BY ?= namespaces
 latency: $(READY)  ## LATENCY_DAY sealed with its processes 0.5 and 20 ms apart, in five minutes (root, or DELAY_BY=relays)
 	$(BIN)/veilgrid bench sealed --scenario $(LATENCY_DAY) --peers central --delay-ms 0.5,20 --delay-by $(DELAY_BY)
 
-nightly: check  ## every test, drawn anew, then simulations from seeds not tried before
+nightly: check  ## run every test with new random examples, then simulations with new seeds
 	HYPOTHESIS_PROFILE=default $(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile
 	VEILGRID_QUIET_MACHINE=1 $(BIN)/python -m pytest -q tests/e2e/test_distance.py
 	$(BIN)/python -m tests.support.ledger_sweep --seeds $(SEEDS) --first-seed $$(date +%Y%m%d)0000
@@ -128,7 +127,7 @@ model: $(READY)  ## check the model of attempts and agreement among four parties
 browser:  ## get the browser Chromium from Debian, for the test of the dashboard (needs root)
 	apt-get install --yes --no-install-recommends chromium chromium-driver
 
-scenarios: $(READY)  ## cut the bundled SimBench days anew
+scenarios: $(READY)  ## regenerate the bundled SimBench scenarios
 	$(BIN)/python tools/cut_simbench.py
 
 clean:  ## remove .venv and out

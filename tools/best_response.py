@@ -1,7 +1,7 @@
 """Search for the bids that gain one site most: what it asks, what it hides, interval by interval.
 
 python tools/best_response.py six-bus:farm simbench-rural-2016-01-18:14
-    --tight ../shared/scenarios/yingkou-2023-11-09:49
+    --tight FOLDER:BUS
 
 Each evaluation is exact: `central` plans what is bid, the site pays its marginal prices and bears
 its true costs. Devices do what was planned; hidden capacity lies idle. The load is what it truly

@@ -1,7 +1,6 @@
 """Print what sites gain by bidding other costs than they have: alone, in pairs and all together.
 
-python tools/misreport.py six-bus simbench-rural-2016-01-18 ../shared/scenarios/yingkou-2023-11-09
-    --tight ../shared/scenarios/yingkou-2023-11-09
+python tools/misreport.py six-bus simbench-rural-2016-01-18 --tight FOLDER
 
 Gains are exact first: `central` on what is bid gives plan and marginal prices to solver precision.
 Beside them stands what the settings of `sealed` make of the same bids, and by how much a site's
