@@ -6,6 +6,7 @@ import importlib
 import inspect
 import json
 import re
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -184,6 +185,16 @@ def test_settings_named_in_pages_exist() -> None:
         named = pattern.findall(page.read_text(encoding="utf-8"))
         gone = [name for name in named if not (SOURCE / name).exists()]
         assert gone == [], _name(page)
+
+
+def test_the_architecture_diagram_shows_the_import_layers() -> None:
+    """The boxes list the layers that `lint-imports` enforces, in the same order."""
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    contracts = settings["tool"]["importlinter"]["contracts"]
+    [layers] = [contract["layers"] for contract in contracts if contract["type"] == "layers"]
+    text = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+    boxes = re.findall(r'</b><br>(.+)"\]', text)
+    assert [row for box in boxes for row in box.split("<br>")] == layers
 
 
 def test_importing_the_package_loads_no_solver() -> None:
