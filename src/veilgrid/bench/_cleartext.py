@@ -1,4 +1,4 @@
-"""A workload on a committee of processes, beside the same computation on plain numbers."""
+"""Time a workload on a committee of processes against the same computation in cleartext."""
 
 import time
 from collections.abc import Callable
@@ -25,27 +25,27 @@ def beside_plain(
     plain: Callable[[], Any],
     opened: Callable[[Any], Any] = lambda result: result,
 ) -> dict[str, Any]:
-    """Run ``work`` with processes over TLS, and in the clear, and compare what they open.
+    """Run ``work`` on processes over TLS and in cleartext, and compare the results.
 
     Parameters
     ----------
     what
-        Says in the row what was measured.
+        The label of the result row.
     factory
         Builds a party from ``work``, as ``package.module:function``.
     work
-        What the parties compute.
+        The workload that the parties compute.
     parties : >= 1
         Number of processes.
     plain
-        The same on plain numbers; its compiled parts should be warm.
+        The same computation in cleartext; its compiled kernels should already be loaded.
     opened
-        What of a party's result ``plain`` should equal; the whole of it if not given.
+        Selects the part of a party's result that must equal ``plain``; by default all of it.
 
     Raises
     ------
     RunAborted
-        They open different numbers, or a party ended without a result.
+        The results differ, or a party ended without one.
     """
     specs = [
         ProcessSpec(

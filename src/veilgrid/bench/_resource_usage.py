@@ -1,7 +1,7 @@
-"""What a command takes, in a process that has run a least one before.
+"""Measure a command's CPU time and memory after a warm-up run on a minimal input.
 
-A start takes seconds and differs from run to run by as much as a small input takes, so that the
-difference of two processes says little.
+Startup takes seconds and varies by as much as a small input takes. Subtracting the times of two
+separate processes would therefore be too noisy.
 """
 
 import json
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from veilgrid.errors import SetupError
 
 _STARTER: Final = "import subprocess, sys; sys.exit(subprocess.call(sys.argv[1:]))"
-"""A small process in between: a child's largest size counts from that of who started it."""
+"""A small intermediate process, because a child's peak memory starts at that of its parent."""
 
 _CHILD: Final = (
     "import sys; from veilgrid.cli import main; from veilgrid.bench._resource_usage import in_turn;"
@@ -25,14 +25,14 @@ _CHILD: Final = (
 
 
 class Usage(NamedTuple):
-    """What a command took: seconds of processor time, largest resident size in megabytes."""
+    """A command's CPU time in seconds and its peak resident memory in megabytes."""
 
     seconds: float
     megabytes: float
 
 
 def measured(arguments: Sequence[str], least: Sequence[str]) -> tuple[Usage, Usage]:
-    """Return what the least command takes from its start on, and what another takes more.
+    """Return the usage of the minimal command including startup, and the extra of the real one.
 
     Raises
     ------
@@ -51,7 +51,7 @@ def measured(arguments: Sequence[str], least: Sequence[str]) -> tuple[Usage, Usa
 
 
 def in_turn(main: Callable[[list[str]], None], commands: str) -> None:
-    """Run commands, given as JSON; after each print what this process has taken so far."""
+    """Run commands given as JSON, and print this process's cumulative usage after each."""
     for arguments in json.loads(commands):
         try:
             with redirect_stdout(StringIO()) as answer:

@@ -41,13 +41,13 @@ REGIONAL: Final[tuple[tuple[str, tuple[RegionMode, ...]], ...]] = (
     ("weighted-mean", ("clear", "committee")),
     ("trimmed-mean", ("clear",)),
 )
-"""Functions that are timed region by region, and the ways that each allows."""
+"""The functions that are timed by region, and the kinds of hierarchy that each allows."""
 
 
 def bench_aggregate(sizes: tuple[int, ...] = SIZES) -> list[dict[str, Any]]:
-    """Time the weighted trimmed mean by the number of sources, and what each source costs before.
+    """Time the weighted trimmed mean by number of sources, and the intake cost per source.
 
-    The peer is the same computation on plain numbers in one process.
+    The peer is the same computation in cleartext in one process.
     """
     rows = [round_row(AggregateWorkload("trimmed-mean", size, DEGREE)) for size in sizes]
     return [
@@ -76,12 +76,12 @@ def _shares(count: int) -> list[dict[str, Any]]:
 
 
 def round_row(work: AggregateWorkload, parties: int = PARTIES) -> dict[str, Any]:
-    """Run a round with processes over TLS, and in the clear, and compare what they open.
+    """Run a round on processes over TLS and in cleartext, and compare the results.
 
     Raises
     ------
     RunAborted
-        They open different numbers, or a party ended without a result.
+        The results differ, or a party ended without one.
     """
     expected(
         AggregateWorkload(work.function, 60, work.degree)
@@ -156,7 +156,7 @@ class _Arrivals:
     public: list[bytes]
     enrolled: dict[str, Enrolled]
     key: Secret[bytes]
-    """Of the first party, to read what is sealed for it."""
+    """The first party's private key, which decrypts its part of each message."""
     layout: Layout
 
     @classmethod
@@ -174,7 +174,7 @@ class _Arrivals:
         return cls(dict(zip(names, rows, strict=True)), signers, public, enrolled, key, layout)
 
     def signed(self) -> Iterator[Submission]:
-        """Make every source's message, signed and sealed."""
+        """Create every source's signed and encrypted message."""
         for name, bits in self.inputs.items():
             yield submit(
                 b"intake",

@@ -27,7 +27,7 @@ from veilgrid.signature import Signs
 
 UPPER_KW = 20.0
 _TOGETHER: Final = 2048
-"""Sources whose shares are made at once, so that making them takes no memory to speak of."""
+"""Number of sources whose shares are generated at a time, which keeps the memory negligible."""
 
 
 class AggregateWorkload(msgspec.Struct, frozen=True):
@@ -72,7 +72,7 @@ def inputs_of(work: AggregateWorkload, round_: AggregateRound) -> Integers:
 
 
 def expected(work: AggregateWorkload) -> list[str]:
-    """Return what the plain computation opens."""
+    """Return the result of the cleartext computation."""
     if work.until != "figure":
         return []
     round_ = round_of(work)
@@ -100,7 +100,7 @@ def measured_program(
 
 
 def mailbox_of(work: AggregateWorkload, round_: AggregateRound, party: int, n: int) -> BulkMailbox:
-    """Return a mailbox in which the shares of all inputs lie, as if they had arrived."""
+    """Return a mailbox that holds the shares of all inputs, as if they had arrived."""
     layout, inputs = round_.plan().layout, inputs_of(work, round_)
     clients = {source.name: Enrolled(bytes(32)) for source in round_.sources}
     mailbox = BulkMailbox(party, n, work.degree, b"workload", clients, Secret(bytes(32)), layout)

@@ -1,4 +1,4 @@
-"""The part of the benchmark ``ledger`` that asks the same of CometBFT [ledger 11.3]."""
+"""The CometBFT side of the ``ledger`` benchmark, with the same workload [ledger 11.3]."""
 
 import hashlib
 import statistics
@@ -21,7 +21,7 @@ _TIMEOUT_S: Final = 300.0
 
 
 class _Client:
-    """What ``workload.Asking`` is for our own replicas: so many requests under way at a time."""
+    """A CometBFT client with a fixed number of requests in flight, as in the pBFT workload."""
 
     def __init__(self, name: str, signer: Signer, notary: Notary, rpc: Rpc) -> None:
         self._name, self._signer, self._notary, self._rpc = name, signer, notary, rpc
@@ -41,7 +41,7 @@ class _Client:
         return encode(request)
 
     def one_by_one(self, count: int) -> list[float]:
-        """Return the milliseconds that each of so many requests took."""
+        """Send ``count`` requests sequentially and return their latencies in milliseconds."""
         times = []
         for number in range(1, count + 1):
             began = time.perf_counter()
@@ -89,11 +89,11 @@ def cometbft_rows(requests: int, loads: list[list[Load]], validators: int) -> li
     Parameters
     ----------
     requests
-        One operation each, one after the other.
+        The number of sequential requests of one operation each.
     loads
-        Of the clients of each further row, which ask different validators.
+        For each further row, the loads of its clients, which use different validators.
     validators
-        3f + 1.
+        The number of validators, 3f + 1.
     """
     engine, (alone,) = _started(validators, 1)
     with engine, alone:
@@ -120,7 +120,7 @@ def cometbft_rows(requests: int, loads: list[list[Load]], validators: int) -> li
 
 
 def _together(clients: list[_Client], loads: list[Load]) -> None:
-    """Run all loads at once; the first fault ends the measurement."""
+    """Run all loads concurrently; the first error ends the measurement."""
     faults: list[RunAborted | OSError] = []
 
     def run(client: _Client, load: Load) -> None:

@@ -1,4 +1,4 @@
-"""How processor time and memory of plans, aggregates, capacity and market grow with their input."""
+"""The ``growth`` benchmark: how the CPU time and memory of commands scale with their input."""
 
 import math
 import tempfile
@@ -14,16 +14,16 @@ from veilgrid.bench.dispatch import copies
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
 FACTORS: Final = (1, 10, 100)
-"""Times the usual size."""
+"""The input sizes, as multiples of the default size."""
 
 USUAL: Final = {"plan": 60, "aggregate": 10_000, "capacity": 10_000, "market": 1_000}
-"""Sites of a feeder, sources, devices and orders."""
+"""The default numbers of sites, sources, devices and orders."""
 
 GOAL: Final = 1.1
-"""Largest exponent of growth: 1 is in proportion."""
+"""The largest acceptable scaling exponent; 1 is linear."""
 
 REPEATED_S: Final = 30.0
-"""Seconds of processor time for which a command is run again and again; medians count."""
+"""CPU seconds for which a command is repeated; the medians are reported."""
 
 
 def bench_growth(
@@ -31,10 +31,10 @@ def bench_growth(
     factors: Sequence[int] = FACTORS,
     told: Callable[[str], None] = lambda _: None,
 ) -> list[dict[str, Any]]:
-    """Run each command on inputs of growing size, each in a process of its own.
+    """Run each command on inputs of growing size, each in its own process.
 
-    The exponent says how time grows from one size to the next, once a least input and the time
-    that it takes are taken off both: 1 is in proportion, 2 with the square.
+    The exponent describes how the time grows from one size to the next, after the size and time of
+    a minimal input are subtracted from both: 1 is linear and 2 is quadratic.
 
     Raises
     ------
@@ -71,7 +71,7 @@ def bench_growth(
 
 
 def _exponent(small: float, large: float, start: float, times: float) -> float | None:
-    """Return the exponent of growth; None where the smaller input adds little to the start."""
+    """Return the scaling exponent; None if the smaller input adds too little to the startup."""
     return None if small < 0.1 * start else math.log(large / small, times)
 
 
@@ -91,7 +91,7 @@ def _command(kind: str, size: int, home: Path) -> list[str]:
 
 
 def _lines(kind: str, size: int) -> Iterator[str]:
-    """Yield the lines of a table; numbers are always the same."""
+    """Yield the lines of a deterministic input table."""
     draw = np.random.Generator(np.random.PCG64(20261221))
     if kind == "aggregate":
         yield "source,value,tier,lower,upper"
@@ -113,7 +113,7 @@ def _lines(kind: str, size: int) -> Iterator[str]:
 
 
 def _typical(arguments: Sequence[str], least: Sequence[str]) -> tuple[Usage, Usage]:
-    """Return what the least input takes, and what that of a command takes more."""
+    """Return the median usage of the minimal input, and the median extra of the real one."""
     runs = [measured(arguments, least)]
     while sum(start.seconds + more.seconds for start, more in runs) < REPEATED_S:
         runs.append(measured(arguments, least))

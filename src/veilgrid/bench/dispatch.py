@@ -1,4 +1,4 @@
-"""Times, memory and cost of schemes on copies of one feeder, beside a central operator."""
+"""The ``dispatch`` benchmark: time, memory and cost of the schemes against central planning."""
 
 import json
 import subprocess
@@ -19,11 +19,11 @@ from veilgrid.scenario.scenario import Scenario
 Row = dict[str, Any]
 
 SIZES = (60, 250, 1000)
-"""Sites of `bench dispatch`, reached by hanging copies of one feeder under its substation."""
+"""The numbers of sites, which are reached by attaching copies of a feeder to its substation."""
 
 
 def copies(scenario: Scenario, count: int) -> Scenario:
-    """Hang ``count`` copies of a feeder under one substation."""
+    """Attach ``count`` copies of a feeder to one substation."""
     network = scenario.network
     slack = network.slack_bus
 
@@ -130,7 +130,7 @@ def bench_dispatch(
     timeout_s: float,
     tell: Callable[[str], None],
 ) -> list[Row]:
-    """Time each scheme beside ``central`` at several sizes."""
+    """Time each scheme against ``central`` at several sizes."""
     feeder = len(open_scenario(scenario).network.buses) - 1
     rows: list[Row] = []
     for size in sizes:

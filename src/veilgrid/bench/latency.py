@@ -1,4 +1,4 @@
-"""The model of latency beside sealed days whose processes are kept apart."""
+"""Validate the latency model against sealed days with delays between their processes."""
 
 from collections.abc import Callable
 from typing import Any
@@ -13,11 +13,11 @@ from veilgrid.machine import NodeId
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 
 DELAY_MAX_MS = 2000.0
-"""Longer round trips meet the patience of parties and sites, which then ask again."""
+"""The longest round trip; longer ones trigger the retransmission timeouts."""
 
 
 def round_trips(asked: str) -> tuple[float, ...]:
-    """Read a list of round trips in milliseconds; every entry that is none is a finding."""
+    """Parse a list of round-trip times in milliseconds, reporting all invalid entries."""
     findings, found = [], []
     for one in [part.strip() for part in asked.split(",")] if asked else []:
         try:
@@ -35,22 +35,22 @@ def round_trips(asked: str) -> tuple[float, ...]:
 
 
 def check_rights(by: str) -> None:
-    """Raise :class:`SetupError` now, not after the first run, if processes cannot be kept apart."""
+    """Raise :class:`SetupError` before the first run if delays cannot be set up."""
     with apart(by, [NodeId("here"), NodeId("there")], 0.0):
         pass
 
 
 def predicted(seconds: float, trips: int, round_trip_ms: float) -> float:
-    """Return how long a day takes whose messages travel [sealed 3.5].
+    """Predict the duration of a day with network latency [sealed 3.5].
 
     Parameters
     ----------
     seconds
-        On loopback.
+        The duration on loopback.
     trips
-        Messages that wait for one another; each travels one way, half a round trip.
+        The number of messages on the critical path, each of which takes half a round trip.
     round_trip_ms
-        Between any two processes.
+        The round-trip time between any two processes.
     """
     invariant(seconds >= 0.0 and trips >= 0, "time and messages are counted from zero")
     return seconds + trips * round_trip_ms / 2e3
@@ -65,26 +65,26 @@ def check_model(
     timeout_s: float,
     tell: Callable[[str], None],
 ) -> list[Row]:
-    """Plan the day again with its processes apart, and say what the model makes of each run.
+    """Plan the day with each delay, and compare the measured time with the model's prediction.
 
-    What the model adds to is the mean of a run on loopback before and one after, so that other
-    work on the machine, which comes and goes, is in it. Where these two differ much, a row says
-    little; it has both.
+    The model's base time is the mean of a loopback run before and one after, which accounts for
+    varying load on the machine. Each row has both times; if they differ much, the row is
+    unreliable.
 
     Parameters
     ----------
     day
-        To plan.
+        The day to plan.
     parties
-        Of the committee.
+        The number of MPC parties.
     round_trips_ms
-        One run each.
+        The round-trip times, with one run for each.
     by
         ``namespaces`` or ``relays``.
     timeout_s
-        For a run.
+        The time limit of each run.
     tell
-        Called with a line after each run.
+        Called with a progress message after each run.
     """
     rows, before = [], _run(day, parties, timeout_s, None).seconds
     for round_trip_ms in round_trips_ms:

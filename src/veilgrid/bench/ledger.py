@@ -1,4 +1,4 @@
-"""The benchmark ``ledger``: four validators as processes with mutual TLS and real journals."""
+"""The ``ledger`` benchmark: validators as processes with mutual TLS and real journals."""
 
 import statistics
 from collections.abc import Callable
@@ -88,17 +88,17 @@ def bench_ledger(
     Parameters
     ----------
     requests
-        One operation each, one after the other: their median is the commit time as a client
-        sees it, signatures, TLS and synced journals included.
+        The number of sequential requests of one operation each. Their median is the commit latency
+        at the client, including signatures, TLS and synced journals.
     batched
-        Operations in requests of 64, from one client with 16 requests under way.
+        The number of operations sent in requests of 64, by one client with 16 requests in flight.
     validators
-        3f + 1.
+        The number of validators, 3f + 1.
     engine
         ``pbft``: our own replicas. ``cometbft``: the same application under CometBFT, as ``ours``.
         ``auto``: our own, with CometBFT as peer where it is installed.
     told
-        Is given the reason if there is no peer.
+        Called with the reason if there is no peer.
     """
     loads = _loads(batched)
     if engine == "cometbft":
@@ -140,7 +140,7 @@ def _rows(
     peers: list[dict[str, Any]],
     engine: str,
 ) -> list[dict[str, Any]]:
-    """Put figures and those of the peer into rows; a ratio above one is in our favour."""
+    """Build rows from our measurements and the peer's; a ratio above one is in our favour."""
     names = [("commit, median", "ms"), *((what, "operations/s") for what, _ in loads)]
     rows = []
     for place, (what, unit) in enumerate(names):

@@ -107,7 +107,7 @@ def inputs_of(work: MarketWorkload) -> tuple[Layout, Integers]:
 def answer(
     mpc: Mpc, work: MarketWorkload, batch: BulkBatch, previous: Tally | None
 ) -> Steps[list[Any]]:
-    """Return what a round opens: the same from shares as from plain numbers."""
+    """Return the public result of a round, which is the same on shares and in cleartext."""
     if work.kind == "market":
         weights = np.ones(work.count, np.int64)
         done = yield from trade(mpc, batch, groups_of(work.count), weights, UNIFORM)
@@ -129,7 +129,7 @@ def answer(
 
 
 def groups_of(count: int) -> Groups:
-    """Return who owns the orders: nine in ten have one, the others buy and sell."""
+    """Return the owners of the orders: nine in ten have one order, the others buy and sell."""
     _, _, is_buy = orders_of(count)
     owners = np.arange(count)
     pairs = min(int(is_buy.sum()), int((~is_buy).sum()), count // 20)
@@ -139,7 +139,7 @@ def groups_of(count: int) -> Groups:
 
 
 def pads_of(count: int) -> Words:
-    """Return what the owners of orders add to what opens to them: (order, 2)."""
+    """Return the one-time pads of the orders' private outputs: (order, 2)."""
     words = np.random.Generator(np.random.PCG64(3)).integers(0, 2**63, 2 * count, dtype=np.uint64)
     return PRIME_FIELD.from_words(words)
 
@@ -168,7 +168,7 @@ def _classes(count: int) -> list[Classes]:
 
 
 def expected(work: MarketWorkload) -> list[Any]:
-    """Return what the plain computation gives."""
+    """Return the result of the cleartext computation."""
     layout, inputs = inputs_of(work)
     mpc = Plain()
     result = mpc.run(answer(mpc, work, plain_batch(mpc, layout, inputs), _whole(mpc, work, None)))
@@ -212,7 +212,7 @@ def program_of(work: MarketWorkload, mailbox: BulkMailbox) -> Program:
 
 
 def mailbox_of(work: MarketWorkload, party: int, n: int) -> BulkMailbox:
-    """Return a mailbox in which the shares of all inputs lie, as if they had arrived."""
+    """Return a mailbox that holds the shares of all inputs, as if they had arrived."""
     layout, inputs = inputs_of(work)
     clients = {str(row): Enrolled(bytes(32)) for row in range(len(inputs))}
     mailbox = BulkMailbox(party, n, work.degree, b"workload", clients, Secret(bytes(32)), layout)

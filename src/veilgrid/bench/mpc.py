@@ -1,4 +1,4 @@
-"""The benchmark ``mpc``: our parties as processes beside MPyC."""
+"""The ``mpc`` benchmark: MPC primitives between processes, against MPyC."""
 
 import json
 import subprocess
@@ -62,9 +62,9 @@ def bench_mpc(
 ) -> list[dict[str, Any]]:
     """Return the rows of ``veilgrid bench mpc``.
 
-    Parties are processes with mutual TLS on loopback; ours are secure against deviating parties,
-    the peer (MPyC) is not and uses no TLS. Seconds of ours include the agreement on keys;
-    ``ours_continued`` is the same work in a session that goes on with the keys of an earlier one.
+    Our parties are processes with mutual TLS on loopback and have malicious security. The peer
+    (MPyC) has semi-honest security and uses no TLS. Our time includes key agreement;
+    ``ours_continued`` is the same work in a session that reuses the keys of an earlier one.
     """
     rows = []
     for n in committees:

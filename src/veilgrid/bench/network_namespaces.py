@@ -1,10 +1,9 @@
-"""Processes in network namespaces of their own, with a delay between them [runtime 7.1].
+"""Run processes in separate network namespaces with a delay between them [runtime 7.1].
 
-Each namespace has one TUN device; a thread of this process carries packets from one to another
-after the delay. Nothing has a name outside: when this process ends, however it does, namespaces
-and devices are gone. Packets keep the size that TCP segments have on Ethernet, so TCP starts as
-slowly as over a real distance; the kernel hands over up to 64 KiB of segments at a time, which
-keeps the thread cheap.
+Each namespace has one TUN device, and a thread of this process forwards packets between them after
+the delay. The namespaces are anonymous, so they and their devices disappear however this process
+ends. Packets keep the size of TCP segments on Ethernet, so that TCP slow start behaves as over a
+real distance. The kernel passes up to 64 KiB of segments at a time, which keeps the thread cheap.
 """
 
 import contextlib
@@ -30,7 +29,7 @@ _CLONE_NEWNET: Final = 0x40000000
 _TUN_SET_INTERFACE: Final = 0x400454CA
 _TUN_SET_OFFLOAD: Final = 0x400454D0
 _FLAGS: Final = 0x0001 | 0x1000 | 0x4000
-"""TUN, without packet information, with a header of segmentation."""
+"""TUN mode, without packet information, with a header for segmentation offload."""
 _OFFLOAD: Final = 0x01 | 0x02  # Checksums and TCP segmentation are left to the receiver.
 _SET_ADDRESS, _SET_MASK, _SET_FLAGS = 0x8916, 0x891C, 0x8914
 _UP_AND_RUNNING: Final = 0x41
@@ -62,19 +61,19 @@ def _library() -> ctypes.CDLL:
 
 
 class Namespaces:
-    """One namespace a process, all joined by links of one delay; a context manager.
+    """A context manager with one namespace per process, all linked with the same delay.
 
-    Entering a namespace moves the calling thread alone.
+    Entering a namespace affects only the calling thread.
 
     Parameters
     ----------
     delay_s : >= 0
-        One way, the same between any two.
+        The one-way delay between any two namespaces.
 
     Raises
     ------
     SetupError
-        This process may not make namespaces or TUN devices.
+        This process is not permitted to create namespaces or TUN devices.
     """
 
     def __init__(self, nodes: Sequence[NodeId], delay_s: float) -> None:
@@ -91,7 +90,7 @@ class Namespaces:
 
     @property
     def what(self) -> str:
-        """Say what holds packets up."""
+        """The mechanism that delays the packets."""
         link = "netem" if self._by_kernel else "own links between TUN devices"
         return f"network namespaces, {link}"
 
@@ -116,7 +115,7 @@ class Namespaces:
         return f"10.77.0.{self._nodes.index(node) + 1}"
 
     def reached(self, node: NodeId, port: int) -> tuple[str, int]:
-        """Return the same address: no other is in between."""
+        """Return the process's own address, since no relay is in between."""
         return self.host(node), port
 
     @contextlib.contextmanager
@@ -129,16 +128,16 @@ class Namespaces:
             self._enter(self._home)
 
     def cut(self, *nodes: NodeId) -> None:
-        """Let no packet pass from or to these namespaces; none: all links are whole again."""
+        """Drop all packets from and to these namespaces; without any, restore all links."""
         self._cut = frozenset(socket.inet_aton(self.host(node)) for node in nodes)
 
     def delay(self, delay_s: float) -> None:
-        """Hold packets up from now on, one way, in links that began without a delay."""
+        """Set the one-way delay of links that were created without one."""
         invariant(not self._by_kernel, "only own links change their delay")
         self._delay_s = delay_s
 
     def round_trip_s(self) -> float:
-        """Measure between the first two processes, as the median of some octets' way and back."""
+        """Measure the median round-trip time of a few bytes between the first two processes."""
         here, there = self._nodes[:2]
         with self.inside(there), socket.create_server((self.host(there), 0)) as server:
             port = server.getsockname()[1]
@@ -191,7 +190,7 @@ class Namespaces:
         return device
 
     def _has_netem(self, node: NodeId) -> bool:
-        """Let the kernel hold packets up where it can."""
+        """Try to let the kernel delay the packets with netem; return whether it can."""
         delay = f"{self._delay_s * 1e6:.0f}us"
         device = _DEVICE.decode()
         command = ["tc", "qdisc", "add", "dev", device, "root", "netem", "delay", delay]
@@ -215,7 +214,7 @@ class Namespaces:
     # -- packets ---------------------------------------------------------------------------------
 
     def _carry(self) -> None:
-        """Carry packets to where they go, each after the delay, until told to stop."""
+        """Forward each packet to its destination after the delay, until stopped."""
         waiting: deque[tuple[float, int, bytes]] = deque()
         watched = [self._stop, *self._devices.values()]
         while True:
@@ -255,7 +254,7 @@ def _ping(asking: socket.socket, answering: socket.socket) -> float:
 
 
 def apart(by: str, nodes: Sequence[NodeId], delay_s: float) -> "Namespaces | Relays":
-    """Return what keeps processes apart.
+    """Return the mechanism that adds a delay between processes.
 
     Parameters
     ----------
@@ -264,12 +263,12 @@ def apart(by: str, nodes: Sequence[NodeId], delay_s: float) -> "Namespaces | Rel
     nodes
         All processes.
     delay_s : >= 0
-        One way.
+        The one-way delay.
 
     Raises
     ------
     SetupError
-        This process may not make namespaces, or the word is another.
+        This process is not permitted to create namespaces, or ``by`` is unknown.
     """
     if by == "relays":
         return Relays(delay_s)

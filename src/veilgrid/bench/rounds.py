@@ -12,7 +12,7 @@ DEGREE: Final = 1
 
 
 def bench_market(sizes: tuple[int, ...] = MARKET_SIZES) -> list[dict[str, Any]]:
-    """Time rounds of markets; the peer is the same computation on plain numbers."""
+    """Time market rounds; the peer is the same computation in cleartext."""
     rows = [
         timed(f"market, {size} orders", MarketWorkload("market", size, DEGREE)) for size in sizes
     ]
@@ -31,7 +31,7 @@ def bench_capacity(size: int = FLEET_SIZE) -> list[dict[str, Any]]:
 
 
 def timed(what: str, work: MarketWorkload, parties: int = PARTIES) -> dict[str, Any]:
-    """Run a workload with processes over TLS, and in the clear, and compare what they open."""
+    """Run a workload on processes over TLS and in cleartext, and compare the results."""
     expected(MarketWorkload(work.kind, 200, work.degree))  # Compiled parts are warm from here on.
     factory = "veilgrid.bench.market_workload:build_party"
     return beside_plain(what, factory, work, parties, lambda: expected(work))

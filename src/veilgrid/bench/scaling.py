@@ -1,4 +1,4 @@
-"""How secure computation grows with inputs and parties: rows, a picture and a table of text."""
+"""The scaling of MPC primitives with input size and number of parties, as a plot and a table."""
 
 import math
 import os
@@ -29,7 +29,7 @@ SIZES: Final[tuple[tuple[str, int, tuple[int, ...]], ...]] = (
     ("sort", 5, (100, 1_000)),
     ("sort", 7, (100, 1_000)),
 )
-"""Work, parties, and how many of it: each goes up to what the smallest machine holds."""
+"""The workload, number of parties and input sizes, limited to what a small machine can hold."""
 
 _PANELS: Final = (
     ("seconds", "seconds", 1.0),
@@ -53,9 +53,9 @@ def bench_growth(
     sizes: Sequence[tuple[str, int, tuple[int, ...]]] = SIZES,
     told: Callable[[str], None] = lambda _: None,
 ) -> list[dict[str, Any]]:
-    """Return seconds, megabytes, rounds and memory of each kind and amount of work.
+    """Return seconds, megabytes, rounds and memory for each workload and size.
 
-    Parties are processes with mutual TLS on loopback, secure against deviating parties.
+    The parties are processes with mutual TLS on loopback and have malicious security.
     """
     rows: list[dict[str, Any]] = [start_up(is_cold=True), start_up(is_cold=False)]
     for kind, n, counts in sizes:
@@ -83,7 +83,7 @@ def start_up(*, is_cold: bool) -> dict[str, Any]:
     Parameters
     ----------
     is_cold
-        Without kernels that an earlier start compiled and kept on disk.
+        Whether to start without the cache of compiled kernels.
     """
     workload = Workload("comparisons", 1, 1)
     with tempfile.TemporaryDirectory(prefix="veilgrid-kernels-") as folder:
@@ -128,7 +128,7 @@ def table(rows: Sequence[dict[str, Any]]) -> str:
 
 
 def update(page: Path, rows: Sequence[dict[str, Any]]) -> list[Path]:
-    """Put picture and table between the markers of a page; return what was written.
+    """Write the plot and the table between the markers of a page; return the written paths.
 
     Raises
     ------
@@ -139,7 +139,7 @@ def update(page: Path, rows: Sequence[dict[str, Any]]) -> list[Path]:
 
 
 def put(page: Path, marks: tuple[str, str], picture: str, drawn: str, written: str) -> list[Path]:
-    """Put a picture and a table between two markers of a page; return what was written.
+    """Write a plot and a table between two markers of a page; return the written paths.
 
     Raises
     ------
@@ -163,7 +163,7 @@ def put(page: Path, marks: tuple[str, str], picture: str, drawn: str, written: s
 
 
 def circumstances() -> str:
-    """Return what else kept the machine busy while it was measured."""
+    """Describe the other load on the machine during the measurement."""
     busy = os.getloadavg()[2]
     return (
         f"Measured on {os.cpu_count()} processors; load average of the last 15 minutes "
@@ -175,7 +175,7 @@ def circumstances() -> str:
 
 
 def drawing(rows: Sequence[dict[str, Any]], counted: str = COUNTED) -> str:
-    """Return an SVG of seconds, megabytes and rounds against the amount, both axes by decades."""
+    """Return an SVG log-log plot of seconds, megabytes and rounds against the input size."""
     lines = [row for row in rows if row["count"] is not None]
     width, height = len(_PANELS) * (_WIDTH + _GAP) + 20, _HEIGHT + 130
     out = [

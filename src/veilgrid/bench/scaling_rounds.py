@@ -23,7 +23,7 @@ SIZES: Final[tuple[tuple[str, int, tuple[int, ...]], ...]] = (
     ("capacity", 3, (200, 1_000, 10_000)),
     ("refresh", 3, (200, 1_000, 10_000)),
 )
-"""Work, parties, and how many inputs. A refresh changes a hundredth of so many devices."""
+"""The workload, number of parties and input sizes. A refresh changes 1 % of the devices."""
 
 
 def bench_growth(
@@ -65,7 +65,7 @@ def _measured(kind: str, n: int, count: int) -> dict[str, Any]:
 
 
 def update(page: Path, rows: Sequence[dict[str, Any]]) -> list[Path]:
-    """Put picture and table between the markers of a page; return what was written.
+    """Write the plot and the table between the markers of a page; return the written paths.
 
     Raises
     ------

@@ -1,4 +1,4 @@
-"""The benchmark ``sealed``: a whole day by processes, beside schemes that see the data."""
+"""The ``sealed`` benchmark: a whole day on processes, against schemes that see the data."""
 
 from collections.abc import Callable
 from typing import Any
@@ -11,7 +11,7 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.scenario.folders import open_scenario
 
 ROUND_TRIPS_MS = {"lan": 0.5, "wan": 20.0}
-"""Round trips of the places for which the model says how long a day takes."""
+"""The round-trip times of the networks for which the duration of a day is predicted."""
 
 
 def bench_sealed(
@@ -24,11 +24,11 @@ def bench_sealed(
     round_trips_ms: tuple[float, ...] = (),
     delay_by: str = "namespaces",
 ) -> list[Row]:
-    """Plan a day sealed, by parties as processes with mutual TLS, and beside it with peers.
+    """Plan a day under `sealed`, on processes with mutual TLS, and under each peer scheme.
 
-    Seconds of ours run from the start of the machines to the last site's result; peers plan in
-    one process. Figures for places are a model [sealed 3.5]; where ``round_trips_ms`` are given,
-    the day is also planned with its processes that far apart, beside what the model says.
+    Our time runs from the start of the state machines to the last site's result. The peers plan in
+    one process. The LAN and WAN times are modelled [sealed 3.5]. For each of ``round_trips_ms``,
+    the day is also planned with that delay and compared with the model.
     """
     if round_trips_ms:
         check_rights(delay_by)
@@ -80,7 +80,7 @@ def bench_sealed(
 def _beside(
     scenario: str, peers: tuple[str, ...], count: int, ours: Row, timeout_s: float
 ) -> list[Row]:
-    """Return one row a peer, each with the gap to the peer's cost."""
+    """Return one row per peer, each with the relative gap to the peer's cost."""
     rows = []
     for peer in peers:
         beside = in_child(scenario, peer, count, timeout_s)

@@ -51,7 +51,7 @@ class Fleet:
     step_kw: float = 0.0
 
     def __post_init__(self) -> None:
-        """Refuse bounds that no capacity has."""
+        """Reject invalid capacity bounds."""
         if self.lower_kw.min() < 0 or self.upper_kw.max() <= 0:
             problem = "capacities must be 0 or more, and at least one must be above 0"
             raise InputError([Finding("capacity, lower and upper bounds", problem)])
@@ -118,9 +118,9 @@ def group_failure_probabilities(history: FailureModel) -> FailureModel:
 
 
 def _edges_of(fleet: Fleet, *, is_exact: bool) -> tuple[float, Integers]:
-    """Return steps a kW, and the edges of the bins in steps; a bin stands for its lower edge.
+    """Return the fixed-point units per kW and the bin edges; a bin counts as its lower edge.
 
-    The last bin begins at the largest capacity there may be.
+    The last bin begins at the largest possible capacity.
     """
     low, top = float(fleet.lower_kw.min()), float(fleet.upper_kw.max())
     if fleet.step_kw:

@@ -1,4 +1,4 @@
-"""What all organisations of a standing committee have agreed on: questions, sources, times."""
+"""The shared configuration of a standing committee: its queries, sources and schedule."""
 
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -31,14 +31,14 @@ MARKET: Final = "market"
 
 
 class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """A source as everybody knows it.
+    """The public description of a source.
 
     Attributes
     ----------
     invitation : 64 hexadecimal digits
-        Public key of its invitation, with which it names the key that it has made.
+        The public key of its invitation, which certifies the key that the source generates.
     failure : (scenario,), 0..1
-        For ``capacity``: how likely it is lost in each scenario.
+        For ``capacity``: its failure probability in each scenario.
     """
 
     name: str
@@ -52,34 +52,34 @@ class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class QuestionTable(msgspec.Struct, frozen=True, kw_only=True):
-    """A question.
+    """The definition of a query in ``committee.toml``.
 
     Attributes
     ----------
     function
-        Of ``veilgrid aggregate``, or ``capacity`` or ``market``.
+        A function of ``veilgrid aggregate``, or ``capacity`` or ``market``.
     level, trim, side, confidence, minimum
         As the options of ``veilgrid aggregate``.
     rating
-        Of the element that carries it all; the figure is compared with it.
+        Rating of the transformer or line, with which the result is compared.
     epsilon, delta
-        Add noise: all figures of a day together tell two readings of one source apart no better.
+        The differential-privacy guarantee of all results of a day together.
     learns
-        Weigh sources by what they did in past rounds.
+        Whether sources are weighted by their reputation from past rounds.
     every_s
-        Length of an interval; each has one figure.
+        Length of an interval, each of which has one result.
     window_s
-        So long after its end readings are taken.
+        Time after the end of an interval during which readings are accepted.
     hold_s
-        So long a reading counts in every round, unless its source replaces it; None: in one round.
+        Time for which a reading stays valid unless it is replaced; None for a single round.
     on_request
-        Whether an organisation may ask for a figure between two intervals.
+        Whether an organisation may request a result between two intervals.
     scenarios, chances
-        For ``capacity``: names of what may happen to the fleet, and how likely each is.
+        For ``capacity``: the names and probabilities of the common-shock scenarios.
     step
-        For ``capacity``: all capacities are multiples of it, kW.
+        For ``capacity``: a value in kW of which all capacities are multiples.
     price_lower, price_upper, price_step
-        For ``market``: the prices that orders may have.
+        For ``market``: the price range and the tick size.
     rule
         For ``market``: as the option of ``veilgrid market``.
     """
@@ -107,12 +107,12 @@ class QuestionTable(msgspec.Struct, frozen=True, kw_only=True):
     rule: Literal["", "uniform-price", "trade-reduction"] = ""
 
     def question(self) -> AggregateSpec:
-        """Return what is computed, where it is a function of ``veilgrid aggregate``.
+        """Return the aggregate to compute, if the function is one of ``veilgrid aggregate``.
 
         Raises
         ------
         InputError
-            It is not offered.
+            The function or its options are not supported.
         """
         return AggregateSpec(
             function=self.function,
@@ -126,19 +126,20 @@ class QuestionTable(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CommitteeFile(QuestionTable, frozen=True, kw_only=True):
-    """One question and its sources: ``committee.toml``, where it has no ``[[question]]``."""
+    """One query and its sources, as in a ``committee.toml`` without ``[[question]]``."""
 
     format: int
     source: tuple[SourceEntry, ...]
 
 
 class NamedQuestion(QuestionTable, frozen=True, kw_only=True):
-    """One of several questions.
+    """One of several named queries.
 
     Attributes
     ----------
     tiers, sources
-        Who takes part: sources of these tiers, and those that are named; everybody without either.
+        The participants: the sources of these tiers and the named sources. If neither is given, all
+        sources take part.
     """
 
     name: str
@@ -152,7 +153,7 @@ class NamedQuestion(QuestionTable, frozen=True, kw_only=True):
 
 
 class QuestionsFile(msgspec.Struct, frozen=True, kw_only=True):
-    """``committee.toml`` with several questions."""
+    """The contents of a ``committee.toml`` with several queries."""
 
     format: int
     question: tuple[NamedQuestion, ...]
@@ -160,7 +161,7 @@ class QuestionsFile(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Questions = Mapping[str, CommitteeFile]
-"""Each question with its sources, by name; the only one of a committee has none."""
+"""Each query with its sources, by name. A committee's only query has an empty name."""
 
 
 def read_questions(text: str, where: str) -> CommitteeFile | QuestionsFile:
@@ -169,7 +170,7 @@ def read_questions(text: str, where: str) -> CommitteeFile | QuestionsFile:
     Raises
     ------
     ConfigError
-        Every key that does not fit.
+        Lists every invalid key.
     """
     try:
         has_several = "question" in tomllib.loads(text)
@@ -181,14 +182,14 @@ def read_questions(text: str, where: str) -> CommitteeFile | QuestionsFile:
 
 
 def questions_of(file: CommitteeFile | QuestionsFile) -> Questions:
-    """Return the questions by name, each with the sources that take part in it."""
+    """Return the queries by name, each with the sources that take part in it."""
     if isinstance(file, CommitteeFile):
         return {"": file}
     return {one.name: _alone(one, file) for one in file.question}
 
 
 def _alone(asked: NamedQuestion, file: QuestionsFile) -> CommitteeFile:
-    """Return the file that a committee with this question only would have."""
+    """Return the configuration of a committee that has only this query."""
     common: dict[str, Any] = {
         name: getattr(asked, name) for name in QuestionTable.__struct_fields__
     }
@@ -232,7 +233,7 @@ def agreed_on(
     degree: int,
     degree_min: int | None = None,
 ) -> dict[str, "Agreed"]:
-    """Return what is agreed on for each question."""
+    """Return the shared configuration of each query."""
     found = {}
     for question, file in questions.items():
         name = scoped(committee, question)
@@ -243,16 +244,16 @@ def agreed_on(
 
 @dataclass(frozen=True)
 class Agreed:
-    """All that machines of a committee have in common, for one question.
+    """The configuration of one query that all of a committee's state machines share.
 
     Attributes
     ----------
     name
-        Of committee and question; rounds and keys of another one count for nothing here.
+        The name of committee and query. Rounds and keys under another name are rejected.
     terms
-        Parties in the agreed order, and degrees.
+        The parties in the agreed order, and the degrees of the sharing.
     question
-        Empty where the committee has only one.
+        The name of the query; empty if the committee has only one.
     """
 
     name: str
@@ -267,12 +268,12 @@ class Agreed:
 
     @cached_property
     def computation(self) -> Query:
-        """Return what is computed in every round.
+        """The query that is computed in every round.
 
         Raises
         ------
         InputError
-            Bounds that do not fit, or noise that cannot be drawn.
+            The bounds are invalid, or the requested noise cannot be sampled.
         """
         file, terms = self.file, self.terms
         if file.function == CAPACITY:
@@ -293,7 +294,7 @@ class Agreed:
 
     @cached_property
     def rows(self) -> Mapping[str, int]:
-        """Return the place of each source."""
+        """The row index of each source."""
         return {one.name: row for row, one in enumerate(self.file.source)}
 
     def invitation(self, source: str) -> bytes:
@@ -301,7 +302,7 @@ class Agreed:
         return bytes.fromhex(self.file.source[self.rows[source]].invitation)
 
     def form(self, source: str) -> ReadingForm | OrderForm:
-        """Return how a source writes its reading, or its order."""
+        """Return the encoding of a source's reading or order."""
         if source not in self._forms:
             self._forms[source] = self._form(self.rows[source])
         return self._forms[source]

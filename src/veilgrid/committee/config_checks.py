@@ -1,4 +1,4 @@
-"""What cannot be in ``committee.toml``, all of it at once."""
+"""Validation of ``committee.toml``, which reports all errors at once."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -31,7 +31,7 @@ _NAME: Final = re.compile("[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
 
 
 def check_committee(file: CommitteeFile | QuestionsFile, where: str) -> None:
-    """Raise :class:`ConfigError` with everything that does not fit."""
+    """Raise :class:`ConfigError` with a list of all invalid settings."""
     findings = []
     if file.format != FORMAT:
         problem = f"is {file.format}; this version of veilgrid reads {FORMAT}"
@@ -90,7 +90,7 @@ def _asked_wrongly(file: CommitteeFile, where: str) -> Iterator[Finding]:
 
 
 def is_for(key: str, function: str) -> bool:
-    """Return whether a key of a question has a meaning for a function."""
+    """Return whether a key of a query applies to a function."""
     if key == "hold_s":
         return function != MARKET  # The pad of an order hides one award.
     if key in _OF_AGGREGATES:

@@ -1,8 +1,9 @@
-"""The coordinator of a standing committee: a round an interval, and sources' messages handed on.
+"""A standing committee's coordinator, which starts rounds and forwards the sources' messages.
 
-It sees who sends and when, and the figures, but no reading: what it hands on is in shares, with a
-code for each party. A :class:`~veilgrid.mpc.session.coordinator.RoundCoordinator` calls the rounds
-of one interval; what was proved of parties goes on from one interval to the next.
+It sees who sends and when, and the results, but no reading: the messages that it forwards are
+secret-shared and carry a MAC for each party. A
+:class:`~veilgrid.mpc.session.coordinator.RoundCoordinator` runs the rounds of one interval.
+Evidence against parties is carried over from one interval to the next.
 """
 
 from collections.abc import Mapping, Sequence
@@ -69,15 +70,15 @@ from veilgrid.source import result_page
 
 _WINDOW: Final = "window"
 ROUND_WINDOWS: Final = 2
-"""A round is over, if nobody fails, after so many times as its readings are taken for."""
+"""Duration of a round without failures, as a multiple of its window for readings."""
 _ROUNDS_KEPT: Final = 4
 _TRIED: Final = -1
-"""Task of rounds of earlier intervals: their failures do not count against the present one."""
+"""Task name for rounds of earlier intervals, whose failures do not count against this one."""
 
 
 @dataclass(slots=True)
 class _Round:
-    """One round as the coordinator sees it."""
+    """The coordinator's state of one round."""
 
     call: Call
     session: bytes
@@ -93,16 +94,16 @@ class _Round:
 
 
 class CommitteeCoordinator:
-    """Calls a round for each interval and speaks for the sources.
+    """Starts a round for each interval and relays between the sources and the parties.
 
     Parameters
     ----------
     agreed
-        What all have agreed on.
+        The query's shared configuration.
     records
-        What the journal holds, oldest first.
+        The journal's records, oldest first.
     timing
-        How long parties wait.
+        The parties' timeouts.
     """
 
     def __init__(
@@ -185,7 +186,7 @@ class CommitteeCoordinator:
     # -- intervals --------------------------------------------------------------------------------
 
     def _begin(self, time_s: int) -> list[Effect]:
-        """Call the round of an interval, unless that of an earlier one still runs."""
+        """Start the round of an interval, unless that of an earlier one is still running."""
         before: list[Effect] = []
         if self._caller is not None:
             if self._caller.call is not None:
@@ -254,7 +255,7 @@ class CommitteeCoordinator:
         )
 
     def _translated(self, effects: Sequence[Effect]) -> list[Effect]:
-        """Return a caller's effects, and what follows from them for sources and log."""
+        """Return the round coordinator's effects, plus the resulting replies and log records."""
         out: list[Effect] = []
         for effect in effects:
             match effect:
@@ -277,7 +278,7 @@ class CommitteeCoordinator:
         return out
 
     def _is_present(self, number: int) -> bool:
-        """Return whether a round is the one that runs, and not one that somebody has missed."""
+        """Return whether a round is the running one, as opposed to one that a party missed."""
         call = None if self._caller is None else self._caller.call
         return call is not None and call.number == number
 
@@ -320,7 +321,7 @@ class CommitteeCoordinator:
     # -- sources ----------------------------------------------------------------------------------
 
     def _join(self, ticket: int, joining: wire.Joining) -> list[Effect]:
-        """Hand a source's keys on to the parties."""
+        """Forward a source's keys to the parties."""
         source, members = joining.enrolment.source, joining.members
         refused = self._refusal(joining)
         if refused:
@@ -354,7 +355,7 @@ class CommitteeCoordinator:
         return [Send(name, joined) for name in self._agreed.terms.names(joined.members)]
 
     def _on_admitted(self, party_index: int, admitted: Admitted) -> list[Effect]:
-        """Answer a source when every party has its keys, or one does not take them."""
+        """Reply to a source once every party has accepted its keys or one has rejected them."""
         key = admitted.members, admitted.source
         receipts = self._admitted.get(key)
         if receipts is None or party_index not in admitted.members:
@@ -376,7 +377,7 @@ class CommitteeCoordinator:
         return [Persist(self._joined[key]), Decide(SourceAnswer(ticket, admitted.source, answer))]
 
     def _take(self, ticket: int, reading: wire.Reading) -> list[Effect]:
-        """Hand a source's message on, or tell it why not."""
+        """Forward a source's message, or reply with the reason for rejecting it."""
         said, held = reading.submission, self._held
         source, submission = said.client, Submission(**msgspec.structs.asdict(said))
         if held is not None and said.session in held.times_s:
@@ -395,7 +396,7 @@ class CommitteeCoordinator:
     def _not_genuine(
         self, ticket: int, reading: wire.Reading, members: tuple[int, ...]
     ) -> list[Effect]:
-        """Return the answer to a message that is not a registered source's; nothing if it is."""
+        """Return the rejection of a message that is not from a registered source, if any."""
         source = reading.submission.client
         joined = self._joined.get((members, source))
         if joined is None or self._admitted[members, source].keys() != set(members):
@@ -406,7 +407,7 @@ class CommitteeCoordinator:
         return []
 
     def _take_for(self, round_: _Round, ticket: int, said: Submission) -> list[Effect]:
-        """Hand on a message that counts in its own round alone."""
+        """Forward a message that is valid only in its own round."""
         source = said.client
         if source in round_.sent:
             if round_.sent[source] != said.correction:
@@ -427,7 +428,7 @@ class CommitteeCoordinator:
         return [*sent, *(self._close(round_.call.number) if is_whole else [])]
 
     def _answer(self, round_: _Round, answer: wire.Answer) -> Decide:
-        """Tell everybody who has sent something in a round how it ended."""
+        """Send the outcome of a round to every source that submitted to it."""
         round_.is_closed, round_.answer = True, answer
         return Decide(RoundOver(round_.session, answer, tuple(round_.tickets)))
 
@@ -437,7 +438,7 @@ class CommitteeCoordinator:
     # -- one round --------------------------------------------------------------------------------
 
     def _on_entry(self, party_index: int, entry: Entry) -> list[Effect]:
-        """Note that a party takes part; where it has lost readings, their sources send again."""
+        """Record that a party takes part; if it has lost readings, their sources resend them."""
         round_ = self._rounds.get(entry.number)
         if round_ is None or entry.session != round_.session:
             return []
@@ -450,7 +451,7 @@ class CommitteeCoordinator:
         return told if round_.is_open else [*told, *self._open(round_, party_index, entry)]
 
     def _open(self, round_: _Round, party_index: int, entry: Entry) -> list[Effect]:
-        """Open a round for sources when more parties take part than may be corrupt."""
+        """Open a round to sources once more than ``degree`` parties take part."""
         round_.entries[party_index] = entry.signature
         opening = wire.Opening(
             entry.number,
@@ -468,7 +469,7 @@ class CommitteeCoordinator:
         return [Decide(RoundOpened(opening)), SetTimer(f"{_WINDOW}{entry.number}", window_ns)]
 
     def _close(self, number: int) -> list[Effect]:
-        """Tell the parties who sends nothing, so that they wait for nobody."""
+        """Tell the parties which sources sent nothing, so that they stop waiting."""
         round_ = self._rounds.get(number)
         if round_ is None or round_.is_closed:
             return []
@@ -483,7 +484,7 @@ class CommitteeCoordinator:
         return [*sent, Decide(RoundClosed(tuple(fresh)))]
 
     def _on_found(self, party_index: int, found: PartyFigure) -> list[Effect]:
-        """Publish a figure as soon as more parties have signed it than may be corrupt."""
+        """Publish a result as soon as more than ``degree`` parties have signed it."""
         round_ = self._rounds.get(found.number)
         party = self._agreed.terms.parties[party_index - 1]
         if round_ is None or party_index not in round_.call.members or round_.answer is not None:
@@ -510,7 +511,7 @@ class CommitteeCoordinator:
     def _with_summary(
         self, line: bytes, figure: bytes, alike: Mapping[str, PartyFigure]
     ) -> wire.Answer:
-        """Return the answer to sources: the figure, and its summary if all have signed that."""
+        """Return the reply to sources: the result, and its summary if all signers signed that."""
         summary, pages = result_page.paginate(figure)
         signatures = {name: one.summary_signature.hex() for name, one in alike.items()}
         signed = wire.SignedFigure(msgspec.Raw(summary), signatures)
@@ -522,7 +523,7 @@ class CommitteeCoordinator:
 
 
 def needed(records: Sequence[CoordinatorRecord]) -> list[CoordinatorRecord]:
-    """Return which of a journal's records a coordinator still needs when it starts."""
+    """Return the journal records that a coordinator needs after a restart."""
     calls = [one for one in records if isinstance(one, Called)]
     proofs = [one for one in records if isinstance(one, Concluded) and one.report.exclusion]
     keys = [one for one in records if isinstance(one, Joined)]

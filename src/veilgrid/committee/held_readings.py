@@ -40,7 +40,7 @@ class HeldMailbox(KeyedMailbox):
         self._is_closed = False
 
     def accept(self, submission: Submission) -> str:
-        """Take a message of this round or a recent one; return why not, or an empty text."""
+        """Store a message of this or a recent round; return any reason for rejecting it."""
         if self._is_closed or submission.session not in self.times_s:
             return "other session"
         return super().accept(submission)
@@ -50,11 +50,11 @@ class HeldMailbox(KeyedMailbox):
         return super()._take(submission, keys)
 
     def _counts_here(self, session: bytes) -> bool:  # noqa: ARG002 - see accept
-        """Leave the age of a message that others vouch for to them: one of them is honest."""
+        """Skip the age check of a message that enough parties hold, since one is honest."""
         return True
 
     def close(self, silent: Collection[str]) -> list[str]:
-        """Keep the last message of who sent none and is not called silent; return who has none."""
+        """Reuse the last message of each source not listed as silent; return those without one."""
         former, rows = self._former, self.received
         if former is not None:
             is_recent = [session in self.times_s for session in former.sessions]
@@ -64,14 +64,14 @@ class HeldMailbox(KeyedMailbox):
         return list(compress(self.clients, (~rows.is_present).tolist()))
 
     def taken(self, mpc: Engine, flags: dict[str, str]) -> Steps[tuple[Mask, Words, Words]]:
-        """Return whose inputs all parties have; nothing arrives from now on."""
+        """Return the inputs that all parties hold, and accept no further messages."""
         self.close(())  # If the coordinator has not said in time who is silent.
         found = yield from super().taken(mpc, flags)
         self._marks = {name: mark for name, mark in self._marks.items() if name not in flags}
         return found
 
     def marks(self) -> list[str]:
-        """Return by what sources know that their new message is the one that was used."""
+        """Return the marks by which sources recognise that their new message was used."""
         return sorted(self._marks.values())
 
 
@@ -101,7 +101,7 @@ class HeldReadings:
     tickets: list[int] = field(default_factory=list)
 
     def begin(self, session: bytes, members: tuple[int, ...], time_s: int) -> None:
-        """Note a round, and forget the sessions whose messages do not count in it."""
+        """Record a round, and forget the sessions whose messages have expired by then."""
         known = self.times_s if members == self.members else {}
         self.times_s = {
             earlier: then for earlier, then in known.items() if then >= time_s - self.hold_s
@@ -113,7 +113,7 @@ class HeldReadings:
         self.times_s = {known: then for known, then in self.times_s.items() if known == session}
 
     def lapsed(self) -> tuple[str, ...]:
-        """Drop the readings of sessions that are forgotten; return whose they were."""
+        """Drop the readings of forgotten sessions, and return their sources."""
         names = tuple(
             name for name, session in self.sessions.items() if session not in self.times_s
         )

@@ -93,7 +93,7 @@ class MarketQuery:
         self.remarks: list[str] = []
 
     def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all
-        """Return what a source divides its reading by."""
+        """Return the value by which a source divides its reading."""
         return 1.0
 
     def form(self, row: int) -> OrderForm:
@@ -185,9 +185,9 @@ def _scale_of(largest: float, count: int) -> float:
 
 
 def _layout_of(most: Integers, digits: int, price_count: int) -> Layout:
-    """Return what a source sends: two orders as in [figures 6.1], and their prices as numbers.
+    """Return a source's input layout: two orders as in [figures 6.1], and their prices.
 
-    Prices as numbers keep orders within the prices that there are.
+    Sending the prices as bounded numbers too keeps the orders within the price range.
     """
     bits = int(most.max()).bit_length()
     parts: list[Number | OneHot | Scaled] = []

@@ -1,4 +1,4 @@
-"""What organisations of a standing committee say to each other, beside the rounds of [mpc 11]."""
+"""Messages, events and outcomes of a standing committee, besides the rounds of [mpc 11]."""
 
 import msgspec
 
@@ -11,12 +11,12 @@ from veilgrid.source.messages import Answer, Enrolment, Joining, Opening, Readin
 
 
 class RoundTime(msgspec.Struct, frozen=True, tag="Moment"):
-    """The coordinator says for which interval a round is, before it calls it.
+    """The coordinator's announcement of a round's interval, sent before it starts the round.
 
     Attributes
     ----------
     last
-        Where the committee learns from round to round: the last figure, as it was published.
+        If the committee learns reputations: the last result, as it was published.
     """
 
     number: int
@@ -25,13 +25,13 @@ class RoundTime(msgspec.Struct, frozen=True, tag="Moment"):
 
 
 class RollCall(msgspec.Struct, frozen=True, tag="Asked"):
-    """The coordinator asks who was silent in a round whether it is there again."""
+    """The coordinator's check whether a party that was silent in a round is back."""
 
     number: int
 
 
 class Joined(msgspec.Struct, frozen=True, tag=True):
-    """A source's keys for the parties that compute together; also a record of who has them."""
+    """A source's keys for one group of computing parties; also their journal record."""
 
     members: tuple[int, ...]
     degree: int
@@ -40,7 +40,7 @@ class Joined(msgspec.Struct, frozen=True, tag=True):
 
 
 class Admitted(msgspec.Struct, frozen=True, tag=True):
-    """A party has a source's keys, or says in ``reason`` why it does not take them."""
+    """A party's confirmation of a source's keys, or its ``reason`` for rejecting them."""
 
     members: tuple[int, ...]
     degree: int
@@ -50,12 +50,12 @@ class Admitted(msgspec.Struct, frozen=True, tag=True):
 
 
 class Entry(msgspec.Struct, frozen=True, tag=True):
-    """A party takes part in a round, and signs that for the sources.
+    """A party's signed statement to the sources that it takes part in a round.
 
     Attributes
     ----------
     former
-        Where readings are held: the session from which it has them; empty if it has none.
+        If readings are held: the session from which it has them; empty if it has none.
     """
 
     number: int
@@ -67,7 +67,7 @@ class Entry(msgspec.Struct, frozen=True, tag=True):
 
 
 class PartyFigure(msgspec.Struct, frozen=True, tag="Found"):
-    """A party's figure of a round, signed."""
+    """A party's signed result of a round."""
 
     number: int
     figure: bytes
@@ -76,7 +76,7 @@ class PartyFigure(msgspec.Struct, frozen=True, tag="Found"):
 
 
 class Published(msgspec.Struct, frozen=True, tag=True):
-    """A figure that more parties have signed than may be corrupt: one line of a file of results."""
+    """A result signed by more than ``degree`` parties, as one line of the results log."""
 
     number: int
     line: bytes
@@ -90,44 +90,44 @@ CoordinatorRecord = Called | Concluded | Joined | Charged | Published
 
 
 class Due(msgspec.Struct, frozen=True):
-    """An interval has ended: a process says so to its machine, which has no clock."""
+    """Event that an interval has ended, posted by the process because its machine has no clock."""
 
     time_s: int
 
 
 class Requested(msgspec.Struct, frozen=True):
-    """An organisation asks for a figure between two intervals."""
+    """An organisation's request for a result between two intervals."""
 
     time_s: int
 
 
 class Handed(msgspec.Struct, frozen=True):
-    """A source has sent something; the answer carries the same ticket."""
+    """A message received from a source; the reply carries the same ticket."""
 
     ticket: int
     message: Joining | Reading
 
 
 class RoundOpened(msgspec.Struct, frozen=True):
-    """A round takes readings now."""
+    """Outcome that a round now accepts readings."""
 
     opening: Opening
 
 
 class RoundClosed(msgspec.Struct, frozen=True):
-    """A round takes no more readings; of ``held`` it has new ones, which count on."""
+    """Outcome that a round has closed; the sources in ``held`` sent readings that stay valid."""
 
     held: tuple[str, ...] = ()
 
 
 class Lapsed(msgspec.Struct, frozen=True):
-    """The readings of these sources are held no more."""
+    """Outcome that the held readings of these sources have expired."""
 
     sources: tuple[str, ...]
 
 
 class SourceAnswer(msgspec.Struct, frozen=True):
-    """An answer for one source."""
+    """The reply to one source."""
 
     ticket: int
     source: str
@@ -135,7 +135,7 @@ class SourceAnswer(msgspec.Struct, frozen=True):
 
 
 class RoundOver(msgspec.Struct, frozen=True):
-    """An answer for everybody who has sent something in a round, by ticket."""
+    """The reply to every source that submitted to a round, with their tickets."""
 
     session: bytes
     answer: Answer
@@ -143,7 +143,7 @@ class RoundOver(msgspec.Struct, frozen=True):
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """An interval has no figure; if it is not final, another round is tried for it."""
+    """Outcome that an interval has no result; unless it is final, another round is tried."""
 
     time_s: int
     reason: str

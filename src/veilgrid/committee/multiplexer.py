@@ -57,7 +57,7 @@ class QueryMultiplexer:
         self._machines = dict(machines)
 
     def handle(self, event: Event) -> list[Effect]:
-        """Hand an event to the machine that it is for."""
+        """Dispatch an event to the state machine of its query."""
         match event:
             case TimerFired(name) if name == START:
                 return [effect for name in self._machines for effect in self._step(name, event)]
@@ -96,7 +96,7 @@ def _wrap_effect(question: str, effect: Effect) -> Effect:
 
 
 def records_of(question: str, records: Iterable[Any]) -> list[Any]:
-    """Return the records of one question from a journal."""
+    """Return the records of one query from a journal."""
     if not question:
         return [record for record in records if not isinstance(record, QuestionRecord)]
     return [

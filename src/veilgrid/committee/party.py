@@ -1,7 +1,7 @@
-"""A party of a standing committee: sources' keys, rounds, and its signed figure [mpc 11].
+"""A standing committee's party, which admits sources, computes rounds and signs results [mpc 11].
 
-What a round is, who takes part and who is left out is decided by
-:class:`~veilgrid.mpc.session.member. Member`, which this machine holds.
+The life cycle of rounds and the choice of the computing parties are delegated to
+:class:`~veilgrid.mpc.session.member.Member`.
 """
 
 import json
@@ -44,13 +44,13 @@ from veilgrid.source import messages as wire
 from veilgrid.source import result_page
 
 _LAG_S: Final = 30
-"""So far a round may be from the own clock where intervals are shorter: a busy party lags."""
+"""Allowed difference between a round's time and the local clock, if intervals are shorter."""
 _MOMENTS_MAX: Final = 64
 _COMMITTEE: Final = (RoundTime, RollCall, Joined, Published, Admitted, Entry, PartyFigure)
-"""Messages that no round knows; from anybody but the coordinator they mean nothing."""
+"""Message types outside any round, which are accepted only from the coordinator."""
 
 Together = tuple[tuple[int, ...], int]
-"""Indices of parties that compute together, and the degree."""
+"""The indices of the parties that compute together, and the degree."""
 
 
 class CommitteeParty:
@@ -59,13 +59,13 @@ class CommitteeParty:
     Parameters
     ----------
     agreed
-        What all have agreed on.
+        The query's shared configuration.
     coordinator
-        Who calls rounds and hands on what sources send.
+        The node that starts rounds and forwards the sources' messages.
     records
-        What the journal holds, oldest first.
+        The journal's records, oldest first.
     timing
-        How long it waits for sources and for other parties.
+        The timeouts for sources and for other parties.
     """
 
     def __init__(
@@ -158,7 +158,7 @@ class CommitteeParty:
     # -- sources ----------------------------------------------------------------------------------
 
     def _on_held(self, message: Submission | Sent) -> list[Effect]:
-        """Take a new reading, or begin with those of earlier rounds where none has come."""
+        """Store a new reading, or start with the held readings if no new one has arrived."""
         mailbox = self._held.get(self._together)
         if mailbox is not None and isinstance(message, Submission):
             mailbox.accept(message)
@@ -181,7 +181,7 @@ class CommitteeParty:
         return [told] if is_known or reason else [Persist(joined), told]
 
     def _admit(self, joined: Joined) -> str:
-        """Take a source's keys; return why not, or an empty text."""
+        """Store a source's keys; return the reason for rejecting them, or an empty string."""
         agreed, enrolment = self._agreed, joined.enrolment
         source, together = enrolment.source, (joined.members, joined.degree)
         if source not in agreed.rows or joined.registration.client != source:
@@ -226,7 +226,7 @@ class CommitteeParty:
     # -- rounds -----------------------------------------------------------------------------------
 
     def _refusal(self, number: int, member_count: int) -> str:
-        """Return why a round is not entered: its interval is not the present one, or costs more."""
+        """Return why a round is rejected: its interval is not current, or it is over budget."""
         moment = self._moments.get(number)
         if moment is None:
             return f"the coordinator has not said for which interval round {number} is"
@@ -300,7 +300,7 @@ class CommitteeParty:
         return [*learnt, Decide(published)]
 
     def _is_signed(self, octets: bytes) -> bool:
-        """Return whether more parties than may be corrupt have signed a figure."""
+        """Return whether more than ``degree`` parties have signed a result."""
         try:
             line = msgspec.json.decode(octets, type=wire.SignedFigure)
         except (msgspec.DecodeError, UnicodeDecodeError):
@@ -310,7 +310,7 @@ class CommitteeParty:
 
 
 def needed(records: Sequence[PartyRecord]) -> list[PartyRecord]:
-    """Return which of a journal's records a party still needs when it starts."""
+    """Return the journal records that a party needs after a restart."""
     rounds = [one for one in records if isinstance(one, Entered | Ended)]
     learnt = [one for one in records if isinstance(one, ReputationsUpdated)]
     last = max((k for k, one in enumerate(rounds) if isinstance(one, Entered)), default=0)

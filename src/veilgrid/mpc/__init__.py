@@ -1,4 +1,7 @@
-"""Secure computation between 3 to 7 parties, any minority of them malicious [mpc 0]."""
+"""Secure multi-party computation (MPC) among 3 to 7 parties [mpc 0].
+
+The protocols use Shamir sharing and have malicious security with abort, given an honest majority.
+"""
 
 from veilgrid.mpc.cleartext import Plain
 from veilgrid.mpc.comparison import (

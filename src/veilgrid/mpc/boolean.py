@@ -1,10 +1,11 @@
-"""Boolean circuits on bit-sliced shares, and the ways between bits and numbers [mpc 5].
+"""Boolean circuits on bit-sliced shares, and conversion between bits and numbers [mpc 5].
 
-A number is split, after one masked opening, into summands that are each known to one set of
-parties, so that their bits are shared without a message. Adding the summands in a Boolean
-circuit gives the bits of the number.
+One masked opening splits a number into summands, each of which is known to one set of parties, so
+that their bits can be shared without communication. Adding the summands in a Boolean circuit gives
+the bits of the number. Comparison, equality and truncation are built on this.
 
-Bit planes have shape (plane, word, 3): 64 numbers a word, three bits of GF(8) a share.
+Bit planes have shape (plane, word, 3): a word holds 64 numbers, and a share in GF(8) has three
+bits.
 """
 
 from collections.abc import Sequence
@@ -28,7 +29,7 @@ MASK_BITS: Final = 119
 """Bits of each summand of a short mask: 35 of them and the number stay below 2**126."""
 
 HIDING_BITS: Final = 40
-"""A number opened behind a short mask tells its secret with probability at most 2**-40."""
+"""Statistical security of a short mask: its opening leaks with probability at most 2**-40."""
 
 WHOLE: Final = np.uint64(2**63 - 1)
 """High word of the largest summand of a mask that is uniform in the field."""
@@ -40,9 +41,10 @@ _HALF: Final = pow(2, -1, PRIME)
 
 @dataclass(frozen=True, slots=True)
 class _Split:
-    """A number as a sum: which set knows which summand (two words an element, low bits count).
+    """A number as a sum of summands, each known to one set of parties.
 
-    The masks are the integers that were added before the opening.
+    A summand has two words per element, of which only the low bits matter. The masks are the
+    integers that were added before the opening.
     """
 
     summands: dict[tuple[int, ...], Words]
@@ -51,7 +53,7 @@ class _Split:
     masks: dict[tuple[int, ...], Words]
 
     def part(self, first: int, count: int) -> "_Split":
-        """Return the same of some of the numbers."""
+        """Return the split of a range of the numbers."""
         chosen = slice(first, first + count)
         summands, masks = (
             {members: words[chosen] for members, words in one.items()}
@@ -61,12 +63,12 @@ class _Split:
 
 
 def magnitude_bits(x: Shares) -> int:
-    """Return how many bits the magnitude of ``x`` takes.
+    """Return the bit length of the bound of ``x``.
 
     Raises
     ------
     InputError
-        Too many to be hidden by a mask.
+        The number is too large to be hidden by a mask.
     """
     bits = max(x.bound.bit_length(), 1)
     if bits > COMPARABLE_BITS:
@@ -76,16 +78,16 @@ def magnitude_bits(x: Shares) -> int:
 
 
 def spare_bits(engine: Arithmetic) -> int:
-    """Return how many places below a number take up how often its mask went round the field."""
+    """Return the number of low bits that absorb the wrap-arounds of a mask modulo the prime."""
     return len(_all_sets(engine)).bit_length()
 
 
 def _split(engine: Arithmetic, x: Shares, offset: int) -> Steps[_Split]:
-    """Open ``x + offset``, which is 0 or more, behind a mask that is uniform in the field.
+    """Open the non-negative ``x + offset`` under a mask that is uniform in the field.
 
-    The summands add up to ``(x + offset) * 2**spare`` and a rest below ``2**spare``, modulo
-    ``2**127``: what they add up to in the field and as integers differs by multiples of the prime,
-    fewer than there are summands, and each takes one away from the low bits.
+    Modulo ``2**127``, the summands add up to ``(x + offset) * 2**spare`` plus a remainder below
+    ``2**spare``. Their sums in the field and in the integers differ by a multiple of the prime that
+    is smaller than the number of summands, and each multiple subtracts one from the low bits.
     """
     spare = spare_bits(engine)
     lifted = (x + offset) * 2**spare + (2**spare - 1)
@@ -93,10 +95,11 @@ def _split(engine: Arithmetic, x: Shares, offset: int) -> Steps[_Split]:
 
 
 def _split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> Steps[_Split]:
-    """Open ``x + offset`` behind a short mask; the summands add up to it and ``shift`` exactly.
+    """Open ``x + offset`` under a short mask; the summands add up to it and ``shift`` exactly.
 
-    Such a mask hides numbers within their bounds only. With one false product a party could make
-    another as large as the field, and see what it was multiplied with: so all are verified now.
+    A short mask hides only numbers within their bounds. By falsifying one product, a party could
+    make a number as large as the field and learn what it was multiplied with. All pending
+    multiplications are therefore verified first.
     """
     yield from engine.settle()
     top = np.uint64(2 ** (MASK_BITS - 64) - 1)
@@ -146,7 +149,7 @@ def _planes(
 
 
 def save_carry(engine: Arithmetic, terms: list[Words]) -> Steps[tuple[Words, Words]]:
-    """Replace three numbers by two of the same sum, until two are left; the list is used up."""
+    """Reduce the terms to two of the same sum with carry-save adders; this consumes the list."""
     while len(terms) > 2:
         groups = len(terms) // 3
         a, left, right = (np.array(terms[k : 3 * groups : 3]) for k in range(3))
@@ -163,9 +166,9 @@ def save_carry(engine: Arithmetic, terms: list[Words]) -> Steps[tuple[Words, Wor
 
 
 def _block_carries(engine: Arithmetic, u: Words, v: Words) -> Steps[tuple[Words, Words]]:
-    """Return what blocks of a sum of two numbers (plane, word, 3) generate and propagate.
+    """Return the generate and propagate bits of the blocks of a sum (plane, word, 3).
 
-    Within a block of planes the carry ripples, with two gates a plane where a tree takes three.
+    The carry ripples within a block, which takes two gates per plane where a tree takes three.
     """
     size = _block_size(len(u))
     generate = yield from engine.both(u[::size], v[::size])
@@ -182,7 +185,7 @@ def _block_carries(engine: Arithmetic, u: Words, v: Words) -> Steps[tuple[Words,
 
 
 def _block_size(planes: int) -> int:
-    """Return the most planes a block with which a carry takes no more rounds than by a tree."""
+    """Return the largest block size for which a carry takes no more rounds than with a tree."""
 
     def rounds(size: int) -> int:
         return size + ((planes - 1) // size).bit_length()
@@ -207,7 +210,7 @@ def top_carry(engine: Arithmetic, generate: Words, propagate: Words) -> Steps[Wo
 
 
 def _add_all(engine: Arithmetic, terms: list[Words], wanted: Sequence[int]) -> Steps[Words]:
-    """Return some bits of the sum, by their places."""
+    """Return the bits of the sum at the ``wanted`` positions."""
     u, v = yield from save_carry(engine, terms)
     total = u ^ v
     generate = yield from engine.both(u[:-1], v[:-1])
@@ -223,9 +226,9 @@ def _add_all(engine: Arithmetic, terms: list[Words], wanted: Sequence[int]) -> S
 
 @cache
 def _prefix_levels(count: int, wanted: tuple[int, ...]) -> list[npt.NDArray[np.int64]]:
-    """Return the gates of Sklansky's adder that the carries into some places depend on.
+    """Return the gates of Sklansky's adder on which the carries into ``wanted`` depend.
 
-    A level is (3, gate): two wires that are multiplied, and the one that the product is for.
+    Each level has shape (3, gate): the two input wires and the output wire of each gate.
     """
     needed, levels = {place - 1 for place in wanted if place}, []
     for level in reversed(range((count - 1).bit_length())):
@@ -249,10 +252,10 @@ def _ones(like: Words) -> Words:
 
 
 def negative_bits(engine: Arithmetic, x: Shares, dropped: int = 0, added: int = 0) -> Steps[Words]:
-    """Return bit-sliced shares (word, 3) of whether each element is below zero [mpc 5.3].
+    """Return bit-sliced shares (word, 3) of whether each element is negative [mpc 5.3].
 
-    Without the lowest ``dropped`` bits every summand is rounded down: elements count as smaller by
-    less than :func:`lost_max`, and as larger by what is ``added``.
+    Dropping the lowest ``dropped`` bits rounds every summand down, so an element appears smaller by
+    less than :func:`lost_max`. It appears larger by ``added``.
     """
     bits, spare = magnitude_bits(x.claim(x.bound + lost_max(engine, dropped))), spare_bits(engine)
     invariant(0 <= dropped < bits, "some bits are left to compare")
@@ -264,7 +267,7 @@ def negative_bits(engine: Arithmetic, x: Shares, dropped: int = 0, added: int = 
 
 
 def lost_max(engine: Arithmetic, dropped: int) -> int:
-    """Return how much a sum may lose where the lowest bits of its summands are dropped."""
+    """Return the maximum error of a sum whose summands lack their lowest ``dropped`` bits."""
     return len(_all_sets(engine)) << dropped if dropped else 0
 
 
@@ -279,14 +282,14 @@ def _top_bits(engine: Arithmetic, terms: list[Words]) -> Steps[Words]:
 
 @dataclass(frozen=True, slots=True)
 class SignBits:
-    """Which elements are below zero, before that opens.
+    """Secret-shared sign bits of a vector, ready to be opened.
 
     Attributes
     ----------
     hidden : (word, 3)
         Bit-sliced shares.
     known : (element,)
-        Which count as below zero whatever opens; public.
+        Public flags of the elements that count as negative whatever their shared bit is.
     """
 
     hidden: Words
@@ -294,21 +297,21 @@ class SignBits:
 
     @classmethod
     def public(cls, known: npt.ArrayLike) -> "SignBits":
-        """Return signs of which nothing is hidden."""
+        """Return signs that are entirely public."""
         return cls(np.zeros((0, 3), np.uint64), np.asarray(known, bool))
 
     def without_padding(self) -> Words:
-        """Return the shares, with zeros in the places of the last word that no element has."""
+        """Return the shares with the unused bits of the last word set to zero."""
         out = self.hidden.copy()
         out[-1:] &= np.uint64(2**64 - 1) >> np.uint64(-len(self.known) % 64)
         return out
 
 
 def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[SignBits]:
-    """Find which elements are below zero, for :func:`open_signs` [mpc 5.3].
+    """Compute shared sign bits for :func:`open_signs` [mpc 5.3].
 
-    Without the lowest ``dropped`` bits of its summands an element comes out right unless it is
-    that close to zero, times half the number of summands.
+    If the lowest ``dropped`` bits of the summands are ignored, a sign is correct unless the element
+    is closer to zero than ``2**dropped`` times half the number of summands.
     """
     if not len(x):
         return SignBits.public([])
@@ -317,7 +320,7 @@ def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[SignBits]:
 
 
 def open_signs(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[list[list[int]]]:
-    """Open signs as they are, in GF(8), after everything was verified: one check for them all."""
+    """Open several vectors of signs directly in GF(8), after one common multiplication check."""
     hidden = np.concatenate([one.hidden for one in found])
     if len(hidden):
         yield from engine.agree()
@@ -332,10 +335,10 @@ def open_signs(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[list[list
 
 
 def is_any_negative(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[bool]:
-    """Open whether any element is below zero, and nothing of which [mpc 5.2].
+    """Open whether any element is negative, without revealing which [mpc 5.2].
 
-    Where one is, each of 64 sums of random subsets of the signs is one with probability a half.
-    Secret uniform multiples of these are added up: that opens as zeros, or as uniform numbers.
+    If one is, each of 64 sums over random subsets of the signs is one with probability 1/2. The
+    sums are multiplied by secret uniform values and added, so the opened total is zero or uniform.
     """
     if any(one.known.any() for one in found):
         return True
@@ -355,9 +358,10 @@ def is_any_negative(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[bool
 
 
 def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
-    """Divide by two to the ``shift``, off by at most the number of summands of a mask [mpc 5.5].
+    """Divide by ``2**shift``, with an error of at most the number of mask summands [mpc 5.5].
 
-    One masked opening: every set drops the low bits of its own mask, and what these carry is lost.
+    This takes one masked opening. Every set drops the low bits of its own mask, and their carries
+    are lost.
     """
     invariant(0 < shift <= COMPARABLE_BITS, "the number of dropped bits is in range")
     size = max(magnitude_bits(x), shift)
@@ -368,9 +372,10 @@ def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
 
 
 def _upper_places(engine: Arithmetic, split: _Split, shift: int) -> Shares:
-    """Divide what was opened behind a short mask by two to the ``shift``.
+    """Divide a number that was opened under a short mask by ``2**shift``.
 
-    What the low places of the masks carry, at most their number, is added to the result.
+    The result is too large by the carry out of the masks' low bits, which is at most the number of
+    masks.
     """
     opened = PRIME_FIELD.from_words(split.opened)
     total = _shifted(opened[:, 0], opened[:, 1], shift)
@@ -388,11 +393,11 @@ def _shifted(low: Words, high: Words, shift: int) -> Words:
 
 
 def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -> Steps[SignBits]:
-    """Find which elements are below zero as :func:`signs` does, right for elements of any size.
+    """Compute signs like :func:`signs`, but correctly for arbitrary field elements.
 
-    What is larger than about ``2**125`` counts as below zero: it is known to, since its masked
-    opening is none that an honest element could give. Those within ``honest_max``, at most
-    ``2**78``, are told by that opening with probability at most ``honest_max / 2**118``.
+    An element above about ``2**125`` publicly counts as negative, because no honest element could
+    produce its masked opening. For elements within ``honest_max``, which is at most ``2**78``, that
+    opening leaks with probability at most ``honest_max / 2**118``.
     """
     if not len(x):
         return SignBits.public([])
@@ -402,7 +407,7 @@ def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -
 def signs_of_parts(
     engine: Arithmetic, parts: Sequence[tuple[Shares, int]]
 ) -> Steps[list[SignBits]]:
-    """Do the same for vectors that each have their own honest bound and dropped bits."""
+    """Apply :func:`signs_anyhow` to vectors that each have their own bound and dropped bits."""
     honest_max = max(x.bound for x, _ in parts)
     invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
     sets = len(_all_sets(engine))
@@ -452,14 +457,14 @@ def all_ones(engine: Arithmetic, planes: Words) -> Steps[Words]:
 
 @dataclass(frozen=True, slots=True)
 class TwinBits:
-    """Random bits shared in both fields, hidden in uniform elements of GF(8) [mpc 5.2].
+    """Random bits shared in both fields (daBits), embedded in uniform elements of GF(8) [mpc 5.2].
 
     Attributes
     ----------
     octal : (plane, word, 3)
         Uniform elements; their first bit is the random bit.
     sign : (plane count, 2)
-        1 for a random bit 0, minus 1 for 1, in the prime field; plane by plane.
+        Prime-field shares of 1 for a random bit 0 and of -1 for a bit 1, plane by plane.
     """
 
     octal: Words
@@ -504,7 +509,7 @@ def numbers_of(engine: Arithmetic, planes: Words, count: int, twins: TwinBits) -
 
 
 def _opened_signs(engine: Arithmetic, planes: Words, count: int, twins: TwinBits) -> Steps[Words]:
-    """Open the bits hidden by the random ones: 1 for equal, minus 1 for different."""
+    """Open the bits masked by the random bits: 1 where they are equal, -1 where they differ."""
     invariant(planes.shape == twins.octal.shape, "one random bit hides one bit")
     flat = (planes ^ twins.octal).reshape(-1, 3)
     opened = yield from engine.reveal_octal(flat)
@@ -512,7 +517,7 @@ def _opened_signs(engine: Arithmetic, planes: Words, count: int, twins: TwinBits
 
 
 def is_negative(engine: Arithmetic, x: Shares, dropped: int = 0) -> Steps[Shares]:
-    """Return 1 where an element is below zero, perhaps also below :func:`lost_max`; else 0."""
+    """Return 1 for negative elements, else 0; elements below :func:`lost_max` may also give 1."""
     bits, twins = yield from together(
         negative_bits(engine, x, dropped), twin_bits(engine, 1, len(x))
     )
@@ -520,10 +525,10 @@ def is_negative(engine: Arithmetic, x: Shares, dropped: int = 0) -> Steps[Shares
 
 
 def where_negative(engine: Arithmetic, x: Shares, values: Shares) -> Steps[Shares]:
-    """Return ``values`` where ``x`` is below zero, else 0, without a round for the choice.
+    """Return ``values`` where ``x`` is negative, else 0, with no extra round for the selection.
 
-    The random bit that hides the result of the comparison is multiplied with ``values`` while
-    the comparison is still under way.
+    The random bit that masks the comparison's result is multiplied with ``values`` while the
+    comparison is still running.
     """
     bits, (twins, signed) = yield from together(
         negative_bits(engine, x), signed_values(engine, values)
@@ -572,7 +577,7 @@ def decompose(engine: Arithmetic, x: Shares, bits: int) -> Steps[list[Shares]]:
 
 
 def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
-    """Divide by two to the ``shift`` and round down, exactly [mpc 5.5].
+    """Divide by ``2**shift`` and round down exactly [mpc 5.5].
 
     Only the carries out of the low bits go through a circuit: the low bits of each summand are
     known to the set that knows the summand.
@@ -603,7 +608,7 @@ def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
 
 
 def random_bits(engine: Arithmetic, count: int) -> Steps[Shares]:
-    """Return random bits that nobody knows, as numbers."""
+    """Return prime-field shares of secret random bits."""
     twins = yield from twin_bits(engine, 1, count)
     one = _repeated(1, count)
     half = PRIME_FIELD.vector([_HALF])
@@ -613,7 +618,7 @@ def random_bits(engine: Arithmetic, count: int) -> Steps[Shares]:
 def below_public(
     engine: Arithmetic, thresholds: Sequence[int], bits: int, count: int
 ) -> Steps[Shares]:
-    """Draw uniform numbers of ``bits`` bits that nobody knows; compare them with public limits.
+    """Sample secret uniform numbers of ``bits`` bits and compare them with public limits.
 
     Returns
     -------

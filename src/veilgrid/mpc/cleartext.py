@@ -1,4 +1,4 @@
-"""The same functions on plain numbers: the oracle of every shared computation [mpc 4.5]."""
+"""The engine's interface on cleartext numbers: the test oracle of MPC programs [mpc 4.5]."""
 
 import hashlib
 from collections.abc import Iterable, Sequence
@@ -11,12 +11,12 @@ from veilgrid.mpc.shares import Shares, check_bound
 
 
 class Plain:
-    """Runs functions without parties: a number is its own share and nothing is said.
+    """Runs MPC programs without parties: each number is its own share and nothing is sent.
 
     Parameters
     ----------
     seed
-        Of the random bits and draws.
+        Seed of the random bits and samples.
     """
 
     n, degree, me = 1, 0, 1
@@ -69,7 +69,7 @@ class Plain:
         *,
         is_beside: bool = False,  # noqa: ARG002
     ) -> Steps[list[None]]:
-        """Prepare nothing: there is nothing to hide."""
+        """Do nothing: cleartext comparisons need no masks."""
         yield from ()
         magnitude_bits(like)
         return [None] * len(sizes)
@@ -119,7 +119,7 @@ class Plain:
     truncate_bounded = truncate
 
     def stock_up(self, count: int, times: int) -> Steps[None]:  # noqa: ARG002
-        """Make nothing in advance: there is nothing to hide."""
+        """Do nothing: cleartext comparisons need no preprocessing."""
         yield from ()
 
     def decompose(self, x: Shares, bits: int) -> Steps[list[Shares]]:
@@ -134,7 +134,7 @@ class Plain:
         return self._vector([draw & 1 for draw in self._draws(count)], 1)
 
     def below_public(self, thresholds: Sequence[int], bits: int, count: int) -> Steps[Shares]:
-        """Draw numbers of ``bits`` bits; return which limits each stays below, by draw."""
+        """Sample numbers of ``bits`` bits and return, for each, which limits it is below."""
         yield from ()
         draws = [draw >> (128 - bits) for draw in self._draws(count)]
         return self._vector([int(draw < limit) for draw in draws for limit in thresholds], 1)
@@ -148,11 +148,11 @@ class Plain:
         ]
 
     def same(self, public: bytes) -> Steps[None]:  # noqa: ARG002
-        """Do nothing: nobody computes with other numbers."""
+        """Do nothing: there is no other party to compare public values with."""
         yield from ()
 
     def check(self) -> Steps[None]:
-        """Do nothing: nobody can deviate."""
+        """Do nothing: there is no party that could cheat."""
         yield from ()
 
     agree = check
@@ -163,7 +163,7 @@ class Plain:
         return decode(x.data)
 
     def run(self, steps: Steps[object]) -> object:
-        """Return the result of a function."""
+        """Run a program to its end and return its result."""
         try:
             next(steps)
         except StopIteration as stop:

@@ -1,4 +1,4 @@
-"""Comparisons, choices, sorting and quantiles on top of the engine [mpc 5.6].
+"""Secure comparison, selection, sorting and order statistics [mpc 5.6].
 
 Every function runs with :class:`~veilgrid.mpc.engine.Engine` on shares and with
 :class:`~veilgrid.mpc.cleartext.Plain` on numbers; ``mpc`` stands for either.
@@ -26,7 +26,7 @@ Indices = npt.NDArray[np.int64]
 
 SHUFFLED_MIN: Final = 64
 _COMPARED: Final = 36_000
-"""Comparisons times key sets that cost about as much as the rounds of one more step."""
+"""Number of comparisons times key sets that costs about as much as one more partition step."""
 
 
 def less(mpc: Mpc, a: Shares, b: Shares) -> Steps[Shares]:
@@ -46,7 +46,7 @@ def select(mpc: Mpc, chosen: Shares, if_one: Shares, if_zero: Shares) -> Steps[S
 
 
 def clip(mpc: Mpc, x: Shares, lower: Shares, upper: Shares) -> Steps[Shares]:
-    """Return ``x`` kept between ``lower`` and ``upper``, which may not cross."""
+    """Clip ``x`` to the range from ``lower`` to ``upper``; ``lower`` must not exceed ``upper``."""
     count = len(x)
     low, high = lower + [0] * count, upper + [0] * count
     moves = yield from mpc.where_negative(
@@ -67,7 +67,7 @@ def minimum_maximum(
 def maxima(
     mpc: Mpc, x: Shares, groups: int = 1, masks: Sequence[Masks] | Sequence[None] = ()
 ) -> Steps[Shares]:
-    """Return the largest element of each of some groups of one length, in a tournament.
+    """Return the maximum of each of several groups of equal length, using a tournament.
 
     ``masks`` are those that ``mpc.prepare`` made for :func:`tournament`, if any.
     """
@@ -92,7 +92,7 @@ def tournament(count: int, groups: int = 1) -> list[int]:
 
 @cache
 def merge_network(count: int) -> tuple[tuple[Indices, Indices], ...]:
-    """Return the stages of Batcher's odd-even merge sort: who is compared with whom."""
+    """Return the index pairs that each stage of Batcher's odd-even merge sort compares."""
     stages: list[tuple[Indices, Indices]] = []
     size = 1
     while size < count:
@@ -109,7 +109,7 @@ def merge_network(count: int) -> tuple[tuple[Indices, Indices], ...]:
 
 
 def sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
-    """Return the elements in rising order; who was where stays secret."""
+    """Sort in ascending order without revealing the permutation."""
     has_room = (2 * (x.bound + 1) * len(x)).bit_length() <= COMPARABLE_BITS
     if isinstance(mpc, Engine) and has_room and len(x) >= SHUFFLED_MIN:
         return (yield from sample_sort(mpc, x))
@@ -117,9 +117,10 @@ def sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
 
 
 def sample_sort(mpc: Engine, x: Shares) -> Steps[Shares]:
-    """Shuffle, then cut at pivots by comparisons that open.
+    """Shuffle, then partition at pivots using comparisons whose results are opened.
 
-    With their first places the keys all differ, so what opens is a uniform order whatever ``x`` is.
+    Ties are broken by the original index. All keys therefore differ, and the opened order is
+    uniform and independent of ``x``.
     """
     count = len(x)
     x, keys = yield from shuffle(mpc, [x, x * count + range(count)])
@@ -136,7 +137,7 @@ def sample_sort(mpc: Engine, x: Shares) -> Steps[Shares]:
 
 
 def _with_pivots(buckets: Indices, budget: int) -> tuple[Indices, Indices]:
-    """Pair the first elements of each bucket with all later ones, about so many pairs in all."""
+    """Pair the first elements of each bucket with all later ones, in about ``budget`` pairs."""
     order, sizes = np.argsort(buckets, kind="stable"), np.bincount(buckets)
     places = np.arange(len(order))
     later = np.repeat(sizes.cumsum(), sizes) - places - 1
@@ -149,7 +150,7 @@ def _with_pivots(buckets: Indices, budget: int) -> tuple[Indices, Indices]:
 
 
 def merge_sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
-    """Sort by a network, in which nothing opens."""
+    """Sort with a sorting network, which opens no comparison."""
     stages = merge_network(len(x))
     masks = yield from mpc.prepare([len(first) for first, _ in stages], x - x)
     for (first, second), mask in zip(stages, masks, strict=True):
@@ -165,10 +166,10 @@ def by_rank(
 ) -> Steps[Shares]:
     """Return the elements of the given ranks (from 1) without sorting.
 
-    With ``weights``, public and at least 0, an element stands for as many as its weight.
+    With ``weights``, which are public and non-negative, each element counts as often as its weight.
 
-    The elements, non-negative and below two to the ``bits``, are decomposed once; then the bits
-    of each answer are found from the top down. Nothing is opened on the way.
+    The elements must be non-negative and below ``2**bits``. They are decomposed into bits once, and
+    the bits of each result are then found from the top down. Nothing is opened.
     """
     count = len(x)
     whole = count if weights is None else sum(weights)

@@ -1,9 +1,9 @@
-"""Comparisons whose masks were added up in advance: fewer rounds one after the other [mpc 5.3].
+"""Comparisons with precomputed masks, which need fewer sequential rounds [mpc 5.3].
 
-The mask of a comparison does not depend on what is compared. Where many comparisons follow each
-other, as in a sorting network, the bits of all masks and the products of three neighbouring bits
-each are made at once before. What is left is to compare the opened number, which is public, with
-the mask: every group of three bits takes public factors only.
+The mask of a comparison does not depend on its operands. If many comparisons follow each other, as
+in a sorting network, the bits of all masks and the products within each group of three adjacent
+bits are computed in one batch beforehand. It remains to compare the opened, public number with the
+mask, for which each group of three bits needs only public factors.
 """
 
 from collections.abc import Sequence
@@ -22,23 +22,23 @@ from veilgrid.mpc.rounds import Steps, together
 from veilgrid.mpc.shares import Shares
 
 STAGES_MIN: Final = 15
-"""Fewer comparisons in a row are not worth the rounds of the preparation."""
+"""Minimum number of sequential comparisons for which precomputation saves rounds."""
 
 _GROUP: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
 class Masks:
-    """Masks for comparisons, in whole words of 64.
+    """Precomputed comparison masks, in whole words of 64.
 
     Attributes
     ----------
     bits
-        Magnitude of what may be compared.
+        Maximum bit length of the numbers that may be compared.
     total : (64 word, 2)
         Shares of the masks in the prime field.
     top : (word, 3)
-        Of the masks, the bit that stands above the number and its spare places.
+        The mask bit above the number and its spare bits.
     products : (7, group, word, 3)
         Bits 0, 1, 2 of each group, then their products 01, 02, 12, 012.
     """
@@ -60,7 +60,7 @@ class Masks:
 
 
 def prepare(engine: Arithmetic, sizes: Sequence[int], bits: int) -> Steps[list[Masks]]:
-    """Make masks for comparisons of ``sizes`` numbers each, of up to ``bits`` bits."""
+    """Precompute masks for batches of ``sizes`` comparisons of numbers of up to ``bits`` bits."""
     words = [(size + 63) // 64 for size in sizes]
     width, top = sum(words), bits + boolean.spare_bits(engine)
     total, terms = draw(engine, width, top + 1)
@@ -82,7 +82,7 @@ def grouped(engine: Arithmetic, planes: Words) -> Steps[Words]:
 
 
 def draw(engine: Arithmetic, width: int, planes: int, first: int = 0) -> tuple[Words, list[Words]]:
-    """Draw one summand of each mask for each set; share it, and its bits from ``first`` on."""
+    """Sample each set's summand of every mask; share it and its bits from ``first`` upwards."""
     source, count = engine.source, 64 * width
     total = PRIME_FIELD.zeros(count)
     nothing = np.zeros((planes, width), np.uint64)
@@ -99,7 +99,7 @@ def draw(engine: Arithmetic, width: int, planes: int, first: int = 0) -> tuple[W
 
 
 def _ripple(engine: Arithmetic, u: Words, v: Words) -> Steps[Words]:
-    """Return the bits of a sum with one gate a bit; all masks wait together."""
+    """Add with a ripple-carry adder (one gate per bit), for all masks in the same rounds."""
     carry = np.zeros_like(u[0])
     out = [u[0] ^ v[0]]
     for place in range(u.shape[0] - 1):

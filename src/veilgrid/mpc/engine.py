@@ -1,7 +1,7 @@
-"""A party's side of a secure computation: what functions are written with [mpc 4].
+"""The MPC engine: one party's operations on shares, from which programs are built [mpc 4].
 
-Functions are plain generators: ``product = yield from mpc.multiply(a, b)``. They run unchanged
-with :class:`Engine` on shares and with :class:`~veilgrid.mpc.cleartext.Plain` on numbers.
+Programs are plain generators: ``product = yield from mpc.multiply(a, b)``. They run unchanged with
+:class:`Engine` on shares and with :class:`~veilgrid.mpc.cleartext.Plain` on numbers.
 """
 
 import hashlib
@@ -23,10 +23,10 @@ from veilgrid.mpc.shamir import open_shares
 from veilgrid.mpc.shares import Shares, check_bound, concatenate
 
 KING_WORDS: Final = 1 << 13
-"""A vector of at least that many words is opened through kings: fewer octets, one round more."""
+"""Minimum words of a vector that is opened through kings: fewer bytes, but one more round."""
 
 PENDING_MAX: Final = {"products": 1 << 22, "gates": 1 << 23}
-"""Multiplications of one kind that wait for their check before one is forced; 10 MB of gates."""
+"""Unverified multiplications of one kind at which a check is forced; 10 MB of gates."""
 
 _STEP: Final = 1 << 13
 
@@ -34,7 +34,7 @@ OTHER_NUMBERS: Final = (
     "the parties compute with different public numbers: all have to run the same version of "
     "veilgrid, with the same register"
 )
-"""Nothing that depends on a share has been said then."""
+"""Abort reason if public parameters differ; nothing that depends on a share was sent by then."""
 
 
 def same_public(public: bytes, degree: int) -> Steps[None]:
@@ -47,14 +47,14 @@ def same_public(public: bytes, degree: int) -> Steps[None]:
 
 
 class Engine:
-    """One party's side of one computation.
+    """One party's state and operations in one computation.
 
     Parameters
     ----------
     source
-        The party's keys, which also say who it is and what the degree is.
+        The party's keys, which also determine its number and the degree of the sharing.
     digest
-        Returns the digest of everything said to all so far; compared before anything opens.
+        Returns the digest of all broadcasts so far, which is compared before any result is opened.
     """
 
     def __init__(self, source: ShareSource, digest: Callable[[], bytes]) -> None:
@@ -84,26 +84,26 @@ class Engine:
         return Shares(encode(numbers), bound)
 
     def wrap(self, data: Words, bound: int) -> Shares:
-        """Return own shares of a vector whose magnitude is below ``bound``, which is vouched."""
+        """Wrap this party's raw shares; the caller guarantees a magnitude below ``bound``."""
         return Shares(data, bound)
 
     def uniform(self, count: int) -> Words:
-        """Return own shares of uniform field elements that nobody knows."""
+        """Return this party's shares of secret uniform field elements."""
         return self.source.random(PRIME_FIELD, count)
 
     # -- multiplication -------------------------------------------------------------------------
 
     def multiply(self, a: Shares, b: Shares) -> Steps[Shares]:
-        """Multiply element by element; a vector of one element goes with each of the other's."""
+        """Multiply element by element; a vector of one element is broadcast."""
         longest = max(len(a), len(b))
         left = a.repeat(longest) if len(a) == 1 < longest else a
         right = b.repeat(longest) if len(b) == 1 < longest else b
         return (yield from self.inner(left, right, 1))
 
     def inner(self, a: Shares, b: Shares, columns: int | None = None) -> Steps[Shares]:
-        """Return the inner product of all, or of each row of ``columns`` elements.
+        """Return the inner product of the whole vectors, or of each row of ``columns`` elements.
 
-        It costs the messages of one multiplication a row, whatever the number of columns.
+        Each row costs the communication of one multiplication, whatever the number of columns.
         """
         invariant(len(a) == len(b) > 0, "vectors of one length are multiplied")
         width = len(a) if columns is None else columns
@@ -114,7 +114,7 @@ class Engine:
     def inner_each(self, a: Shares, b: Shares) -> Steps[Shares]:
         """Return the inner product of ``a`` with each part of ``b`` that is as long as ``a``.
 
-        Their check is about vectors as long as ``a``, however many there are.
+        However many parts there are, their check involves only vectors as long as ``a``.
         """
         width = len(a)
         invariant(width > 0 and len(b) % width == 0, "every part is as long as the vector")
@@ -139,7 +139,8 @@ class Engine:
     ) -> Steps[Words]:
         """Return shares of ``data[sources]``, a permutation that only ``members`` know [mpc 5.6].
 
-        Its matrix is never written down: the shares of others are zero, whatever they pass.
+        The permutation matrix is never built. The other parties' shares of it are zero, so their
+        ``sources`` are ignored.
         """
         source = self.source
 
@@ -165,7 +166,7 @@ class Engine:
         return (yield from self.summed(field, local))
 
     def summed(self, field: Field, local: Words) -> Steps[Words]:
-        """Turn products of shares into shares of products [mpc 4.3].
+        """Turn products of shares into shares of products (degree reduction) [mpc 4.3].
 
         Each party's product, masked, is a summand of the masked result, which is opened.
         """
@@ -181,13 +182,13 @@ class Engine:
         return field.subtract(opened, mask)
 
     def _masked(self, field: Field, local: Words) -> tuple[Words, Words]:
-        """Return shares of masks, and the own summands of the masked products."""
+        """Return shares of the masks and this party's summands of the masked products."""
         mask, said = self.source.random(field, len(local)), self.source.zero(field, len(local))
         field.accumulate(said, self._weights[field.name], field.add(local, mask))
         return mask, said
 
     def _gather(self, field: Field, said: Words) -> Steps[Words]:
-        """Open a vector of which every party holds a summand; small ones to all at once."""
+        """Open an additively shared vector: by broadcast if it is short, else through kings."""
         flat = canonical(field, said)
         if not self.by_kings(flat.size):
             incoming = yield Round(flat, label="product")
@@ -208,7 +209,7 @@ class Engine:
         return words >= KING_WORDS
 
     def slices(self, flat: Words, width: int) -> tuple[Words, ...]:
-        """Cut a vector of elements of ``width`` words into one slice of equal size a king."""
+        """Cut a vector of elements of ``width`` words into equal slices, one per king."""
         size = -(-flat.size // (width * self.n)) * width
         parts = (flat[king * size : (king + 1) * size] for king in range(self.n))
         return tuple(
@@ -265,16 +266,17 @@ class Engine:
     # -- bits -----------------------------------------------------------------------------------
 
     def is_negative(self, x: Shares, dropped: int = 0) -> Steps[Shares]:
-        """Return 1 where an element is below zero; without ``dropped`` bits also just above."""
+        """Return 1 for negative elements; with ``dropped`` bits, maybe also just above zero."""
         if drawn := self._drawn(len(x)):
             bits = yield from preprocessing.negative_bits(self, x, drawn)
             return (yield from boolean.numbers_of(self, bits[np.newaxis], len(x), drawn.twins))
         return (yield from boolean.is_negative(self, x, dropped))
 
     def stock_up(self, count: int, times: int) -> Steps[None]:
-        """See to it that so many comparisons are in stock, for several times if any are made.
+        """Ensure preprocessing for ``count`` comparisons; a refill makes ``times`` that many.
 
-        They are drawn by whatever compares few numbers next. Nothing may run beside this.
+        The next small batches of comparisons consume it. This must not run concurrently with other
+        operations.
         """
         if (
             self.n <= preprocessing.PARTIES_MAX
@@ -299,9 +301,9 @@ class Engine:
     def prepare(
         self, sizes: Sequence[int], like: Shares, *, is_beside: bool = False
     ) -> "Steps[list[comparison_masks.Masks] | list[None]]":
-        """Make masks for comparisons of so many numbers like ``like``, one after the other.
+        """Precompute masks for sequential batches of comparisons of numbers like ``like``.
 
-        Where something else runs beside it, few comparisons are worth its rounds as well.
+        If this runs concurrently with other work (``is_beside``), it pays off even for few batches.
         """
         if (not is_beside and len(sizes) < comparison_masks.STAGES_MIN) or not sizes:
             return [None] * len(sizes)
@@ -316,7 +318,7 @@ class Engine:
         return (yield from boolean.truncate(self, x, shift))
 
     def truncate_bounded(self, x: Shares, shift: int) -> Steps[Shares]:
-        """Do the same, from the stock if there is one; then only bounded numbers are hidden."""
+        """Truncate using preprocessing if there is any, which hides only bounded numbers."""
         sets = len(key_sets(self.n, self.degree))
         if sets * len(x) > min(len(self.stock), preprocessing.BATCH_MAX):
             return (yield from self.truncate(x, shift))
@@ -327,22 +329,22 @@ class Engine:
         return (most - sum(steps)).claim((x.bound >> shift) + 1)
 
     def truncate_nearly(self, x: Shares, shift: int) -> Steps[Shares]:
-        """Divide by two to the ``shift`` in one round, off by a few steps."""
+        """Divide by ``2**shift`` in one round, with an error of a few units."""
         return (yield from boolean.truncate_nearly(self, x, shift))
 
     def open_negative(self, x: Shares, dropped: int = 0) -> Steps[list[int]]:
-        """Open which elements are below zero; near zero only without ``dropped`` low bits."""
+        """Open which elements are negative; ``dropped`` bits make this inexact near zero."""
         return (yield from self.open_signs((yield from self.signs(x, dropped))))[0]
 
     def signs(self, x: Shares, dropped: int = 0) -> Steps[boolean.SignBits]:
-        """Find the same, to be opened together with others."""
+        """Compute shared signs, to be opened together with others by :meth:`open_signs`."""
         if drawn := self._drawn(len(x)):
             bits = yield from preprocessing.negative_bits(self, x, drawn)
             return boolean.SignBits(bits, np.zeros(len(x), bool))
         return (yield from boolean.signs(self, x, dropped))
 
     def signs_anyhow(self, x: Shares, dropped: int = 0) -> Steps[boolean.SignBits]:
-        """Find the same of elements that only honest clients keep within their bound."""
+        """Compute shared signs of elements that a malicious client may put out of bounds."""
         if dropped >= preprocessing.UNSEEN_BITS and (drawn := self._drawn(len(x))):
             bits = yield from preprocessing.upper_half(self, x.data, drawn)
             return boolean.SignBits(bits, np.zeros(len(x), bool))
@@ -365,17 +367,17 @@ class Engine:
         return (yield from boolean.decompose(self, x, bits))
 
     def random_bits(self, count: int) -> Steps[Shares]:
-        """Return random bits that nobody knows."""
+        """Return shares of secret random bits."""
         return (yield from boolean.random_bits(self, count))
 
     def below_public(self, thresholds: Sequence[int], bits: int, count: int) -> Steps[Shares]:
-        """Draw numbers that nobody knows; return which limits each stays below, by draw."""
+        """Sample secret uniform numbers and return, for each, which limits it is below."""
         return (yield from boolean.below_public(self, thresholds, bits, count))
 
     # -- public numbers -------------------------------------------------------------------------
 
     def same(self, public: bytes) -> Steps[None]:
-        """Compare public numbers that came up on the way, before shares meet them [mpc 3.2]."""
+        """Check that all parties hold the same public values before using them [mpc 3.2]."""
         yield from same_public(public, self.degree)
 
     # -- opening --------------------------------------------------------------------------------
@@ -383,7 +385,7 @@ class Engine:
     def reveal(self, data: Words) -> Steps[Words]:
         """Open prime-field shares that are masked by a secret uniform number [mpc 4.4].
 
-        Nothing is corrected here: shares that contradict each other end the computation.
+        There is no error correction: inconsistent shares abort the computation.
         """
         was_agreed = self._is_agreed
         incoming = yield Round(canonical(PRIME_FIELD, data), label="masked")
@@ -407,12 +409,12 @@ class Engine:
         return totals[0].reshape(data.shape)
 
     def coin(self) -> Steps[int]:
-        """Return a uniform public number that nobody could foresee."""
+        """Return an unpredictable public random number (a common coin)."""
         opened = yield from self.reveal(self.uniform(1))
         return PRIME_FIELD.numbers(opened)[0]
 
     def check(self, *last: Steps[None]) -> Steps[bool]:
-        """Verify every multiplication since the last check [mpc 6]; ``last`` goes with its end."""
+        """Verify all pending multiplications [mpc 6], running ``last`` in the final round."""
         products = [claim for claim in self.products if len(claim[2])]
         gates = [claim for claim in self.gates if len(claim[2])]
         self.products, self.gates = [], []
@@ -426,16 +428,16 @@ class Engine:
         return is_due
 
     def settle(self) -> Steps[None]:
-        """Verify all multiplications, if there were any: numbers are then within their bounds.
+        """Verify any pending multiplications, so that all numbers are within their bounds.
 
-        What was said has to be the same, too: who hears the coin from one party before it tells
-        another its part of a product can make that one's check pass.
+        The transcripts must agree as well. Otherwise a party that learns the coin from one party
+        before sending its part of a product to another could make the latter's check pass.
         """
         if self.products or self.gates or self._running or not self._is_settled:
             yield from self.agree()
 
     def _others(self) -> Steps[bool]:
-        """Wait for checks that were begun side by side with this: they took what was pending."""
+        """Wait for concurrent checks, which have taken over the pending multiplications."""
         has_waited = False
         while self._running:
             has_waited = True
@@ -443,9 +445,9 @@ class Engine:
         return has_waited
 
     def agree(self) -> Steps[None]:
-        """Verify what is pending, and that all parties heard the same [mpc 6.4].
+        """Verify pending multiplications and that all transcripts agree [mpc 6.4].
 
-        What is known to be the same already takes no round.
+        This takes no round if both are already known.
         """
         has_compared = yield from self.check(self._compare())
         has_waited = yield from self._others()
@@ -453,7 +455,7 @@ class Engine:
             yield from self._compare()
 
     def _compare(self) -> Steps[None]:
-        """Compare digests of all that was said before."""
+        """Compare the parties' digests of all earlier broadcasts."""
         own = np.frombuffer(self.digest(), "<u8").astype(np.uint64)
         incoming = yield Round(own, label="agree")
         if any(not np.array_equal(one.shared, own) for one in incoming):
@@ -464,14 +466,14 @@ class Engine:
 
     @property
     def _is_agreed(self) -> bool:
-        """Whether all that was heard is the same for all parties, and verified."""
+        """Whether the transcript is verified and known to be the same for all parties."""
         return self._agreed == self.digest() and not self.products and not self.gates
 
     def _stays_agreed(self, was_agreed: bool) -> None:
-        """Remember that consistent shares are the same for all parties.
+        """Record that a consistent opening preserves agreement on the transcript.
 
-        The honest ones fix the polynomial where they are more than the degree, so nobody can send
-        two parties different shares and both find them consistent.
+        If the honest parties outnumber the degree, their shares fix the polynomial. A party that
+        sends different shares to two others then fails the consistency check of at least one.
         """
         if was_agreed and 2 * self.degree < self.n:
             self._agreed = self.digest()
@@ -485,11 +487,11 @@ class Engine:
         return values
 
     def open_elements(self, data: Words) -> Steps[list[int]]:
-        """Open field elements as they are, after everything has been verified."""
+        """Open field elements as unsigned integers, after all verification."""
         return decode((yield from self.open_words(data)))
 
     def open_words(self, data: Words) -> Steps[Words]:
-        """Open field elements, and leave them as they are."""
+        """Open field elements and return them as words."""
         yield from self.agree()
         was_agreed = self._is_agreed
         incoming = yield Round(canonical(PRIME_FIELD, data), label="output")

@@ -1,9 +1,10 @@
-"""Kernels for the first two folds of the check of Boolean gates [mpc 6.3].
+"""Compiled kernels for the first two folds of the check of AND gates [mpc 6.3].
 
-Gate number ``64 i + 8 s + l`` is bit ``8 s + l`` of word ``i``. It belongs to block ``l``; its
-weight is a product of one factor each for word, octet and block. The eight bits of an octet then
-meet eight public factors, which is one look-up in a table of 256 sums for each of the three
-planes. The blocks of the second fold are the octets, so its factors go into the tables as well.
+Gate number ``64 i + 8 s + l`` is bit ``8 s + l`` of word ``i`` and belongs to block ``l``. Its
+weight is the product of three factors, for its word, its byte and its block. The eight bits of a
+byte are thus combined with eight public factors, which takes one look-up in a table of 256 sums for
+each of the three planes. The blocks of the second fold are the bytes, so its factors are built into
+the tables as well.
 """
 
 from typing import Any
@@ -27,7 +28,7 @@ _BUCKET = 32
 
 @compiled
 def tables(factors: Words, scales: Words, basis: Words) -> Words:
-    """Return for each scale, plane and octet the sum of factors of set bits: (scale, 3, 256)."""
+    """Return for each scale, plane and byte the sum of the set bits' factors: (scale, 3, 256)."""
     out = np.zeros((len(scales), 3, 256), np.uint64)
     for s in range(len(scales)):
         for plane in range(3):
@@ -40,9 +41,9 @@ def tables(factors: Words, scales: Words, basis: Words) -> Words:
 
 @intrinsic  # type: ignore[untyped-decorator]
 def _add_pairs(typing_context: Any, buckets: Any, x: Any, y: Any, z: Any, weight: Any) -> Any:  # noqa: ARG001
-    """Add one word of gates to the bucket of each digit of its weight, eight turns in a vector.
+    """Add a word of gates to the bucket of each digit of its weight, in eight rotations at once.
 
-    A bucket has for each plane x times y, turned by 0 to 7 places within its octets; then z.
+    For each plane, a bucket holds x times y rotated by 0 to 7 bits within each byte, followed by z.
     """
 
     def generate(context: Any, builder: Any, signature: Any, given: Any) -> None:
@@ -82,11 +83,12 @@ def _add_pairs(typing_context: Any, buckets: Any, x: Any, y: Any, z: Any, weight
 
 @compiled
 def gram(x: Words, y: Words, z: Words, alpha: Words, beta: Words, basis: Words) -> Words:
-    """Return weighted sums over words and octets, (9, block).
+    """Return weighted sums over words and bytes, of shape (9, block).
 
-    Row ``r`` has block ``l`` of x times block ``l + r`` of y, modulo 8; the last row has z.
-    Products are made in GF(8), 64 at a time, and added up by each digit of their word's weight, so
-    that the large field is met once at the end and not for every gate.
+    Row ``r`` holds block ``l`` of x times block ``l + r`` of y, modulo 8, and the last row holds z.
+    The products are computed in GF(8), 64 at a time, and summed by each digit of their word's
+    weight. Arithmetic in the large field is therefore needed once at the end instead of for every
+    gate.
     """
     room = np.zeros(9 * 128 * _BUCKET + 8, np.uint64)
     buckets = room[-(np.int64(room.ctypes.data) // 8) % 8 :]  # No vector in two lines of the cache.
@@ -140,9 +142,9 @@ def _look(planes: Words, i: int, s: int, table: Words, scale: int) -> Any:
 
 @compiled
 def weighted(x: Words, alpha: Words, table: Words) -> Words:
-    """Return the combination of blocks times the weights of word and octet: (octet, word).
+    """Return the combination of blocks times the weights of word and byte: (byte, word).
 
-    Those of octets are the scales of the table.
+    The weights of the bytes are the scales of the table.
     """
     out = np.empty((8, x.shape[0]), np.uint64)
     for s in range(8):
@@ -153,7 +155,7 @@ def weighted(x: Words, alpha: Words, table: Words) -> Words:
 
 @compiled
 def spread(y: Words, table: Words) -> Words:
-    """Return the combination of blocks, from a table of one scale: (octet, word)."""
+    """Return the combination of blocks, from a table with one scale: (byte, word)."""
     out = np.empty((8, y.shape[0]), np.uint64)
     for s in range(8):
         for i in range(y.shape[0]):
@@ -163,7 +165,7 @@ def spread(y: Words, table: Words) -> Words:
 
 @compiled
 def joined(planes: Words, table: Words) -> Words:
-    """Return the combination of blocks, added up over the octets with their scales: (word,)."""
+    """Return the combination of blocks, summed over the bytes with their scales: (word,)."""
     out = np.empty(planes.shape[0], np.uint64)
     for i in range(planes.shape[0]):
         total = np.uint64(0)

@@ -1,6 +1,6 @@
-"""What circuits and checks need of a party's side of a computation [mpc 4].
+"""The interface to a party's arithmetic that circuits and checks depend on [mpc 4].
 
-:class:`~veilgrid.mpc.engine.Engine` offers it, with the circuits and checks that are built on it.
+:class:`~veilgrid.mpc.engine.Engine` implements it and adds the circuits and checks themselves.
 """
 
 from collections.abc import Iterable, Sequence
@@ -51,7 +51,7 @@ def read_elements(field: Field, parts: Sequence[Words]) -> Words:
 
 
 class ShareSource(Protocol):
-    """Shared randomness and how public and commonly known numbers are shared."""
+    """Shared randomness, and the sharing of values that are public or known to a set of parties."""
 
     me: int
     n: int
@@ -73,14 +73,14 @@ class ShareSource(Protocol):
 
 
 class Arithmetic(Protocol):
-    """Products and openings of shares, by one party.
+    """One party's multiplication and opening of shares.
 
     Attributes
     ----------
     source
         The party's keys.
     n, degree
-        Of the committee.
+        The number of parties and the degree of the sharing.
     """
 
     source: ShareSource

@@ -1,8 +1,8 @@
-"""One check for all multiplications of a phase [mpc 6].
+"""Batch verification of all multiplications of a phase [mpc 6].
 
 Operands x, y and results z are claimed to satisfy x y = z. A random linear combination turns all
-claims into one about an inner product, which is folded until its vectors are short; these are
-blinded by random ones, opened and multiplied.
+claims into one claim about an inner product, which is folded recursively until its vectors are
+short. These are blinded with random vectors, opened and multiplied in the clear.
 """
 
 from collections.abc import Callable
@@ -22,34 +22,35 @@ from veilgrid.mpc.shamir import open_shares
 
 Claim = tuple[Words, Words, Words]
 ProductClaim = tuple[Words | Callable[[Words], Words], Words, Words]
-"""The first factor may be a shared matrix, given as what its transpose makes of public weights."""
+"""A claimed product. The first factor may be a shared matrix, given as its transposed map."""
 
 _Folded = tuple[Field, Claim]
 
 _IN_PIECES: Final = (1 << 13) + 1
 _PIECE: Final = 1 << 10
-"""Words of gates from which on one more fold would not do, so that the second is by octets; and
-words whose elements are made at a time, which stay in the processor's cache."""
+"""Number of gate words from which the second fold is by bytes, since one more would not do.
+
+It is also the number of words that are processed at a time, which fit in the processor's cache.
+"""
 
 _OPENED: Final = {"prime": 128, "binary": 1024}
-"""Vectors this short are not folded any more but opened."""
+"""Vectors of at most this length are opened instead of folded further."""
 
 _LAST: Final = {"prime": 16, "binary": 24}
-"""Blocks of a last fold that would do with fewer: the more, the less is opened."""
+"""Number of blocks of the last fold, even if fewer would do: more blocks mean less is opened."""
 
 _WIDE: Final = 64
 _NARROW: Final = 4
 _CHEAP: Final = {"prime": 1 << 18, "binary": 1 << 22}
-"""So many products, a few milliseconds, cost no more than the two rounds of another fold."""
+"""Number of products that cost no more than the two rounds of another fold (a few ms)."""
 
 
 def verify_all(
     engine: Arithmetic, products: list[ProductClaim], gates: list[Claim], *last: Steps[None]
 ) -> Steps[None]:
-    """Check prime-field products and Boolean gates side by side; ``last`` goes with the end.
+    """Verify prime-field products and AND gates concurrently; ``last`` runs in the final round.
 
-    Both lists are empty afterwards: a check takes memory, and claims are not needed any more once
-    they are combined.
+    Both lists are emptied to save memory, because the claims are not needed once they are combined.
     """
     seed = yield from engine.coin()
     stream = Stream(seed.to_bytes(16, "little"), b"weights")
@@ -63,7 +64,7 @@ def verify_all(
 
 
 def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> Steps[_Folded]:
-    """Make the first folds of the gates while they are bits, then go on as for products."""
+    """Run the first folds of the gates on packed bits, then continue as for products."""
     field, width = BINARY_FIELD, 8
     # A check is when a party needs most memory: each array goes as soon as it has been used.
     columns = list(zip(*gates, strict=True))
@@ -97,7 +98,7 @@ def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> St
 
 
 def _by_octets(x: Words, y: Words, alpha: Words, of_x: Words, of_y: Words) -> Words:
-    """Return the own products of the fold whose blocks are the octets of words of gates."""
+    """Return this party's products for the fold whose blocks are the bytes of the gate words."""
     local = BINARY_FIELD.zeros(2 * 8 - 2)
     for first in range(0, len(x), _PIECE):
         part = slice(first, first + _PIECE)
@@ -107,9 +108,9 @@ def _by_octets(x: Words, y: Words, alpha: Words, of_x: Words, of_y: Words) -> Wo
 
 
 def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim:
-    """Weigh the claims with coefficients from the coin; a claim of a row keeps one weight.
+    """Combine the claims with random coefficients; all terms of a row share one coefficient.
 
-    Claims about one vector and many others become one about it and their weighted sum.
+    Claims about one vector and many others become a single claim about it and their weighted sum.
     """
     left, right = [], []
     total = field.zeros(1)
@@ -134,7 +135,7 @@ def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim
 
 
 def _folded(engine: Arithmetic, field: Field, a: Words, b: Words, c: Words) -> Steps[_Folded]:
-    """Reduce one inner-product claim to one about short vectors that may open [mpc 6.2]."""
+    """Reduce an inner-product claim to one about short vectors that can be opened [mpc 6.2]."""
     while (width := _width(field, len(a))) * _OPENED[field.name] < len(a):
         a, b = _blocks(field, a, width), _blocks(field, b, width)
         a, b, c = yield from _fold(engine, field, a, b, c)
@@ -143,12 +144,12 @@ def _folded(engine: Arithmetic, field: Field, a: Words, b: Words, c: Words) -> S
 
 
 def _blinded(engine: Arithmetic, field: Field, blocks: Words) -> Words:
-    """Put a block that nobody knows in front: every point between the blocks is uniform then."""
+    """Prepend a secret random block, so that the value at any other point is uniform."""
     return np.concatenate([engine.source.random(field, blocks.shape[1])[np.newaxis], blocks])
 
 
 def _compared(engine: Arithmetic, field: Field, claim: Claim) -> Steps[None]:
-    """Open two blinded vectors and what is claimed to be their inner product."""
+    """Open two blinded vectors and their claimed inner product, and check the claim."""
     incoming = yield Round(canonical(field, np.concatenate(claim)), label=f"check {field.name}")
     opened = open_shares(
         field, read_elements(field, [one.shared for one in incoming]), engine.degree
@@ -162,7 +163,7 @@ def _compared(engine: Arithmetic, field: Field, claim: Claim) -> Steps[None]:
 
 
 def _width(field: Field, length: int) -> int:
-    """Return into how many blocks to cut: for the fewest folds that are cheap enough."""
+    """Return the number of blocks that gives the fewest folds at an acceptable cost."""
     if length <= _LAST[field.name] * _OPENED[field.name]:
         return min(isqrt(length - 1) + 1, _LAST[field.name])
     folds, last = 1, _OPENED[field.name]
@@ -184,7 +185,7 @@ def _blocks(field: Field, vector: Words, width: int) -> Words:
 
 @cache
 def _beyond(field: Field, width: int) -> Words:
-    """Return the factors that take blocks at points 0..width-1 to each of the next points."""
+    """Return the coefficients that extrapolate blocks at points 0..width-1 to the next points."""
     return np.array([in_a_row(field, width, at) for at in range(width, 2 * width - 1)])
 
 
@@ -200,10 +201,10 @@ def _fold(
 def _point(
     engine: Arithmetic, field: Field, local: Words, c: Words, *, is_blinded: bool = False
 ) -> Steps[tuple[Words, Words]]:
-    """Return the factors that take blocks to a random point, and what is claimed there.
+    """Return the coefficients that interpolate blocks at a random point, and the claim there.
 
-    The inner product of two polynomials through the blocks is a polynomial of twice the degree;
-    ``local`` are products of shares for all but one of its values, and the claim gives that one.
+    The inner product of two polynomials through the blocks is a polynomial of twice the degree.
+    ``local`` holds products of shares for all but one of its values, and the claim gives the last.
     """
     width = len(local) // 2 + 1
     values = yield from engine.summed(field, local)
@@ -217,6 +218,6 @@ def _point(
 
 
 def _challenge(engine: Arithmetic, field: Field) -> Steps[int]:
-    """Return a public random point, told only after the products of the fold."""
+    """Return a public random point, which is revealed only after the fold's products are fixed."""
     value = yield from engine.coin()
     return value if field is PRIME_FIELD else value & (2**63 - 1)

@@ -1,8 +1,8 @@
-"""Noise that nobody knows and nobody can bias [mpc 5.8].
+"""Joint sampling of secret discrete Gaussian noise that no party can bias [mpc 5.8].
 
-A uniform secret number is compared with the public distribution function of the discrete
-Gaussian; how many steps it has passed is the noise. No party adds anything of its own, so there
-is no noise share to lie about.
+This is inverse transform sampling on shares: a secret uniform number is compared with the public
+cumulative distribution function, and the number of thresholds that it exceeds determines the noise.
+No party contributes noise of its own, so there is no noise share to falsify.
 """
 
 from decimal import Context, Decimal
@@ -21,7 +21,7 @@ SIGMA_MAX = 4000.0
 
 @cache
 def gaussian_steps(sigma: float) -> tuple[int, tuple[int, ...]]:
-    """Return the least value, and for each value but the last the probability up to it.
+    """Return the smallest value and the cumulative probability of every value but the last.
 
     Parameters
     ----------
@@ -56,7 +56,7 @@ def gaussian_steps(sigma: float) -> tuple[int, tuple[int, ...]]:
 
 
 def gaussian_slack(sigma: float) -> float:
-    """Return how far the drawn distribution is from the exact one, as a probability."""
+    """Return a bound on the statistical distance between sampled and exact distribution."""
     return (19 * sigma + 5) * 2.0**-DRAW_BITS
 
 
@@ -71,8 +71,8 @@ def discrete_gaussian(mpc: Mpc, count: int, sigma: float) -> Steps[Shares]:
 def coarsened(mpc: Mpc, x: Shares, factor: int, shift: int) -> Steps[Shares]:
     """Return ``x * factor`` divided by ``2**shift`` and rounded down.
 
-    Two figures that differ by at most ``d`` differ by at most ``factor * d / 2**shift``, rounded
-    up, afterwards. Noise is added to the coarse figure, so no finer digit tells anything.
+    Two values that differ by at most ``d`` then differ by at most ``factor * d / 2**shift``,
+    rounded up. Noise is added to the coarsened value, so no finer digit can leak.
     """
     scaled = x * factor
     if shift == 0:

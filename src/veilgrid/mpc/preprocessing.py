@@ -1,10 +1,10 @@
-"""Comparisons from a stock that was made and verified before: openings alone [mpc 5.9].
+"""Preprocessed comparisons, whose online phase consists only of openings [mpc 5.9].
 
-A few hundred comparisons take as many rounds as a million, a third of them for the check of their
-gates. Where such small batches follow each other, all gates are multiplied and checked at once
-beforehand, on masks. What is left opens numbers and wires behind these masks and is linear.
+A few hundred comparisons take as many rounds as a million, a third of them for verifying their
+gates. If many small batches follow each other, all gates are evaluated on masks and verified in one
+offline phase. The online phase opens numbers and wires under these masks and is otherwise linear.
 
-Each party keeps its shares of the stock in memory, for later sessions of the same parties under
+Each party keeps its shares of this material in memory for later sessions of the same parties with
 the same keys. No part of it is used twice.
 """
 
@@ -21,21 +21,21 @@ from veilgrid.mpc.rounds import Steps, together
 from veilgrid.mpc.shares import Shares
 
 PARTIES_MAX: Final = 4
-"""With more, a mask has more summands than the places below a number take up."""
+"""With more parties, a mask has more summands than the spare low bits can absorb."""
 
 BATCH_MAX: Final = 4096
-"""Comparisons at a time; for more, their gates cost more than the rounds that they save."""
+"""Largest batch that uses preprocessing; beyond it, the gates cost more than the saved rounds."""
 
 UNSEEN_BITS: Final = 48
-"""Low places of an element that do not count for its top bit."""
+"""Number of low bits of an element that are ignored when computing its top bit."""
 
 _FIRST: Final = 45
 _PLACES: Final = 81
-"""Of a mask the places from the first on are added up: four levels of three, and the top bit."""
+"""Number of mask bits that are added: four levels of groups of three, and the top bit."""
 
 _BLOCK: Final = 9
 _GROUPS: Final = (9, 3, 1)
-"""Of three neighbours each, at the levels above the first."""
+"""Number of groups of three adjacent wires at each level above the first."""
 
 _PRODUCTS: Final = 7 * _PLACES // 3
 _TERMS: Final = 13
@@ -44,14 +44,14 @@ _PLANES: Final = 2 + _PRODUCTS + _TERMS * sum(_GROUPS)
 
 @dataclass(frozen=True, slots=True)
 class Drawn:
-    """Own shares of what some comparisons use up, in whole words of 64.
+    """One party's preprocessing for a batch of comparisons, in whole words of 64.
 
     Attributes
     ----------
     masks : (64 word, 2)
-        Uniform in the prime field.
+        Shares of masks that are uniform in the prime field.
     top, products
-        Of their bits, as in :class:`veilgrid.mpc.comparison_masks.Masks`.
+        The bits of the masks, as in :class:`veilgrid.mpc.comparison_masks.Masks`.
     terms : (13, group, word, 3)
         For the upper levels, masks of wires and their products: see :func:`_terms`.
     """
@@ -72,7 +72,7 @@ class Stock:
     bits : (word, plane, 3); numbers : (word, 2, 64, 2)
         Elements of GF(8); masks and signs of random bits in the prime field.
     used
-        Words that were drawn.
+        Number of words that have been consumed.
     """
 
     bits: Words
@@ -84,7 +84,7 @@ class Stock:
         return 64 * (len(self.bits) - self.used)
 
     def drawn(self, count: int) -> "tuple[Drawn, Stock]":
-        """Return own shares for so many comparisons, and the stock without them."""
+        """Return the preprocessing for ``count`` comparisons, and the remaining stock."""
         words = -(-count // 64)
         part = slice(self.used, self.used + words)
         bits, numbers = self.bits[part].transpose(1, 0, 2), self.numbers[part]
@@ -102,7 +102,7 @@ NO_STOCK: Final = Stock(np.zeros((0, _PLANES, 3), np.uint64), np.zeros((0, 2, 64
 
 
 def made(engine: Arithmetic, count: int) -> Steps[Stock]:
-    """Make a stock for at least so many comparisons."""
+    """Run the offline phase for at least ``count`` comparisons."""
     words = -(-count // 64)
     masks, summands = comparison_masks.draw(engine, words, _PLACES + 1, _FIRST)
     (top, products), terms, twins = yield from together(
@@ -140,10 +140,11 @@ def _bits(engine: Arithmetic, summands: list[Words]) -> Steps[tuple[Words, Words
 
 
 def _terms(engine: Arithmetic, words: int) -> Steps[Words]:
-    """Return random bits for the wires of all upper groups, and the products that they need.
+    """Return random masks for the wires of all upper groups, and the products that they need.
 
-    With ``a0, a1, a2`` for what three neighbours propagate and ``b0, b1`` for what the lower two
-    generate, these are ``a0, a1, b0, b1, a0 a1, b0 a1``, then ``a2``, then ``a2`` times the six.
+    Let ``a0, a1, a2`` mask the propagate bits of three adjacent wires and ``b0, b1`` the generate
+    bits of the lower two. The terms are ``a0, a1, b0, b1, a0 a1, b0 a1``, then ``a2``, then ``a2``
+    times each of the first six.
     """
     source, shape = engine.source, (5, sum(_GROUPS), words)
     bits = np.zeros((*shape, 3), np.uint64)
@@ -163,9 +164,9 @@ def negative_bits(engine: Arithmetic, x: Shares, drawn: Drawn) -> Steps[Words]:
 
 
 def upper_half(engine: Arithmetic, elements: Words, drawn: Drawn) -> Steps[Words]:
-    """Return shares of the top bit of any elements, after less than ``2**47`` was added to each.
+    """Return shares of the top bit of arbitrary elements, each increased by less than ``2**47``.
 
-    That much is what the places of the mask's summands add up to that were left out.
+    The increase is the sum of the ignored low bits of the mask's summands.
     """
     opened = yield from engine.reveal(PRIME_FIELD.add(elements, drawn.masks))
     planes = binary.slice_bits(PRIME_FIELD.from_words(opened.reshape(-1)), _FIRST, _PLACES + 1)
@@ -185,7 +186,7 @@ def upper_half(engine: Arithmetic, elements: Words, drawn: Drawn) -> Steps[Words
 def _joined(
     engine: Arithmetic, generate: Words, propagate: Words, terms: Words
 ) -> Steps[tuple[Words, Words]]:
-    """Return what groups of three neighbours generate and propagate, with one opening."""
+    """Return the generate and propagate bits of groups of three wires, using one opening."""
     wires = [propagate[0::3], propagate[1::3], generate[0::3], generate[1::3], propagate[2::3]]
     masked = np.array(wires) ^ terms[[0, 1, 2, 3, 6]]
     opened = yield from engine.reveal_octal(masked.reshape(-1, 3))

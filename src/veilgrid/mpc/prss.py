@@ -1,8 +1,7 @@
-"""Shared randomness without communication, from keys that sets of parties hold [mpc 3].
+"""Pseudo-random secret sharing (PRSS): shared randomness without communication [mpc 3].
 
-For every set of ``n - degree`` parties there is one key that exactly its members know, and for
-every two parties one more. Whatever set of ``degree`` parties is corrupt, the key of all the
-others is unknown to it.
+Every set of ``n - degree`` parties has a key that only its members know, and so does every pair of
+parties. Any ``degree`` corrupt parties therefore lack the key of the set of all the others.
 """
 
 import hashlib
@@ -23,18 +22,18 @@ Members = tuple[int, ...]
 _FROM_ZERO: Final = modes.CTR(bytes(16))
 _ZEROS: Final = memoryview(bytes(1 << 18))
 _AHEAD: Final = 1 << 11
-"""Words that are made before they are asked for."""
+"""Number of words that are generated ahead and buffered."""
 
 
 class Stream:
-    """Words from a key, in order: AES-128 in counter mode.
+    """A pseudo-random stream of 64-bit words from AES-128 in counter mode.
 
     Parameters
     ----------
     key : octets
-        Any length; hashed together with ``label``.
+        A key of any length, which is hashed together with ``label``.
     first : even
-        Words that are passed over.
+        Number of words to skip.
     """
 
     __slots__ = ("_ahead", "_encryptor")
@@ -57,7 +56,7 @@ class Stream:
         return out[:count]
 
     def fill(self, out: Words) -> None:
-        """Write the next words into a flat array, which is at least as long as what is ahead."""
+        """Write the next words into a flat array, which is at least as long as the buffer."""
         filled = self._ahead.size
         out[:filled], self._ahead = self._ahead, self._ahead[:0]
         rest = out[filled:].view(np.uint8).data
@@ -67,24 +66,24 @@ class Stream:
 
 
 def client_words(seed: bytes, members: Members, count: int, purpose: bytes = b"") -> Words:
-    """Return the words that a client's seed for one set stands for.
+    """Expand a client's seed for one set into words.
 
-    They are the first of :class:`Stream` with the label ``client``, the members and a purpose,
-    without working ahead: there are many clients, and each is read once. Without a purpose they
-    are the client's input; any other purpose has words of its own.
+    They equal the first words of a :class:`Stream` labelled with ``client``, the members and the
+    purpose, but nothing is buffered, because each of many clients is read once. Without a purpose
+    the words share the client's input; every other purpose gives independent words.
     """
     return words_of(client_octets(seed, members, count, purpose))
 
 
 def client_octets(seed: bytes, members: Members, count: int, purpose: bytes = b"") -> bytes:
-    """Return the same words as octets."""
+    """Return the result of :func:`client_words` as bytes."""
     label = b"client" + bytes(members) + purpose
     key = hashlib.sha256(b"veilgrid mpc stream 1" + label + b"|" + seed).digest()[:16]
     return Cipher(algorithms.AES(key), _FROM_ZERO).encryptor().update(bytes(8 * count))
 
 
 def lasting_words(key: bytes, members: Members, count: int, purpose: bytes, first: int) -> Words:
-    """Return some words that a set's key stands for under a purpose, whatever the session."""
+    """Expand a set's key for a purpose, independently of the session."""
     out = np.empty(count, np.uint64)
     Stream(key, b"lasting" + bytes(members) + purpose, first).fill(out)
     return out
@@ -127,14 +126,14 @@ class Keyring:
         return Keyring(self.me, self.n, self.degree, self._set_keys, self._pair_keys, session)
 
     def known(self, field: Field, members: Members, vector: Words) -> Words:
-        """Return this party's share of what exactly ``members`` know; others pass anything."""
+        """Return this party's share of a vector that ``members`` know; others pass anything."""
         if self.me not in members:
             return field.zeros(vector.shape[0])
         factor = constants(field, (spike(field, self.n, members, self.me),))
         return field.scale(factor, vector)
 
     def with_known(self, shares: Words, known: Sequence[Words]) -> Words:
-        """Add shares of what each own set knows, in the prime field; all may be any words."""
+        """Add prime-field shares of the vector of each of this party's sets, given as words."""
         blocks = np.array([one.reshape(-1, 2) for one in (shares, *known)])
         return PRIME_FIELD.combine(_beside_one(self.n, self.degree, self.me), blocks)
 
@@ -149,7 +148,7 @@ class Keyring:
         return out
 
     def known_elements(self, members: Members, elements: Words) -> Words:
-        """Return this party's share of bit-sliced elements of GF(8) that an own set knows."""
+        """Return a bit-sliced share of GF(8) elements that one of this party's sets knows."""
         factor = np.array([octal_spike(self.n, members, self.me)], np.uint64)
         return binary.octal_combine(factor, elements.reshape(1, -1)).reshape(elements.shape)
 
@@ -162,12 +161,12 @@ class Keyring:
         return lasting_words(self._set_keys[members], members, count, purpose, first)
 
     def random(self, field: Field, count: int) -> Words:
-        """Return shares of ``count`` uniform elements that nobody knows."""
+        """Return shares of ``count`` secret uniform elements."""
         words = field.blocks(_next_of(self._sets, count * field.words))
         return field.combine(spikes(field, self.n, self.degree, self.me), words)
 
     def zero(self, field: Field, count: int) -> Words:
-        """Return this party's part of vectors that add up to zero over all parties."""
+        """Return this party's additive share of a vector of zeros."""
         words = field.blocks(_next_of(self._pairs, count * field.words))
         return field.combine(_signs(field, self.me, tuple(self._pairs)), words)
 
@@ -176,7 +175,7 @@ class Keyring:
         return binary.octal_combine(self._octal_spikes, _next_of(self._sets, 3 * count))
 
     def octal_zero(self, count: int) -> Words:
-        """Return bit-sliced parts that add up to zero over all parties."""
+        """Return this party's bit-sliced additive share of zeros."""
         total: Words = np.bitwise_xor.reduce(_next_of(self._pairs, 3 * count))
         return total.reshape(count, 3)
 
@@ -204,7 +203,7 @@ def _signs(field: Field, me: int, pairs: tuple[Members, ...]) -> Words:
 def derive_keys(
     n: int, degree: int, seed: bytes
 ) -> tuple[dict[Members, bytes], dict[Members, bytes]]:
-    """Return all set keys and pair keys from one seed: for tests and one-process work only."""
+    """Derive all set and pair keys from one seed; only for tests and single-process runs."""
     sets = {
         members: hashlib.sha256(b"set key" + bytes(members) + seed).digest()
         for members in key_sets(n, degree)

@@ -1,4 +1,4 @@
-"""What a secure computation says and hears in one round [mpc 4.2]."""
+"""The messages of one communication round, and concurrent composition of programs [mpc 4.2]."""
 
 from collections.abc import Generator, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
@@ -12,18 +12,18 @@ T = TypeVar("T")
 
 
 class Round(msgspec.Struct, frozen=True):
-    """Words for everyone, and words for one party each.
+    """One party's outgoing data in a round: a broadcast and optional private messages.
 
     Attributes
     ----------
     shared
-        Flat words that every party gets alike.
+        The flat array of words that is broadcast.
     lengths
-        Words expected of each party; None means as many as own.
+        The number of words expected from each party; None means as many as this party sends.
     private
-        Flat words for each party, the own included; None means none.
+        A flat array of words for each party, including this one; None if there are none.
     private_length
-        Words expected from each party in its private section.
+        The number of words expected in each party's private message.
     label
         What the round is for; it appears in profiles and in the leakage audit.
     """
@@ -36,7 +36,7 @@ class Round(msgspec.Struct, frozen=True):
 
 
 class Spoken(Protocol):
-    """What one party said, as octets."""
+    """One party's message in a round, as bytes."""
 
     @property
     def shared(self) -> bytes: ...
@@ -45,7 +45,7 @@ class Spoken(Protocol):
 
 
 def misshapen(spoken: Round | None, said: Mapping[int, Spoken], me: int) -> tuple[int, ...]:
-    """Return who said more or fewer words than the round asks for."""
+    """Return the parties whose message has the wrong length for this round."""
     wrong = []
     for number, one in said.items() if spoken is not None else ():
         size = spoken.shared.size if spoken.lengths is None else spoken.lengths[number - 1]  # type: ignore[union-attr]
@@ -56,20 +56,23 @@ def misshapen(spoken: Round | None, said: Mapping[int, Spoken], me: int) -> tupl
 
 
 class Incoming(msgspec.Struct, frozen=True):
-    """What one party said in a round."""
+    """One party's message in a round, as words."""
 
     shared: Words
     private: Words
 
 
 Steps = Generator[Round, list[Incoming], T]
-"""A secure computation: one ``yield`` a round, its result at the end."""
+"""An MPC program: a generator that yields once per round and returns its result."""
 
 EMPTY = np.empty(0, np.uint64)
 
 
 def others_than_most(said: Sequence[Words], degree: int) -> tuple[int, ...] | None:
-    """Return who says something else than more than ``degree`` parties; ``None`` if all agree."""
+    """Return the parties that differ from the value sent by more than ``degree`` parties.
+
+    The result is ``None`` if all agree, and empty if there is no unique such value.
+    """
     octets = [words.tobytes() for words in said]
     if len(set(octets)) == 1:
         return None
@@ -80,7 +83,7 @@ def others_than_most(said: Sequence[Words], degree: int) -> tuple[int, ...] | No
 
 
 def together(*steps: Steps[Any]) -> Steps[tuple[Any, ...]]:
-    """Run computations side by side: what they say in one step travels in one round."""
+    """Run programs concurrently, merging the messages of each step into one round."""
     results: list[Any] = [None] * len(steps)
     waiting: dict[int, Round] = {}
     for index in range(len(steps)):

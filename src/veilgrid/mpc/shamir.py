@@ -1,7 +1,7 @@
-"""Shamir sharings of any degree, and an opening that corrects and names wrong shares [mpc 2].
+"""Shamir secret sharing, and reconstruction with error detection and correction [mpc 2].
 
-A sharing of degree t is opened by t + 1 shares. Of n shares, n - t - 1 wrong ones are detected
-and the integer part of (n - t - 1) / 2 are corrected and named.
+A sharing of degree t is reconstructed from t + 1 shares. Among n shares, n - t - 1 wrong ones are
+detected, and up to (n - t - 1) // 2 are corrected and attributed to their senders.
 """
 
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ PARTY_COUNT_MIN, PARTY_COUNT_MAX = 3, 7
 
 @dataclass(frozen=True, slots=True)
 class Reconstruction:
-    """What came out of opening a vector.
+    """The result of reconstructing a vector from its shares.
 
     Attributes
     ----------
@@ -40,12 +40,12 @@ class Reconstruction:
 
 
 def check_degree(n: int, degree: int) -> None:
-    """Refuse numbers of parties and degrees that cannot be.
+    """Reject an invalid number of parties or degree.
 
     Raises
     ------
     InputError
-        All findings at once.
+        Lists all problems at once.
     """
     findings = []
     if not PARTY_COUNT_MIN <= n <= PARTY_COUNT_MAX:
@@ -83,10 +83,10 @@ def _top(count: int) -> Words:
 
 
 def open_shares(field: Field, shares: Sequence[Words] | Words, degree: int) -> Reconstruction:
-    """Open a vector from the shares of all parties, in order, and find out who lied.
+    """Reconstruct a vector from all parties' shares, in order, and identify wrong shares.
 
-    Values are corrected and liars named only if ``degree`` liars cannot pass for honest, which
-    is so for ``3 degree + 1`` parties or more. Beyond that, contradictions are only detected.
+    Errors are corrected and attributed only with ``3 degree + 1`` parties or more, because only
+    then can ``degree`` corrupt parties not pass for honest. With fewer, errors are only detected.
     """
     n = len(shares)
     blocks, rows = np.asarray(shares), parity(field, n, degree)
@@ -101,7 +101,7 @@ def open_shares(field: Field, shares: Sequence[Words] | Words, degree: int) -> R
 def _correct(
     field: Field, blocks: Words, values: Words, suspects: npt.ArrayLike, degree: int
 ) -> Reconstruction:
-    """Find the one small set of parties without whom everything is consistent."""
+    """Find the unique small set of parties without which all shares are consistent."""
     n = blocks.shape[0]
     if n < 3 * degree + 1:
         return Reconstruction(None, (), False)

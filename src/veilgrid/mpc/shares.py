@@ -1,4 +1,4 @@
-"""What a party holds of a vector, with the arithmetic that needs no message [mpc 4.1]."""
+"""One party's shares of a vector, and the arithmetic that needs no communication [mpc 4.1]."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -17,7 +17,7 @@ def check_bound(bound: int, what: str) -> int:
     Raises
     ------
     InputError
-        They might wrap; nothing was computed yet.
+        They could overflow; nothing has been computed yet.
     """
     if bound > BOUND_MAX:
         where, problem = what, f"numbers of up to {bound.bit_length()} bits do not fit 126 bits"
@@ -31,10 +31,10 @@ class Shares:
     Attributes
     ----------
     data : (element, 2)
-        Shares, or the numbers themselves when run in the plain.
+        The shares, or the numbers themselves in a cleartext run.
     bound
-        No element's magnitude exceeds it; public. What could exceed the field is refused before
-        it is computed, so nothing ever wraps.
+        Public bound on the magnitude of every element. An operation that could overflow the field
+        is rejected before it is computed.
     """
 
     __slots__ = ("bound", "data")
@@ -130,7 +130,7 @@ class Shares:
         return Shares(PRIME_FIELD.inner(self.data, encoded), bound)
 
     def claim(self, bound: int) -> "Shares":
-        """Return the same, with a bound that the caller vouches for (and says why)."""
+        """Return the same shares with a bound that the caller guarantees and must justify."""
         return Shares(self.data, bound)
 
 

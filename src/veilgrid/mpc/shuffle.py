@@ -1,7 +1,8 @@
-"""Put shared numbers into a uniform order that nobody knows [mpc 5.6].
+"""Oblivious shuffle of shared vectors by a secret uniform permutation [mpc 5.6].
 
-Each set of parties draws a permutation from its key, and all are applied in turn. A permutation is
-a matrix that the set knows, so applying it is a product with the vector, checked like any other.
+Each set of parties derives a permutation from its key, and all are applied in turn. A permutation
+is a matrix that the set knows, so applying it is a matrix-vector product that is verified like any
+other multiplication.
 """
 
 from collections.abc import Sequence
@@ -15,7 +16,7 @@ from veilgrid.mpc.shares import Shares
 
 
 def shuffle(engine: Arithmetic, vectors: Sequence[Shares]) -> Steps[list[Shares]]:
-    """Return vectors of one length, all in the same new order."""
+    """Apply the same secret permutation to vectors of equal length."""
     count, data = len(vectors[0]), np.concatenate([one.data for one in vectors])
     starts = count * np.arange(len(vectors))[:, np.newaxis]
     for members in key_sets(engine.n, engine.degree):

@@ -1,1 +1,1 @@
-"""`sealed`: exchange coordination whose network step, checks and settlement run on shares."""
+"""The `sealed` scheme: exchange ADMM whose network step, checks and settlement run under MPC."""

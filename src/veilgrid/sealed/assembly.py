@@ -1,7 +1,8 @@
-"""Parties and sites of a sealed day as processes: what each is told, and how it is built.
+"""Process arguments and factories for the parties, sites and settlement agent of a sealed day.
 
-A party is told what is public and its own key; a process of sites its own sites' problems. The
-arguments are made by whoever starts the processes, which on one machine is the same person.
+A party receives the public parameters and its own key. A site process receives only its own sites'
+problems. The arguments are created by the program that starts the processes, which holds all data
+in a local run.
 """
 
 from collections.abc import Mapping, Sequence
@@ -26,7 +27,7 @@ from veilgrid.signature import Signer, Signs
 
 
 class PackedAgreement(msgspec.Struct, frozen=True):
-    """The agreement of a day as it travels to processes."""
+    """The day's agreement in the serialisable form that is passed to processes."""
 
     day: bytes
     parties: list[str]
@@ -39,7 +40,7 @@ class PackedAgreement(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, agreement: Agreement) -> "PackedAgreement":
-        """Write an agreement."""
+        """Convert an agreement to its serialisable form."""
         return cls(
             agreement.day,
             [str(name) for name in agreement.parties],
@@ -66,7 +67,7 @@ class PackedAgreement(msgspec.Struct, frozen=True):
 
 
 class PartyArguments(msgspec.Struct, frozen=True):
-    """What a party's process is told."""
+    """The startup arguments of a party's process."""
 
     agreed: PackedAgreement
     public: bytes
@@ -75,14 +76,14 @@ class PartyArguments(msgspec.Struct, frozen=True):
 
 
 class SiteArguments(msgspec.Struct, frozen=True):
-    """What a process of sites is told: their problems and keys, by bus.
+    """The startup arguments of a site process: its sites' problems and keys, by bus.
 
     Attributes
     ----------
     plans_alone
-        What each would do alone, octets of float64.
+        Each site's stand-alone plan, as float64 bytes.
     start
-        Where they stood when the last day ended; ``None`` = nowhere.
+        The sites' final ADMM states of the previous day; ``None`` for a cold start.
     """
 
     agreed: PackedAgreement
@@ -95,12 +96,12 @@ class SiteArguments(msgspec.Struct, frozen=True):
 
 
 class AgentArguments(msgspec.Struct, frozen=True):
-    """What the settlement agent's process is told.
+    """The startup arguments of the settlement agent's process.
 
     Attributes
     ----------
     unit
-        Of prices on shares.
+        The price unit of the fixed-point representation.
     """
 
     agreed: PackedAgreement

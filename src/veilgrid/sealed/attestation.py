@@ -1,7 +1,7 @@
-"""Parties and sites of a sealed day hear only whom they believe by evidence [attestation 8.4].
+"""Admission of the parties and sites of a sealed day by remote attestation [attestation 8.4].
 
-There is no quorum here that could agree on whom to admit: each process judges for itself, by its
-own policy, before it takes part, and whoever it does not admit is silent to it.
+There is no quorum that could agree on whom to admit. Before it takes part, each process verifies
+the others' evidence against its own policy, and it ignores the messages of those that it rejects.
 """
 
 from collections import Counter
@@ -27,23 +27,22 @@ _AGAIN: Final = "admission again"
 _OVER: Final = "admission over"
 AGAIN_NS: Final = 2_000_000_000
 HELD_MAX: Final = 10_000
-"""Messages of one sender that wait for its evidence or the day; later ones are dropped."""
+"""Messages buffered per sender until it is admitted and the day starts; more are dropped."""
 
 
 class Admitting:
-    """A party or sites that ask for evidence before they take part, and show their own.
+    """Wraps a party or site process so that it exchanges attestation evidence before starting.
 
     Parameters
     ----------
     machine
-        What the process does otherwise; it begins when all have been admitted, or the time for it
-        is over.
+        The wrapped state machine. It starts when all peers are admitted or the timeout expires.
     keys
-        Under which those sign who are asked, by name; this process's own among them.
+        The public signature keys of the attested processes by name, including this one.
     quote
-        Makes this process's evidence.
+        Produces this process's evidence.
     assessor
-        Judges that of the others.
+        Verifies the evidence of the others.
     patience_ns
         How long to wait for evidence.
     """
@@ -145,5 +144,5 @@ class Admitting:
 def asked_of(
     me: NodeId, parties: Mapping[NodeId, bytes], sites: Mapping[NodeId, bytes]
 ) -> dict[NodeId, bytes]:
-    """Return the keys of those who have to do with each other: sites do not with other sites."""
+    """Return the keys of the processes that attest to each other; sites skip other sites."""
     return {**parties, **(sites if me in parties else {me: sites[me]})}

@@ -1,7 +1,7 @@
-"""Ratings that are about few sites, and what binding ones tell everybody of them [privacy 5].
+"""Find branch ratings that would disclose the demand of a few sites when they bind [privacy 5].
 
-Which limits bind opens to all on a sealed day. Where a rating binds, all sites behind its branch
-draw that much together; if there is one site only, that is its demand.
+The sealed scheme reveals which limits bind. If a rating binds, the total demand of the sites behind
+its branch equals that rating. If there is only one such site, its demand is disclosed.
 """
 
 from typing import Final, NamedTuple
@@ -14,20 +14,20 @@ from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 
 FEWEST: Final = 3
-"""Sites behind a branch from which on its rating tells a total only."""
+"""Minimum number of sites behind a branch for its rating to reveal only an aggregate."""
 
 
 class SmallGroup(NamedTuple):
-    """Few sites behind one rated branch that they can fill.
+    """A few sites behind one rated branch that they can load to its limit.
 
     Attributes
     ----------
     branch
-        The bus that it feeds.
+        The bus that the branch feeds.
     sites
-        Those behind it that have a load or devices.
+        The sites behind it that have a load or devices.
     loading : per-unit of the rating
-        The most that they could put on it.
+        The highest loading that they could cause.
     """
 
     branch: str
@@ -35,7 +35,7 @@ class SmallGroup(NamedTuple):
     loading: float
 
     def __str__(self) -> str:
-        """Say it to the sites' owners."""
+        """Return the warning for the sites' owners."""
         most = f"they can load it to {self.loading:.0%}"
         if len(self.sites) == 1:
             told = "everybody learns what this site draws"
@@ -48,7 +48,7 @@ class SmallGroup(NamedTuple):
 
 
 def small_groups(day: Day, fewest: int = FEWEST) -> list[SmallGroup]:
-    """Return ratings that could bind and are about fewer sites than this."""
+    """Return the ratings that could bind and that cover fewer than ``fewest`` sites."""
     limits, found = day.network.tree, []
     drawing = [bool(site.load_p.any()) or len(site.linear) > 0 for site in day.sites]
     for branch in np.flatnonzero(np.isfinite(limits.rating_pu)).tolist():
@@ -66,7 +66,7 @@ def small_groups(day: Day, fewest: int = FEWEST) -> list[SmallGroup]:
 
 
 def _range(site: Site) -> Floats:
-    """Return the least and the most that a site can draw, (end, active or reactive, interval)."""
+    """Return a site's lowest and highest demand, (end, active or reactive, interval)."""
     ends = []
     for load, inject in ((site.load_p, site.inject_p), (site.load_q, site.inject_q)):
         up, down = inject.maximum(0.0), inject.minimum(0.0)

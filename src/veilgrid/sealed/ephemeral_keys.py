@@ -1,10 +1,10 @@
-"""Keys that parties have for one day alone: what was said under them dies with it [sealed 4.2].
+"""The parties' ephemeral encryption keys, which give each day forward secrecy [sealed 4.2].
 
-Sites seal the seeds of their messages for the parties. Were that done under lasting keys, whoever
-kept a day's messages and stole keys later would read every bid. So each party draws a key when a
-day begins, and tells it to all; others pass it on, so that nobody can tell it to some sites only.
-It is erased when the day is over, from the party's journal as well. For a party that tells none its
-lasting key stands in, for no more of them than may be corrupt.
+Sites encrypt the seeds of their messages for the parties. With long-term keys, anyone who recorded
+a day's messages and later stole the keys could read every bid. Each party therefore generates a key
+at the start of a day and broadcasts it. The others forward it, so that a party cannot give its key
+to only some sites. The key is erased, also from the journal, when the day is over. If a party
+announces no key, its long-term key is used instead, but for at most ``degree`` parties.
 """
 
 from typing import Final
@@ -18,16 +18,16 @@ from veilgrid.secret import Secret
 
 KEYS: Final = "day keys"
 KEYS_NS: Final = 2_000_000_000
-"""Timer for parties' keys of the day, and how long sites wait for them before they bid."""
+"""Name and duration of the timer for which sites wait for ephemeral keys before bidding."""
 
 
 def public_key(own: Secret[bytes]) -> bytes:
-    """Return what others seal messages with."""
+    """Return the public encryption key of a private key."""
     return bytes(PrivateKey(own.reveal_to("public key")).public_key)
 
 
 def _is_usable(key: bytes) -> bool:
-    """Whether messages can be sealed with it: a few points of the curve have no secret."""
+    """Whether a public key can be used; low-order points of the curve give no shared secret."""
     try:
         SealedBox(PublicKey(key)).encrypt(b"")
     except (CryptoError, TypeError, ValueError):
@@ -36,19 +36,19 @@ def _is_usable(key: bytes) -> bool:
 
 
 class DayKeys:
-    """What a process of sites, or the settlement agent, knows of the parties' keys of the day."""
+    """The parties' ephemeral public keys, as known to a site process or the settlement agent."""
 
     def __init__(self, agreement: Agreement) -> None:
         self._agreement = agreement
         self._said: dict[str, dict[NodeId, bytes]] = {party: {} for party in agreement.parties}
 
     def take(self, sender: NodeId, told: DayKey) -> None:
-        """Take a party's word on its own key or on another one's."""
+        """Record a key that a party announced for itself or forwarded for another."""
         if told.day == self._agreement.day and _is_usable(told.key):
             self._said.get(told.party, {})[sender] = told.key
 
     def _known(self, party: NodeId) -> bytes | None:
-        """Return what a party says itself, else what more say than may be corrupt."""
+        """Return the key that a party announced itself, else one that a quorum forwarded."""
         said = self._said[party]
         told = list(said.values())
         common = (key for key in told if told.count(key) > self._agreement.degree)
@@ -56,14 +56,14 @@ class DayKeys:
 
     @property
     def are_known(self) -> bool:
-        """Whether every party has told its key."""
+        """Whether the key of every party is known."""
         return all(self._known(party) is not None for party in self._agreement.parties)
 
     @property
     def are_enough(self) -> bool:
-        """Whether no more parties have told none than may be corrupt.
+        """Whether the keys of at most ``degree`` parties are missing.
 
-        Lasting keys of more, stolen later, would open what is sealed.
+        If more long-term keys were used and later stolen, the bids could be decrypted.
         """
         known = [party for party in self._agreement.parties if self._known(party) is not None]
         return len(known) >= len(self._agreement.parties) - self._agreement.degree

@@ -1,4 +1,4 @@
-"""All keys of a sealed day, for runs in which one program plays everybody."""
+"""All keys of a sealed day, for runs in which one program starts every participant."""
 
 import hashlib
 from collections.abc import Mapping
@@ -18,7 +18,7 @@ AGENT_NODE: Final = NodeId("payer")
 
 @dataclass(frozen=True, slots=True)
 class SiteKeys:
-    """One site's own keys: to sign with, and to make salts of commitments from."""
+    """One site's signing key, and the key from which its commitment salts are derived."""
 
     signer: Signs
     salt_key: Secret[bytes]
@@ -26,7 +26,7 @@ class SiteKeys:
     def salt(self, day: bytes, bus: int) -> bytes:
         """Return the salt of a site's commitment on a day [sealed 6.5].
 
-        Sites of one process may have one key: whoever shows one's salt shows no other's.
+        Sites of one process may share a key: revealing one site's salt reveals no other.
         """
         own = self.salt_key.reveal_to("own salt")
         return hashlib.sha256(b"sealed salt 2 " + own + bus.to_bytes(4, "big") + day).digest()
@@ -34,7 +34,7 @@ class SiteKeys:
 
 @dataclass(frozen=True)
 class Keys:
-    """All keys of one day in one place: for runs in which one program plays everybody."""
+    """The private keys of all participants of one day, for local runs."""
 
     boxes: tuple[PrivateKey, ...]
     signers: tuple[Signer, ...]
@@ -44,7 +44,7 @@ class Keys:
 
     @classmethod
     def drawn(cls, party_count: int, site_count: int, randomness: Randomness) -> "Keys":
-        """Draw fresh keys."""
+        """Generate fresh keys."""
         draw = randomness.octets
         seeds = {bus: Secret(draw(32)) for bus in range(site_count)}
         return cls(

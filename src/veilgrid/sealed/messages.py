@@ -1,4 +1,4 @@
-"""What sites and parties of a sealed day say to each other [sealed 4.1]."""
+"""Messages, journal records and outcomes of the participants of a sealed day [sealed 4.1]."""
 
 import hashlib
 from collections.abc import Mapping
@@ -13,16 +13,16 @@ from veilgrid.mpc.messages import Submission
 
 
 class Notice(msgspec.Struct, frozen=True, tag=True):
-    """A party's word on what a task opened; sites believe ``degree + 1`` equal ones.
+    """A party's report of a task's outputs; sites accept ``degree + 1`` identical reports.
 
     Attributes
     ----------
     task
-        Its number.
+        The task's number.
     result
-        What opened to all, encoded.
+        The encoded public output.
     own
-        By bus of the receiver, what opened behind the pads of its site [sealed 3.4].
+        The padded private output of each of the receiver's sites, by bus [sealed 3.4].
     """
 
     day: bytes
@@ -55,18 +55,19 @@ class Rejoined(msgspec.Struct, frozen=True, tag=True):
 
 
 class Stopped(msgspec.Struct, frozen=True, tag=True):
-    """A party ended a task without a result: the day stops, or is attempted again.
+    """A party's signed notice that it aborted a task; the day then ends or is attempted again.
 
     Attributes
     ----------
     attempt
-        In which attempt.
+        The attempt in which the task was aborted.
     is_lost
-        Whether somebody was only silent: with all parties back, the day can be attempted again.
+        Whether a participant was merely unresponsive, so that the day can be retried when all are
+        back.
     is_silence
-        Whether it is for somebody's silence; what was proved everybody finds out by itself.
+        Whether the cause is a timeout. Every party detects provable misbehaviour by itself.
     cause
-        The word of another party for which this one stopped, encoded; empty if of its own accord.
+        The encoded notice of another party that caused this abort; empty if there was none.
     signature
         The party's signature on all other fields.
     restart
@@ -86,16 +87,16 @@ class Stopped(msgspec.Struct, frozen=True, tag=True):
 
 
 class Again(msgspec.Struct, frozen=True, tag=True):
-    """A party's word to sites that the day begins again; they believe ``degree + 1`` equal ones.
+    """A party's notice to the sites of a new attempt; they accept ``degree + 1`` identical ones.
 
     Attributes
     ----------
     attempt
-        The one that begins.
+        The attempt that begins.
     is_from_bids
-        Whether gate closure was not over yet.
+        Whether gate closure was incomplete and has to be repeated.
     bids
-        What gate closure opened, for sites that have started again; empty if it was not over.
+        The public output of gate closure, for sites that restarted; empty if it was incomplete.
     """
 
     day: bytes
@@ -105,14 +106,14 @@ class Again(msgspec.Struct, frozen=True, tag=True):
 
 
 class DayOver(msgspec.Struct, frozen=True, tag="Over"):
-    """A party's word to who comes back late: the day has ended, and this is what opened.
+    """A party's notice to a late participant that the day has ended, with its outputs.
 
     Attributes
     ----------
     task
-        The number after the last one's.
+        The number of the last task plus one.
     own
-        What opened in the task before, behind the pads of the receiver's sites.
+        The padded private outputs of the last task for the receiver's sites.
     """
 
     day: bytes
@@ -123,7 +124,7 @@ class DayOver(msgspec.Struct, frozen=True, tag="Over"):
 
 
 class DayKey(msgspec.Struct, frozen=True, tag=True):
-    """A party's public key for messages of this day, from itself or passed on."""
+    """A party's ephemeral public key for this day, sent by that party or forwarded."""
 
     day: bytes
     party: str
@@ -131,24 +132,24 @@ class DayKey(msgspec.Struct, frozen=True, tag=True):
 
 
 class DayKeyKept(msgspec.Struct, frozen=True, tag="Keyed"):
-    """Record of a party: its key for messages of this day. Secret."""
+    """A party's journal record of its ephemeral private key. Secret."""
 
     key: bytes
 
 
 class Began(msgspec.Struct, frozen=True, tag=True):
-    """Record of a party or of sites: they take part in an attempt from now on.
+    """Journal record of a party or site process that joins an attempt.
 
     Attributes
     ----------
     returned
-        Processes of sites that had the day begin again, once for each time.
+        The site processes whose restart caused a new attempt, listed once per restart.
     bids
-        Of sites: digest of each one's committed message, by bus.
+        At sites: the digest of each committed bid, by bus.
     seeds
-        Of sites: the seeds of each one's committed message, by bus. Secret.
+        At sites: the seeds of each committed bid, by bus. Secret.
     is_from_bids
-        Of a party: gate closure begins anew, and what was committed to before does not count.
+        At a party: whether gate closure is repeated, so that earlier commitments are void.
     nonces
         At a party: the nonce of each restart in ``returned``.
     submissions
@@ -165,14 +166,14 @@ class Began(msgspec.Struct, frozen=True, tag=True):
 
 
 class Collecting(msgspec.Struct, frozen=True, tag=True):
-    """Record of the settlement agent: its part of gate closure in an attempt.
+    """The settlement agent's journal record of its gate-closure submission in an attempt.
 
     Attributes
     ----------
     seeds
-        What its pads come from. Secret.
+        The seeds from which its pads derive. Secret.
     submission
-        What it sent; sent again after a restart, nobody can tell the difference.
+        The submission, which is resent unchanged after a restart.
     """
 
     attempt: int
@@ -181,14 +182,14 @@ class Collecting(msgspec.Struct, frozen=True, tag=True):
 
 
 class Collected(msgspec.Struct, frozen=True, tag=True):
-    """How a day ended for the settlement agent.
+    """The outcome of a day for the settlement agent.
 
     Attributes
     ----------
     payments : by bus, currency
         Positive: the site pays; negative: it is paid.
     public
-        What the certificate opened to all.
+        The public output of the certificate task.
     """
 
     payments: dict[int, float]
@@ -196,16 +197,17 @@ class Collected(msgspec.Struct, frozen=True, tag=True):
 
 
 class BidsCommitted(msgspec.Struct, frozen=True, tag="Committed"):
-    """Record of a party: gate closure is over, and this is what sites committed to.
+    """A party's journal record of the committed bids after gate closure.
 
     Attributes
     ----------
     session
-        Of the task in which they did.
+        The session of the task in which the sites committed.
     result
-        What opened.
+        The public output of that task.
     shown
-        Client, set and seed where this party could not read its box, and another showed the seed.
+        The client, set and seed wherever this party could not decrypt a seed and another party
+        broadcast it.
     """
 
     session: bytes
@@ -215,14 +217,14 @@ class BidsCommitted(msgspec.Struct, frozen=True, tag="Committed"):
 
 
 class SplittingStates(msgspec.Struct, frozen=True, tag="Wished"):
-    """Record of sites: where they stood, so that another attempt need not begin far off.
+    """The sites' journal record of their ADMM states, which warm-starts a later attempt.
 
     Attributes
     ----------
     own
-        Their buses.
+        The buses of the sites.
     values : (active state, reactive state, active price, reactive price; site, interval)
-        Octets of float64, per-unit and currency per per-unit. Secret, like the sites' data.
+        Float64 bytes, in per-unit and currency per per-unit. As secret as the sites' data.
     """
 
     own: list[int]
@@ -278,17 +280,17 @@ Message = (
 
 
 class DayEnded(msgspec.Struct, frozen=True, tag=True):
-    """A party's last word: what opened over the whole day.
+    """A party's final outcome, with the public outputs of the whole day.
 
     Attributes
     ----------
     round_count
-        Of secure computation.
+        The number of MPC communication rounds.
     trip_count
-        Messages that waited for one another: one a round, and one to and one from the sites of
-        each task in which they speak.
+        The number of messages on the critical path: one per round, plus one to and one from the
+        sites for each task in which they send input.
     over
-        What it tells who comes back late, of all sites.
+        The notice for late participants, with the private outputs of all sites.
     spare
         With four parties, the one that sat out the attempt that counts.
     """
@@ -305,26 +307,27 @@ Record = Began | DayKeyKept | BidsCommitted | DayEnded | LogRecord | AttemptResu
 
 @dataclass(frozen=True)
 class Agreement:
-    """Who takes part in a sealed day, and with which keys; public.
+    """The public list of a sealed day's participants and their keys.
 
     Attributes
     ----------
     day
         Name of the day, unique for these participants.
     parties
-        In the agreed order.
+        The parties, in the agreed order.
     degree
-        Parties that may collude without learning anything.
+        The number of parties that may collude without learning anything.
     box_keys
         The parties' public encryption keys, in order.
     site_keys
         Public signature key of each bus's site.
     groups
-        Where the site of a bus listens.
+        The process that runs the site of each bus.
     agent, agent_key
-        To whom all payments open, and its public signature key; ``None`` = to nobody but the sites.
+        The settlement agent, which learns all payments, and its public signature key. If ``None``,
+        each payment is revealed only to its site.
     attempt
-        From 0; with one more for each time that the coordination begins again after a loss.
+        The number of the attempt, from 0; it increases whenever the day restarts after a failure.
     """
 
     day: bytes
@@ -338,7 +341,7 @@ class Agreement:
     agent_key: bytes = b""
 
     def session(self, task: int) -> bytes:
-        """Return the session of a task: what is said in it counts in no other."""
+        """Return a task's session identifier, which makes its messages invalid in any other."""
         head = b"veilgrid sealed day %d:%s|%d" % (len(self.day), self.day, task)
         if self.attempt:
             head += b"|%d" % self.attempt

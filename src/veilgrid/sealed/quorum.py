@@ -1,4 +1,4 @@
-"""What sites and the settlement agent believe: what more parties say than may be corrupt."""
+"""The quorum rule: accept a value once ``degree + 1`` parties report it."""
 
 from collections.abc import Mapping
 from typing import Final, TypeVar
@@ -12,22 +12,22 @@ _Word = TypeVar("_Word")
 
 WORDS: Final = "words"
 WORDS_NS: Final = 60_000_000_000
-"""Timer for another party's word where the first ones blame nobody alike, and how long it runs."""
+"""Name and duration of the timer for a further abort notice if the first ones disagree."""
 
 
 def agreed(words: Mapping[NodeId, _Word], agreement: Agreement) -> _Word | None:
-    """Return what more parties say alike than may be corrupt, or None."""
+    """Return the value that more than ``degree`` parties report identically, or None."""
     said = list(words.values())
     return next((one for one in said if said.count(one) > agreement.degree), None)
 
 
 class Stops:
-    """Parties' words that a day has stopped.
+    """Collects the parties' notices that a day was aborted.
 
     Attributes
     ----------
     last
-        What follows from those that came; None where they are no more than may be corrupt.
+        The conclusion from the notices so far; None while there are at most ``degree``.
     """
 
     def __init__(self) -> None:
@@ -35,10 +35,10 @@ class Stops:
         self._said: dict[NodeId, Stopped] = {}
 
     def take(self, sender: NodeId, stopped: Stopped, agreement: Agreement) -> bool:
-        """Take a word; return whether no further one can change who is named.
+        """Record a notice; return whether further notices can no longer change the culprits.
 
-        Named is whom more parties blame than may be corrupt. One of the first may be corrupt and
-        blame anybody: where they do not blame alike another's word decides, if it comes.
+        A culprit must be accused by more than ``degree`` parties. One of the first notices may come
+        from a corrupt party and accuse anybody, so if they disagree, a later notice decides.
         """
         if stopped.day != agreement.day or stopped.is_lost:
             return False

@@ -1,8 +1,8 @@
 """The file of a sealed day's public parameters, and the check of a site against it [deploy 4].
 
-The file holds what everybody knows before gate closure (:class:`PublicDay`) and the day's name.
-With it parties, validators and the settlement agent need no scenario, and a process of sites only
-its own.
+The file holds the day's name and everything that is public before gate closure
+(:class:`PublicDay`). With it, parties, validators and the settlement agent need no scenario, and a
+site process needs only its own data.
 """
 
 from collections.abc import Collection, Iterator
@@ -44,14 +44,14 @@ class _File(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Registered:
-    """What the register says.
+    """The contents of the file of public parameters.
 
     Attributes
     ----------
     day
-        Its name.
+        The day's name.
     base_mva
-        Of all per-unit numbers.
+        The base power of all per-unit values.
     """
 
     day: str
@@ -60,7 +60,7 @@ class Registered:
 
     @classmethod
     def of(cls, scenario: Scenario) -> "Registered":
-        """Take from a scenario what everybody may know.
+        """Extract the public parameters from a scenario.
 
         Raises
         ------
@@ -81,18 +81,18 @@ class Registered:
         return tuple(shape.name for shape in self.public.shapes)
 
     def octets(self) -> bytes:
-        """Return the contents of the file; the same from the same register."""
+        """Return the contents of the file, which are deterministic."""
         packed = pack_public(self.public)
         return msgspec.msgpack.encode(_File(FORMAT, self.day, self.base_mva, packed))
 
     @classmethod
     def read(cls, octets: bytes, where: str) -> "Registered":
-        """Read the contents of a file whose digest was compared.
+        """Parse the contents of a file whose digest has been verified.
 
         Raises
         ------
         ConfigError
-            It is no register, or one of another version.
+            It is not a file of public parameters, or it has another version.
         """
         advice = "the operator makes it anew with `veilgrid init --scheme sealed`"
         try:
@@ -106,10 +106,10 @@ class Registered:
 
 
 def unfit(scenario: Scenario, day: Day, own: Collection[str], known: Registered) -> Iterator[str]:
-    """Yield what of a scenario of these buses' owner does not fit the register.
+    """Yield each difference between a site owner's scenario and the public parameters.
 
-    Names, times, tariff and kinds of devices are everybody's and have to be the same. Costs, sizes,
-    forecasts and loads are the owner's alone.
+    Names, times, the tariff and the kinds of devices are public and must match. Costs, sizes,
+    forecasts and loads are private to the owner.
     """
     names = tuple(str(site.name) for site in day.sites)
     register = known.public.register

@@ -1,7 +1,7 @@
-"""What a program that starts a whole sealed day keeps, so that another can go on [sealed 4.6].
+"""The records from which an interrupted local run of a sealed day resumes [sealed 4.6].
 
-Machines persist their own records; who starts them all has everybody's keys as well. All of it is
-as secret as the sites' data and belongs into encrypted journals.
+Each state machine persists its own records, and the program that starts them also persists all
+keys. These are as secret as the sites' data and must be stored in encrypted journals.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -25,18 +25,18 @@ _KEEPER: Final = "own encrypted journal"
 
 
 class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
-    """First record: what is planned, the day's name and everybody's keys. Secret.
+    """The first journal record: the scenario's digest, the day's name and all keys. Secret.
 
     Attributes
     ----------
     digest
-        Of the scenario: another one cannot be gone on with.
+        The digest of the scenario; a run cannot be resumed with another one.
     sites, salts : by bus
-        Seeds of signature keys; keys of salts.
+        The seeds of the sites' signing keys, and their salt keys.
     agent
-        Seed of its signature key.
+        The seed of the settlement agent's signing key.
     site_processes
-        How many processes the sites share; 0 = one program plays everybody.
+        The number of site processes; 0 if all participants run in one process.
     """
 
     digest: bytes
@@ -57,7 +57,7 @@ class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
         party_count: int = 3,
         site_processes: int = 0,
     ) -> "DayBegun":
-        """Draw everything for a new day."""
+        """Generate the name and the keys of a new day."""
         keys = Keys.drawn(party_count, site_count, randomness)
         return cls(
             digest,
@@ -84,34 +84,34 @@ class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
     def incarnation(
         self, records: Mapping[NodeId, Sequence[Any]], keep: Callable[[NodeId, Any], None]
     ) -> Incarnation:
-        """Return how the day goes on from here, played by one program."""
+        """Return the state with which the day resumes in a single process."""
         return Incarnation(self.keys(), self.day, records, keep)
 
 
 Machines = Record | SiteRecord | AgentRecord
-"""What machines of a sealed day persist."""
+"""All record types that the state machines of a sealed day persist."""
 
 
 class MachineRecord(msgspec.Struct, frozen=True, tag="Told"):
-    """A record of one machine, in journals of earlier versions."""
+    """One state machine's record, in the shared journal that earlier versions wrote."""
 
     node: str
     record: Machines
 
 
 Kept = DayBegun | MachineRecord
-"""What the journal of a run holds."""
+"""All record types in the journal of a run."""
 
 
 def bid_count(record: BidsCommitted) -> int:
-    """Return how many sites' bids a party keeps; the settlement agent's message is none."""
+    """Return the number of bids in a party's record, not counting the settlement agent."""
     return sum(sent.client != client_of(AGENT, BID) for sent in record.submissions)
 
 
 def bids_kept(opened: DayBegun, records: Mapping[NodeId, Sequence[Any]]) -> int:
-    """Return how many sites' committed bids all parties have; 0 = there is nothing to go on with.
+    """Return the number of committed bids that all parties hold; 0 if the day cannot resume.
 
-    So it is, too, where the day was begun as often as it may be [sealed 4.6].
+    The result is also 0 if the day has used up its attempts [sealed 4.6].
     """
     committed: dict[NodeId, int] = {}
     for place in range(1, len(opened.boxes) + 1):

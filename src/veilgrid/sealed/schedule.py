@@ -1,4 +1,4 @@
-"""The public schedule of a sealed day: the next task follows from what has opened [sealed 4].
+"""The public schedule of a sealed day, which derives each task from public outputs [sealed 4].
 
 Parties and sites each keep a copy. The copies agree because they depend on opened results alone.
 """
@@ -44,37 +44,39 @@ from veilgrid.sealed.task_kinds import (
 )
 
 COARSEST: Final = 2.0**-5
-"""Price units; the steps in which prices open at first."""
+"""The initial quantisation step of prices, in price units."""
 
 FINER: Final = 64.0
-"""Prices open so many times more finely than they still move; coarser ones cost iterations."""
+"""Ratio of the prices' last change to their quantisation step; coarser steps cost iterations."""
 
 FRESH_STEPS: Final = 3
-"""Network steps, the present one included, for which an interval with other bounds is fresh."""
+"""Network steps, including this one, for which a change of the active set counts as recent."""
 
 SUSPICION: Final = (4, 8, 16, 32, 64, 128)
-"""Iterations from which a bound far above the cost makes the day suspect of being infeasible."""
+"""First iteration at which a dual bound far above the cost suggests an infeasible day."""
 
 VOLTAGES_INTERVAL: Final = 4
 RATINGS_INTERVAL: Final = 12
-"""Network steps from one that looks for exceeded rows to the next."""
+"""Network steps between two checks for violated constraints outside the working set."""
 
 QUIET_AFTER: Final = 8
 RARER: Final = 4
-"""Once no row has come into play for so many steps, looks are so many times as rare."""
+"""After this many steps without a new constraint, such checks become this many times rarer."""
 
 INNER_PU: Final = 5e-6
-"""Per-unit, kept from limits while answers still disagree. It begins alike on every day: what would
-set it by the worth of limits would have to open."""
+"""Safety margin to the limits while the sites' answers still differ from targets, per-unit.
+
+It starts at the same value every day, because adapting it would reveal the shadow prices.
+"""
 
 NEARER: Final = 0.125
-"""What is left of that distance once it alone keeps a day from its end."""
+"""Factor that shrinks the safety margin once it alone prevents convergence."""
 
 INNER_MIN_PU: Final = INNER_PU * NEARER**2
 
 DEAR_FROM: Final = 64
 DEAR_FOR: Final = 12
-"""From this iteration on, a gap that was too wide for so many is laid to that distance, too."""
+"""From which iteration, and after how many with too wide a gap, the margin is also shrunk."""
 
 BALANCED_MOVES: Final = 5
 """Number of recent moves of prices and targets from which penalties are balanced."""
@@ -89,7 +91,7 @@ INFEASIBLE: Final = "infeasible"
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What opened in one iteration: cost and network gap in price units, and the residual."""
+    """The public outputs of an iteration: cost and network gap in price units, and the residual."""
 
     iteration: int
     cost: float
@@ -100,21 +102,21 @@ class Seen:
 
 @dataclass
 class TaskSchedule:
-    """Where a day stands.
+    """The public progress of a day, which determines its next task.
 
     Attributes
     ----------
     register
-        With the inner distance in force.
+        The public parameters, with the current safety margin to the limits.
     excluded
         Buses that take their fallback, with the reason.
     absent
-        Those of them without a bid that counts, and the settlement agent if it sent nothing.
+        The excluded buses without a valid bid, and the settlement agent if it sent nothing.
     refused
-        Cost, iterations and what opened of plans that the AC power flow refused.
+        Cost, iterations and public outputs of the plans that the AC power flow rejected.
     bindings, registers, state_tasks, kept
-        By step of the network: its active set, the register it ran under, its task, and its prices
-        behind pads that nobody knows.
+        For each network step: its active set, its public parameters, its task, and its prices under
+        pads that no party knows.
     answer_tasks, site_gap_tasks
         By iteration, the task of that kind if there was one.
     mixtures
@@ -188,9 +190,9 @@ class TaskSchedule:
 
     @property
     def looks(self) -> Looks:
-        """Which rows the present network step looks at besides those in play.
+        """The constraints outside the working set that the current network step checks.
 
-        New rows turn up early; plans are checked against all before they are accepted.
+        New constraints usually enter early. A plan is checked against all before it is accepted.
         """
         iteration = self.task.iteration
         last, earlier = (self.bindings.get(iteration - 1 - back) for back in (0, QUIET_AFTER))
@@ -203,15 +205,15 @@ class TaskSchedule:
 
     @property
     def is_patient(self) -> bool:
-        """Whether answers are compared with limits only once they have settled.
+        """Whether answers are checked against the limits only once they have settled.
 
-        On a long day they are compared in any case.
+        After many iterations they are checked in any case.
         """
         last = min(DEAR_FROM, self.settings.iteration_count_max)
         return 1 < self.task.iteration < last
 
     def fresh(self, step: int) -> frozenset[int]:
-        """Return the intervals in which other bounds hold than a few network steps before."""
+        """Return the intervals whose active set changed in the last few network steps."""
         return frozenset(t for t, at in self._changed_at.items() if at > step - FRESH_STEPS)
 
     @property
@@ -301,7 +303,7 @@ class TaskSchedule:
         }
 
     def advance(self, result: dict[str, Any]) -> None:
-        """Go on to the next task."""
+        """Move to the next task, given the public output of the current one."""
         missing = result.get("missing")
         if missing:
             self._leave_out(missing)
@@ -338,13 +340,13 @@ class TaskSchedule:
 
     @property
     def _grain(self) -> int:
-        """Places of prices that stay shut: these open about as finely as they still move."""
+        """The number of hidden low bits of prices, which follows how much they still change."""
         step = self._residual / math.sqrt(self.register.reach or 1.0) / FINER
         step = min(step, COARSEST)
         return max(math.frexp(step)[1] - 1 + POWER_BITS, 0) if step > 0.0 else 0
 
     def _narrow(self, result: dict[str, Any]) -> None:
-        """Plan again within limits narrowed by what opened about a refused plan."""
+        """Plan again, with limits tightened by the public outputs of a rejected plan."""
         shown, register = result["electrical"]["shown"], self.register
         self.refused.append(
             {"cost": result["cost"], "iterations": len(self.history), "shown": shown}
@@ -357,9 +359,10 @@ class TaskSchedule:
         self._restart()
 
     def begin_again(self) -> None:
-        """Begin the coordination anew with the bids as they were committed to, after a loss.
+        """Restart ADMM from the committed bids after a failure.
 
-        Who was left out later may come back: it is found out again if it has to be.
+        Sites that were excluded after gate closure take part again, and are excluded again if they
+        still misbehave.
         """
         for bus in [bus for bus in self.excluded if bus not in self.absent]:
             del self.excluded[bus]
@@ -374,7 +377,7 @@ class TaskSchedule:
         self._restart()
 
     def _leave_out(self, missing: list[list[Any]]) -> None:
-        """Give up on sites: they take their fallback, and the coordination starts anew."""
+        """Exclude sites, which take their fallback, and restart ADMM."""
         for bus, reason in missing:
             if self.task.kind == BIDS:
                 self.absent.add(int(bus))
@@ -433,7 +436,7 @@ class TaskSchedule:
         self._begin(iteration + 1)
 
     def _rebalance(self, stiffer: list[int], softer: list[int]) -> None:
-        """Change the penalties of some intervals; what was mixed before is of another map."""
+        """Change the penalties of some intervals, which invalidates the Anderson history."""
         flags = np.zeros((2, self.register.interval_count), bool)
         flags[0, stiffer], flags[1, softer] = True, True
         if self.balance.change(*flags):
@@ -449,7 +452,7 @@ class TaskSchedule:
             self._continue(iteration)
 
     def _begin(self, iteration: int) -> None:
-        """Begin an iteration: with a look at the answers where one is due, else with states."""
+        """Begin an iteration with an answer task if one is due, and otherwise with a state task."""
         # After a warm start or a change of penalties the sites do not start at their shared states.
         is_same = np.array_equal(self.registers[iteration - 1].softness, self.register.softness)
         is_rebased = iteration < FIRST_PROVABLE or not is_same
@@ -492,10 +495,10 @@ class TaskSchedule:
             self._resume(iteration)
 
     def _come_nearer(self, seen: Seen) -> None:
-        """Keep less from limits where the gap that is left is what the distance costs.
+        """Shrink the safety margin if its cost accounts for the remaining gap.
 
-        That is so if nobody moves any more. It is likely if the gap stays: where the distance can
-        hardly be kept, prices climb for it through hundreds of iterations.
+        That is certain if the iterates no longer move. It is likely if the gap persists: if the
+        margin can barely be met, prices keep rising for hundreds of iterations.
         """
         is_apart = seen.residual < INNER_PU and seen.gap > self._allowed
         is_dear = (
@@ -509,7 +512,7 @@ class TaskSchedule:
 
     @property
     def _allowed(self) -> float:
-        """By how much the plan that is claimed may cost more than the cheapest, price units."""
+        """The allowed optimality gap of the reported plan, in price units."""
         return self._tolerances.allowed(self._claimed[0])
 
     @property
@@ -517,7 +520,7 @@ class TaskSchedule:
         return Tolerances(self.settings.gap_max, self.settings.excess_max, self.turnover_min)
 
     def _bring_in(self, exceeded: list[list[int]]) -> None:
-        """Let the next steps look at exceeded rows that none so far knew."""
+        """Add newly found violated constraints to the working set of the next steps."""
         latest = max(self.bindings)
         active = self.bindings[latest].active()
         for number, interval in exceeded:
@@ -554,7 +557,7 @@ class TaskSchedule:
             self._resume(iteration)
 
     def _resume(self, iteration: int) -> None:
-        """Go on after answers that did not end the day, with a spot check if one is due."""
+        """Continue after answers that did not end the day, with a spot check if one is due."""
         answered = sorted(self.answer_tasks)
         check = self._watch.select(answered, self._coin, is_last=self._is_last(iteration))
         if check is None:

@@ -1,4 +1,4 @@
-"""A sealed day from its data to its plan: who knows what, the machines, and one way to run them."""
+"""Plan a sealed day in one process: build all state machines, run them and collect the plan."""
 
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -42,16 +42,16 @@ from veilgrid.secret import Randomness, Secret
 
 @dataclass(frozen=True)
 class Incarnation:
-    """The part of a day that one program plays, for everybody: begun before, or new.
+    """The keys and journals of one in-process run of a day, which may resume an earlier run.
 
     Attributes
     ----------
     keys, day
-        Everybody's keys and the day's name; those of the earlier incarnation.
+        All keys and the day's name, which are those of the earlier run if there was one.
     records
-        What the machines of an earlier incarnation persisted, by name.
+        The records that each state machine persisted in the earlier run, by name.
     keep
-        Called with each record of this incarnation; it is durable when the call returns.
+        Called with each new record, which must be durable when the call returns.
     """
 
     keys: Keys
@@ -61,13 +61,13 @@ class Incarnation:
 
     @staticmethod
     def name(randomness: Randomness) -> bytes:
-        """Draw a day's name."""
+        """Generate a random name for a day."""
         return b"day " + randomness.octets(16).hex().encode()
 
 
 @dataclass(frozen=True)
 class Cast:
-    """The machines of one day, and the threads that solve sites."""
+    """The state machines of one day, and the thread pool that solves the sites' problems."""
 
     machines: dict[NodeId, Machine]
     group: SiteGroup
@@ -85,9 +85,9 @@ def cast_of(
     start: SplittingStates | None = None,
     incarnation: Incarnation | None = None,
 ) -> Cast:
-    """Make all parties, one group with all sites, and the settlement agent.
+    """Create all parties, one group with all sites, and the settlement agent.
 
-    Keys are fresh unless those of an incarnation.
+    The keys are fresh unless ``incarnation`` provides them.
     """
     keys = (
         incarnation.keys if incarnation else Keys.drawn(party_count, len(public.shapes), randomness)
@@ -142,7 +142,7 @@ def cast_of(
 
 @dataclass
 class Driven:
-    """What came of running machines: outcomes in order, messages and their octets."""
+    """The outcomes of a run of state machines in order, and its message and byte counts."""
 
     outcomes: Mapping[NodeId, list[Any]]
     message_count: int
@@ -156,10 +156,10 @@ def step_in_memory(
     until: NodeId | None = None,
     keep: Callable[[NodeId, Any], None] | None = None,
 ) -> Driven:
-    """Run machines in this process until nobody has anything left to do.
+    """Run state machines in this process until none has anything left to do.
 
-    Timers fire only where ``until`` names a machine that has to come to an end. ``watch`` and
-    ``keep`` are those of :class:`~veilgrid.runtime.in_memory.InMemory`.
+    Timers fire only if ``until`` names a machine that must finish. ``watch`` and ``keep`` are
+    passed to :class:`~veilgrid.runtime.in_memory.InMemory`.
     """
     memory = InMemory(machines, watch=watch, keep=keep)
     memory.run(lambda: until is not None and not memory.outcomes[until])
@@ -185,25 +185,26 @@ def plan_sealed(
     Parameters
     ----------
     day, limits
-        What to plan and within which limits. One program holds all sites' data here; what each
-        machine gets is what it would get in a deployment.
+        The day and its network limits. This process holds all sites' data, but each state machine
+        receives only what it would receive in a deployment.
     randomness
-        The system's, unless a run is to be repeated.
+        System randomness, or a seeded source for a reproducible run.
     settings
-        Of the coordination.
+        The ADMM settings.
     party_count, degree
-        Of the committee.
+        The number of parties, and the number that may collude.
     progress
-        Called once an iteration; an exception from it ends the run.
+        Called once per iteration; an exception from it ends the run.
     is_recorded
-        Whether the day goes on a ledger, in this process as well.
+        Whether the day is also recorded on an in-process ledger.
     start
-        ``warm`` of the last day's outcome, used from the second iteration on; one that does not
-        fit (:meth:`.start.Start.misfit`), or anything else, is left aside.
+        ``warm`` of the previous day's outcome, used from the second iteration on. It is ignored if
+        it does not fit (:meth:`.warm_start.Start.misfit`) or has another type.
     incarnation
-        What an earlier run left of the same day, and where this one keeps what machines persist.
+        The records of an earlier run of the same day, and the store for new records.
     alone
-        By bus, the plan that gains are measured against; ``None`` = the cheapest at the tariff.
+        Each bus's stand-alone plan, against which gains are measured; ``None`` for the cheapest
+        plan at the tariff.
 
     Raises
     ------
@@ -245,9 +246,9 @@ def on_ledger(
     salts: Mapping[int, bytes],
     randomness: Randomness,
 ) -> Coordination:
-    """Put a day that has its plan on a ledger, open until it is settled.
+    """Record a planned day on a ledger, which stays open until the day is settled.
 
-    ``digests`` are of committed bids, ``salts`` of commitments to payments, by bus.
+    By bus, ``digests`` identify the committed bids and ``salts`` belong to the payment commitments.
     """
     from veilgrid.sealed.ledger.record import recorded
 
@@ -275,7 +276,7 @@ def _narrowed(
 
 
 class IterationWatch:
-    """Shows iterations as they open."""
+    """Reports each iteration to a progress callback as soon as its outputs are public."""
 
     def __init__(self, schedule: TaskSchedule, unit: float, progress: ProgressSink | None) -> None:
         self._schedule, self._unit, self._progress = schedule, unit, progress
@@ -283,7 +284,7 @@ class IterationWatch:
         self._shown = 0
 
     def __call__(self) -> None:
-        """Show what is new."""
+        """Report the iterations since the last call."""
         seen = self._schedule.history
         if len(seen) < self._shown:
             self._shown = 0  # The coordination began anew.
@@ -297,7 +298,7 @@ class IterationWatch:
 
 
 def blank(day: Day, status: RunStatus, history: Sequence[Progress]) -> Coordination:
-    """Return what is known of a day that was ended before it had a plan."""
+    """Return the result of a day that was stopped before it had a plan."""
     prices = np.zeros((len(day.sites), day.interval_count))
     return Coordination(
         status=status, setpoints=[], price_p=prices, price_q=prices, history=tuple(history)
@@ -307,9 +308,9 @@ def blank(day: Day, status: RunStatus, history: Sequence[Progress]) -> Coordinat
 def coordination_of(
     day: Day, driven: Driven, group: NodeId, unit: float, limits: Limits | None = None
 ) -> Coordination:
-    """Put together what a run came to, from what each site knows for itself.
+    """Assemble the result of a run from each site's private outputs.
 
-    ``limits`` are those of the day at its beginning; ``None`` = of its network.
+    ``limits`` are the day's initial limits; ``None`` means those of its network.
     """
     outcomes = driven.outcomes.get(group, [])
     # The sites' word first: they name whom more parties blame than may be corrupt.

@@ -1,4 +1,4 @@
-"""What a sealed day cannot do, found out before it begins."""
+"""Size limits and known shortcomings of the sealed scheme, checked before a day starts."""
 
 from typing import Final
 
@@ -9,7 +9,7 @@ from veilgrid.grid.lindistflow import INNER_RADIUS, Limits
 from veilgrid.scenario.scenario import Scenario
 
 SIZE_MAX: Final = 500_000
-"""Buses times intervals; for each a party keeps some 27 kB until the certificate is checked."""
+"""Maximum buses times intervals; a party holds about 27 kB for each until the certificate."""
 
 
 def check_size(day: Day | Scenario) -> None:
@@ -22,7 +22,7 @@ def check_size(day: Day | Scenario) -> None:
 
 
 def shortcomings(day: Day) -> list[str]:
-    """Return where the plan of this day may cost more than that of other schemes."""
+    """Return the reasons why this day's plan may cost more than under other schemes."""
     found = []
     if len(Limits.of(day.network).rated):
         found.append(f"sealed uses ratings to between {100 * INNER_RADIUS:.1f} and 100 %")

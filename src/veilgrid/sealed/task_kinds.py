@@ -1,4 +1,4 @@
-"""What computations a sealed day is made of [sealed 4.3]."""
+"""The kinds of tasks, each a separate MPC computation, that make up a sealed day [sealed 4.3]."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -16,17 +16,17 @@ DONE: Final = "done"
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """One computation of the committee.
+    """One MPC computation of the parties.
 
     Attributes
     ----------
     number
-        Of the computation; differs also between repetitions.
+        The sequence number of the computation, which differs between repetitions too.
     kind
         :data:`BIDS`, :data:`STATE`, :data:`ANSWER`, :data:`SITE_GAP`, :data:`RAY`,
         :data:`INFEASIBILITY`, :data:`CHALLENGE` or :data:`CERTIFICATE`.
     iteration
-        Of the coordination, from 1.
+        The ADMM iteration, from 1.
     """
 
     number: int

@@ -1,4 +1,4 @@
-"""Where the sites of a sealed day stood at its end, for the next day to begin from [sealed 4.9]."""
+"""Warm start of a sealed day from the sites' final ADMM states of the day before [sealed 4.9]."""
 
 from dataclasses import dataclass, field
 
@@ -8,16 +8,16 @@ from veilgrid.sealed.messages import SplittingStates
 
 @dataclass(frozen=True)
 class Start:
-    """Where the sites of one day stood at its end, to begin another from.
+    """The sites' final ADMM states of one day, from which another day can start.
 
     Attributes
     ----------
     names
-        Of the sites with a choice.
+        The names of the sites with flexible devices.
     interval_count, base_mva
-        In which the numbers are.
+        The horizon and the base power to which the states refer.
     last_states
-        Targets and prices, as sites keep them for another attempt.
+        The targets and prices, in the form in which sites journal them.
     """
 
     names: tuple[str, ...]
@@ -27,12 +27,12 @@ class Start:
 
     @classmethod
     def of(cls, day: Day, last_states: SplittingStates) -> "Start":
-        """Keep where the sites of a day stand."""
+        """Create a warm start from the final states of a day."""
         names = tuple(str(day.sites[bus].name) for bus in day.flexible)
         return cls(names, day.interval_count, day.network.base_mva, last_states)
 
     def misfit(self, day: Day) -> str | None:
-        """Say why another day cannot begin from here; None if it can."""
+        """Return why another day cannot start from these states; None if it can."""
         names = tuple(str(day.sites[bus].name) for bus in day.flexible)
         if self.interval_count != day.interval_count:
             return f"it has {day.interval_count} intervals, the last day {self.interval_count}"
@@ -44,6 +44,6 @@ class Start:
 
     @staticmethod
     def fitted(start: object, day: Day) -> SplittingStates | None:
-        """Return what sites begin from, if there is anything and it fits."""
+        """Return the states to start from, if there are any and they fit the day."""
         is_fit = isinstance(start, Start) and start.misfit(day) is None
         return start.last_states if isinstance(start, Start) and is_fit else None

@@ -148,7 +148,7 @@ class SourceApi:
     # -- the process ------------------------------------------------------------------------------
 
     async def run(self, member: NodeProcess) -> None:
-        """Serve sources and say when intervals end, until cancelled."""
+        """Serve sources and signal the end of each interval, until cancelled."""
         self._member = member
         self._context = self._credentials.open_context()
         self._context.num_tickets = 0  # No source resumes a session.
@@ -201,7 +201,7 @@ class SourceApi:
             raise SetupError(f"cannot listen for sources on {where}; {advice}") from None
 
     async def _renew(self) -> None:
-        """Take up a new certificate when there is one."""
+        """Reload the TLS certificate when it changes."""
         certificate = self._credentials.certificate
         before = _modified_time(certificate)
         while True:
@@ -264,7 +264,7 @@ class SourceApi:
         return _json(functions, 200) if functions else _to_response(_unknown_source(source))
 
     async def _round(self, request: Request) -> Response:
-        """Answer as soon as a round takes readings; 204 if none has begun for a while."""
+        """Respond as soon as a round accepts readings; 204 if none opens before the timeout."""
         source, after = request.query_params.get("source", ""), request.query_params.get("after")
         question = request.query_params.get("question", "")
         agreed = self._questions.get(question)
@@ -315,7 +315,7 @@ class SourceApi:
         return _to_response(await self._forward(request, joining))
 
     async def _reading(self, request: Request) -> Response:
-        """Answer when the round is over, with its figure; or at once, why a reading is too late."""
+        """Respond with the round's result when it ends, or at once if the reading is late."""
         reading = await _body(request, Reading)
         if isinstance(reading, Answer):
             return _to_response(reading)
@@ -349,7 +349,7 @@ class SourceApi:
     # -- what organisations ask -------------------------------------------------------------------
 
     async def _ask(self, request: Request) -> Response:
-        """Answer with the next figure; call a round for it if none is due."""
+        """Respond with the next result, starting a round for it if none is due."""
         asking = await _body(request, Asking)
         if isinstance(asking, Answer):
             return _to_response(asking)
@@ -413,7 +413,7 @@ def _allow_connections(count: int) -> None:
 
 
 async def clocks(questions: Mapping[str, Agreed], post: Callable[[QuestionEvent], None]) -> None:
-    """Say of each question when its intervals end, until cancelled."""
+    """Signal the end of each query's intervals, until cancelled."""
 
     def due(name: str) -> Callable[[Due], None]:
         return lambda ended: post(QuestionEvent(name, ended))
@@ -424,7 +424,7 @@ async def clocks(questions: Mapping[str, Agreed], post: Callable[[QuestionEvent]
 
 
 async def clock(every_s: int, post: Callable[[Due], None]) -> None:
-    """Say when each interval ends, until cancelled; intervals divide the day in UTC."""
+    """Signal the end of each interval, until cancelled; intervals divide the UTC day."""
     while True:
         due = (math.floor(time.time() / every_s) + 1) * every_s
         while (left := due - time.time()) > 0:

@@ -36,12 +36,12 @@ class FigureTopics:
         self._client.loop_start()
 
     def close(self) -> None:
-        """Leave the broker; what is retained there stays."""
+        """Disconnect from the broker; retained messages stay there."""
         self._client.disconnect()
         self._client.loop_stop()
 
     def publish(self, line: bytes, figure: dict[str, Any]) -> None:
-        """Put a signed figure in the place of the one before."""
+        """Publish a signed result, replacing the previous one."""
         messages = _messages(line, figure, self._broker)
         self._newest[figure.get("question", "")] = messages
         if self._client.is_connected():

@@ -1,4 +1,4 @@
-"""One process of a committee: a party or the coordinator, interval after interval."""
+"""The long-running process of a committee's party or coordinator."""
 
 import logging
 import math
@@ -66,14 +66,14 @@ _log = logging.getLogger("veilgrid.node")
 
 
 def agreed_of(settings: Settings) -> dict[str, Agreed]:
-    """Return what the process's files say of the committee, by question.
+    """Return the shared configuration of each query from the process's files.
 
     Raises
     ------
     ConfigError
-        Everything that is wrong with the questions and their sources.
+        Lists all errors in the queries and their sources.
     SetupError
-        The file is missing, or not everybody's.
+        The file is missing or differs from the one that the committee agreed on.
     """
     path, deployment = settings.register_path, settings.deployment
     file = read_questions(settings.register_octets().decode(errors="replace"), str(path))
@@ -86,7 +86,7 @@ def agreed_of(settings: Settings) -> dict[str, Agreed]:
 
 
 def timing_of(settings: Settings, agreed: Agreed) -> Timing:
-    """Return how long parties wait for sources and for each other."""
+    """Return the parties' timeouts for sources and for each other."""
     patience_s = settings.deployment.patience_s
     return Timing(
         intake_ns=int((agreed.file.window_s + patience_s) * 1e9),
@@ -97,14 +97,14 @@ def timing_of(settings: Settings, agreed: Agreed) -> Timing:
 
 @dataclass(slots=True)
 class CommitteeProcess:
-    """A process of a committee, until it is stopped.
+    """A committee process that runs until it is stopped.
 
     Attributes
     ----------
     wait_s
-        For the other organisations, at first.
+        Timeout for the other organisations at startup.
     out
-        Folder for the file of figures; None: ``figures`` beside the directory.
+        Folder for the results log; None means ``figures`` next to the deployment file.
     """
 
     settings: Settings
@@ -208,7 +208,7 @@ class CommitteeProcess:
 
 
 async def _keep_time(me: NodeId, questions: Mapping[str, Agreed], member: NodeProcess) -> None:
-    """Tell a party's machine what its own clock says, so that it need not believe others."""
+    """Post the local time to a party's machine, so that it need not trust the coordinator's."""
 
     def post(due: QuestionEvent) -> None:
         member.post(Received(me, due))
@@ -220,7 +220,7 @@ async def _keep_time(me: NodeId, questions: Mapping[str, Agreed], member: NodePr
 
 
 def _part(settings: Settings, questions: Mapping[str, Agreed], intake: SourceApi | None) -> Part:
-    """Return what a process does: which machines, which records, what runs beside them."""
+    """Return a process's role: its state machines, record types and background tasks."""
     is_party = intake is None
     make = _party if is_party else _coordinator
     of_one = party.needed if is_party else coordinator.needed

@@ -33,7 +33,7 @@ class ResultsLog:
             self._last[figure.get("question", "")] = figure["round"]
 
     def write(self, line: bytes, question: str, number: int) -> bool:
-        """Append a figure; return False if it is there already."""
+        """Append a result; return False if the log already has it."""
         if number <= self._last.get(question, 0):
             return False
         with self._path.open("ab") as file:

@@ -1,4 +1,4 @@
-"""The folder of a new committee: directory, questions, keys, an invitation for each source."""
+"""Create a new committee's folder: membership file, queries, keys and the sources' invitations."""
 
 import hashlib
 import json
@@ -57,20 +57,20 @@ _HELD: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommitteePlan:
-    """What to scaffold.
+    """The settings of a new committee.
 
     Attributes
     ----------
     file
-        What is computed; the sources' invitations are made here.
+        The queries and sources; the sources' invitations are generated here.
     file_names
-        Of the invitations, by source.
+        The file name of each source's invitation.
     parties
-        Processes whose keys are made here; those of ``requests`` come on top.
+        The number of parties whose keys are generated here, in addition to ``requests``.
     degree
-        So many parties together learn nothing; None: the most possible.
+        The number of parties that may collude; None for the maximum.
     patience_s
-        So long parties wait for each other before they go on without one.
+        Timeout after which the parties continue without an unresponsive one.
     """
 
     name: str
@@ -86,12 +86,12 @@ class CommitteePlan:
 
 
 def create_committee(folder: Path, plan: CommitteePlan) -> tuple[list[ProcessEntry], list[str]]:
-    """Write the folder, completely or not at all; return the processes, and remarks.
+    """Write the folder atomically; return the processes and any warnings.
 
     Raises
     ------
     InputError
-        Everything that cannot be.
+        Lists all invalid settings.
     SetupError
         The folder exists and is not empty, or cannot be written.
     """
@@ -101,7 +101,7 @@ def create_committee(folder: Path, plan: CommitteePlan) -> tuple[list[ProcessEnt
 
 
 def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]:
-    """Refuse what cannot be; return what a person should know of the rest."""
+    """Reject invalid settings, and return warnings about the valid ones."""
     others = [one.entry for request in requests for one in request.processes]
     count = plan.parties + len([one for one in others if one.role == "party"])
     findings = list(committee_findings({"party": count, "coordinator": 1}, "--parties"))
@@ -144,7 +144,7 @@ def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]
 
 
 def _as_option(finding: Finding) -> Finding:
-    """Name the option, and not the key of a file that is not written yet."""
+    """Refer to the command-line option instead of the key of a file that does not exist yet."""
     where = finding.where.removeprefix(f"{QUESTION}, ")
     if where.startswith("key "):
         option = where.removeprefix("key ").removesuffix("_s").replace("_", "-")
@@ -157,7 +157,7 @@ def _as_option(finding: Finding) -> Finding:
 def _fill(
     folder: Path, plan: CommitteePlan, requests: Sequence[SigningRequest], home: Path
 ) -> list[ProcessEntry]:
-    """Fill ``folder``, which will be called ``home``."""
+    """Write all files into ``folder``, which is later renamed to ``home``."""
     Authority.create(f"{plan.name} development authority"[:64]).save(folder / "authority")
     keys = KeyFolder(folder)
     names = [COORDINATOR, *(f"party-{number}" for number in range(1, plan.parties + 1))]
@@ -200,7 +200,7 @@ def _invite(
     processes: Sequence[ProcessEntry],
     signers: Mapping[str, Signer],
 ) -> None:
-    """Write a file for each source."""
+    """Write an invitation file for each source."""
     coordinator = next(one for one in processes if one.role == "coordinator")
     authority = (folder / "authority" / "ca.pem").read_text(encoding="ascii")
     parties = tuple(PartyKey(one.node, one.verify_key) for one in processes if one.role == "party")

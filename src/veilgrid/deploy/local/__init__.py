@@ -1,1 +1,1 @@
-"""One day run by processes on a single host."""
+"""Run one day with a process per role on a single host."""

@@ -1,4 +1,4 @@
-"""A masked day by processes: operator, validators, workers, sites [masked 11]."""
+"""Run a masked day with operator, validators, workers and sites as processes [masked 11]."""
 
 import tempfile
 from collections.abc import Callable, Iterator
@@ -32,7 +32,7 @@ _ATTESTED = "veilgrid.deploy.attested_roles:"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Size:
-    """How many processes of each role."""
+    """The number of processes of each role."""
 
     validators: int = 4
     workers: int = 2
@@ -45,10 +45,10 @@ def specs_of(
     patience: Patience | None = None,
     evidence: Files | None = None,
 ) -> list[ProcessSpec]:
-    """Say what each process of a day runs and is told; nobody is told another site's bid.
+    """Return each process's factory and arguments; none receives another site's bid.
 
-    ``evidence`` names a software root and a policy: with them, all but the operator show evidence
-    of attestation, and validators ask for it.
+    ``evidence`` names a software root key and a policy. With it, all processes but the operator
+    present attestation evidence, which the validators require.
     """
     day, limits = with_own_rule_choices(day), Limits.of(day.network)
     agreement = agreement_of(
@@ -92,7 +92,7 @@ def specs_of(
 
 
 def result_told(result: DayResult) -> dict[str, Any]:
-    """Write how a day ended, as JSON has it."""
+    """Return the result of a day as a JSON object."""
     return {
         "status": result.status,
         "cost": result.cost,
@@ -111,7 +111,7 @@ def result_told(result: DayResult) -> dict[str, Any]:
 
 
 class DayDeployment:
-    """A day by processes: started, watched, ended."""
+    """A masked day that is running in separate processes."""
 
     def __init__(self, deployment: Deployment, agreement: LedgerAgreement) -> None:
         self.deployment, self.agreement = deployment, agreement
@@ -119,7 +119,7 @@ class DayDeployment:
 
     @property
     def processes(self) -> list[dict[str, object]]:
-        """What runs: name, role, process id."""
+        """The name, role and process id of each process."""
         roles = {self.agreement.operator: "operator"}
         roles |= dict.fromkeys(self.agreement.validators, "validator")
         roles |= dict.fromkeys(self.agreement.workers, "worker")
@@ -140,7 +140,7 @@ class DayDeployment:
 
     @property
     def result(self) -> DayResult | None:
-        """How the day ended, None before."""
+        """The result of the day; None until it has ended."""
         ended = [o for o in self._outcomes() if isinstance(o, DayResult)]
         return ended[-1] if ended else None
 
@@ -152,11 +152,11 @@ class DayDeployment:
 
     @property
     def seconds(self) -> float:
-        """From the start of the operator's machine to its last outcome; starting is not in it."""
+        """The time from the start of the operator's machine to its last outcome."""
         return self.deployment.seconds(NodeId(self.agreement.operator))
 
     def wait(self, timeout_s: float, watch: Callable[[StepEnded], None] | None = None) -> bool:
-        """Wait for the end of the day; False if time ran out or the operator has gone."""
+        """Wait for the end of the day; return False on timeout or if the operator exited."""
 
         def is_over() -> bool:
             steps = self.steps
@@ -185,9 +185,9 @@ def deployed(
     patience: Patience | None = None,
     start_timeout_s: float = 120.0,
 ) -> Iterator[DayDeployment]:
-    """Start a day by processes; leaving ends every process that was started, by its pid.
+    """Start the processes of a day, and stop each of them by its pid on exit.
 
-    Evidence is made by software with a root made for the occasion: it is not hardware.
+    Attestation evidence is signed in software with a temporary root key, not by hardware.
     """
     agreement = agreement_of(
         day,

@@ -1,7 +1,7 @@
-"""Machines of a sealed day that also tell who started them how it goes.
+"""Wrappers of a sealed day's state machines that report progress to the supervising process.
 
-What a party tells has opened to all anyway. Sites tell where they stood at the end, for the next
-day to begin from: that is as secret as their data, and only for who has given it to them.
+A party reports only public outputs. Sites report their final ADMM states, from which the next day
+is warm-started. These are as secret as their data and go only to the process that supplied it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,13 +21,13 @@ from veilgrid.signature import Signs
 
 
 class BidsGathered(msgspec.Struct, frozen=True, tag="Gathered"):
-    """Gate closure is over: the digest of each site's committed bid, by bus; the party keeps it."""
+    """Report that a party has journalled the committed bids, with their digests by bus."""
 
     digests: dict[int, bytes]
 
 
 class Iterated(msgspec.Struct, frozen=True, tag=True):
-    """What opened in one iteration; cost and gap in price units."""
+    """The public outputs of one iteration; cost and gap are in price units."""
 
     iteration: int
     cost: float
@@ -36,7 +36,7 @@ class Iterated(msgspec.Struct, frozen=True, tag=True):
 
 
 class FinalState(msgspec.Struct, frozen=True, tag="Stood"):
-    """Where the sites of a process stood when the day had its plan. Secret."""
+    """The ADMM states of a process's sites when the plan was final. Secret."""
 
     last_states: SplittingStates
 
@@ -45,7 +45,7 @@ ProgressEvent = BidsGathered | Iterated | FinalState
 
 
 class WatchedParty:
-    """A party that tells each iteration as it opens, and when bids are committed and kept."""
+    """A party that reports each iteration, and when the committed bids are journalled."""
 
     def __init__(self, party: TaskRunner, *, has_bids: bool) -> None:
         self._party, self._has_bids, self._shown = party, has_bids, 0
@@ -70,7 +70,7 @@ class WatchedParty:
 
 
 class WatchedSites:
-    """Sites of one process that tell at the end where they stand."""
+    """A site process that reports its final ADMM states."""
 
     def __init__(self, group: SiteGroup) -> None:
         self._group = group

@@ -1,8 +1,8 @@
-"""What a run of a sealed day keeps so that it can go on after it was cut short.
+"""The journals from which an interrupted sealed run resumes.
 
-Beside the folder of results, ``DIR.unfinished`` has a key and journals encrypted under it, for
-their owner only: one with everybody's keys, and one of each process with what that process keeps.
-It is gone once the results are written.
+The folder ``DIR.unfinished``, next to the results folder, holds a key and journals encrypted under
+it, all readable only by their owner. One journal has the keys of all participants, and each process
+has one for its own records. The folder is removed once the results are written.
 """
 
 import hashlib
@@ -40,13 +40,13 @@ LogCallback = Callable[[str], None]
 
 
 def folder_of(target: Path) -> Path:
-    """Return where a run that writes to ``target`` keeps what it needs to go on."""
+    """Return the folder of the journals of a run that writes its results to ``target``."""
     path = target.absolute()
     return path.with_name(path.name + ".unfinished")
 
 
 def check_kept(target: Path) -> None:
-    """Refuse a folder of others where a run would keep what it needs to go on."""
+    """Raise an error if the journals' folder holds anything that is not ours."""
     folder = folder_of(target)
     found = {one.name for one in folder.iterdir()} if folder.is_dir() else set()
     names = {name.removesuffix(".new") for name in found} - {_JOURNAL, _KEY}
@@ -57,7 +57,7 @@ def check_kept(target: Path) -> None:
 
 
 def drop(target: Path) -> None:
-    """Remove what was kept: the results are written, or it is not wanted any more."""
+    """Remove the journals, because the results are written or the run is abandoned."""
     folder = folder_of(target)
     if folder.is_dir():
         check_kept(target)
@@ -65,20 +65,20 @@ def drop(target: Path) -> None:
 
 
 def left_behind(target: Path) -> str:
-    """Say what a run that was cut short leaves."""
+    """Return the message that tells the user how to resume an interrupted run."""
     return f"kept in {folder_of(target)}: the same command with --resume goes on from there"
 
 
 @dataclass
 class Unfinished:
-    """What a day keeps while it is planned.
+    """The journals of a day that is being planned.
 
     Attributes
     ----------
     opened
-        What is planned, and everybody's keys.
+        The scenario's digest and the keys of all participants.
     records
-        What an earlier run left of each machine.
+        Each state machine's records from an earlier run.
     """
 
     folder: Path
@@ -91,15 +91,15 @@ class Unfinished:
 
     @property
     def is_by_processes(self) -> bool:
-        """Whether processes play the day; one that was begun otherwise goes on as it began."""
+        """Whether the day runs in separate processes; a resumed day keeps its original mode."""
         return self.opened.site_processes > 0
 
     def incarnation(self) -> Incarnation:
-        """Return how the day goes on where this process plays everybody."""
+        """Return the state with which the day resumes in this process."""
         return self.opened.incarnation(self.records, self._keep)
 
     def drive(self) -> ByProcesses:
-        """Return how the day goes on where processes play it."""
+        """Return the driver that resumes the day in separate processes."""
         crew = Participants(
             keys=self.opened.keys(),
             name=self.opened.day,
@@ -142,12 +142,12 @@ def kept(
     is_by_processes: bool,
     is_alone_in_network: bool = False,
 ) -> Iterator[Unfinished]:
-    """Open what a sealed day needs to go on after it was cut short; tell what that is.
+    """Open or create the journals of a sealed day, and log whether it resumes.
 
     Raises
     ------
     InputError
-        What is there belongs to another scenario, or to somebody else.
+        The folder belongs to another scenario or holds foreign files.
     SetupError
         It cannot be written or read, or another run uses it.
     """
@@ -195,7 +195,7 @@ def kept(
 
 
 def _digest(scenario: Scenario) -> bytes:
-    """Digest the files, then the problems that this version makes of them: bids fit only those."""
+    """Hash the files and the site problems built from them, since bids match only those."""
     files = sorted(scenario.files().items())
     parts = (f"{name} {len(octets)}\n".encode() + octets for name, octets in files)
     problems = hashlib.sha256()
@@ -225,13 +225,13 @@ def _key(folder: Path) -> Secret[bytes]:
 
 
 def _journal_of(folder: Path, key: Secret[bytes], node: NodeId) -> tuple[Path, Secret[bytes]]:
-    """Return the journal of a machine and its key, from which no other's follows."""
+    """Return a machine's journal path and its key, which reveals no other machine's key."""
     own = hashlib.blake2b(node.encode(), key=key.reveal_to("keys of journals"), digest_size=32)
     return folder / f"{node}{_SUFFIX}", Secret(own.digest())
 
 
 def _records(folder: Path, key: Secret[bytes]) -> dict[NodeId, Sequence[Any]]:
-    """Return what each machine's journal holds."""
+    """Return the records in each machine's journal."""
     found: dict[NodeId, Sequence[Any]] = {}
     for path in sorted(folder.glob(f"*{_SUFFIX}")):
         node = NodeId(path.name.removesuffix(_SUFFIX))
@@ -243,7 +243,7 @@ def _records(folder: Path, key: Secret[bytes]) -> dict[NodeId, Sequence[Any]]:
 
 
 def _await_free(path: Path) -> None:
-    """Wait a little for a process of a run that was killed: it ends by itself."""
+    """Wait briefly for a process of a killed run to exit and release its journal."""
     deadline = time.monotonic() + _ENDING_S
     with path.open("rb") as file:
         while time.monotonic() < deadline:
@@ -253,7 +253,7 @@ def _await_free(path: Path) -> None:
 
 
 def _read(journal: Journal, digest: bytes, folder: Path, key: Secret[bytes]) -> DayBegun | None:
-    """Return what an earlier run kept; nothing to begin with if its bids do not fit any more."""
+    """Return the first record of an earlier run; None if there is none or its bids are stale."""
     opened = next((one for one in journal.records if isinstance(one, DayBegun)), None)
     if opened is not None and opened.digest[:32] != digest[:32]:
         advice = f"run without --resume to begin anew; a day after others may need {KEEP_OPTION}"

@@ -1,7 +1,8 @@
-"""A sealed day with every party as a process of its own, connected with mutual TLS.
+"""Run a sealed day with one process per party, connected by mutual TLS.
 
-Sites share a few processes, each told its own sites' data alone; another hears all payments. Who
-starts them holds all data, gives each its own, and gets back what each site knows of itself.
+The sites share a few processes, each of which receives only its own sites' data. The settlement
+agent is another process. The supervising process holds all data, distributes it, and collects each
+site's private outputs.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -46,14 +47,14 @@ from veilgrid.sealed.warm_start import Start
 from veilgrid.secret import Randomness, Secret, SystemRandomness
 
 SITE_PROCESSES: Final = 3
-"""How many processes the sites of a day share, unless told otherwise."""
+"""The default number of site processes."""
 
 PATIENCE_NS: Final = 60_000_000_000
-"""How long processes of one machine wait for each other: who is gone is seen at once."""
+"""Timeout between processes on one host; the supervisor notices a dead process at once."""
 
 START_TIMEOUT_S: Final = 300.0
 RESTARTS_MAX: Final = 2
-"""How often a process that was killed is started again."""
+"""The maximum number of restarts of a killed process."""
 
 _ENDS = DayEnded | Stopped | SiteOutcome | Collected
 _KERNELS: Final = "_prime.multiply-*.nbi"
@@ -64,16 +65,16 @@ Journals = Callable[[NodeId], tuple[Path, Secret[bytes]]]
 
 @dataclass(frozen=True, kw_only=True)
 class Participants:
-    """Who plays a sealed day.
+    """The keys and process layout of a sealed day's participants.
 
     Attributes
     ----------
     keys, name
-        Everybody's keys and the day's name.
+        All keys and the day's name.
     degree
-        Parties that may collude without learning anything.
+        The number of parties that may collude without learning anything.
     site_processes
-        How many the sites share.
+        The number of processes that run the sites.
     """
 
     keys: Keys
@@ -86,12 +87,12 @@ class Participants:
     def drawn(
         cls, party_count: int, site_count: int, randomness: Randomness, **more: Any
     ) -> "Participants":
-        """Draw fresh keys for a day."""
+        """Generate fresh keys for a day."""
         keys = Keys.drawn(party_count, site_count, randomness)
         return cls(keys=keys, name=b"day " + randomness.octets(16).hex().encode(), **more)
 
     def groups(self, day: Day) -> dict[NodeId, list[int]]:
-        """Return which buses' sites are in which process; those with a choice are dealt out."""
+        """Assign buses to site processes, distributing the flexible sites evenly."""
         count = max(1, min(self.site_processes, len(day.flexible)))
         if count == 1:
             return {SITES: list(range(len(day.sites)))}
@@ -108,7 +109,7 @@ def sealed_specs(
     journals: Journals | None = None,
     alone: Mapping[int, Floats] | None = None,
 ) -> list[ProcessSpec]:
-    """Return the processes of a day: one a party, some with the sites, and the settlement agent."""
+    """Return the processes of a day: the parties, the site processes and the settlement agent."""
     keys, groups = crew.keys, crew.groups(day)
     homes = {bus: group for group, buses in groups.items() for bus in buses}
     agreement = replace(keys.agreement(crew.name, crew.degree), groups=homes)
@@ -177,7 +178,7 @@ def sealed_specs(
 
 
 def _part(last_states: SplittingStates, buses: list[int]) -> SplittingStates:
-    """Return the part of some buses of where sites stood."""
+    """Return the ADMM states of a subset of the buses."""
     own = [bus for bus in last_states.own if bus in set(buses)]
     values = doubles_in(last_states.values).reshape(4, len(last_states.own), -1)
     places = [last_states.own.index(bus) for bus in own]
@@ -185,7 +186,7 @@ def _part(last_states: SplittingStates, buses: list[int]) -> SplittingStates:
 
 
 def _joined(parts: list[SplittingStates]) -> SplittingStates:
-    """Return where all sites stood, from what each process says."""
+    """Merge the ADMM states of all site processes."""
     pairs = [
         (bus, doubles_in(part.values).reshape(4, len(part.own), -1)[:, place])
         for part in parts
@@ -198,7 +199,7 @@ def _joined(parts: list[SplittingStates]) -> SplittingStates:
 
 @dataclass
 class SealedDay:
-    """A sealed day by processes, while it runs."""
+    """A sealed day that is running in separate processes."""
 
     deployment: Deployment
     roles: dict[NodeId, str]
@@ -209,7 +210,7 @@ class SealedDay:
 
     @property
     def processes(self) -> list[dict[str, object]]:
-        """What runs: name, role, process id."""
+        """The name, role and process id of each process."""
         return [
             {"node": str(node), "role": role, "pid": self.deployment.pid(node)}
             for node, role in self.roles.items()
@@ -221,18 +222,18 @@ class SealedDay:
         watch: Callable[[NodeId, ProgressEvent], None] | None = None,
         restarted: Callable[[NodeId], None] | None = None,
     ) -> bool:
-        """Wait until everybody has ended the day; False if time ran out.
+        """Wait until all processes have finished the day; return False on timeout.
 
-        A process that was killed is started again, and goes on from its journal.
+        A killed process is restarted and resumes from its journal.
 
         Parameters
         ----------
         timeout_s
-            To wait.
+            The maximum time to wait.
         watch
-            Called with what processes tell on the way.
+            Called with each progress report of a process.
         restarted
-            Called with the name of a process that was started again.
+            Called with the name of each restarted process.
 
         Raises
         ------
@@ -276,17 +277,17 @@ class SealedDay:
 
     @property
     def operator(self) -> Collected | Stopped:
-        """How the day ended for who hears all payments."""
+        """The settlement agent's outcome of the day."""
         found = self._ends[AGENT_NODE]
         invariant(isinstance(found, Collected | Stopped), "the operator has no sites")
         return found  # type: ignore[no-any-return]
 
     def told(self, kind: type) -> list[Any]:
-        """Return what processes told of one kind."""
+        """Return all progress reports of one type."""
         return [one for said in self._told.values() for one in said if isinstance(one, kind)]
 
     def stop(self) -> tuple[Driven, list[ProcessResult]]:
-        """End all processes; return how the day ended for each, sites together, and their work."""
+        """Stop all processes; return their outcomes, with sites merged, and their statistics."""
         results = self.deployment.stop(_ENDS | ProgressEvent)
         ends: dict[NodeId, list[Any]] = {node: [end] for node, end in self._ends.items()}
         sites = [self._ends.get(node) for node, role in self.roles.items() if role == "site"]
@@ -302,7 +303,7 @@ class SealedDay:
 
 
 def _together(ends: list[SiteOutcome]) -> SiteOutcome:
-    """Return how a day ended for the sites of several processes."""
+    """Merge the outcomes of several site processes."""
 
     def of(name: str) -> Any:
         return {bus: value for one in ends for bus, value in getattr(one, name).items()}
@@ -329,7 +330,7 @@ def deployed(
     tell: Callable[[str], None] | None = None,
     alone: Mapping[int, Floats] | None = None,
 ) -> Iterator[SealedDay]:
-    """Start a day by processes; leaving ends each that was started, by its pid."""
+    """Start the processes of a day, and stop each of them by its pid on exit."""
     specs = sealed_specs(day, public, crew, start, journals, alone)
     compile_kernels(tell)
     with Deployment(specs, wiring=wiring) as deployment:
@@ -338,9 +339,9 @@ def deployed(
 
 
 def compile_kernels(tell: Callable[[str], None] | None = None) -> None:
-    """Compile the kernels of secure computation here, unless that was done before.
+    """Compile the MPC kernels in this process, unless they are cached.
 
-    Parties that are started without them would all compile the same.
+    Otherwise every party would compile the same kernels at startup.
     """
     from veilgrid.mpc.field import prime
     from veilgrid.mpc.session.workload import warm_up
@@ -354,21 +355,21 @@ def compile_kernels(tell: Callable[[str], None] | None = None) -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class ByProcesses:
-    """Plans sealed days by processes of this machine; :func:`plan_day` takes it as ``drive``.
+    """Plans sealed days in local processes; pass it to :func:`plan_day` as ``drive``.
 
     Attributes
     ----------
     tell
-        Called with lines for a person.
+        Called with progress messages for the user.
     crew
-        Keys and name of the day; ``None`` = fresh ones.
+        The keys and the name of the day; ``None`` generates fresh ones.
     journals
-        Where processes keep what they need to go on; ``None`` = nowhere, once the day is over.
+        Locates each process's journal; with ``None``, no journal outlives the day.
     kept
-        Called when all parties keep the committed bids, with how many there are.
+        Called with the number of committed bids once all parties have journalled them.
 
-    Crew and journals are of the first day that is planned; another one, where the first came to no
-    plan, has keys of its own and keeps nothing.
+    The given participants and journals apply only to the first day that is planned. A further one,
+    which follows if the first had no plan, gets fresh keys and keeps no journals.
     """
 
     tell: Callable[[str], None]
@@ -421,12 +422,12 @@ class ByProcesses:
 
 
 def _names(processes: list[dict[str, object]]) -> str:
-    """Name processes in a line."""
+    """List the processes and their pids in one line."""
     return "processes " + ", ".join(f"{one['node']} ({one['pid']})" for one in processes)
 
 
 class _Watch:
-    """Passes on iterations as one party tells them, and once that all parties keep the bids."""
+    """Forwards one party's iterations, and reports once that all parties journalled the bids."""
 
     def __init__(
         self,
@@ -440,7 +441,7 @@ class _Watch:
         self.history: list[Progress] = []
 
     def __call__(self, node: NodeId, told: ProgressEvent) -> None:
-        """Take what a process tells."""
+        """Handle a progress report of a process."""
         match told:
             case BidsGathered(digests):
                 self._keepers.add(node)
@@ -456,20 +457,22 @@ class _Watch:
 
 @dataclass(frozen=True)
 class SealedRun:
-    """A sealed day by processes, measured.
+    """The result and the measurements of a sealed day that ran in separate processes.
 
     Attributes
     ----------
     seconds
-        From the start of the machines to the last site's result; processes were up before.
+        The time from the start of the state machines to the last site's result, without process
+        startup.
     octets_a_party
-        Most that any party sent.
+        The largest number of bytes that a party sent.
     peak_megabytes
         Largest resident size of any process.
     rounds, trips
-        Of secure computation; and messages that waited for one another, one way each.
+        The number of MPC rounds, and of one-way messages on the critical path.
     processor_seconds
-        Of the busiest party, and of the process of sites; each with about 1.5 s of start-up.
+        The CPU time of the busiest party and of the site process, each including about 1.5 s of
+        startup.
     """
 
     coordination: Coordination
@@ -491,7 +494,7 @@ def run_sealed(
     wiring: Wiring | None = None,
     settings: ExchangeSettings = SETTINGS,
 ) -> SealedRun:
-    """Plan a day under `sealed` by processes, one of them with all sites, and measure it.
+    """Plan and measure a sealed day in separate processes, with all sites in one of them.
 
     Raises
     ------

@@ -1,8 +1,8 @@
-"""Kernels of the field with 2**63 elements, and of bit-sliced vectors over GF(8) inside it.
+"""Compiled kernels for GF(2**63) and for bit-sliced vectors over its subfield GF(8).
 
-The large field is GF(2)[x] / (x**63 + x + 1); an element is one word. GF(8) is its subfield: the
-element ``b0 + b1 w + b2 w**2`` with ``w**3 = w + 1`` is kept as three bit planes, 64 elements in
-three words, in arrays of shape (word, 3).
+The large field is GF(2)[x] / (x**63 + x + 1), and an element is one 64-bit word. An element
+``b0 + b1 w + b2 w**2`` of GF(8), with ``w**3 = w + 1``, is stored as three bit planes: 64 elements
+take three words, in arrays of shape (word, 3).
 """
 
 from typing import Any
@@ -19,12 +19,12 @@ _ONE = np.uint64(1)
 _TOP = np.uint64(63)
 
 _TILE = 512
-"""Elements that are worked on at a time, where what they become need not be written out."""
+"""Number of elements processed at a time, so that intermediate results need not be stored."""
 
 
 @compiled
 def reduced(low: Any, high: Any) -> Any:
-    """Fold a product of two elements, or a sum of such, with x**63 = x + 1."""
+    """Reduce a product of two elements, or a sum of products, using x**63 = x + 1."""
     upper = (high << _ONE) | (low >> _TOP)
     folded = (low & _MASK) ^ upper ^ (upper << _ONE)
     wrap = folded >> _TOP
@@ -108,7 +108,7 @@ def rows(a: Words, b: Words) -> Words:
 
 @compiled
 def _form(factors: Words, pairs: Words) -> Any:
-    """Return the sum over all pairs of blocks, each once, of both factors times its element."""
+    """Return the sum over unordered pairs of blocks of both factors times the pair's element."""
     total = np.uint64(0)
     for k in range(factors.shape[0]):
         low, high = np.uint64(0), np.uint64(0)
@@ -122,11 +122,12 @@ def _form(factors: Words, pairs: Words) -> Any:
 
 @compiled
 def curve(a: Words, b: Words, beyond: Words) -> Words:
-    """Return the inner product of two vectors of blocks at one point after the other.
+    """Evaluate the inner product of two vectors of blocks at successive points.
 
-    First block by block, without the last; then the blocks that each row of ``beyond`` combines:
-    (block, element) twice, both contiguous, and (row, block) give (block - 1 + row,). All follow
-    from the inner products of sums of two blocks, so that nothing is combined element by element.
+    The points are each block but the last, then the combination of blocks in each row of
+    ``beyond``. Contiguous ``a`` and ``b`` of shape (block, element) and ``beyond`` of shape (row,
+    block) give (block - 1 + row,). All values follow from inner products of sums of two blocks, so
+    no combination is formed element by element.
     """
     width, size, row_count = a.shape[0], a.shape[1], beyond.shape[0]
     pairs, own = np.zeros((width, width), np.uint64), rows(a, b)
@@ -223,7 +224,7 @@ def lift(a: Words, basis: Words) -> Words:
 
 @compiled
 def transpose(square: Words) -> None:
-    """Mirror 64 words of 64 bits in place, by swapping ever smaller blocks."""
+    """Transpose a matrix of 64 by 64 bits in place, by swapping ever smaller blocks."""
     mask = np.uint64(0xFFFFFFFF)
     for level in range(6):
         size = np.uint64(32 >> level)
@@ -257,7 +258,7 @@ def slice_bits(values: Words, first: int, count: int) -> Words:
 
 @compiled
 def distances(count: int) -> Words:
-    """Return for each of the points 0 to ``count - 1`` the inverse product of its distances."""
+    """Return the barycentric weights of the points 0 to ``count - 1``."""
     out = np.empty(count, np.uint64)
     for j in range(count):
         bottom = np.uint64(1)
@@ -270,7 +271,7 @@ def distances(count: int) -> Words:
 
 @compiled
 def weighed(inverted: Words, at: Any) -> Words:
-    """Return Lagrange's factors at a point, from what :func:`distances` returns."""
+    """Return the Lagrange coefficients at a point, from the weights of :func:`distances`."""
     count = inverted.shape[0]
     out = np.empty(count, np.uint64)
     below, above = np.uint64(1), np.uint64(1)

@@ -1,4 +1,4 @@
-"""Two finite fields on arrays, and numbers with a fixed point in one of them [mpc 1].
+"""Vectorised arithmetic in two finite fields, and the encoding of signed integers [mpc 1].
 
 Arithmetic is done in the prime field with 2**127 - 1 elements; Boolean circuits are shared over
 GF(8) and checked in its extension GF(2**63). A vector of the prime field has shape (element, 2),
@@ -35,12 +35,12 @@ _BITS: Final = np.array([[2**64 - 1], [2**63 - 1]], np.uint64)
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Field:
-    """The operations that protocols need, the same names for both fields.
+    """The operations that the protocols need, with the same names for both fields.
 
     Attributes
     ----------
     words
-        64-bit words an element.
+        Number of 64-bit words per element.
     """
 
     name: str
@@ -77,7 +77,7 @@ class Field:
         return [low | (high << 64) for low, high in prime.normalise(vector).tolist()]
 
     def from_words(self, words: Words) -> Words:
-        """Read a vector from a flat array of words, whatever they are; never fails."""
+        """Read a vector from a flat array of arbitrary words; this never fails."""
         if self.words == 1:
             return words & np.uint64(2**63 - 1)
         return prime.normalise(words.reshape(-1, 2))
@@ -226,12 +226,12 @@ def approximate(vector: Words) -> npt.NDArray[np.float64]:
 
 
 def words_of(octets: bytes | bytearray | memoryview) -> Words:
-    """Return octets as little-endian words; a rest that fills no word is dropped."""
+    """Return bytes as little-endian words, dropping an incomplete last word."""
     words = np.frombuffer(octets, _LITTLE, len(octets) // 8)
     return words if _LITTLE.isnative else words.astype(np.uint64)
 
 
 def octets_of(words: Words) -> Any:
-    """Return words as little-endian octets without copying."""
+    """Return words as little-endian bytes without copying."""
     array = np.ascontiguousarray(words, "<u8").reshape(-1)
     return array.data.cast("B") if array.size else b""

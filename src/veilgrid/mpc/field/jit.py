@@ -1,4 +1,4 @@
-"""Compile kernels, and wide operations that numba does not know by itself."""
+"""JIT compilation of kernels, and intrinsics for wide operations that numba lacks."""
 
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
@@ -12,7 +12,7 @@ from numba.extending import intrinsic
 F = TypeVar("F", bound=Callable[..., Any])
 
 HAS_CARRYLESS = bool(llvmlite.binding.get_host_cpu_features().get("pclmul", False))
-"""Whether this processor multiplies polynomials over GF(2) in one instruction."""
+"""Whether this processor has an instruction for carry-less multiplication."""
 
 _WORD = ir.IntType(64)
 _LANES = ir.VectorType(_WORD, 2)
@@ -20,7 +20,7 @@ _PAIR = types.UniTuple(types.uint64, 2)
 
 
 def compiled(function: F) -> F:
-    """Compile a kernel on first use and keep it on disk; it runs without the interpreter lock."""
+    """Compile a kernel on first use and cache it on disk; it runs without the GIL."""
     return cast(F, njit(cache=True, nogil=True, no_cfunc_wrapper=True)(function))
 
 

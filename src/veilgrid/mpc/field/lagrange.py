@@ -1,4 +1,4 @@
-"""Where parties stand on polynomials, and the constants that follow from it [mpc 2]."""
+"""Evaluation points of the parties, Lagrange coefficients and parity checks [mpc 2]."""
 
 from collections.abc import Callable, Sequence
 from functools import cache
@@ -22,7 +22,7 @@ from veilgrid.mpc.field.fields import (
 
 
 def lagrange(field: Field, points: Sequence[int], at: int) -> list[int]:
-    """Return the factors with which values at ``points`` add up to the value ``at``."""
+    """Return the Lagrange coefficients that interpolate from ``points`` to the point ``at``."""
     below, factors = [1], []
     for other in points:
         below.append(field.times(below[-1], field.minus(at, other)))
@@ -35,12 +35,12 @@ def lagrange(field: Field, points: Sequence[int], at: int) -> list[int]:
 
 @cache
 def constants(field: Field, numbers: tuple[int, ...]) -> Words:
-    """Return numbers that every round needs as a vector, which nobody may change."""
+    """Return frequently used numbers as a shared vector, which must not be modified."""
     return field.vector(numbers)
 
 
 def in_a_row(field: Field, count: int, at: int) -> Words:
-    """Return the factors of :func:`lagrange` for the points 0 to ``count - 1``, as a vector."""
+    """Return the coefficients of :func:`lagrange` for the points 0 to ``count - 1``."""
     if field is PRIME_FIELD:
         return np.asarray(prime.weighed(_inverted(field, count), field.vector([at])))
     return np.asarray(binary.weighed(_inverted(field, count), np.uint64(at)))
@@ -48,7 +48,7 @@ def in_a_row(field: Field, count: int, at: int) -> Words:
 
 @cache
 def _inverted(field: Field, count: int) -> Words:
-    """Return for each point from 0 on the inverse product of its distances from the others."""
+    """Return the barycentric weights of the points 0 to ``count - 1``."""
     if field is not PRIME_FIELD:
         return np.asarray(binary.distances(count))
     # Point j has 1 / (j! (count - 1 - j)!) with changing signs; one inverse serves all.
@@ -58,7 +58,7 @@ def _inverted(field: Field, count: int) -> Words:
 
 @cache
 def _bottoms(field: Field, points: tuple[int, ...]) -> tuple[int, ...]:
-    """Return for each point the inverse product of its distances from the others."""
+    """Return the barycentric weights of ``points``."""
     out = []
     for own in points:
         bottom = 1
@@ -70,13 +70,13 @@ def _bottoms(field: Field, points: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def place(field: Field, party: int) -> int:
-    """Return the point of a party: its number, in GF(8) for the binary field."""
+    """Return a party's evaluation point: its number, taken in GF(8) for the binary field."""
     return party if field is PRIME_FIELD else octal_image(party)
 
 
 @cache
 def weights(field: Field, n: int) -> tuple[int, ...]:
-    """Return the factors with which the shares of all ``n`` parties add up to the secret."""
+    """Return the coefficients that reconstruct the secret from all ``n`` shares."""
     return tuple(lagrange(field, [place(field, i) for i in range(1, n + 1)], 0))
 
 

@@ -1,4 +1,4 @@
-"""Kernels of the prime field with 2**127 - 1 elements.
+"""Compiled kernels for the prime field with 2**127 - 1 elements.
 
 An element is two 64-bit words, low word first, in an array of shape (element, 2). Results are
 canonical up to one exception: the prime itself may stand for zero; :func:`normalise` removes it.
@@ -22,7 +22,7 @@ _SMALL = np.uint64(2**30)
 """Fewer factors of smaller magnitude than this add up within a word."""
 
 _TILE = 512
-"""Elements that are worked on at a time."""
+"""Number of elements processed at a time."""
 
 
 @compiled
@@ -136,7 +136,7 @@ def _difference(a0: Any, a1: Any, b0: Any, b1: Any) -> Any:
 
 @compiled
 def _form(factors: Words, pairs: Words) -> Any:
-    """Return the sum over all pairs of blocks, each once, of both factors times its element."""
+    """Return the sum over unordered pairs of blocks of both factors times the pair's element."""
     total = NO_PRODUCTS
     for k in range(factors.shape[0]):
         row = NO_PRODUCTS
@@ -149,11 +149,12 @@ def _form(factors: Words, pairs: Words) -> Any:
 
 @compiled
 def curve(a: Words, b: Words, beyond: Words) -> Words:
-    """Return the inner product of two vectors of blocks at one point after the other.
+    """Evaluate the inner product of two vectors of blocks at successive points.
 
-    First block by block, without the last; then the blocks that each row of ``beyond`` combines:
-    (block, element, 2) twice, (row, block, 2) gives (block - 1 + row, 2). All follow from the inner
-    products of sums of two blocks, so that nothing is combined element by element.
+    The points are each block but the last, then the combination of blocks in each row of
+    ``beyond``. ``a`` and ``b`` of shape (block, element, 2) and ``beyond`` of shape (row, block, 2)
+    give (block - 1 + row, 2). All values follow from inner products of sums of two blocks, so no
+    combination is formed element by element.
     """
     width, size, row_count = a.shape[0], a.shape[1], beyond.shape[0]
     pairs = np.zeros((width, width, 2), np.uint64)
@@ -226,7 +227,7 @@ def subset_sums(a: Words, chosen: npt.NDArray[np.uint8]) -> Words:
 
 @compiled
 def running_sums(a: Words) -> Words:
-    """Return the sum of all elements up to and with each: (element, 2)."""
+    """Return the inclusive prefix sums: (element, 2)."""
     out = np.empty_like(a)
     s0, s1 = np.uint64(0), np.uint64(0)
     for i in range(a.shape[0]):
@@ -268,9 +269,9 @@ def apply_matrix(matrix: Words, a: Words) -> Words:
 
 @compiled
 def weighed(inverted: Words, at: Words) -> Words:
-    """Return Lagrange's factors of the points 0, 1, ... at the one element ``at``.
+    """Return the Lagrange coefficients of the points 0, 1, ... at the single element ``at``.
 
-    ``inverted`` has for each point the inverse product of its distances from the others.
+    ``inverted`` holds the barycentric weights of the points.
     """
     out, zero = inverted.copy(), np.uint64(0)
     for is_back in range(2):
@@ -285,7 +286,7 @@ def weighed(inverted: Words, at: Words) -> Words:
 
 @compiled
 def normalise(a: Words) -> Words:
-    """Bring any two words into the range of the field, zero as zero."""
+    """Reduce arbitrary pairs of words to canonical field elements."""
     out = np.empty_like(a)
     for i in range(a.shape[0]):
         wrap = a[i, 1] >> _TOP

@@ -1,6 +1,7 @@
-"""Arithmetic modulo 2**127 - 1 for kernels, on integers wider than numba knows.
+"""Intrinsics for arithmetic modulo 2**127 - 1 on integers wider than numba supports.
 
-Numbers are words, the lowest first. A sum of products is kept in five words and reduced once.
+Numbers are little-endian sequences of words. A sum of products is accumulated in five words and
+reduced once.
 """
 
 from collections.abc import Sequence

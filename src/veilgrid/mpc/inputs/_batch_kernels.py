@@ -1,4 +1,4 @@
-"""Kernels over the inputs of many clients: (client, element, 2) [figures 1]."""
+"""Compiled kernels on the inputs of many clients, of shape (client, element, 2) [figures 1]."""
 
 import numpy as np
 
@@ -7,7 +7,7 @@ from veilgrid.mpc.field.prime import Words
 from veilgrid.mpc.field.wide import NO_PRODUCTS, add_product, plus, reduced
 
 _TILE = 32
-"""Clients whose products are added up before they are reduced."""
+"""Number of clients whose products are summed before they are reduced."""
 
 
 @compiled

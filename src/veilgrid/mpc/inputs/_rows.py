@@ -1,4 +1,4 @@
-"""Submissions of many clients as rows of arrays [figures 1]."""
+"""Columnar storage of many clients' submissions, with one array row per client [figures 1]."""
 
 import weakref
 from collections.abc import Iterator, Mapping
@@ -23,7 +23,7 @@ _DIGEST: Final = 32
 
 
 class Rows:
-    """Submissions as rows of arrays, which read like a mapping from name to submission."""
+    """Submissions stored as array rows and accessed like a mapping from name to submission."""
 
     def __init__(
         self, mailbox: Mailbox, size: int, *, box_octets: int, signature_octets: int
@@ -81,9 +81,9 @@ class Rows:
             self.shares[row], self.pads[row] = own[:-1], own[-1]
 
     def _share(self, row: int, seeds: Mapping[Members, bytes]) -> Words:
-        """Return the own share of an input: what the own seeds expand to, and the correction.
+        """Return this party's share of an input: its expanded seeds plus the correction.
 
-        One element more, without a correction, is the client's pad [mpc 7.9].
+        One extra element, which has no correction, is the client's pad [mpc 7.9].
         """
         mailbox, correction = self._mailbox, PRIME_FIELD.from_words(with_pad(self.corrections[row]))
         words = np.array([client_words(seeds[one], one, correction.size) for one in self._own])
@@ -104,7 +104,7 @@ class Rows:
         return CheckedSubmission(said, self._digests[row].tobytes(), self.seeds(row))
 
     def seeds(self, row: int) -> dict[Members, bytes]:
-        """Return the own seeds that match their commitments."""
+        """Return this party's seeds that match their commitments."""
         return {
             members: self._seeds[row, place].tobytes()
             for place, members in enumerate(self._own)
@@ -132,12 +132,12 @@ class Rows:
         self.known[chosen] = other.found[chosen]
 
     def mark(self) -> None:
-        """Note that every client sent something that can be read."""
+        """Mark every client as having sent a readable submission."""
         self._digests[:] = 1
         self._has_seed[:] = True
 
     def roster(self) -> Words:
-        """Return for each client the digest of its submission and which own seeds are bad."""
+        """Return each client's submission digest and which of this party's seeds are invalid."""
         digests = np.ascontiguousarray(self._digests).view("<u8")
         bad = np.zeros(len(self.place), np.uint64)
         for place, members in enumerate(self._own):

@@ -1,4 +1,4 @@
-"""Agree on which messages of clients count, and pass them on to who lacks them [mpc 7.5]."""
+"""Agreement on the set of client submissions, which are forwarded where missing [mpc 7.5]."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -21,9 +21,9 @@ _ENTRY: Final = 5  # four words of digest, one of complaints
 def agree_on_submissions(
     mpc: Engine, mailbox: Mailbox, names: Sequence[str], flags: dict[str, str]
 ) -> Steps[dict[str, bytes]]:
-    """Return the digests of submissions that count and that every party can read.
+    """Return the digests of the submissions that count and that every party can read.
 
-    Why others do not is added to ``flags``.
+    The reason for excluding any other client is added to ``flags``.
     """
     entries = yield Round(_roster(mailbox, names), label="roster")
     if _is_unanimous(entries):
@@ -38,7 +38,7 @@ def agree_on_submissions(
 
 
 def _roster(mailbox: Mailbox, names: Sequence[str]) -> Words:
-    """Return for each client the digest of its submission and which own seeds are bad."""
+    """Return each client's submission digest and which of this party's seeds are invalid."""
     sets = enumerate(key_sets(mailbox.n, mailbox.degree))
     own = [(1 << place, members) for place, members in sets if mailbox.party in members]
     out = bytearray()
@@ -85,7 +85,7 @@ def _chosen(
 def _lacking(
     mpc: Engine, entries: Sequence[Incoming], names: Sequence[str], chosen: dict[str, bytes]
 ) -> list[tuple[str, int]]:
-    """Return the submissions that somebody lacks, and the first party that has each."""
+    """Return the submissions that some party lacks, each with the first party that holds it."""
     tables, out = _table(entries), []
     for row, name in enumerate(names):
         if name not in chosen:
@@ -101,7 +101,7 @@ def _lacking(
 
 
 def _size(mailbox: Mailbox, name: str) -> int:
-    """Return the words that an encoded submission of this client takes at most."""
+    """Return the maximum size in words of this client's encoded submission."""
     sets = len(key_sets(mailbox.n, mailbox.degree))
     own = 16 * sets + 64
     octets = (
@@ -122,7 +122,7 @@ def _forward(
     names: Sequence[str],
     chosen: dict[str, bytes],
 ) -> Steps[None]:
-    """Pass submissions on to parties that lack them; who claimed to have one must show it."""
+    """Forward submissions to parties that lack them; a party that listed one must produce it."""
     lacking = _lacking(mpc, entries, names, chosen)
     lengths = [0] * mpc.n
     own = [EMPTY]
@@ -171,9 +171,10 @@ def _seeds(
     chosen: dict[str, bytes],
     flags: dict[str, str],
 ) -> Steps[None]:
-    """Where a member of a set could not read its seed, another member shows it to all.
+    """Have a member of a set broadcast each seed that another member could not read.
 
-    Either that member is corrupt and knew the seed, or the client is and has no secret.
+    This leaks nothing: either the complaining member is corrupt and knew the seed, or the client is
+    corrupt and has no secret to protect.
     """
     sets, tables = key_sets(mailbox.n, mailbox.degree), _table(entries)
     shown: list[tuple[str, Members, int]] = []

@@ -1,4 +1,4 @@
-"""Inputs of very many clients of one shape: arrays from the mailbox to the check [figures 1].
+"""Vectorised receipt and validation of inputs from many clients with one layout [figures 1].
 
 In short, for a computation over 100,000 clients::
 
@@ -12,9 +12,9 @@ In short, for a computation over 100,000 clients::
     batch.rows("part")                         # Shares, client by client
 
 A client calls ``submit(session, name, layout.encode({...})[0], ...)`` of
-:mod:`veilgrid.mpc.inputs.client`. All inputs are checked by one opened number; only if it is not
-zero, one number a client opens and the bad ones are named, left out or replaced by their fallback.
-:func:`plain_batch` gives the same batch in the clear.
+:mod:`veilgrid.mpc.inputs.client`. One opened number validates all inputs. Only if it is not zero is
+one number per client opened; invalid inputs are then flagged and either excluded or replaced by
+their fallback. :func:`plain_batch` builds the same batch in cleartext.
 """
 
 import hashlib
@@ -45,32 +45,32 @@ Mask = npt.NDArray[np.bool_]
 _SEED: Final = 16
 _TOGETHER: Final = 4096
 _ELEMENTS: Final = 1 << 20
-"""Elements that are checked at a time."""
+"""Number of elements that are validated at a time."""
 
 
 ProgressCallback = Callable[[str], None]
-"""Is told how far a long round is."""
+"""Receives progress messages during a long round."""
 
 
 def no_progress(text: str) -> None:
-    """Tell nobody."""
+    """Ignore a progress message."""
 
 
 # -- what arrives --------------------------------------------------------------------------------
 
 
 class BulkMailbox(Mailbox):
-    """One party's submissions of many clients, all of one layout.
+    """One party's store of submissions from many clients that share one layout.
 
     Parameters
     ----------
     party, n, degree, session, clients, box_key
-        As of :class:`~veilgrid.mpc.inputs.client.Mailbox`; the order of ``clients`` is that of the
-        rows of all arrays and must be the same at all parties. Their sizes are not looked at.
+        As for :class:`~veilgrid.mpc.inputs.client.Mailbox`. The order of ``clients`` determines the
+        rows of all arrays and must be the same at all parties. Their sizes are ignored.
     layout
-        What every client sends.
+        The structure of every client's input.
     fallback : (client, element) or None
-        Valid inputs that stand in for missing and invalid ones; None leaves those out.
+        Valid inputs that replace missing and invalid ones. With None, those are excluded.
     """
 
     received: Rows  # type: ignore[assignment]
@@ -99,7 +99,7 @@ class BulkMailbox(Mailbox):
         self.told: ProgressCallback = no_progress
 
     def fill(self, shares: Words, pads: Words | None = None) -> None:
-        """Put in shares of all inputs at once, as if messages had been read: for measuring."""
+        """Set the shares of all inputs at once, as if they had arrived; for benchmarks."""
         rows = self.received
         if pads is not None:
             rows.pads[:] = pads
@@ -113,7 +113,7 @@ class BulkMailbox(Mailbox):
         return self._size
 
     def label(self, client: str) -> str:  # noqa: ARG002 - the same for all
-        """Return how a client's message names its shape."""
+        """Return the label that identifies the input's layout in a client's message."""
         return self._label
 
     @property
@@ -122,14 +122,14 @@ class BulkMailbox(Mailbox):
         return tuple(self.clients)
 
     def taken(self, mpc: Engine, flags: dict[str, str]) -> Steps[tuple[Mask, Words, Words]]:
-        """Return whose inputs all parties have, shares of these and of pads; ``flags`` says why."""
+        """Return the agreed clients, their input shares and pads; exclusions go to ``flags``."""
         names = self.names
         chosen = yield from _agreed(mpc, self, names, flags)
         return chosen, *_shares(self.received, chosen)
 
     @property
     def box_octets(self) -> int:
-        """Return how long the part of a message is that one party alone can use."""
+        """The length in bytes of the part of a message that is meant for one party only."""
         return _SEED * sum(1 in members for members in key_sets(self.n, self.degree)) + 48
 
 
@@ -138,16 +138,16 @@ class BulkMailbox(Mailbox):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Blockwise:
-    """Shares of inputs that are too many to keep: worked out anew whenever they are read.
+    """Input shares that are too large to store and are recomputed block by block on each read.
 
     Attributes
     ----------
     made
-        Returns blocks: which clients, and their elements (client, element, 2).
+        Yields the blocks, each as client indices and their elements (client, element, 2).
     shape
-        Clients, elements, 2.
+        The shape (clients, elements, 2) of the whole array.
     is_counted : (client,)
-        Whose elements are read; those of others are zero.
+        The clients whose elements are read; those of the others are zero.
     """
 
     made: Callable[[], Iterator[tuple[Integers, Words]]]
@@ -171,20 +171,21 @@ def blocks_of(data: Words | Blockwise) -> Iterator[tuple[Integers | slice, Words
 
 @dataclass(frozen=True, slots=True, eq=False)
 class BulkBatch:
-    """Inputs of all clients, in their order; rows of those that do not count are zero.
+    """The validated inputs of all clients in order, with zero rows for excluded clients.
 
     Attributes
     ----------
     mpc
-        Engine or plain numbers.
+        The engine, or its cleartext counterpart.
     data : (client, element, 2)
-        Own shares.
+        This party's shares.
     is_counted, is_replaced : (client,)
-        Whose own input counts, and for whom the fallback stands in.
+        Whether a client's own input counts, and whether its fallback is used instead.
     flags
-        By client that did not pass: ``missing``, ``unreadable``, ``contradictory``, ``invalid``.
+        The reason for each rejected client: ``missing``, ``unreadable``, ``contradictory`` or
+        ``invalid``.
     pads : (client, 2)
-        Own shares of a number that only the client knows, used by
+        This party's shares of a number that only the client knows, used by
         :mod:`veilgrid.mpc.inputs.private_output`.
     """
 
@@ -199,12 +200,12 @@ class BulkBatch:
 
     @property
     def elements(self) -> Words:
-        """Own shares of all inputs, (client, element, 2), where they are :meth:`kept`."""
+        """The local shares of all inputs, (client, element, 2); needs :meth:`kept`."""
         invariant(not isinstance(self.data, Blockwise), "shares are kept where they are chosen")
         return self.data  # type: ignore[return-value]
 
     def kept(self) -> "BulkBatch":
-        """Return the batch with all shares kept, for who reads them again and again."""
+        """Return the batch with all shares held in memory, for repeated reading."""
         if not isinstance(self.data, Blockwise):
             return self
         out = np.zeros(self.data.shape, np.uint64)
@@ -213,7 +214,7 @@ class BulkBatch:
         return replace(self, data=out)
 
     def parts(self) -> "Iterator[tuple[Integers, BulkBatch]]":
-        """Yield which clients, and the batch of these alone: for sums with one look at each."""
+        """Yield client indices with their sub-batch, for sums that read each share once."""
         if not isinstance(self.data, Blockwise):
             yield np.arange(len(self.names)), self
             return
@@ -221,7 +222,7 @@ class BulkBatch:
             yield rows, self.of(rows, block)
 
     def of(self, rows: Integers, elements: Words | None = None) -> "BulkBatch":
-        """Return the batch of some clients; ``elements`` if their shares are at hand."""
+        """Return the sub-batch of some clients, using ``elements`` as their shares if given."""
         own = np.ascontiguousarray(self.elements[rows]) if elements is None else elements
         return replace(
             self,
@@ -246,7 +247,7 @@ class BulkBatch:
         return [self.names[row] for row in np.flatnonzero(self.is_counted)]
 
     def number(self, name: str) -> Shares:
-        """Return a number of each client; zero where nothing counts."""
+        """Return the number ``name`` of each client, which is zero for excluded clients."""
         part = self.layout.part(name)
         if not isinstance(part, Number):
             return self.rows(name)
@@ -314,7 +315,7 @@ def plain_batch(
 
 
 class Inputs(Protocol):
-    """Inputs of many clients at one party, however they arrive."""
+    """One party's inputs from many clients, independent of how they are delivered."""
 
     layout: Layout
     fallback: Integers | None
@@ -328,14 +329,14 @@ class Inputs(Protocol):
     def taken(
         self, mpc: Engine, flags: dict[str, str]
     ) -> Steps[tuple[Mask, Words | Blockwise, Words]]:
-        """Return whose inputs all parties have, shares of these and of pads; ``flags`` says why."""
+        """Return the agreed clients, their input shares and pads; exclusions go to ``flags``."""
         ...
 
 
 def bulk_intake(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> Steps[BulkBatch]:
-    """Return the inputs that all parties agree on and that are valid.
+    """Return the valid inputs on which all parties agree.
 
-    Nothing else opens before: a batch of fewer than ``count_min`` inputs ends the computation.
+    If there are fewer than ``count_min``, the computation ends before anything else is opened.
     """
     names, flags = mailbox.names, dict[str, str]()
     chosen, data, pads = yield from mailbox.taken(mpc, flags)
@@ -368,7 +369,7 @@ def bulk_intake(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> Steps[BulkB
 def _agreed(
     mpc: Engine, mailbox: BulkMailbox, names: tuple[str, ...], flags: dict[str, str]
 ) -> Steps[Mask]:
-    """Return whose submissions all parties hold: usually after comparing one digest."""
+    """Return the clients whose submission all parties hold; usually one digest decides this."""
     table = mailbox.received.roster()
     digest = hashlib.sha256(table.tobytes() + mailbox.received.known.tobytes()).digest()
     incoming = yield Round(words_of(digest), label="roster digest")
@@ -395,7 +396,7 @@ def _shares(rows: Rows, chosen: Mask) -> tuple[Words, Words]:
 
 
 def _valid_once(mpc: Engine, mailbox: BulkMailbox, data: Words, chosen: Mask) -> Steps[Mask]:
-    """Return which inputs are valid; messages that all parties checked before are not again."""
+    """Return which inputs are valid, skipping messages that all parties validated before."""
     rows = mailbox.received
     if rows.known.any():
         new = np.flatnonzero(chosen & (rows.known == UNCHECKED))
@@ -415,11 +416,11 @@ def _valid(
     chosen: Mask,
     told: ProgressCallback = no_progress,
 ) -> Steps[Mask]:
-    """Return which inputs are valid; open one number if all are, one a client if not.
+    """Return which inputs are valid, opening one number if all are and one per client if not.
 
-    Every opened number is multiplied by a secret uniform one, so an invalid input shows nothing
-    but that it is invalid. Clients are looked at block by block: what a check multiplies takes
-    several times the memory of the inputs.
+    Every opened number is multiplied by a secret uniform one, so an invalid input reveals only that
+    it is invalid. Clients are processed in blocks, because the operands of the check take several
+    times the memory of the inputs.
     """
     if not chosen.any():
         return chosen
@@ -460,7 +461,7 @@ def _valid(
 
 
 def _cut(layout: Layout, data: Words | Blockwise) -> Iterator[tuple[Integers, Layout, Words]]:
-    """Yield blocks of clients of at most so many elements, each with its layout."""
+    """Yield blocks of clients with at most :data:`_ELEMENTS` elements, each with its layout."""
     count, size, _ = data.shape
     step, every = max(_ELEMENTS // size, 1), np.arange(count)
     if isinstance(data, Blockwise):
@@ -483,14 +484,14 @@ def _weigh(left: Words, weights: Words) -> None:
 
 
 def _blinded(mpc: Engine, errors: Words) -> Steps[list[int]]:
-    """Open numbers times secret uniform ones: zero stays zero, nothing else can be read off."""
+    """Open numbers multiplied by secret uniform ones, which reveals only whether they are zero."""
     factors = mpc.uniform(errors.shape[0])
     blinded = yield from mpc.product(PRIME_FIELD, errors, factors, 1)
     return (yield from mpc.open_elements(blinded))
 
 
 class _Factors:
-    """Factors of every client's products, written where they stay: (client, product, 2)."""
+    """Preallocated operands of every client's products, of shape (client, product, 2)."""
 
     def __init__(self, count: int, layout: Layout) -> None:
         widths = {Number: 0, Scaled: 1, OneHot: 1, Spike: 2}
@@ -503,7 +504,7 @@ class _Factors:
         self._at = 0
 
     def put(self, left: Words, right: Words) -> None:
-        """Add one product a client."""
+        """Append one product per client."""
         self.left[:, self._at], self.right[:, self._at] = left, right
         self._at += 1
 
@@ -520,10 +521,10 @@ class _Factors:
 
 
 def _claims(layout: Layout, data: Words, stream: Stream) -> tuple[Words, Words, Words]:
-    """Return, for each client, factors whose products and a rest add up to its error.
+    """Return, for each client, factors and a linear term whose total is the client's error.
 
-    The error is a random combination of all that has to be zero; if anything is not, it is zero
-    with probability below 2**-119 [figures 1.2].
+    The error is a random linear combination of all constraints that must be zero. If any is
+    violated, the error is zero with probability below 2**-119 [figures 1.2].
 
     Returns
     -------
@@ -581,7 +582,7 @@ def _value(layout: Layout, data: Words, name: str) -> Words:
 
 
 def _difference(layout: Layout, data: Words, equation: Equal) -> Words:
-    """Return, for each client, by how much an equation is off."""
+    """Return each client's residual of an equation."""
     count = data.shape[0]
     constant = np.broadcast_to(np.asarray(equation.constant, np.int64), (count,))
     shared = encode_words(np.ascontiguousarray(constant))

@@ -1,7 +1,7 @@
-"""A client's one message with its input in shares, and a party's mailbox [mpc 7.4].
+"""A client's single secret-shared submission, and the mailbox that receives it [mpc 7.4].
 
-A client chooses one seed for each set of parties. What the seeds expand to, plus a correction
-that all may see, is its input; so a sharing is of the right degree whatever the client does.
+A client chooses one seed for each set of parties. Its input is the sum of the expanded seeds plus a
+public correction, so even a malicious client cannot produce a sharing of the wrong degree.
 """
 
 import hashlib
@@ -38,14 +38,15 @@ _SEED: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class Enrolled:
-    """A client that the parties know.
+    """A client that is registered with the parties.
 
     Attributes
     ----------
     verify_key
-        Of its signatures.
+        The client's public signature key.
     size
-        Elements that it sends; left out where all send alike (:mod:`veilgrid.mpc.inputs.batch`).
+        Number of elements in its input; omitted if all clients share a layout
+        (:mod:`veilgrid.mpc.inputs.batch`).
     """
 
     verify_key: bytes
@@ -53,7 +54,7 @@ class Enrolled:
 
 
 def commitment(session: bytes, client: str, members: Members, seed: bytes) -> bytes:
-    """Return what a client commits to a seed of one set by."""
+    """Return a client's commitment to the seed of one set."""
     head = b"veilgrid mpc seed %d:%s%d:%s" % (
         len(session),
         session,
@@ -64,7 +65,7 @@ def commitment(session: bytes, client: str, members: Members, seed: bytes) -> by
 
 
 def session_seed(session: bytes, members: Members, master: bytes) -> bytes:
-    """Return the seed of a set in one session, from a seed that outlasts it."""
+    """Derive a set's seed for one session from a long-lived master seed."""
     head = b"veilgrid mpc session seed %d:" % len(session)
     return hmac.digest(master, head + session + bytes(members), "sha256")[:_SEED]
 
@@ -80,7 +81,7 @@ def _payload(submission: Submission) -> bytes:
 
 
 def digest_of(submission: Submission) -> bytes:
-    """Return what identifies a submission between parties."""
+    """Return the digest by which the parties identify a submission."""
     return hashlib.sha256(msgspec.msgpack.encode(submission)).digest()
 
 
@@ -94,24 +95,24 @@ def submit(
     signer: Signs,
     randomness: Randomness,
 ) -> Submission:
-    """Make a client's one message.
+    """Create a client's submission.
 
     Parameters
     ----------
     session
-        Of the computation; a message for another one is refused.
+        Identifier of the computation; a submission for another session is rejected.
     client
-        Own name.
+        The client's name.
     bits
         The elements of the input.
     degree
-        Of the sharings.
+        Degree of the sharing.
     box_keys
         Public encryption key of each party, in order.
     signer
-        Own signature key.
+        The client's signing key.
     randomness
-        Where seeds come from.
+        Source of the seeds.
     """
     return submit_with_seeds(
         session,
@@ -126,12 +127,12 @@ def submit(
 
 @dataclass(frozen=True, slots=True)
 class Seeds:
-    """What a client chose for its message: only it knows all of them [mpc 7.9].
+    """The seeds of a client's submission, all of which only the client knows [mpc 7.9].
 
     Attributes
     ----------
     n, degree
-        The committee.
+        The number of parties and the degree of the sharing.
     octets
         One seed for each set of parties, in order.
     """
@@ -141,7 +142,7 @@ class Seeds:
     octets: Secret[bytes]
 
     def words(self, count: int, purpose: bytes = b"") -> Words:
-        """Return what all of them stand for together: ``count`` uniform elements a purpose."""
+        """Return the sum of all expanded seeds: ``count`` uniform elements for ``purpose``."""
         return words_of_each([self], [count], purpose)
 
     def _by_set(self) -> dict[Members, bytes]:
@@ -153,12 +154,12 @@ class Seeds:
         return [commitment(session, client, *pair) for pair in self._by_set().items()]
 
     def of_session(self, session: bytes) -> "Seeds":
-        """Return the seeds that follow from these in a later session."""
+        """Derive the seeds of a later session from these."""
         later = b"".join(session_seed(session, *pair) for pair in self._by_set().items())
         return Seeds(self.n, self.degree, Secret(later))
 
     def unpadded(self, octets: bytes, purpose: bytes) -> list[int]:
-        """Return what opened to this client alone, from what opened to all behind its pads."""
+        """Remove this client's pads from publicly opened values, giving its private output."""
         return decode(unpadded_each([self], [octets], purpose))
 
 
@@ -190,7 +191,7 @@ def submit_with_seeds(
     signer: Signs,
     randomness: Randomness,
 ) -> tuple[Submission, Seeds]:
-    """Make a client's one message, and keep its seeds: pads come from them [mpc 7.9]."""
+    """Create a submission and also return its seeds, from which the pads derive [mpc 7.9]."""
     sets, n = key_sets(len(box_keys), degree), len(box_keys)
     drawn = [randomness.octets(_SEED) for _ in sets]
     seeds = Seeds(n, degree, Secret(b"".join(drawn)))
@@ -205,7 +206,7 @@ def submit_with_seeds(
 
 
 class LaterInput(NamedTuple):
-    """A further input of a client, whose seeds follow from those of its ``first`` message."""
+    """A later input of a client, whose seeds derive from those of its ``first`` submission."""
 
     client: str
     bits: Sequence[int] | npt.NDArray[np.int64]
@@ -214,9 +215,10 @@ class LaterInput(NamedTuple):
 
 
 def submit_each(session: bytes, inputs: Sequence[LaterInput]) -> list[Submission]:
-    """Make the further messages of clients that share a process, with one pass over all numbers.
+    """Create the later submissions of several clients of one process in a single pass.
 
-    Nothing has to be sealed. Never two of a client in one session: their difference would show.
+    They need no encryption. A client must never submit twice in one session, because that would
+    reveal the difference of its inputs.
     """
     if not inputs:
         return []
@@ -231,7 +233,7 @@ def submit_each(session: bytes, inputs: Sequence[LaterInput]) -> list[Submission
 def _corrections(
     seeds: Sequence[Seeds], inputs: Sequence[Sequence[int] | npt.NDArray[np.int64]]
 ) -> list[bytes]:
-    """Return for each client what its seeds lack of its input."""
+    """Return each client's input minus its expanded seeds."""
     parts = [encode_words(one) if isinstance(one, np.ndarray) else encode(one) for one in inputs]
     counts = [len(part) for part in parts]
     rest = PRIME_FIELD.subtract(np.concatenate(parts), words_of_each(seeds, counts))
@@ -250,12 +252,12 @@ def _message(
 
 @dataclass(slots=True)
 class CheckedSubmission:
-    """A submission that one party could check for itself.
+    """A submission that has passed one party's local checks.
 
     Attributes
     ----------
     seeds
-        The own sets' seeds that match their commitments.
+        The seeds of this party's sets that match their commitments.
     """
 
     submission: Submission
@@ -264,16 +266,16 @@ class CheckedSubmission:
 
 
 class Mailbox:
-    """One party's submissions of one session.
+    """One party's store of the submissions of one session.
 
     Parameters
     ----------
     party, n, degree
-        Own number, and the committee.
+        This party's number, the number of parties and the degree of the sharing.
     clients
-        Who may send, and what.
+        The clients that may submit, with their keys and input sizes.
     box_key, lasting_key
-        The own decryption key, 32 bytes, and another one that clients may have used.
+        This party's decryption key of 32 bytes, and a second one that clients may have used.
 
     Attributes
     ----------
@@ -324,9 +326,10 @@ class Mailbox:
         return tuple(k for k, party in enumerate(self.computing, 1) if party in members)
 
     def accept(self, submission: Submission) -> str:
-        """Take a submission; return why it was refused, or an empty text.
+        """Store a submission; return the reason for rejecting it, or an empty string.
 
-        The first genuine one counts. A second, another session's or a forged one is refused.
+        The first authentic submission counts. Duplicates, forgeries and submissions for another
+        session are rejected.
         """
         enrolled = self.clients.get(submission.client)
         if enrolled is None:
@@ -350,7 +353,7 @@ class Mailbox:
         return digest_of(submission) if is_genuine else None
 
     def accept_vouched(self, submission: Submission) -> str:
-        """Take a submission that ``n - degree`` parties hold; return why it was refused."""
+        """Store a submission that ``n - degree`` parties hold; return any rejection reason."""
         return self.accept(submission)
 
     def size(self, client: str) -> int:
@@ -358,7 +361,7 @@ class Mailbox:
         return self.clients[client].size
 
     def label(self, client: str) -> str:
-        """Return how a client's message names its shape."""
+        """Return the label that identifies the input's layout in a client's message."""
         return f"bits {self.size(client)}"
 
     def _is_shaped(self, submission: Submission) -> bool:
@@ -375,7 +378,7 @@ class Mailbox:
         return [_SEED * own + 48] * self.n
 
     def _opened(self, submission: Submission) -> dict[Members, bytes]:
-        """Return the own seeds of a message that match their commitments."""
+        """Decrypt this party's seeds and return those that match their commitments."""
         seeds = self._seeds_of(submission).items()
         return {one: seed for one, seed in seeds if self.is_committed(submission, one, seed)}
 
@@ -387,7 +390,7 @@ class Mailbox:
         return {one: octets[_SEED * k : _SEED * (k + 1)] for k, one in enumerate(own)}
 
     def _decrypted(self, box: bytes) -> bytes:
-        """Open a box with the first key that fits; nothing is in it if none does."""
+        """Decrypt a box with the first key that works; return no bytes if none does."""
         for own in self._boxes:
             try:
                 return own.decrypt(box)
@@ -396,7 +399,7 @@ class Mailbox:
         return b""
 
     def shown_seeds(self) -> list[tuple[str, Members, bytes]]:
-        """Return the own seeds that could not be read, and that others have shown to all."""
+        """Return the seeds that this party could not read and that others have broadcast."""
         shown = []
         for name, one in sorted(self.received.items()):
             readable = self._opened(one.submission)
@@ -411,16 +414,16 @@ class Mailbox:
 
 
 class LaterMailbox(Mailbox):
-    """One party's messages of :func:`submit_each` in one session.
+    """One party's store of the submissions from :func:`submit_each` in one session.
 
     Parameters
     ----------
     first
-        Has the first messages of the same clients.
+        The mailbox with the first submissions of the same clients.
     session, clients
-        As of :class:`Mailbox`.
+        As for :class:`Mailbox`.
     first_names
-        By client, under which name it sent its first message.
+        The name under which each client sent its first submission.
     """
 
     def __init__(

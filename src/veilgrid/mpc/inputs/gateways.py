@@ -1,10 +1,10 @@
-"""Inputs of very many clients from gateways, each of which speaks for thousands in one message.
+"""Input through gateways, each of which submits for thousands of clients in one message.
 
-Who holds the readings of many clients, such as the reader of a file, shares them with one set of
-seeds, signs once and seals once a party. To the parties a gateway is a client with a long input:
-they agree on its message, pass it on to who lacks it and name who bends it as for any other
-[mpc 7]. Behind that every client has a row of its own: its bounds are checked one by one, and an
-invalid input is named [figures 1].
+A gateway that holds many clients' readings, such as the reader of a file, shares them with one set
+of seeds, one signature and one encryption per party. The parties treat it as a client with a long
+input: they agree on its message and forward it like any other [mpc 7]. Each client still has its
+own row, so bounds are validated individually and an invalid input is attributed to its client
+[figures 1].
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -26,15 +26,15 @@ from veilgrid.mpc.rounds import Steps
 from veilgrid.secret import Secret
 
 ELEMENTS_MAX: Final = 1 << 18
-"""Elements in a message, of 16 octets each."""
+"""Maximum number of elements in a message, of 16 bytes each."""
 
 KEPT_MAX: Final = 20_000_000
-"""Elements of which a party keeps its shares; of more it works them out anew, block by block."""
+"""Maximum number of shares that a party stores; more are recomputed block by block."""
 
 
 @dataclass(frozen=True, slots=True, weakref_slot=True, eq=False)
 class _Checked:
-    """A message whose signature is right, for as long as a mailbox holds it."""
+    """A message whose signature has been verified, cached while a mailbox holds it."""
 
     submission: Submission
     key: bytes
@@ -42,18 +42,18 @@ class _Checked:
 
 
 _checked: WeakValueDictionary[int, _Checked] = WeakValueDictionary()
-"""By identity of the message."""
+"""Verified messages by object identity."""
 
 
 def gateways_of(count: int, size: int, silent: Sequence[int] = ()) -> dict[str, Integers]:
-    """Return for which clients each gateway speaks, the same wherever it is worked out.
+    """Assign the clients to gateways deterministically.
 
     Parameters
     ----------
     count
-        Clients of the round.
+        Number of clients in the round.
     size
-        Elements of an input.
+        Number of elements in an input.
     silent
         Clients that have nothing to send.
     """
@@ -66,18 +66,18 @@ def gateways_of(count: int, size: int, silent: Sequence[int] = ()) -> dict[str, 
 
 
 class GatewayMailbox(Mailbox):
-    """One party's messages of all gateways.
+    """One party's store of the messages of all gateways.
 
     Parameters
     ----------
     party, n, degree, session, clients, box_key
-        As of :class:`~veilgrid.mpc.inputs.client.Mailbox`, where the clients are the gateways.
+        As for :class:`~veilgrid.mpc.inputs.client.Mailbox`, with the gateways as clients.
     names
-        Those for whom they speak, in the order of the rows of all arrays.
+        The clients behind the gateways, in the order of the rows of all arrays.
     layout
-        What each of those sends.
+        The structure of each client's input.
     rows
-        By gateway, for whom it speaks: see :func:`gateways_of`.
+        The client indices of each gateway; see :func:`gateways_of`.
     """
 
     fallback: Integers | None = None
@@ -111,7 +111,7 @@ class GatewayMailbox(Mailbox):
     def checked(self, submission: Submission, verify_key: bytes) -> bytes | None:
         """Return the digest of a message that this key signed; None if it did not.
 
-        Parties in one process are handed the same message: what one found of it holds for all.
+        Parties in one process receive the same message object, so the result is cached for all.
         """
         known = _checked.get(id(submission))
         if known is not None and known.submission is submission and known.key == verify_key:
@@ -127,7 +127,7 @@ class GatewayMailbox(Mailbox):
     def taken(
         self, mpc: Engine, flags: dict[str, str]
     ) -> Steps[tuple[Mask, Words | Blockwise, Words]]:
-        """Return whose inputs all parties have, shares of these and of pads; ``flags`` says why."""
+        """Return the agreed clients, their input shares and pads; exclusions go to ``flags``."""
         lost: dict[str, str] = {}
         said = yield from agree_on_submissions(mpc, self, list(self.clients), lost)
         chosen = np.zeros(len(self.names), bool)
@@ -154,7 +154,7 @@ class GatewayMailbox(Mailbox):
         return chosen, data, pads
 
     def _shares(self, gateway: str) -> Words:
-        """Return own shares of a gateway's inputs and, last, of one pad a client [mpc 7.9]."""
+        """Return shares of a gateway's inputs, followed by one pad per client [mpc 7.9]."""
         correction = words_of(self.received[gateway].submission.correction)
         padding = np.zeros(2 * len(self.rows[gateway]), np.uint64)
         words = np.concatenate([correction, padding])

@@ -1,7 +1,8 @@
-"""One shape for many clients' inputs: numbers, one-hot vectors, multiples of them [figures 1.1].
+"""The structure of client inputs: bounded numbers, one-hot and scaled vectors [figures 1.1].
 
-An input is a vector of integers. What makes it valid are a few equations, most of them products of
-two linear functions of its elements; so shares of all clients are checked together.
+An input is a vector of integers. It is valid if it satisfies a few equations, most of which are
+products of two linear functions of its elements. The shares of all clients can therefore be
+validated together.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,11 +23,11 @@ class Number:
     Attributes
     ----------
     name
-        Unique in its layout.
+        A name that is unique in the layout.
     lower, upper : int or (client,)
-        Bounds, the same for all or one pair each.
+        The bounds, either common to all clients or one pair per client.
     bits
-        Sent at least, where these are some of the clients of a larger round.
+        Minimum number of bits to send, for clients that are a subset of a larger round.
     """
 
     name: str
@@ -35,7 +36,7 @@ class Number:
     bits: int = 1
 
     def __post_init__(self) -> None:
-        """Refuse bounds that cross."""
+        """Reject a lower bound above the upper bound."""
         low, high = np.broadcast_arrays(np.atleast_1d(self.lower), np.atleast_1d(self.upper))
         crossed = np.flatnonzero(low > high)
         if crossed.size:
@@ -49,7 +50,7 @@ class Number:
 
     @property
     def size(self) -> int:
-        """Bits sent."""
+        """The number of bits sent."""
         return max(int(self.extents.max(initial=0)).bit_length(), self.bits)
 
     @property
@@ -58,7 +59,7 @@ class Number:
         return int(max(np.abs(self.lower).max(), np.abs(self.upper).max()))
 
     def weights(self) -> Integers:
-        """Return the weights of the bits, with which they reach every value and no other.
+        """Return bit weights whose subset sums are exactly the values in range.
 
         Returns
         -------
@@ -78,7 +79,7 @@ class Number:
 
 @dataclass(frozen=True, slots=True)
 class OneHot:
-    """A vector with a one in exactly one place."""
+    """A vector with a one at exactly one index and zeros elsewhere."""
 
     name: str
     size: int
@@ -86,12 +87,12 @@ class OneHot:
 
 @dataclass(frozen=True, slots=True)
 class Spike:
-    """A vector that is a secret quantity in one place, zero elsewhere.
+    """A vector that holds a secret quantity at one index and zeros elsewhere.
 
     Attributes
     ----------
     quantity
-        Name of the number that stands in it. A quantity of zero gives a vector of zeros.
+        Name of the number that it holds. A quantity of zero gives a vector of zeros.
     """
 
     name: str
@@ -106,7 +107,7 @@ class Scaled:
     Attributes
     ----------
     one_hot, quantity
-        Names of the two.
+        Names of the one-hot vector and of the number.
     """
 
     name: str
@@ -121,9 +122,10 @@ class Equal:
     Attributes
     ----------
     terms
-        Name of a part, and a factor for a number or (element,) factors for a vector.
+        Pairs of a part's name and its coefficient: a scalar for a number, or (element,) for a
+        vector.
     constant : int or (client,)
-        What the terms add up to.
+        The required sum of the terms.
     """
 
     terms: tuple[tuple[str, int | Integers], ...]
@@ -135,21 +137,21 @@ Part = Number | OneHot | Spike | Scaled
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Layout:
-    """What every client of a round sends: parts one after another, and equations between them.
+    """The structure of every client's input: consecutive parts and equations between them.
 
     Attributes
     ----------
     parts
         A part may refer to others by name, in any order.
     equations
-        Beyond what the parts themselves demand.
+        Constraints in addition to those that the parts imply.
     """
 
     parts: tuple[Part, ...]
     equations: tuple[Equal, ...] = ()
 
     def __post_init__(self) -> None:
-        """Refuse what contradicts itself."""
+        """Reject an inconsistent layout."""
         names = [part.name for part in self.parts]
         invariant(len(set(names)) == len(names), "parts have names of their own")
         for part in self.parts:
@@ -170,7 +172,7 @@ class Layout:
 
     @property
     def size(self) -> int:
-        """Elements of an input."""
+        """The number of elements in an input."""
         return sum(self.size_of(part) for part in self.parts)
 
     def start(self, name: str) -> int:
@@ -193,13 +195,13 @@ class Layout:
     def encode(
         self, values: Mapping[str, Sequence[int] | Integers], rows: Integers | None = None
     ) -> Integers:
-        """Return inputs for values; what is out of range becomes an input that is not valid.
+        """Encode values as inputs; a value that is out of range gives an invalid input.
 
         Parameters
         ----------
         values : name -> (client,)
-            Of each number its value, of each one-hot part and spike its place. Scaled parts
-            follow from theirs.
+            The value of each number, and the index of each one-hot part and spike. Scaled parts are
+            derived from these.
         rows : (client,)
             Which clients these are, where bounds differ; None: all in order.
 
@@ -227,7 +229,7 @@ class Layout:
         return out
 
     def of_rows(self, rows: Integers) -> "Layout":
-        """Return the layout of some clients: elements stay where they are."""
+        """Return the layout for a subset of the clients, with unchanged element positions."""
 
         def chosen(bound: int | Integers) -> int | Integers:
             has_own = isinstance(bound, np.ndarray) and bound.size > 1
@@ -286,7 +288,7 @@ class Layout:
 
 
 def _bits(part: Number, values: Integers, rows: Integers) -> Integers:
-    """Return bits for values; what does not fit ends up in the first bit, which is then none."""
+    """Encode values as bits; any excess goes into the first bit and makes it invalid."""
     weights, lower = part.weights(), np.atleast_1d(np.asarray(part.lower, np.int64))
     weights = weights[rows] if len(weights) > 1 else np.repeat(weights, len(rows), axis=0)
     rest = values - (lower[rows] if len(lower) > 1 else lower)

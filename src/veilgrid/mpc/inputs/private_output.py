@@ -1,9 +1,9 @@
-"""Open numbers to one client each, without public keys [mpc 7.9].
+"""Private outputs: reveal a number to one client without public-key encryption [mpc 7.9].
 
-A client's seeds expand to more than its input needs: to uniform numbers, pads, which the client
-knows and the parties share. They open value plus pad to everybody; only the client can take the
-pad off. Any ``degree`` parties lack one of its seeds, so to them a pad is uniform. What opens is
-verified like any output.
+A client's seeds also expand to one-time pads, which the client knows and the parties hold in
+shares. The parties publicly open the value plus its pad, and only the client can remove the pad.
+Any ``degree`` parties lack one of its seeds, so the pad is uniform to them. The opened value is
+verified like any other output.
 """
 
 from collections.abc import Sequence
@@ -23,21 +23,21 @@ from veilgrid.secret import Secret
 
 _WIDTH = 16
 WITH_PAD = frozenset({"invalid"})
-"""Flags of clients whose seeds the parties have nevertheless."""
+"""Rejection flags of clients whose seeds the parties hold nevertheless."""
 
 
 def open_padded(
     mpc: Mpc, batch: BulkBatch, own: Shares, public: Shares
 ) -> Steps[tuple[list[int], bytes]]:
-    """Open ``public`` to all, and to each client its element of ``own``, in one message.
+    """Open ``public`` to all and each element of ``own`` to its client, in one message.
 
-    Everything they depend on is verified before. Who sent no readable input has no pad: for such
-    a client zero is told, whatever ``own`` holds.
+    Everything that they depend on is verified first. A client that sent no readable input has no
+    pad, so zero is opened for it whatever ``own`` holds.
 
     Returns
     -------
     public, padded
-        The numbers, and 16 octets a client: see :func:`read_padded`.
+        The public numbers, and 16 bytes per client; see :func:`read_padded`.
     """
     invariant(len(own) == len(batch.names), "one number a client")
     data = own.data
@@ -64,11 +64,11 @@ def padded(
     own: Sequence[Words],
     purpose: bytes,
 ) -> Words:
-    """Return shares of all clients' numbers behind pads of their own, (number, word).
+    """Return shares of all clients' outputs plus their own pads, of shape (number, word).
 
-    ``own`` are shares (number, word) of what opens to each client, whose message is in
-    ``mailbox``, of this computation or an earlier one. Pads for one ``purpose`` must hide one
-    thing only.
+    ``own`` holds shares (number, word) of each client's output. The client's submission is in
+    ``mailbox``, which may belong to an earlier computation. The pads of one ``purpose`` must be
+    used only once.
     """
     if not clients:
         return PRIME_FIELD.zeros(0)
@@ -78,17 +78,17 @@ def padded(
 
 
 def carried(mpc: Engine, data: Words, purpose: bytes) -> Words:
-    """Return shares (number, word) behind pads from the parties' own keys, which nobody knows.
+    """Return shares (number, word) plus secret pads that derive from the parties' own keys.
 
-    What opens like this a later session under the same keys takes up with :func:`taken_up`. Pads
-    for one ``purpose`` must hide one thing only.
+    Once this is opened, a later session with the same keys recovers the shares with
+    :func:`taken_up`. The pads of one ``purpose`` must be used only once.
     """
     pads = [mpc.source.lasting_words(members, data.size, purpose) for members in mpc.source.sets]
     return mpc.source.with_known(data, pads)
 
 
 def taken_up(mpc: Engine, opened: bytes, purpose: bytes) -> Words:
-    """Return shares of what opened as :func:`carried`; nothing is said."""
+    """Recover shares from the opened result of :func:`carried`, without communication."""
     public = PRIME_FIELD.from_words(words_of(opened))
     return PRIME_FIELD.subtract(public, carried(mpc, PRIME_FIELD.zeros(len(public)), purpose))
 
@@ -98,14 +98,14 @@ def _octets(elements: Words) -> bytes:
 
 
 def read_padded(told: Sequence[bytes], row: int, pad: Secret[int], degree: int) -> int:
-    """Return what opened to the client of a row, from what each party says was opened.
+    """Return the private output of one client, given the opened values that each party reports.
 
-    More than ``degree`` parties have to say the same, so one of them is honest.
+    More than ``degree`` parties must report the same value, so that one of them is honest.
 
     Raises
     ------
     InputError
-        No value was said by enough parties.
+        No value was reported by enough parties.
     """
     said = [octets[_WIDTH * row : _WIDTH * (row + 1)] for octets in told]
     for one in said:
@@ -117,12 +117,12 @@ def read_padded(told: Sequence[bytes], row: int, pad: Secret[int], degree: int) 
 
 
 def read_each(told: Sequence[bytes], pads: Secret[Words], degree: int) -> list[int]:
-    """Return what opened to each client, in order, as :func:`read_padded` does for one.
+    """Return the private output of each client in order, like :func:`read_padded`.
 
     Raises
     ------
     InputError
-        Some value was not said by enough parties.
+        Some value was not reported by enough parties.
     """
     whole = next((one for one in told if list(told).count(one) > degree), None)
     if whole is None:

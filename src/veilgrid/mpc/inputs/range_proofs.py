@@ -1,9 +1,9 @@
-"""Proofs on shares that no element of a client's vector is out of range [mpc 7.8].
+"""Approximate range proofs for secret-shared client vectors [mpc 7.8].
 
-Comparisons are right only for numbers within their bound, and a client can send any element of the
-field. So public random subsets of each vector are added up, drawn after all vectors are fixed. A
-sum of honest elements is small; of two sums that differ by one element beyond the bound, at most
-one is. Such an element survives a draw with probability at most one half.
+Comparisons are correct only for numbers within their bound, but a client can send any field
+element. After all vectors are fixed, the parties therefore sum public random subsets of each. A sum
+of honest elements is small. Of two sums that differ by one element far out of range, at most one is
+small, so such an element survives each subset with probability at most one half.
 """
 
 from collections.abc import Mapping, Sequence
@@ -23,34 +23,35 @@ from veilgrid.mpc.rounds import Steps
 from veilgrid.mpc.shares import Shares
 
 DRAWS: Final = 40
-"""An element out of range passes with probability at most 2**-40."""
+"""Number of random subsets; an element out of range passes with probability at most 2**-40."""
 
 GROUP_MAX: Final = 1 << 10
-"""Elements that are added up together; what passes exceeds its bound by at most twice as much."""
+"""Maximum size of a group; an accepted element exceeds its bound at most by twice this factor."""
 
 _DROPPED_STEP: Final = 8
-"""Dropped bits are a multiple of this, so that groups of like bounds share a circuit."""
+"""Dropped bits are a multiple of this, so that groups with similar bounds share a circuit."""
 
 
 @dataclass(frozen=True, slots=True)
 class BoundedVector:
-    """A client's elements in order, and what each run of them should stay below.
+    """A client's vector, with the bound for each run of consecutive elements.
 
     Attributes
     ----------
     data
-        Shares of the vector, of unknown size.
+        Shares of the vector, whose magnitudes are not yet known to be bounded.
     runs
-        (number of elements, bound) each, together as long as the vector.
+        Pairs of a number of elements and their bound, which together cover the vector.
     """
 
     data: Words
     runs: Sequence[tuple[int, int]]
 
     def groups(self) -> list[tuple[Words, int]]:
-        """Return the elements of each bound together, with what their sums stay below.
+        """Group the elements by bound, and return each group with the bound of its sums.
 
-        They are not scaled to one bound: a fraction of the field, scaled, looks small.
+        The groups are not scaled to a common bound, because scaling can make a large field element
+        look small.
         """
         ends = [0, *accumulate(count for count, _ in self.runs)]
         invariant(bool(self.runs) and ends[-1] == self.data.shape[0], "runs cover a vector")
@@ -66,15 +67,15 @@ class BoundedVector:
 
 
 def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[str]]:
-    """Open which clients sent an element beyond its bound; nothing else opens.
+    """Open which clients sent an element out of range, and nothing else.
 
     Parameters
     ----------
     mpc
-        Where to compute. All vectors must have been agreed on before.
+        The engine. The parties must already have agreed on all vectors.
     parts
-        By client, vectors and bounds. In a vector that passes no element is larger than its bound
-        times twice :data:`GROUP_MAX`; honest ones always pass.
+        Each client's vectors and bounds. In a vector that passes, no element exceeds its bound
+        times twice :data:`GROUP_MAX`. Honest vectors always pass.
 
     Notes
     -----
@@ -108,7 +109,7 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[
 
 
 class _SubsetSums(NamedTuple):
-    """Shares of the sums of one group, what they have to stay within, and bits left out of that."""
+    """Shares of one group's subset sums, their bound, and the bits that comparisons drop."""
 
     client: str
     sums: Words
@@ -117,10 +118,10 @@ class _SubsetSums(NamedTuple):
 
 
 def _drawn(mpc: Engine, stream: Stream, client: str, elements: Words, edge: int) -> _SubsetSums:
-    """Add up :data:`DRAWS` random subsets.
+    """Sum :data:`DRAWS` random subsets.
 
-    The elements that even the largest one lacks keep honest sums off the edge: comparisons may
-    err by that much, inwards, and so need not look at the low bits.
+    Even the largest subset omits some elements, which keeps honest sums away from the bound.
+    Comparisons may err inwards by that margin, and can therefore ignore the low bits.
     """
     count = len(elements)
     words = stream.words((DRAWS * count + 63) // 64)
@@ -132,7 +133,7 @@ def _drawn(mpc: Engine, stream: Stream, client: str, elements: Words, edge: int)
 
 
 def _slacks(mpc: Engine, groups: Sequence[_SubsetSums], dropped: int) -> Shares:
-    """Return how far sums are from both edges, less what comparing may add: (group, side, draw)."""
+    """Return each sum's slack to both bounds, less the comparison error: (group, side, draw)."""
     edges = mpc.constant([one.edge - lost_max(mpc, dropped) // 2 for one in groups])
     ceiling, sums = edges.repeat(DRAWS).data, np.concatenate([one.sums for one in groups])
     sides = PRIME_FIELD.subtract(ceiling, sums), PRIME_FIELD.add(ceiling, sums)
@@ -141,10 +142,10 @@ def _slacks(mpc: Engine, groups: Sequence[_SubsetSums], dropped: int) -> Shares:
 
 
 def not_negative(mpc: Engine, values: Shares, honest_max: int) -> Steps[list[bool]]:
-    """Open which elements are zero or more, right also for those of any size.
+    """Open which elements are non-negative, correctly for arbitrary field elements.
 
-    Honest elements stay below ``honest_max`` in magnitude. What is larger than about
-    ``2**125`` counts as negative.
+    Honest elements stay below ``honest_max`` in magnitude. An element above about ``2**125`` counts
+    as negative.
     """
     found = yield from mpc.signs_anyhow(values.claim(honest_max))
     return [not bit for bit in (yield from mpc.open_signs(found))[0]]

@@ -1,10 +1,11 @@
-"""Clients that registered keys: a round's message without public-key work [figures 1.3].
+"""Submissions under registered keys, which need no public-key operations [figures 1.3].
 
-Once, say each morning, a client seals a master seed for each set of parties and one code key for
-each party, and signs. From then on a message is its correction, commitments to seeds that follow
-from masters and session, and one authentication code a party. Who can read a message alone cannot
-forge one for another party, and a code shows nothing to third ones; so a message counts once
-``n - degree`` parties hold it, of whom one at least is honest and found its own code right.
+A client registers once, for example each morning: it encrypts a master seed for each set of parties
+and a MAC key for each party, and signs them. A submission then consists of the correction,
+commitments to seeds derived from the master seeds and the session, and one MAC per party. No party
+can forge the MAC for another, but a MAC proves nothing to third parties. A submission therefore
+counts once ``n - degree`` parties hold it, at least one of which is honest and has verified its own
+MAC.
 """
 
 import hashlib
@@ -41,14 +42,14 @@ _CODE: Final = 16
 
 
 class Registration(msgspec.Struct, frozen=True, tag=True):
-    """What a client says once, the same for every party.
+    """A client's registration, which is identical for every party.
 
     Attributes
     ----------
     scope
-        For which committee and time it holds; one of another scope is refused.
+        The committee and period for which it is valid; any other scope is rejected.
     boxes
-        For each party the masters of its sets and its code key, sealed.
+        For each party, the encrypted master seeds of its sets and its MAC key.
     """
 
     scope: bytes
@@ -59,7 +60,7 @@ class Registration(msgspec.Struct, frozen=True, tag=True):
 
 @dataclass(frozen=True, slots=True)
 class ClientKeys:
-    """What a client keeps: a master seed a set, and a code key a party, in order."""
+    """A client's registered keys: one master seed per set and one MAC key per party, in order."""
 
     masters: Secret[dict[Members, bytes]]
     codes: Secret[list[bytes]]
@@ -67,7 +68,7 @@ class ClientKeys:
 
 @dataclass(frozen=True, slots=True)
 class PartyKeys:
-    """What one party keeps of one client: masters of its own sets, and its code key."""
+    """One party's keys for one client: the master seeds of its sets and its MAC key."""
 
     masters: Secret[dict[Members, bytes]]
     code: Secret[bytes]
@@ -91,20 +92,20 @@ def register(
     signer: Signs,
     randomness: Randomness,
 ) -> tuple[Registration, ClientKeys]:
-    """Make a client's registration, and what the client keeps.
+    """Create a client's registration and the keys that the client retains.
 
     Parameters
     ----------
     scope
-        For which committee and time.
+        The committee and period for which the registration is valid.
     client
-        Own name.
+        The client's name.
     degree
-        Of the sharings; less than half of the parties may be corrupt.
+        Degree of the sharing; fewer than half of the parties may be corrupt.
     box_keys
         Public encryption key of each party, in order.
     signer, randomness
-        Own signature key, and where keys come from.
+        The client's signing key, and the source of the new keys.
     """
     n = len(box_keys)
     invariant(2 * degree < n, "a majority is honest, so that one who holds a message is")
@@ -128,19 +129,19 @@ def admit(
     degree: int,
     box_key: Secret[bytes],
 ) -> PartyKeys | None:
-    """Return a party's keys of a client; None where it is forged, of another scope or unreadable.
+    """Return a party's keys for a client; None if forged, unreadable or of another scope.
 
-    A client that gives members of a set different masters is found out in its first round,
-    whose commitments then do not fit.
+    A client that gives different master seeds to the members of a set is detected in its first
+    round, because its commitments do not match.
 
     Parameters
     ----------
     registration, scope
-        What the client sent, and which scope is meant.
+        The client's registration and the expected scope.
     enrolled
-        Its signature key.
+        The client's public signature key.
     party, n, degree, box_key
-        Own number, the committee, and the own decryption key.
+        This party's number, the number of parties, the degree, and this party's decryption key.
     """
     own = [members for members in key_sets(n, degree) if party in members]
     if registration.scope != scope or len(registration.boxes) != n or 2 * degree >= n:
@@ -174,18 +175,18 @@ def _code(key: bytes, submission: Submission) -> bytes:
 
 
 def submit_keyed(session: bytes, client: str, bits: Sequence[int], keys: ClientKeys) -> Submission:
-    """Make a registered client's one message of a session.
+    """Create a registered client's submission for a session.
 
     Parameters
     ----------
     session
-        Of the computation; never sent to twice, for the seeds would be the same.
+        Identifier of the computation. It must not be used twice, because the seeds would repeat.
     client
-        Own name.
+        The client's name.
     bits
         The input, as elements of its layout.
     keys
-        Of :func:`register`.
+        The keys returned by :func:`register`.
     """
     masters = keys.masters.reveal_to("session seeds")
     seeds = {members: session_seed(session, members, master) for members, master in masters.items()}
@@ -207,15 +208,15 @@ def submit_keyed(session: bytes, client: str, bits: Sequence[int], keys: ClientK
 
 
 class KeyedMailbox(BulkMailbox):
-    """One party's messages of registered clients, all of one layout.
+    """One party's store of submissions from registered clients that share one layout.
 
     Parameters
     ----------
     party, n, degree, session, clients, box_key, layout, fallback
-        As of :class:`~veilgrid.mpc.inputs.batch.BulkMailbox`.
+        As for :class:`~veilgrid.mpc.inputs.batch.BulkMailbox`.
     keys
-        Of :func:`admit`; who is not in it is refused until it has registered, which may be while
-        messages come in.
+        The keys returned by :func:`admit`. A client without an entry is rejected until it
+        registers, which it may do while submissions arrive.
     """
 
     signature_octets = 0
@@ -240,11 +241,11 @@ class KeyedMailbox(BulkMailbox):
 
     @property
     def box_octets(self) -> int:
-        """Return how long an authentication code is."""
+        """The length of a MAC in bytes."""
         return _CODE
 
     def accept(self, submission: Submission) -> str:
-        """Take a message; return why it was refused, or an empty text."""
+        """Store a submission; return the reason for rejecting it, or an empty string."""
         keys = self._keys.get(submission.client)
         if keys is None or submission.client not in self.clients:
             return "unknown client"
@@ -257,11 +258,11 @@ class KeyedMailbox(BulkMailbox):
         return self._take(submission, keys)
 
     def accept_vouched(self, submission: Submission) -> str:
-        """Take a message that ``n - degree`` parties hold, whatever its code for this one says.
+        """Store a submission that ``n - degree`` parties hold, even if this party's MAC fails.
 
-        One of them is honest and found its own code right, so the client did send it. Seeds that
-        this party lacks are then shown to all: an honest client sends nothing before every party
-        has told it that it has its keys.
+        One of them is honest and has verified its own MAC, so the client did send it. Seeds that
+        this party lacks are then broadcast. This is safe because an honest client sends nothing
+        until every party has confirmed its keys.
         """
         if submission.client not in self.clients:
             return "unknown client"

@@ -1,6 +1,7 @@
-"""Which limits bind in a network step, and what changes when they do not hold [sealed 3.2].
+"""The active set of a network step, and its update when constraints are violated [sealed 3.2].
 
-Everything here is public: statuses of the substation's price and of network rows, by interval.
+Everything here is public: for each interval, the status of the substation's price and of each
+network constraint. A constraint is called a *row*, after its row in the constraint matrix.
 """
 
 from collections.abc import Iterable
@@ -19,19 +20,19 @@ FREE: Final = 0
 AT_HIGH: Final = 1
 
 LEAVERS_MAX: Final = 3
-"""Rows that may make room for a new one, the most like it first."""
+"""Number of rows that are tried for removal when a new one enters, the most similar first."""
 
 ENERGY: Final = -1
-"""Stands for the substation's price among the numbers of rows."""
+"""Pseudo row number of the substation's price."""
 
 TINY_REACH: Final = 1e-12
-"""Squared length of a row, over the largest inverse penalty, that counts as none."""
+"""Squared row norm, relative to the largest inverse penalty, that is treated as zero."""
 
 INDEPENDENT_MIN: Final = 1e-6
-"""Share of a row's squared length, in the metric of the penalties, that others may not span."""
+"""Minimum fraction of a row's squared norm (penalty metric) outside the span of the others."""
 
 Move = tuple[str, int, int]
-"""What is wrong, in which interval, with which row or branch."""
+"""A violation: its kind, its interval, and its row or branch."""
 
 Key = tuple[int, int, tuple[tuple[int, int], ...]]
 """An interval and its active set."""
@@ -39,14 +40,15 @@ Key = tuple[int, int, tuple[tuple[int, int], ...]]
 
 @dataclass
 class ActiveSet:
-    """Which bounds hold, interval by interval; public.
+    """The public status of the price and of the working set's rows in each interval.
 
     Attributes
     ----------
     price
-        :data:`AT_LOW` = the selling tariff, :data:`AT_HIGH` = the buying one, :data:`FREE` between.
+        :data:`AT_LOW` at the selling tariff, :data:`AT_HIGH` at the buying tariff, and :data:`FREE`
+        between them.
     rows
-        Row number -> AT_LOW (no shadow price), FREE (in force), AT_HIGH (cannot be met).
+        By row number: AT_LOW (no shadow price), FREE (binding) or AT_HIGH (cannot be met).
     """
 
     price: list[int]
@@ -65,7 +67,7 @@ class ActiveSet:
         return ActiveSet(list(self.price), [dict(rows) for rows in self.rows])
 
     def binding(self) -> list[tuple[int, int]]:
-        """Return (row, interval) of each row in force or at its ceiling."""
+        """Return (row, interval) of each row that binds or is at its price ceiling."""
         return [
             (number, interval)
             for interval, rows in enumerate(self.rows)
@@ -74,7 +76,7 @@ class ActiveSet:
         ]
 
     def unmet(self) -> list[tuple[int, int]]:
-        """Return (row, interval) of each row at its ceiling."""
+        """Return (row, interval) of each row whose shadow price is at its ceiling."""
         return [
             (number, interval)
             for interval, rows in enumerate(self.rows)
@@ -96,10 +98,10 @@ def changed(
     *,
     is_single: bool,
 ) -> ActiveSet:
-    """Return the next active set: in each interval the first option that was not tried yet.
+    """Return the next active set, using the first untried option in each interval.
 
-    ``rows`` are further exceeded rows; with them an interval has a way on where the usual moves
-    lead back to where it was.
+    ``rows`` are further violated rows. They let an interval make progress where the usual moves
+    would cycle.
     """
     by_interval: dict[int, list[tuple[str, int]]] = {}
     for kind, interval, number in moves:
@@ -122,7 +124,7 @@ def changed(
 
 
 def changes(before: ActiveSet, after: ActiveSet) -> set[int]:
-    """Return the intervals in which other bounds hold than before."""
+    """Return the intervals in which two active sets differ."""
     times = range(len(after.price))
     other = (
         t for t in times if before.price[t] != after.price[t] or before.rows[t] != after.rows[t]
@@ -159,7 +161,7 @@ def _apply(
 
 
 def _bring_in(register: Register, out: ActiveSet, interval: int, number: int, leaver: int) -> None:
-    """Put a row in force."""
+    """Make a row binding."""
     own_row, rows = register.row(number), out.rows[interval]
     squares = [
         own_row[0] * own_row[0] * register.inverse_penalty_p,
@@ -177,9 +179,9 @@ def _bring_in(register: Register, out: ActiveSet, interval: int, number: int, le
 
 
 def _make_room(register: Register, out: ActiveSet, interval: int, number: int, leaver: int) -> None:
-    """Where what is in force all but spans a row or the price, one of those like it leaves.
+    """Remove a similar row if the binding ones almost span the new row or the price.
 
-    Usually the one most like it; ``leaver`` asks for the next ones in turn.
+    The most similar one is removed by default; ``leaver`` selects the next candidates in turn.
     """
     rows = out.rows[interval]
 

@@ -1,7 +1,8 @@
-"""What has to hold on shares for an active set to be right [sealed 3.2, 3.3].
+"""Optimality conditions of an active set, as shared slacks to be compared [sealed 3.2, 3.3].
 
-Entries of the dual keep their bounds, the substation's price follows the direction of the
-exchange, and no network row is exceeded. Everything is linear in shares: no message here.
+The dual variables must be within their bounds, the substation's price must match the direction of
+its power flow, and no network constraint may be violated. All slacks are linear in the shares, so
+this module needs no communication.
 """
 
 from bisect import bisect_right
@@ -27,14 +28,14 @@ from veilgrid.sealed.iteration.active_set import AT_HIGH, AT_LOW, FREE
 from veilgrid.sealed.iteration.dual import Dual, Duals, StepResult, public_words
 
 BOX_SHARE: Final = 0.7
-"""A branch whose active and reactive flow are below this share of its rating is within it."""
+"""A branch is within its rating if its active and reactive flow are below this fraction of it."""
 
 BOX_MAX: Final = 128.0
-"""Per-unit; larger boxes count as this, so that what is left to them is compared on few bits."""
+"""Per-unit cap on the size of a screening box, so that its slack is compared on few bits."""
 
 
 class Looks(NamedTuple):
-    """Which rows are looked at although they are not in play yet."""
+    """The kinds of constraints that are checked although they are not in the working set."""
 
     voltages: bool = True
     ratings: bool = True
@@ -47,17 +48,17 @@ Moved = Literal["drop", "active", "reactive"]
 Numbers = list[int] | Integers
 
 Flagged = tuple[str, int, int, Words]
-"""What is wrong, in which interval, with which row or branch, and by how much (shared)."""
+"""A violation: its kind, its interval, its row or branch, and its shared magnitude."""
 
 
 @dataclass
 class Checks:
-    """Comparisons to be made in one batch: who asks, and what is below zero if it is wrong.
+    """A batch of shared values to compare with zero; a negative value means a violation.
 
     Attributes
     ----------
     asked, values
-        Part by part: its kind with intervals and rows or branches, and its shares.
+        For each part, its kind with the intervals and rows or branches, and its shares.
     """
 
     asked: list[tuple[str, Numbers, Numbers]] = field(default_factory=list)
@@ -69,7 +70,7 @@ class Checks:
             self.values.append(values)
 
     def chosen(self, bits: list[int]) -> "list[Flagged]":
-        """Return those that came out below zero, with their shared values."""
+        """Return the checks that were negative, with their shared values."""
         starts = [0, *accumulate(map(len, self.values))]
         found: list[Flagged] = []
         for place in compress(range(len(bits)), bits):
@@ -80,7 +81,7 @@ class Checks:
 
 
 class Slacks:
-    """What is left to each bound and row, on the active set that some duals took up last."""
+    """The slack of each bound and constraint under the duals' current active set."""
 
     def __init__(self, duals: Duals) -> None:
         self.register, self.flow, self.total = duals.register, duals.flow, duals.total
@@ -93,10 +94,10 @@ class Slacks:
         return [ready.dual for ready in self._from.ready]
 
     def in_play(self, result: StepResult, todo: list[int], rough: Words) -> Checks:
-        """Collect what is below zero where an entry of the dual, or its row, leaves its bounds.
+        """Collect values that are negative where a dual variable or its row is out of bounds.
 
-        Only the intervals in ``todo`` are looked at; the others have not changed since they held.
-        ``rough`` are the free entries.
+        Only the intervals in ``todo`` are checked, because the others have not changed since they
+        passed. ``rough`` holds the untruncated free dual variables.
         """
         checks, entries = Checks(), self._from.entries
         is_asked = np.isin(entries.intervals[entries.free], todo)
@@ -120,7 +121,7 @@ class Slacks:
         return checks
 
     def not_in_play(self, result: StepResult, todo: list[int], looks: Looks) -> Checks:
-        """Collect what is below zero where another row is exceeded, or a rating may be."""
+        """Collect values that are negative where another row is violated or a rating may be."""
         checks = Checks()
         if looks.voltages and not self.register.limits.are_absent:
             self._voltage_checks(checks, result, todo)
@@ -129,7 +130,7 @@ class Slacks:
         return checks
 
     def _direction_checks(self, checks: Checks, result: StepResult, todo: list[int]) -> None:
-        """Check that the exchange goes the way of the tariff that a price stands at."""
+        """Check that the substation's flow has the direction of the tariff at its price."""
         register, entries, price = self.register, self._from.entries, result.active.price
         asked = [t for t in todo if price[t] != FREE and register.buy[t] > register.sell[t]]
         moved = PRIME_FIELD.multiply(np.concatenate(result.duals), entries.response)
@@ -140,7 +141,7 @@ class Slacks:
         checks.add_all("free", asked, [0] * len(asked), slack)
 
     def slacks(self, result: StepResult, places: list[tuple[int, int]]) -> Words:
-        """Return what is left to some rows (row, interval), plus the tolerance, scale 2**62."""
+        """Return the slack of some rows (row, interval), plus the tolerance, at scale 2**62."""
         count, out = self.register.bus_count, PRIME_FIELD.zeros(len(places))
         voltages = [k for k, (number, _) in enumerate(places) if number < 2 * count]
         if voltages:
@@ -155,7 +156,7 @@ class Slacks:
         return out
 
     def _drops(self, result: StepResult, buses: list[int], intervals: list[int]) -> Words:
-        """Return the drops that the targets cause at some places, scale 2**62."""
+        """Return the voltage drops that the targets cause at some buses, at scale 2**62."""
         responses = [
             self._response("drop", number)[bus]
             for bus, interval in zip(buses, intervals, strict=True)
@@ -171,9 +172,9 @@ class Slacks:
         )
 
     def _response(self, moved: Moved, number: int | None) -> Floats:
-        """Return how drops, or flows of rated branches, follow a row's shadow price or the price.
+        """Return the sensitivity of voltage drops or rated flows to one dual variable.
 
-        It takes the square of the buses, so it is worked out once for all intervals and steps.
+        Its cost is quadratic in the number of buses, so it is cached for all intervals and steps.
         """
         register = self.register
         if (moved, number) not in register.responses:
@@ -189,7 +190,7 @@ class Slacks:
         return register.responses[moved, number]
 
     def _corrected(self, result: StepResult, base: Words, what: Moved) -> Words:
-        """Subtract what prices move: ``base - response (rows' dual)``, each (bus, interval)."""
+        """Subtract the prices' effect: ``base - response (rows' dual)``, each (bus, interval)."""
         units = self.register.unit * self.register.softness
         to_price = factors(np.outer(self._response(what, None), units))
         price = np.concatenate([dual[:1] for dual in result.duals])
@@ -204,7 +205,7 @@ class Slacks:
         return out
 
     def _bounds(self, numbers: list[int], intervals: list[int]) -> Words:
-        """Return shares of rows' own bounds less the inner distance, plus the tolerance."""
+        """Return shares of the rows' bounds minus the safety margin, plus the tolerance."""
         register = self.register
         values = [
             register.bound(number, interval) * register.row(number)[3]
@@ -215,7 +216,7 @@ class Slacks:
         return _wide(np.array(values))
 
     def _voltage_checks(self, checks: Checks, result: StepResult, todo: list[int]) -> None:
-        """Check every voltage row that is not in play."""
+        """Check every voltage constraint that is not in the working set."""
         register, drop = self.register, self._corrected(result, self.flow.drop, "drop")
         limits, count = register.limits, register.bus_count
         for kind, limit in enumerate((limits.squared_min, limits.squared_max)):
@@ -240,7 +241,7 @@ class Slacks:
     # -- ratings --------------------------------------------------------------------------------
 
     def _screens(self, checks: Checks, result: StepResult, todo: list[int]) -> None:
-        """Ask whether flows leave a box inside the rating; only then the sides are compared."""
+        """Check whether flows leave a box inside the rating; only those need the full polygon."""
         limits, register = self.register.limits, self.register
         rated = limits.rated.tolist()
         if not rated:
@@ -258,7 +259,7 @@ class Slacks:
                 )
 
     def _ratings(self, todo: list[int]) -> Floats:
-        """Return what the correction leaves of the ratings, (rated branch, interval)."""
+        """Return the ratings after the loss correction, (rated branch, interval)."""
         limits = self.register.limits
         own = np.repeat(limits.tree.rating_pu[limits.rated][:, np.newaxis], len(todo), axis=1)
         if limits.correction is not None:
@@ -291,7 +292,7 @@ class Slacks:
         return checks
 
     def _side_slacks(self, result: StepResult, bus: int, interval: int) -> Words:
-        """Return what is left to each side of a rating's polygon, plus the tolerance."""
+        """Return the slack to each side of a rating's polygon, plus the tolerance."""
         if self._sides_of is not result:
             self._sides_of, self._sides = result, {}
         if (bus, interval) not in self._sides:

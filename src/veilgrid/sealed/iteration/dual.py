@@ -1,7 +1,7 @@
-"""The dual of a network step on shares: shadow prices that an active set gives, and their prices.
+"""The dual solution of a network step on shares, and the nodal prices that follow from it.
 
-On a fixed active set the free entries of one interval's dual are a public matrix times the shared
-states plus a constant, so they cost no message but that of the truncation [sealed 3.1].
+For a fixed active set, the free dual variables of an interval are a public matrix times the shared
+states plus a constant. Only their truncation needs communication [sealed 3.1].
 """
 
 import hashlib
@@ -31,25 +31,27 @@ from veilgrid.sealed.iteration.active_set import AT_HIGH, FREE, ActiveSet
 from veilgrid.sealed.iteration.tree_sums import lossless_drops, upwards
 
 COMPARED_BOUND: Final = 2**77
-"""What is compared is claimed to be smaller; an input beyond its range can only spoil bits."""
+"""Claimed bound of compared values; an input beyond it can only falsify comparison results."""
 
 NEAR_PARTIES_MAX: Final = 4
-"""With more parties than this, rounding by every key set adds up to more than the tolerance."""
+"""With more parties, the rounding errors of all key sets add up to more than the tolerance."""
 
 
 FRESH_GRAIN: Final = POWER_BITS - 12
-"""Places that stay shut of prices where other limits bind than lately: who forces one to bind by a
-lie learns what others draw no finer than that."""
+"""Low bits of a price that stay secret in intervals whose active set changed recently.
+
+A site that lies to make a limit bind learns the others' demand only to this resolution.
+"""
 
 _DUALS_KEPT: Final = 6
-"""For each interval, in the mean; in a large network each has megabytes."""
+"""Average number of cached duals per interval; in a large network each takes megabytes."""
 
 ENTRY_MAX: Final = 2.0**30
-"""Largest public number of a dual, price units; far above any price."""
+"""Largest public coefficient of a dual, in price units; far above any price."""
 
 
 class Dual(NamedTuple):
-    """One interval's dual: rows in play, and the affine map from states to its free entries."""
+    """One interval's dual problem: its working set, and the affine map to its free variables."""
 
     numbers: tuple[int, ...]
     active: Floats
@@ -65,7 +67,7 @@ class Dual(NamedTuple):
 
 
 class EncodedDual(NamedTuple):
-    """One interval's dual with its numbers as elements of the field.
+    """One interval's dual problem with its coefficients encoded as field elements.
 
     Attributes
     ----------
@@ -75,7 +77,7 @@ class EncodedDual(NamedTuple):
     low : (free entry, word), scale 2**32 price units
         The free entries' lower bounds.
     response : (entry, word), scale 2**30
-        By how much each entry lowers the exchange at the substation.
+        The amount by which each dual variable lowers the import at the substation.
     bounds : (free entry, low then high), price units
     """
 
@@ -89,18 +91,18 @@ class EncodedDual(NamedTuple):
 
 
 class Entries(NamedTuple):
-    """The duals of all intervals in one vector, interval by interval.
+    """The dual variables of all intervals, concatenated interval by interval.
 
     Attributes
     ----------
     starts : (interval + 1,)
-        Where each interval's price stands; its rows follow.
+        The index of each interval's price, which is followed by its shadow prices.
     free : (free entry,)
-        Where these stand.
+        The indices of the free variables.
     intervals, numbers : (entry,)
-        Whose each is; a price has the number zero.
+        The interval and the row of each variable; a price has the row number zero.
     fixed, response, bounds
-        As of :class:`EncodedDual`.
+        As in :class:`EncodedDual`.
     """
 
     starts: Integers
@@ -131,12 +133,12 @@ class Entries(NamedTuple):
 
 @dataclass(frozen=True)
 class Flow:
-    """What states or demands (bus, interval, word) cause before any correction, on shares.
+    """Shared flows and voltage drops (bus, interval, word) of given demands, before correction.
 
     Attributes
     ----------
     active, reactive : scale 2**32
-        Through the branch that feeds a bus.
+        The flow through the branch that feeds each bus.
     drop : scale 2**62
         ``path 2 (r P + x Q)``: how far the squared voltage lies below the substation's.
     """
@@ -147,7 +149,7 @@ class Flow:
 
 
 def flow(register: Register, demand_p: Words, demand_q: Words) -> Flow:
-    """Add up flows and drops along the tree, without a message."""
+    """Accumulate flows and voltage drops along the tree, without communication."""
     tree = register.limits.tree
     active, reactive = upwards(tree, demand_p), upwards(tree, demand_q)
     return Flow(active, reactive, lossless_drops(tree, active, reactive))
@@ -155,22 +157,22 @@ def flow(register: Register, demand_p: Words, demand_q: Words) -> Flow:
 
 @dataclass(frozen=True)
 class StepResult:
-    """Prices of one network step, on shares.
+    """The secret-shared prices of one network step.
 
     Attributes
     ----------
     register
-        Under which it was made.
+        The public parameters under which the step was computed.
     active
-        The active set that holds.
+        The final active set.
     duals : one (entry, word) array an interval, scale 2**32 price units
         The substation's price, then shadow prices of scaled rows in the order of ``numbers``.
     numbers
-        Rows in play, by interval.
+        The rows of the working set, by interval.
     passes
-        Active sets tried.
+        The number of active sets that were tried.
     is_possible
-        Whether prices keep their bounds; only states out of range bring about others.
+        Whether the prices are within their bounds, which fails only for states out of range.
     """
 
     register: Register
@@ -208,13 +210,13 @@ class StepResult:
         return Shares(total, COMPARED_BOUND)
 
     def entries(self, interval: int, numbers: tuple[int, ...]) -> Words:
-        """Return an interval's price and the shadow prices of some rows, zero if not in play."""
+        """Return an interval's price and some shadow prices, zero outside the working set."""
         places = {number: place for place, number in enumerate(self.numbers[interval], 1)}
         padded = np.concatenate([self.duals[interval], PRIME_FIELD.zeros(1)])
         return padded[[0, *(places.get(number, -1) for number in numbers)]]
 
     def rent(self) -> Shares:
-        """Return what all binding rows collect, one element, scale 2**62 price units."""
+        """Return the total congestion rent as one element, at scale 2**62 price units."""
         bounds = [
             0.0 if number is None else self.register.bound(number, interval)
             for interval, numbers in enumerate(self.numbers)
@@ -226,14 +228,14 @@ class StepResult:
 
 
 class Duals:
-    """Shared states, and the dual of each interval on the active set taken up last.
+    """The shared states, and the dual problem of each interval for the current active set.
 
     Attributes
     ----------
     flow, total
-        What the states cause, and what they draw together at the substation.
+        The flows that the states cause, and their total at the substation.
     ready, entries
-        By interval, and all together.
+        The encoded dual problems, by interval and concatenated.
     """
 
     def __init__(self, mpc: Mpc, register: Register, state_p: Shares, state_q: Shares) -> None:
@@ -249,7 +251,7 @@ class Duals:
         self.entries: Entries
 
     def rough(self, active: ActiveSet) -> Words:
-        """Return the free entries of all intervals, scale 2**62, without a message."""
+        """Return the untruncated free variables of all intervals (scale 2**62), locally."""
         self.take_up(active)
         alone = [
             interval
@@ -284,12 +286,13 @@ class Duals:
         fresh: Collection[int] = (),
         former: StepResult | None = None,
     ) -> Steps[StepResult]:
-        """Return the dual that rough free entries make, rounded down to the steps that may open.
+        """Return the dual solution, quantised to the resolution at which prices may be revealed.
 
-        In ``fresh`` intervals the active set changed lately: there steps are :func:`fresh_grain`
-        or coarser. Steps are counted from the lower bounds, so that rounded entries keep them.
-        Coarse ones are counted from the ``former`` dual and rounded towards it: a price that has
-        settled would else jump by up to a step, and change the active set again and again.
+        In ``fresh`` intervals, whose active set changed recently, the resolution is
+        :func:`fresh_grain` or coarser. Steps are counted from the lower bounds, so that rounding
+        preserves those. Coarse steps are instead counted from the ``former`` dual and rounded
+        towards it. Otherwise a converged price could jump by up to one step and keep changing the
+        active set.
         """
         grain = self.register.grain
         least = {t: fresh_grain(self.register, t) for t in fresh}
@@ -303,7 +306,7 @@ class Duals:
         return (yield from self._cut(active, count, rough, np.array(grains), origins))
 
     def near(self, active: ActiveSet, count: int, rough: Words) -> Steps[StepResult]:
-        """Return the dual but for a few steps of ``2**-32``: good enough to ask what changes."""
+        """Return the dual to within a few units of ``2**-32``, enough to update the active set."""
         if self._mpc.n > NEAR_PARTIES_MAX:
             whole = np.zeros(len(self.ready), dtype=np.int64)
             return (yield from self._cut(active, count, rough, whole, {}))
@@ -321,9 +324,9 @@ class Duals:
         grains: Integers,
         origins: Mapping[int, Words],
     ) -> Steps[StepResult]:
-        """Round free entries to steps of so many places, (interval,), towards their origins.
+        """Round the free variables towards their origins, by ``grains`` bits (interval,).
 
-        These are ``origins``, by interval, or else their lower bounds.
+        The origins are given by interval in ``origins``, and default to the lower bounds.
         """
         if not len(rough):
             return self._result(active, count, rough)
@@ -357,28 +360,29 @@ class Duals:
         return StepResult(self.register, active, duals, numbers, count)
 
     def unpriced(self, active: ActiveSet) -> StepResult:
-        """Return a step in which every price is zero: states are their own targets."""
+        """Return a step in which every price is zero, so that each target equals its state."""
         self.take_up(active)
         duals = [PRIME_FIELD.zeros(1) for _ in self.ready]
         return StepResult(self.register, active, duals, [() for _ in duals], 0)
 
 
 def fresh_grain(register: Register, interval: int) -> int:
-    """Return :data:`FRESH_GRAIN`, and more where penalties were raised.
+    """Return :data:`FRESH_GRAIN`, increased where the penalties were raised.
 
-    A price moves with the others' demands in proportion to the penalties, so its steps have to.
+    A price responds to the others' demands in proportion to the penalties, so its quantisation step
+    must grow with them.
     """
     stiffness = 1.0 if register.stiffness is None else float(register.stiffness[interval])
     return FRESH_GRAIN + (max(math.ceil(stiffness), 1) - 1).bit_length()
 
 
 def rounded_steps(value: float, bits: int) -> int:
-    """Return a real number in steps of two to the minus ``bits``."""
+    """Return a real number in fixed point with ``bits`` fractional bits."""
     return _integers(np.array([value]), bits)[0]
 
 
 def _integers(values: Floats, bits: int) -> list[int]:
-    """Round real numbers to ``bits`` binary places, exactly whatever their size."""
+    """Round real numbers to ``bits`` fractional bits, exactly for any magnitude."""
     out = []
     for value in np.asarray(values, dtype=np.float64).ravel().tolist():
         numerator, denominator = value.as_integer_ratio()
@@ -387,7 +391,7 @@ def _integers(values: Floats, bits: int) -> list[int]:
 
 
 def public_words(values: Floats, bits: int) -> Words:
-    """Return real numbers in steps of two to the minus ``bits``, (number, word); rounded once.
+    """Encode real numbers with ``bits`` fractional bits as (number, word), rounding once.
 
     A public number is its own share.
     """
@@ -403,7 +407,7 @@ def public_words(values: Floats, bits: int) -> Words:
 
 
 def public_of(register: Register, active: ActiveSet) -> bytes:
-    """Return what stands for all public numbers of a network step on a fixed active set."""
+    """Return bytes that identify all public coefficients of a step for a fixed active set."""
     ready = _ready_of(register, active)
     parts = [part.tobytes() for one in ready for part in (one.factors, one.offset, one.fixed)]
     return hashlib.sha256(b"".join([register.digest, *parts])).digest()

@@ -1,7 +1,8 @@
-"""The first splitting state of a day, held against the committed bids [sealed 4.4].
+"""Check each site's first ADMM state of a day against its committed bid [sealed 4.4].
 
-A site that could begin anywhere would put prices where they tell it what the others draw. So it
-begins with active demands that its own bid can draw, and with the reactive load that it bid.
+A site that could start anywhere could steer the prices so that they reveal the others' demand. Its
+first active demand must therefore be within the bounds of its bid, and its first reactive demand is
+the load in its bid.
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,21 +19,21 @@ from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.sealed.iteration.inputs import BID, client_of, vector
 
 SPARE: Final = 2**12
-"""Steps, 1e-6 per-unit, by which a solver's answer may leave the bounds of devices."""
+"""Tolerance for a solver's violation of device bounds: 1e-6 per-unit, in fixed-point units."""
 
 
 class FirstStates:
-    """First states (active then reactive interval) of some buses, and what they were bid.
+    """The first states (active, then reactive intervals) of some sites, and their bids.
 
     Parameters
     ----------
     mpc, register
-        Where to compute, and the public model.
+        The engine and the public parameters.
     shapes : by bus
     bids
         The committed messages.
     sent : by bus
-        What sites shared; its size is unknown.
+        The states that the sites shared, whose magnitudes are not yet known to be bounded.
     """
 
     def __init__(
@@ -48,7 +49,7 @@ class FirstStates:
 
     @property
     def states(self) -> dict[int, Shares]:
-        """What to compute with: the reactive part is the load that was bid."""
+        """The states to use, whose reactive part is replaced by the load in the bid."""
         times = self._register.interval_count
         return {
             bus: concatenate([one[:times], self._bids[bus][times : 2 * times]])
@@ -56,7 +57,7 @@ class FirstStates:
         }
 
     def strange(self) -> Steps[list[int]]:
-        """Open who asks for active demands that its bid cannot draw; nothing about the others."""
+        """Open which sites' active demands are outside their bids' bounds, and nothing else."""
         register, buses = self._register, sorted(self._sent)
         times, slacks = register.interval_count, list[Words]()
         spare = self._mpc.constant([SPARE] * times).data
@@ -76,7 +77,7 @@ class FirstStates:
         return [bus for bus, is_kept in zip(buses, fits, strict=True) if not is_kept]
 
     def _range(self, bus: int) -> tuple[Words, Words]:
-        """Return the least and the most that a bid's bounds let a site draw, (interval, word)."""
+        """Return the lowest and highest demand that a bid's bounds allow, (interval, word)."""
         shape, data = self._shapes[bus], self._bids[bus].data
         ends = np.cumsum(list(shape.bid_parts.values()))
         places = dict(zip(shape.bid_parts, ends, strict=True))

@@ -1,4 +1,4 @@
-"""What sites sent, on shares, and what opens to one of them alone [sealed 3.4, 4.2]."""
+"""The sites' secret-shared inputs, and the private outputs to each site [sealed 3.4, 4.2]."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -16,12 +16,12 @@ from veilgrid.mpc.inputs.private_output import padded
 from veilgrid.mpc.inputs.range_proofs import BoundedVector, out_of_range
 
 BID: Final = "bid"
-"""What a site's committed message is called."""
+"""The name of a site's committed message."""
 
 
 @dataclass(frozen=True)
 class AcceptedInputs:
-    """Vectors that arrived, by bus, and why others did not."""
+    """The accepted vectors by bus, and the reason for each missing one."""
 
     vectors: dict[int, Shares]
     flags: dict[int, str]
@@ -33,7 +33,7 @@ class AcceptedInputs:
 
 
 def take_in(mpc: Engine, mailbox: Mailbox, bound: int) -> Steps[AcceptedInputs]:
-    """Return the vectors that all parties agree on, unchecked [sealed 4.2]."""
+    """Return the vectors on which all parties agree, without a range check [sealed 4.2]."""
     names = sorted(mailbox.clients)
     flags: dict[str, str] = {}
     chosen = yield from agree_on_submissions(mpc, mailbox, names, flags)
@@ -58,7 +58,7 @@ def vectors_of(mpc: Engine, mailbox: Mailbox, bound: int) -> dict[int, Shares]:
 def _vectors(
     mpc: Engine, mailbox: Mailbox, names: Sequence[str], bound: int, count: int | None = None
 ) -> list[Shares]:
-    """Return the same for several clients, with one pass over all their elements."""
+    """Return shares of several clients' vectors, in one pass over all their elements."""
     if not names:
         return []
     end = None if count is None else 2 * count
@@ -75,7 +75,7 @@ def heads(vectors: Mapping[int, Shares], count: int) -> dict[int, Shares]:
 
 
 OUT_OF_RANGE: Final = "a number out of range"
-"""Why a vector with elements beyond their bounds is refused."""
+"""The rejection reason for a vector with elements beyond their bounds."""
 
 
 Runs = Sequence[tuple[int, int]]
@@ -88,9 +88,9 @@ def ranged(
     runs: Mapping[int, Runs],
     more: Mapping[str, tuple[Mapping[int, Shares], Runs]] | None = None,
 ) -> Steps[AcceptedInputs]:
-    """Refuse vectors with an element out of range, by bus [mpc 7.8].
+    """Reject the vectors, by bus, that have an element out of range [mpc 7.8].
 
-    ``more`` are further vectors of the same sites, by what they are called, to look at as well.
+    ``more`` holds further vectors of the same sites, by name, that are checked as well.
     """
     parts = {
         client_of(bus, ""): BoundedVector(one.data, runs[bus]) for bus, one in taken.vectors.items()
@@ -114,7 +114,7 @@ def fallbacks(
 ) -> dict[int, Shares]:
     """Return the committed fallback demands, active then reactive, of some buses.
 
-    A bus without a bid that counts (``absent``) takes none: what it draws is settled as imbalance.
+    A bus without a valid bid (``absent``) has none; its demand is settled as imbalance.
     """
     times = register.interval_count
     nothing = mpc.constant([0] * (2 * times))
@@ -129,7 +129,7 @@ def fallbacks(
 def committed(
     mpc: Engine, shapes: Sequence[Shape], bids: Mailbox, absent: Collection[int]
 ) -> list[Shares]:
-    """Return all sites' committed bids by bus; nothing for those without one (``absent``)."""
+    """Return all sites' committed bids by bus, with an empty one for each ``absent`` bus."""
     return [
         mpc.constant([0] * sum(shape.bid_parts.values()))
         if bus in absent
@@ -149,35 +149,35 @@ def bus_of(client: str) -> int:
 
 
 AGENT: Final = -1
-"""The settlement agent where sites are numbered by bus; it commits to seeds of pads alone."""
+"""Pseudo bus number of the settlement agent, which commits only to the seeds of its pads."""
 
 
 def digests_that_count(mailbox: Mailbox, without: Collection[int]) -> dict[int, bytes]:
-    """Return the digest of each site's committed message that counts, by bus.
+    """Return the digest of each site's accepted bid, by bus.
 
-    Of others each party may have another one, or none.
+    For any other site, the parties may hold different messages or none.
     """
     digests = {bus_of(name): one.digest for name, one in mailbox.received.items()}
     return {bus: one for bus, one in digests.items() if bus != AGENT and bus not in without}
 
 
 OWN: Final = "own"
-"""What a task's result calls what opens to one site each, behind its pads: octets by bus."""
+"""Key under which a task's result holds the padded private outputs, as bytes by bus."""
 
 
 @dataclass(frozen=True)
 class Pads:
-    """What hides a site's own results from everybody else [sealed 3.4].
+    """One-time pads that hide each site's private outputs from everybody else [sealed 3.4].
 
-    The seeds of its bid stand for uniform numbers that only the site knows; each task has numbers
-    of its own.
+    The seeds of a site's bid expand to uniform numbers that only the site knows. Each task uses
+    different ones.
 
     Attributes
     ----------
     bids
         The committed messages.
     absent
-        Buses without a bid that counts: nothing opens to them.
+        Buses without a valid bid, which receive no output.
     purpose
         The task's session.
     """
@@ -187,17 +187,17 @@ class Pads:
     purpose: bytes
 
     def buses_of(self, buses: Iterable[int]) -> list[int]:
-        """Return those of some buses to whose sites something can open."""
+        """Return those of the given buses that can receive a private output."""
         return [bus for bus in buses if bus not in self.absent]
 
     def open(
         self, mpc: Engine, public: Words, own: Mapping[int, Words]
     ) -> Steps[tuple[Words, dict[int, bytes]]]:
-        """Open some numbers to all, and in the same round to each bus's site its own.
+        """Open public values and, in the same round, each site's private output.
 
-        ``public`` and, by bus, ``own`` are shares (number, word). Returned are elements, and by
-        bus the octets that its site takes its pads off. What is for a settlement agent that
-        takes no part opens to nobody.
+        ``public`` and, by bus, ``own`` are shares (number, word). The result has the public
+        elements and, by bus, the padded bytes for each site. The output for an absent settlement
+        agent is not opened.
         """
         is_paid = client_of(AGENT, BID) in self.bids.clients and AGENT not in self.absent
         buses = [bus for bus in own if bus != AGENT or is_paid]

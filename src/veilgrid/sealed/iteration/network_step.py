@@ -1,11 +1,11 @@
-"""The network's half of exchange ADMM on shares: an active set, opened bit by bit [sealed 3].
+"""The network step of exchange ADMM on shares, solved by an active-set method [sealed 3].
 
 For each interval the step is a small box-constrained dual problem, as in
-:mod:`veilgrid.coordination.network_step`: the substation's price lies between the tariffs, the
-shadow price of each network row between zero and a ceiling. On a fixed active set its solution is a
-public matrix times the shared states. Comparisons tell which entries leave their bounds and which
-rows are exceeded; only these bits open. They say which limits bind and which way the substation's
-exchange goes, never a value.
+:mod:`veilgrid.coordination.network_step`. The substation's price lies between the tariffs, and the
+shadow price of each network constraint (row) between zero and a ceiling. For a fixed active set,
+the solution is a public matrix times the shared states. Secure comparisons find the variables that
+leave their bounds and the violated constraints, and only these bits are opened. They reveal which
+limits bind and whether the substation imports or exports, but never a value.
 """
 
 from collections.abc import Collection
@@ -32,22 +32,22 @@ from veilgrid.sealed.iteration.range_check import far_beyond
 
 PASSES_MAX: Final = 60
 PASSES_AT_ONCE: Final = 12
-"""From here on, one entry an interval changes at a time."""
+"""After this many passes, only one variable per interval changes status at a time."""
 
 STOCKED_PASSES: Final = 24
-"""Passes whose comparisons are made in advance at a time [sealed 3.5]."""
+"""Number of passes whose comparisons are preprocessed in one batch [sealed 3.5]."""
 
 DROPPED_BITS: Final = 24
-"""Of numbers of scale 2**62, when their signs are asked for: far below the tolerance of rows."""
+"""Low bits ignored in the sign of a number at scale 2**62; far below the rows' tolerance."""
 
 LOOKED_BOUND: Final = 2**72 - 2**50
-"""Of what a step finds left to rows that are not in play, 1,024 per-unit; plans get all bits."""
+"""Bound (1,024 per-unit) of slacks outside the working set in a step; plans use all bits."""
 
 LOOKED_DROPPED: Final = 38
-"""Places of these that a step leaves out: what it misses by so little, a look at answers finds."""
+"""Low bits of those slacks that a step ignores; the check of the answers finds what it misses."""
 
 UNMET_BITS: Final = 10
-"""Binary places of amounts that open where no plan keeps the limits, per-unit."""
+"""Fractional bits of the per-unit violations that are revealed on an infeasible day."""
 
 
 def network_step(
@@ -61,31 +61,31 @@ def network_step(
     fresh: Collection[int] | None = None,
     former: StepResult | None = None,
 ) -> Steps[StepResult]:
-    """Project shared states onto what the network can carry.
+    """Project the shared states onto the network's feasible set.
 
     Parameters
     ----------
     mpc
-        Where to compute.
+        The engine.
     register
-        The public model.
+        The public parameters.
     state_p, state_q : (bus * interval,), scale 2**32 per-unit
-        Bus by bus; a rigid bus's state is its net demand.
+        The states by bus. The state of an inflexible bus is its net demand.
     active
-        Where to start; not changed.
+        The initial active set, which is not modified.
     looks
-        Which rows that are not in play are checked too.
+        The kinds of constraints outside the working set that are checked too.
     fresh
-        Intervals in which the active set changed lately: there, and where it changes here, prices
-        open in coarser steps. ``None`` = nowhere.
+        Intervals whose active set changed recently, or ``None``. There, and where this step changes
+        it, prices are quantised more coarsely.
     former
-        The step before, from whose prices these coarser steps are counted.
+        The previous step, from whose prices the coarse quantisation is counted.
 
     Returns
     -------
     StepResult
-        After more than :data:`PASSES_MAX` passes the active set did not settle: its prices are
-        possible ones, but not those of the states.
+        If the active set has not settled after :data:`PASSES_MAX` passes, the prices are within
+        their bounds but are not the exact solution for the states.
     """
     work = Duals(mpc, register, state_p, state_q)
     slacks = Slacks(work)
@@ -129,7 +129,7 @@ def network_step(
 
 
 def _compared(active: ActiveSet, free_count: int) -> int:
-    """Return about how many comparisons a pass takes where it looks at no other rows."""
+    """Estimate the number of comparisons in a pass that checks only the working set."""
     entries = sum(1 + len(rows) for rows in active.rows)
     return entries + 7 * free_count + 4 * 64
 
@@ -143,7 +143,7 @@ def _wrong(
     todo: list[int],
     looks: Looks,
 ) -> Steps[tuple[list[Flagged], bool]]:
-    """Open what does not hold on an active set, and whether its prices are possible ones."""
+    """Open the violations under an active set, and whether its prices are within range."""
     near = yield from rounding
     own, others = slacks.in_play(near, todo, rough), slacks.not_in_play(near, todo, looks)
     signs = yield from together(
@@ -165,7 +165,7 @@ def _signs(mpc: Mpc, checks: Checks, bound: int, dropped: int) -> Steps[SignBits
 def _looked_into(
     mpc: Mpc, slacks: Slacks, result: StepResult, flagged: list[Flagged]
 ) -> Steps[list[Flagged]]:
-    """Replace branches that may be beyond their rating by the sides of it that are exceeded."""
+    """Replace each branch that failed the screening by the violated sides of its polygon."""
     screened = {(interval, bus) for kind, interval, bus, _ in flagged if kind == "screen"}
     if not screened:
         return flagged
@@ -180,7 +180,7 @@ def _remember(
     todo: list[int],
     flagged: list[Flagged],
 ) -> None:
-    """Remember the sets of intervals in which every entry keeps its bounds."""
+    """Remember the active sets of intervals in which every variable is within its bounds."""
     unsettled = {interval for kind, interval, *_ in flagged if kind not in ("row", "free")}
     for interval in todo:
         if interval not in unsettled:
@@ -188,7 +188,7 @@ def _remember(
 
 
 def _worth_adding(flagged: list[Flagged]) -> dict[int, list[tuple[int, Words]]]:
-    """Return exceeded rows of the intervals whose own entries all keep their bounds."""
+    """Return the violated rows of intervals whose dual variables are all within their bounds."""
     unsettled = {interval for kind, interval, *_ in flagged if kind != "row"}
     out: dict[int, list[tuple[int, Words]]] = {}
     for kind, interval, number, value in flagged:
@@ -232,10 +232,10 @@ def excess_of(
     demand_q: Shares,
     places: list[tuple[int, int]],
 ) -> Steps[list[list[float]]]:
-    """Open which of some rows (row, interval) net demands exceed, and of these alone by how much.
+    """Open which of some rows (row, interval) the net demands violate, and by how much.
 
-    Amounts are per-unit, rounded up to steps of ``2**-UNMET_BITS``: an exact one would be an
-    equation between demands.
+    The amounts are per-unit and rounded up to multiples of ``2**-UNMET_BITS``, because an exact
+    amount would reveal a linear equation in the demands.
     """
     slacks, result = _unpriced(mpc, register, demand_p, demand_q, 0.0)
     left = slacks.slacks(result, places)
@@ -254,7 +254,7 @@ def excess_of(
 
 
 def below_zero(mpc: Mpc, values: list[Words], dropped: int = 0) -> Steps[list[int]]:
-    """Open which of some shared numbers are below zero; ``dropped`` low bits do not count."""
+    """Open which shared numbers are negative, ignoring the ``dropped`` low bits."""
     if not values:
         return []
     whole = mpc.wrap(np.concatenate(values), COMPARED_BOUND)
@@ -287,7 +287,7 @@ def exceeded_among(
     tolerance: float,
     places: list[tuple[int, int]],
 ) -> Steps[list[tuple[int, int]]]:
-    """Open the same of some rows (row, interval) alone."""
+    """Like :func:`limit_checks`, but only for the given rows (row, interval)."""
     slacks, result = _unpriced(mpc, register, demand_p, demand_q, tolerance)
     wrong = yield from below_zero(mpc, [slacks.slacks(result, places)], DROPPED_BITS)
     return list(compress(places, wrong))
@@ -296,7 +296,7 @@ def exceeded_among(
 def _unpriced(
     mpc: Mpc, register: Register, demand_p: Shares, demand_q: Shares, tolerance: float
 ) -> tuple[Slacks, StepResult]:
-    """Return what tells how much net demands leave of rows that are wider by a tolerance."""
+    """Return the slacks of net demands against constraints that are relaxed by a tolerance."""
     nothing = ActiveSet([AT_HIGH] * register.interval_count, [{} for _ in register.buy])
     work = Duals(mpc, register.tightened(EXCESS_TOLERANCE - tolerance), demand_p, demand_q)
     return Slacks(work), work.unpriced(nothing)

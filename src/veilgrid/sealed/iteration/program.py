@@ -1,7 +1,7 @@
-"""The programs that the parties run in the tasks of a sealed day [sealed 4].
+"""The MPC programs that the parties run in the tasks of a sealed day [sealed 4].
 
-Every task is a computation of its own. Between tasks the parties keep only the sites' messages and
-prices behind pads. [sealed 4.3] lists what each task opens, and to whom.
+Every task is a separate computation. Between tasks the parties keep only the sites' messages and
+the prices, which are masked by secret pads. [sealed 4.3] lists what each task reveals, and to whom.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -51,14 +51,16 @@ Measurement = Callable[[Engine], Steps[dict[str, Any]]]
 """A computation on past and present messages that runs beside a task and adds to its result."""
 
 AMOUNT_BITS: Final = 40
-"""Binary places of amounts that sites claim, in price units."""
+"""Fractional bits of the amounts that sites report, in price units."""
 
 WIDE_BITS: Final = 2 * POWER_BITS + FACTOR_BITS
-"""Binary places of products of prices and powers before they open."""
+"""Fractional bits of products of prices and powers before they are opened."""
 
 NARROW_PRICE: Final = 2**64
-"""What prices in steps of ``2**-62`` are claimed to stay below, so that sums over thousands of
-sites that take their fallback are let pass; larger ones are right as well."""
+"""Claimed bound of prices at scale ``2**62``; larger prices are computed correctly too.
+
+It is low enough for sums over thousands of sites on their fallback to pass the overflow check.
+"""
 
 AMOUNT_MAX: Final = 2**60
 CLAIM_MAX: Final = 2**56
@@ -68,26 +70,28 @@ pays in 288 intervals at three times the highest tariff."""
 PRODUCT_MAX: Final = 2**100
 
 TURNOVERS_MAX: Final = 256.0
-"""In least turnovers, of at most a hundredth of all loads at the tariff: what gaps are measured by
-at most. Costs are secret, so a dear device that has to run must not widen what all others may miss.
+"""Cap on the cost to which gaps are relative, as a multiple of the minimum turnover.
+
+The minimum turnover is at most a hundredth of the cost of all loads at the tariff. Costs are
+secret, so an expensive must-run device must not widen the gap that all others are allowed.
 """
 
 SUSPICIOUS_GAP: Final = -0.05
-"""Claimed gap, relative to the cost, below which a day is suspect of being infeasible."""
+"""Reported gap, relative to the cost, below which a day is suspected to be infeasible."""
 
 
 class Tolerances(msgspec.Struct, frozen=True):
-    """When a day's coordination stops; public.
+    """The public stopping tolerances of the ADMM iteration.
 
     Attributes
     ----------
     gap_max
-        Relative gap that is small enough.
+        The largest acceptable relative optimality gap.
     excess_max
-        Per-unit; how far a network row may be exceeded by answers.
+        The largest acceptable violation of a network constraint, per-unit.
     turnover_min : price units
-        Gaps are relative to the plan's cost, but at least to this, and at most to
-        :data:`TURNOVERS_MAX` times as much.
+        Gaps are relative to the plan's cost, clipped to between this value and
+        :data:`TURNOVERS_MAX` times this value.
     """
 
     gap_max: float
@@ -96,7 +100,7 @@ class Tolerances(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, public: PublicDay) -> "Tolerances":
-        """Return those of a day."""
+        """Return the tolerances of a day."""
         settings = public.settings
         return cls(settings.gap_max, settings.excess_max, public.turnover_min)
 
@@ -106,19 +110,19 @@ class Tolerances(msgspec.Struct, frozen=True):
         return self.gap_max * size
 
     def is_suspicious(self, cost: float, gap: float) -> bool:
-        """Whether prices prove a bound so far above the cost that limits may not be kept at all."""
+        """Whether the dual bound is so far above the cost that the day may be infeasible."""
         return gap < SUSPICIOUS_GAP * max(abs(cost), self.turnover_min)
 
 
 class Binding(msgspec.Struct, frozen=True):
-    """An active set as it travels: price statuses, and (interval, row, status)."""
+    """An active set in serialisable form: the price statuses, and (interval, row, status)."""
 
     price: list[int]
     rows: list[tuple[int, int, int]]
 
     @classmethod
     def of(cls, active: ActiveSet) -> "Binding":
-        """Write an active set."""
+        """Convert an active set to its serialisable form."""
         rows = [
             (interval, number, status)
             for interval, rows in enumerate(active.rows)
@@ -156,7 +160,7 @@ def _network(
 
 
 def bids_program(mpc: Engine, mailbox: Mailbox, shapes: Sequence[Shape]) -> Steps[dict[str, Any]]:
-    """Agree on who committed to a bid within range; nothing else of it opens."""
+    """Agree on which sites committed to a bid within range; nothing else is revealed."""
     taken = yield from take_in(mpc, mailbox, POWER_MAX)
     taken.vectors.pop(AGENT, None)  # Nobody computes with it; only its seeds count.
     runs = {bus: shape.bid_runs for bus, shape in enumerate(shapes)}
@@ -185,9 +189,9 @@ def state_program(
     shapes: Sequence[Shape] = (),
     measurements: Sequence[Measurement] = (),
 ) -> Steps[dict[str, Any]]:
-    """Run the network step on the sites' states, and open each site's prices behind its pads.
+    """Run the network step on the sites' states, and output its prices privately to each site.
 
-    With ``shapes`` these are the first states of a day, which must follow from the bids.
+    If ``shapes`` is given, these are the day's first states, which are checked against the bids.
     """
     taken = yield from take_in(mpc, mailbox, STATE_MAX)
     if taken.flags:
@@ -244,16 +248,16 @@ def draw_coin(mpc: Engine) -> Steps[dict[str, Any]]:
 
 @dataclass(frozen=True)
 class Priced:
-    """A network step that is done.
+    """A completed network step.
 
     Attributes
     ----------
     register, binding
-        Under which it was made, and the active set that it ended with.
+        The public parameters under which it ran, and its final active set.
     kept
-        Its prices, opened behind pads that nobody knows.
+        Its prices, opened under pads that no party knows.
     session
-        Of its task.
+        The session of its task.
     """
 
     register: Register
@@ -262,7 +266,7 @@ class Priced:
     session: bytes
 
     def step(self, mpc: Engine) -> StepResult:
-        """Return its prices on shares; nothing is said."""
+        """Recover the shares of the prices, without communication."""
         active, duals = self.binding.active(), taken_up(mpc, self.kept, self.session)
         numbers = [tuple(sorted(rows)) for rows in active.rows]
         ends = np.cumsum([1 + len(one) for one in numbers])[:-1]
@@ -271,7 +275,7 @@ class Priced:
 
 
 def _refused(buses: Sequence[int]) -> dict[str, Any]:
-    """Return the result of a task whose prices are impossible; these sites' states made them so."""
+    """Return the result of a task whose prices are out of range because of these sites' states."""
     return {"missing": [[bus, OUT_OF_RANGE] for bus in buses]}
 
 
@@ -347,7 +351,7 @@ def answer_program(
 
 
 def _missed(mpc: Engine, register: Register, total: Shares, guessed: Words) -> Steps[float]:
-    """Open what the exchange costs beyond a guess of its directions, price units."""
+    """Open by how much the substation's cost exceeds that for the guessed flow directions."""
     exports = yield from below_zero(mpc, [total.data])
     exact = _exchange_cost(register, total, [AT_LOW if bit else AT_HIGH for bit in exports])
     missed = PRIME_FIELD.scale(encode([2**POWER_BITS]), PRIME_FIELD.subtract(exact, guessed))
@@ -379,9 +383,9 @@ def _total(parts: Sequence[Shares]) -> Shares | None:
 
 
 def _exchange_cost(register: Register, total: Shares, directions: Sequence[int]) -> Words:
-    """Return what the exchange with the grid above costs if it goes these ways, scale 2**62.
+    """Return the cost of import and export for the given flow directions, at scale 2**62.
 
-    The true cost is the largest over all ways, so a wrong guess only makes it smaller.
+    The true cost is the maximum over all directions, so a wrong guess can only underestimate it.
     """
     is_export = np.array(directions) == AT_LOW
     tariff = np.where(is_export, register.sell, register.buy) / register.unit
@@ -393,7 +397,7 @@ def _exchange_cost(register: Register, total: Shares, directions: Sequence[int])
 
 
 def site_gap_program(mpc: Engine, mailbox: Mailbox) -> Steps[dict[str, Any]]:
-    """Open what all sites together would save by their cheapest answers."""
+    """Open the sum of the sites' optimality gaps at the current prices."""
     taken = yield from take_in(mpc, mailbox, AMOUNT_MAX)
     if taken.flags:
         return taken.refusal

@@ -1,10 +1,10 @@
-"""Whether prices are possible ones, and whose splitting state is out of range if not [sealed 6.6].
+"""Check that prices are in range, and if not, find the site whose state is not [sealed 6.6].
 
-A comparison looks at the low bits of a number. A state that is far too large can make a network
-step settle on prices that no dual has, below or above all tariffs, and what opens under such prices
-spells out others' demands. So no step ends on prices that are too large to be compared: every state
-is compared with its bound then, and who exceeds it is named before anything else opens. Both are
-right for numbers of any size.
+An ordinary comparison reads only the low bits of a number. A state far out of range could therefore
+make a network step accept prices below or above all tariffs, and the values opened at such prices
+would reveal the other sites' demands. So a step never ends with prices that are too large to
+compare. Every state is then compared with its bound, and a site that exceeds it is identified
+before anything else is opened. Both checks are correct for arbitrary field elements.
 """
 
 from collections.abc import Mapping
@@ -25,16 +25,16 @@ from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.sealed.iteration.dual import COMPARED_BOUND, Duals, public_words
 
 BEYOND: Final = 64.0
-"""Price units; a dual that leaves its bounds by no more is compared with them rightly."""
+"""In price units, how far a dual variable may leave its bounds and still compare correctly."""
 
 _DROPPED: Final = 61
-"""Places of numbers of scale 2**62 that this takes no look at: far less than :data:`BEYOND`."""
+"""Low bits at scale 2**62 that this check ignores; far less than :data:`BEYOND`."""
 
 
 def far_beyond(mpc: Mpc, work: Duals, found: Words) -> Steps[SignBits]:
-    """Find which free entries of a network step's dual, at scale 2**62, are far from their bounds.
+    """Find the free dual variables of a step (scale 2**62) that are far outside their bounds.
 
-    Whether the others keep them, the step's own comparisons tell.
+    The step's ordinary comparisons check the others.
     """
     if not len(found):
         return SignBits.public([])
@@ -48,16 +48,17 @@ def far_beyond(mpc: Mpc, work: Duals, found: Words) -> Steps[SignBits]:
 
 
 def too_far(mpc: Engine, register: Register, states: Mapping[int, Shares]) -> Steps[list[int]]:
-    """Open which sites ask for more than their bounds (:attr:`Register.state_max`), by bus.
+    """Open the buses of the sites whose states exceed :attr:`Register.state_max`.
 
     Parameters
     ----------
     mpc
-        Where to compute.
+        The engine.
     register
-        The public model under which they asked.
+        The public parameters under which the states were sent.
     states : (active then reactive interval,)
-        By bus, of unknown size. Which elements are beyond opens: none for who keeps them.
+        The states by bus, of unknown magnitude. It is revealed which elements are out of range,
+        which is none for an honest site.
     """
     buses = sorted(states)
     if not buses:

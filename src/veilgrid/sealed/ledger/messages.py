@@ -1,7 +1,7 @@
-"""What is said about the record of a sealed day, and what is believed of it [sealed 6.5].
+"""Messages for recording a sealed day on the ledger, and the rules that accept them [sealed 6.5].
 
-A word of ``degree + 1`` parties counts, because one of them is honest; a pledge counts under the
-key of its site's process.
+A result is accepted when ``degree + 1`` parties report it, because one of them is honest. A pledge,
+which is a site's commitment to its payment, is accepted if the site's process signed it.
 """
 
 from collections.abc import Iterable, Sequence
@@ -32,7 +32,7 @@ PLEDGE_DOMAIN: Final = "sealed/1/pledge"
 
 
 class Word(msgspec.Struct, frozen=True, tag=True):
-    """A party's word on how a day ended; ``degree + 1`` equal ones are believed.
+    """A party's report of a day's result; ``degree + 1`` identical reports are accepted.
 
     Attributes
     ----------
@@ -41,9 +41,9 @@ class Word(msgspec.Struct, frozen=True, tag=True):
     excluded
         Buses that took their fallback after they had bid.
     opened
-        Digest of all that opened; empty if the day ended without a result.
+        Digest of all public outputs; empty if the day ended without a result.
     gap
-        Of the certificate, price units.
+        The optimality gap of the certificate, in price units.
     is_accepted
         Whether the certificate says that the plan may be accepted.
     """
@@ -57,7 +57,7 @@ class Word(msgspec.Struct, frozen=True, tag=True):
 
     @classmethod
     def of(cls, day: str, names: Sequence[str], party: TaskRunner, ended: DayEnded) -> "Word":
-        """Say what a party knows of an ended day; ``names`` are those of the buses."""
+        """Return a party's report of a finished day; ``names`` are the names of the buses."""
         public = ended.public
         bids = {names[bus]: digest for bus, digest in party.bid_digests().items()}
         left_out = sorted(names[int(bus)] for bus in public["excluded"])
@@ -72,12 +72,12 @@ class Word(msgspec.Struct, frozen=True, tag=True):
 
     @classmethod
     def without_result(cls, day: str) -> "Word":
-        """Say that a day ended without a result."""
+        """Return the report of a day that ended without a result."""
         return cls(day, {}, [], b"", 0.0, is_accepted=False)
 
 
 class Pledge(msgspec.Struct, frozen=True, tag=True):
-    """A site's commitment to what it pays, under the key of its process."""
+    """A site's commitment to its payment, signed by its process."""
 
     day: str
     site: str
@@ -86,35 +86,35 @@ class Pledge(msgspec.Struct, frozen=True, tag=True):
 
 
 class Pledges(msgspec.Struct, frozen=True, tag=True):
-    """All pledges by which the operator proposes to end a day."""
+    """The set of pledges with which the operator proposes to close a day."""
 
     day: str
     pledges: list[Pledge]
 
 
 class Openings(msgspec.Struct, frozen=True, tag=True):
-    """The salts of a process's pledges, for the settlement agent, which knows the amounts."""
+    """The salts of a process's pledges, sent to the settlement agent, which knows the amounts."""
 
     day: str
     salts: dict[str, bytes]
 
 
 class FetchWord(msgspec.Struct, frozen=True, tag=True):
-    """Somebody asks again for a party's word, a process's pledges, or the operator's collection."""
+    """A request to resend a party's report, a process's pledges, or the operator's collection."""
 
     day: str
 
 
 class Recorded(msgspec.Struct, frozen=True, tag=True):
-    """How the record of a day ended for a participant.
+    """The outcome of recording a day, for one participant.
 
     Attributes
     ----------
     public
-        Of a process of sites: what opened, whether it is recorded, and ``unrecorded``, which own
-        sites the record has as absent or not at all. Else ``status`` alone.
+        For a site process: the public outputs, whether they are recorded, and ``unrecorded``, its
+        sites that the record omits or lists as absent. For others, only ``status``.
     export
-        Of a validator: the file that ``veilgrid verify`` checks.
+        For a validator: the ledger export that ``veilgrid verify`` checks.
     """
 
     public: dict[str, Any]
@@ -122,16 +122,16 @@ class Recorded(msgspec.Struct, frozen=True, tag=True):
 
 
 WIRE = Message | MESSAGES | Word | Pledge | Pledges | Openings | FetchWord
-"""The union that crosses the links of a sealed day with a ledger."""
+"""All message types of a sealed day with a ledger."""
 
 RECORDED_SITE_RECORDS = SiteRecord | ClientRecord
-"""The union that journals of its sites hold."""
+"""All record types in the journals of its sites."""
 
 KEPT = Word | Pledges | Openings
-"""What operator and validators keep of what is said beside the ledger: nobody may say it again."""
+"""Off-ledger messages that the operator and validators persist, since they may not be resent."""
 
 LEDGER_JOURNAL = LEDGER_RECORDS | ClientRecord | AgentRecord | KEPT
-"""The union that journals of its operator and its validators hold."""
+"""All record types in the journals of its operator and validators."""
 
 
 def _payload(pledge: Pledge) -> bytes:
@@ -161,16 +161,16 @@ def digest_of_pledges(pledges: Iterable[Pledge]) -> bytes:
 
 
 class Words:
-    """What parties say of a day, and what is believed of it.
+    """Collects the parties' reports of a day and accepts one on a quorum.
 
     Parameters
     ----------
     parties
-        Who counts.
+        The parties whose reports count.
     degree
-        So many of them may be corrupt.
+        The number of parties that may be corrupt.
     records
-        What an earlier incarnation kept; a word among them is believed.
+        The journal records from before a restart; a report among them is already accepted.
     """
 
     def __init__(
@@ -181,7 +181,7 @@ class Words:
         self.agreed = next((one for one in records if isinstance(one, Word)), None)
 
     def take(self, sender: NodeId, word: Word) -> list[Effect]:
-        """Count a word, the first one of each party; keep what is believed."""
+        """Count the first report of each party, and persist a report once it is accepted."""
         if sender not in self.parties or word.day != self.day:
             return []
         self._said.setdefault(sender, word)
@@ -193,7 +193,7 @@ class Words:
 
 
 def unfit(view: DayView, word: Word) -> list[str]:
-    """Return the clients whose entry is not what the parties say, and who are not out yet."""
+    """Return the clients, not yet excluded, whose entry differs from the parties' report."""
     return [
         client
         for client, digest in sorted(view.bids.items())
@@ -203,7 +203,7 @@ def unfit(view: DayView, word: Word) -> list[str]:
 
 
 def outcome_proposal(day: str, word: Word) -> ProposeIteration:
-    """Return the step that holds what opened."""
+    """Return the ledger step that records the digest of the public outputs."""
     return ProposeIteration(day, 1, word.opened, 0, residual_of(word.gap), is_last=False)
 
 

@@ -1,8 +1,7 @@
-"""The operator of a day on a ledger as settlement agent: it compares payments with pledges.
+"""The operator as settlement agent, which checks the payments against the sites' pledges.
 
 Validators record commitments to payments that they cannot open [sealed 6.5]. The settlement agent
-hears the payments from the parties, and the sites show it their salts, so it can open each
-commitment.
+receives the payments from the parties and the salts from the sites, so it can open each commitment.
 """
 
 from collections.abc import Sequence
@@ -29,11 +28,11 @@ class PayingOperator:
     Parameters
     ----------
     agent, recorder
-        Its two parts.
+        The state machines of the settlement agent and of the ledger's operator.
     agreement
-        Of the ledger.
+        The membership and settings of the ledger.
     records
-        What an earlier incarnation persisted.
+        The journal records from before a restart.
     """
 
     def __init__(
@@ -61,7 +60,7 @@ class PayingOperator:
         return self._unless_named(self.recorder.handle(event))
 
     def _unless_named(self, effects: list[Effect]) -> list[Effect]:
-        """Let the settlement agent say that the day stopped, if it hears whom parties accuse."""
+        """Let the settlement agent report an abort if it learns whom the parties accuse."""
         is_heard = self.agent.stopped is not None
         return [
             effect
@@ -83,9 +82,9 @@ class PayingOperator:
         return [Persist(Openings(agreement.day, salts))]
 
     def accounts(self, substation: int) -> list[dict[str, Any]]:
-        """Return what each site pays, and how its pledge fits: :data:`AS_PAID`, or why not.
+        """Return each site's payment and its pledge status: :data:`AS_PAID` or a discrepancy.
 
-        The ``substation`` receives what all others pay, which no site pledges.
+        The ``substation`` receives the sum of all other payments, for which there is no pledge.
         """
         told = self.agent.collected.payments if self.agent.collected else {}
         names = self._agreement.buses
@@ -95,7 +94,7 @@ class PayingOperator:
         ]
 
     def fit(self, site: str, payment: float) -> str:
-        """Return how a site's pledge fits what it pays."""
+        """Return whether and how a site's pledge matches its payment."""
         pledge, salt = self.recorder.pledges.get(site), self._salts.get(site)
         if pledge is None or salt is None:
             return NOT_SHOWN

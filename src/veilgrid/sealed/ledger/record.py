@@ -1,8 +1,9 @@
-"""What a ledger keeps of a sealed day: digests and verdicts, no number of a site [sealed 6.5].
+"""The ledger record of a sealed day: digests and verdicts, but no site's data [sealed 6.5].
 
-Digests of the sites' committed messages, as all parties agreed on them; who was left out; the
-digest of all that opened, certificate included, which validators accept or not; and one digest of
-salted commitments to the payments, which each site can open without showing the others'.
+The record holds the agreed digests of the committed bids and the list of excluded sites. It also
+holds the digest of all public outputs, including the certificate, which the validators accept or
+reject, and one digest of the salted commitments to the payments. Each site can open its own
+commitment without revealing the others.
 """
 
 import hashlib
@@ -18,11 +19,11 @@ VALIDATORS: Final = ("validator-1", "validator-2", "validator-3", "validator-4")
 
 
 COMMITMENT_LENGTH: Final = 32
-"""Octets; commitments are digested one behind the other."""
+"""Length of a commitment in bytes; commitments are concatenated for hashing."""
 
 
 def digest_of_opened(opened: Mapping[str, Any]) -> bytes:
-    """Return the digest of all that opened; anyone who holds it can compute it again."""
+    """Return the digest of all public outputs, which anyone who has them can recompute."""
     return hashlib.sha256(b"sealed day 1 " + msgspec.json.encode(opened, order="sorted")).digest()
 
 
@@ -44,18 +45,18 @@ def verdict_of(opened: Mapping[str, Any]) -> tuple[float, bool]:
 
 
 def is_sound(electrical: Mapping[str, Any]) -> bool:
-    """Whether the AC power flow on shares passes a plan [sealed 6.1]; nothing said is no pass."""
+    """Whether the AC power flow on shares passed [sealed 6.1]; a missing verdict is a failure."""
     faults = ("low", "high", "over", "moving")
     return bool(electrical) and not any(electrical.get(name) for name in faults)
 
 
 class SealedChain(InMemoryLedger):
-    """The ledger of a sealed day: like that of others, but payments stay closed.
+    """The ledger of a sealed day, which differs from others in that payments stay hidden.
 
     Attributes
     ----------
     salts
-        By site: with its payment, what opens its commitment; made from its own key.
+        Each site's salt, derived from its own key, which opens its commitment with its payment.
     """
 
     def __init__(
@@ -86,22 +87,22 @@ def recorded(
     opened: Mapping[str, Any],
     randomness: Randomness,
 ) -> SealedChain:
-    """Put a day on a ledger of its own, open until it is settled.
+    """Record a day on a new ledger, which stays open until the day is settled.
 
     Parameters
     ----------
     day
-        Its name.
+        The day's name.
     bids
         Digest of each committed message, by site.
     salts
-        Of the commitments to payments, by site.
+        The salt of each site's commitment to its payment.
     excluded
         Sites that took their fallback after they had bid.
     opened
-        All that opened.
+        All public outputs.
     randomness
-        Of the ledger's keys.
+        Source of the ledger's keys.
     """
     chain = SealedChain(day, bids, salts, randomness)
     for site in excluded:

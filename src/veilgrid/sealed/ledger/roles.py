@@ -1,9 +1,9 @@
-"""A sealed day of a deployment on the ledger: validators compare what parties say [sealed 6.5].
+"""The roles that record a deployment's sealed day on the ledger [sealed 6.5].
 
-When a day has ended, each party tells operator and validators what opened, in digests. Each site
-writes the digest of its committed message under its own key and pledges its payment; the operator
-proposes, validators accept what agrees with the parties' word, and miss sites whose entries do
-not.
+When a day has ended, each party reports digests of the public outputs to the operator and the
+validators. Each site writes the digest of its committed bid under its own key and pledges its
+payment. The operator proposes the record. The validators accept what matches the parties' report,
+and mark sites whose entries do not match as missing.
 """
 
 from abc import ABC, abstractmethod
@@ -70,7 +70,7 @@ _RECORD_PATIENCE_TIMES: Final = 4
 
 
 class TellingParty:
-    """A party that tells operator and validators how its day ended."""
+    """A party that reports the result of its day to the operator and the validators."""
 
     def __init__(self, party: TaskRunner, agreement: LedgerAgreement) -> None:
         self.party, self._agreement = party, agreement
@@ -97,7 +97,7 @@ class TellingParty:
 
 
 class Recorder(ABC):
-    """Who takes part in the record of a day: hears what others say, then does what is due."""
+    """Base class of the recording roles, which collect messages and take the actions due."""
 
     view: DayView
 
@@ -117,7 +117,7 @@ class Recorder(ABC):
     def _act(self) -> list[Effect]: ...
 
     def _once(self, *key: Any) -> bool:
-        """Return whether this is to be done now, for the first time."""
+        """Return whether this action is being taken for the first time."""
         if key in self._done:
             return False
         self._done.add(key)
@@ -125,7 +125,7 @@ class Recorder(ABC):
 
     @property
     def _status(self) -> str:
-        """How the record ended; empty before."""
+        """The final status of the record; empty until there is one."""
         if self.view.last is not None:
             return "closed"
         return "refused" if self.view.refusals else ""
@@ -138,10 +138,10 @@ class Recorder(ABC):
 
 
 class RecordingSites(Recorder):
-    """Sites of one process that also write to the ledger and pledge their payments.
+    """A site process that also writes to the ledger and pledges its payments.
 
-    Their day does not depend on the ledger: what they do and pay is decided as soon as it is
-    known, and recorded after.
+    The sites do not depend on the ledger: their schedules and payments are output as soon as they
+    are known, and recorded afterwards.
     """
 
     def __init__(
@@ -199,7 +199,7 @@ class RecordingSites(Recorder):
         return [*effects, *self._pledge((agreement.operator, *agreement.validators))]
 
     def _pledge(self, names: Sequence[str]) -> list[Effect]:
-        """Tell what is pledged, and the operator, who knows the amounts, with which salts."""
+        """Send the pledges, and send their salts to the operator, which knows the amounts."""
         agreement, salts = self._agreement, self.group.salts()
         shown = {site: salts[bus] for bus, site in enumerate(agreement.buses) if bus in salts}
         told = Openings(agreement.day, shown)
@@ -207,7 +207,7 @@ class RecordingSites(Recorder):
         return [*effects, *send_all(names, Pledges(agreement.day, self._pledges))]
 
     def _act(self) -> list[Effect]:
-        """Write what is due; look whether the record is there."""
+        """Write any entries that are due, and check whether the record is complete."""
         view = self.view
         if self._ended is None or self._is_over or not view.is_open:
             return []
@@ -237,7 +237,7 @@ class RecordingSites(Recorder):
 
 
 class SealedOperator(Recorder):
-    """Opens the record of a day, proposes what parties and sites say, and ends it."""
+    """Opens a day's record, proposes the parties' report and the sites' pledges, and closes it."""
 
     def __init__(
         self,
@@ -291,7 +291,7 @@ class SealedOperator(Recorder):
         return Pledges(self._agreement.day, own)
 
     def _fetch(self) -> list[Effect]:
-        """Ask for what a restart lost, or what never came."""
+        """Request the messages that were lost in a restart or never arrived."""
         ask, effects = FetchWord(self._agreement.day), list[Effect]()
         if self.words.agreed is None:
             effects += send_all(self.words.parties, ask)
@@ -328,7 +328,7 @@ class SealedOperator(Recorder):
         return [*told, *proposal] if proposal else []
 
     def _close_bids(self, word: Word) -> list[Effect]:
-        """End bidding when all have written, or have had the time for it."""
+        """Close bidding when all sites have written their entry or the timeout has expired."""
         due = {client_of(bus) for bus in word.bids} - set(self.view.excluded)
         effects: list[Effect] = []
         if self._once("wait"):
@@ -346,9 +346,9 @@ class SealedOperator(Recorder):
 
 
 class SealedValidator(Recorder):
-    """A replica that accepts what ``degree + 1`` parties say, and nothing else [sealed 6.5].
+    """A replica that accepts only what ``degree + 1`` parties report [sealed 6.5].
 
-    ``records`` are what an earlier incarnation kept.
+    ``records`` are the journal records from before a restart.
     """
 
     def __init__(
@@ -366,7 +366,7 @@ class SealedValidator(Recorder):
         self._are_pledges_late = False
 
     def __getattr__(self, name: str) -> Any:
-        """Look into the replica, as the gate of evidence does."""
+        """Forward attribute access to the replica, which the attestation gate needs."""
         if name == "_replica":
             raise AttributeError(name)
         return getattr(self._replica, name)
@@ -424,14 +424,14 @@ class SealedValidator(Recorder):
         return effects
 
     def _miss_silent(self) -> list[Effect]:
-        """Miss sites that pledge nothing, once they have had the time for it."""
+        """Mark the sites that have not pledged by the timeout as missing."""
         if self.view.iteration != 2 or not self._are_pledges_late:
             return []
         known = {one.site for one in self._offered} | set(self._heard)
         return self._miss(one for one in self.view.present if bus_of(one) not in known)
 
     def _judge(self, word: Word) -> list[Effect]:
-        """Compare what the operator proposes with the parties' word and the sites' pledges."""
+        """Check the operator's proposal against the parties' report and the sites' pledges."""
         proposal, day = self.view.proposal, self._agreement.day
         if not isinstance(proposal, ProposeIteration):
             return []
@@ -466,7 +466,7 @@ class SealedValidator(Recorder):
 def _first_pledges(
     told: Pledges, sender: NodeId, agreement: LedgerAgreement, known: Mapping[str, Pledge]
 ) -> list[Pledge]:
-    """Return the genuine pledges of a process's own sites of which none is known yet."""
+    """Return the authentic pledges of a process's sites for which none is known yet."""
     return [
         pledge
         for pledge in told.pledges
@@ -477,6 +477,6 @@ def _first_pledges(
 
 
 def _is_told(records: Sequence[bytes], day: str) -> bool:
-    """Whether records tell a day to its end."""
+    """Whether the ledger's records cover a day to its end."""
     view = build_view(day, records)
     return view.last is not None or view.refusals > 0

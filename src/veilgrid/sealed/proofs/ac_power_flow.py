@@ -1,9 +1,10 @@
-"""The electrical check of a plan on shares: AC power flow by sweeps [sealed 6.1].
+"""AC power flow of a plan on shares, by backward/forward sweeps [sealed 6.1].
 
-The branch-flow equations [Baran and Wu 1989] with losses, solved by repetition: squared currents
-from flows and voltages, flows from losses, voltages from both. A reciprocal of a squared voltage
-is a polynomial around one. The first sweep is LinDistFlow; each further one leaves about a
-hundredth of the error. Only verdicts and the extremes open.
+The branch-flow equations [Baran and Wu 1989] with losses are solved by fixed-point iteration:
+squared currents from flows and voltages, flows from losses, and voltages from both. The reciprocal
+of a squared voltage is approximated by a polynomial around one. The first sweep is LinDistFlow, and
+each further one reduces the error about a hundredfold. Only verdicts and extreme values are
+revealed.
 """
 
 from collections.abc import Sequence
@@ -31,27 +32,31 @@ from veilgrid.sealed.iteration.tree_sums import by_bus, downwards, lossless_drop
 from veilgrid.sealed.proofs.loss_margins import SHOWN_BITS, has_places
 
 SWEEPS: Final = 4
-"""Repetitions after the lossless flow; what the last one moved is checked."""
+"""Number of sweeps after the lossless flow; the change in the last one is checked."""
 
 SETTLED_PU: Final = 2e-6
-"""Per-unit squared; a voltage that the last sweep moved by more has not settled."""
+"""A squared voltage that changed by more than this in the last sweep has not converged."""
 
 TOLERANCE_PU: Final = 1.8e-6
-"""Per-unit squared, or share of a squared rating: what rounding may exceed a limit by. Less than
-the same check in floating point lets pass, so what passes here passes there."""
+"""Rounding tolerance of a limit, in per-unit squared or relative to a squared rating.
+
+It is tighter than that of the floating-point check, so a plan that passes here passes there.
+"""
 
 REACH_PU: Final = 0.5
-"""Per-unit squared; where LinDistFlow's voltage is further from one, no power flow is tried."""
+"""No power flow is run if a squared LinDistFlow voltage is further than this from one."""
 
 LOSS_MAX_PU: Final = 0.25
-"""Per-unit squared; no more may losses take from a voltage in the first sweep. Then they grow by
-less than a half in each further one, and all numbers stay within what can be compared."""
+"""The largest drop of a squared voltage that losses may cause in the first sweep.
+
+Within it, losses grow by less than half in each further sweep, and all numbers can be compared.
+"""
 
 FLOW_MAX_PU: Final = 256.0
-"""Per-unit; where a branch carries more, no power flow is tried."""
+"""No power flow is run if a branch carries more than this, per-unit."""
 
 LOADING_MAX: Final = 16.0
-"""Multiple of its rating; where a branch carries more, no power flow is tried."""
+"""No power flow is run if a branch carries more than this multiple of its rating."""
 
 WIDE: Final = POWER_BITS + FACTOR_BITS
 
@@ -83,10 +88,10 @@ class _Feeder:
         return self.mpc.constant(steps.tolist()).data.reshape(*values.shape, 2)
 
     def cut(self, parts: list[Words], bits: int, *, is_exact: bool = False) -> Steps[list[Words]]:
-        """Round shared numbers to fewer places.
+        """Truncate shared numbers to fewer fractional bits.
 
-        While they are known to be in range a short mask hides them, and two steps of ``2**-32``
-        more or less save all gates.
+        While they are known to be in range, a short mask hides them, and accepting an error of two
+        units of ``2**-32`` avoids all gates.
         """
         flat = np.concatenate([part.reshape(-1, 2) for part in parts])
         wide = self.mpc.wrap(flat, COMPARED_BOUND // 2) + 2 ** (bits - 1)
@@ -111,7 +116,7 @@ class _Feeder:
     # -- one sweep ------------------------------------------------------------------------------
 
     def flows(self) -> Steps[None]:
-        """Add up what flows through each branch at its far end, losses below it included."""
+        """Sum the flow at the receiving end of each branch, including downstream losses."""
         wide_p = _scale_all(self.demand_p)
         charge = by_bus(self.tree.shunt_pu, self.voltage)
         if self.tree.conductance_pu.any():
@@ -137,7 +142,7 @@ class _Feeder:
         (self.voltage,) = yield from self.cut([wide], FACTOR_BITS)
 
     def collapsed(self, lossless: Words) -> Steps[list[list[int]]]:
-        """Open where losses take too much from a voltage for the sweeps to settle."""
+        """Open where losses lower a voltage too much for the sweeps to converge."""
         taken = _each(_subtract, lossless, self.wide_voltage).reshape(-1, 2)
         steps = self.mpc.constant([rounded_steps(LOSS_MAX_PU, WIDE)]).data
         most = np.repeat(steps, len(taken), axis=0)
@@ -150,7 +155,7 @@ class _Feeder:
         self.first_voltage = self.voltage
 
     def squares(self) -> Steps[None]:
-        """Square what branches carry, and by how much voltages differ from one."""
+        """Square the branch flows and the voltages' deviations from one."""
         off = _each(_subtract, self.voltage, self._one(self.voltage))
         pairs = [(off, off), (self.flow_p, self.flow_p), (self.flow_q, self.flow_q)]
         bent, active, reactive = yield from self.products(pairs)
@@ -208,7 +213,7 @@ class _Feeder:
 
 
 def _are_shunts_small(register: Register) -> bool:
-    """Whether what :func:`out_of_reach` leaves out cannot take the lossless flow out of range."""
+    """Whether the shunts that :func:`out_of_reach` ignores keep the lossless flow in range."""
     tree = register.limits.tree
     drawn = added(register.members * (np.abs(tree.shunt_pu) + np.abs(tree.conductance_pu)))
     drops = 2.0 * (np.abs(tree.resistance_pu) + np.abs(tree.reactance_pu)) * drawn
@@ -240,21 +245,21 @@ def electrical_check(
     Parameters
     ----------
     mpc, register
-        Where to compute, and the public model; its planning margin is not used.
+        The engine and the public parameters, whose planning margin is not used.
     demand_p, demand_q : (bus * interval,), scale 2**32 per-unit
         Net demands, bus by bus, of which nothing is :func:`out_of_reach`.
     is_shown
-        Whether to open by how much the models differ at the places beyond limits [sealed 6.1].
+        Whether to open the difference of the two models where limits are violated [sealed 6.1].
 
     Returns
     -------
     dict
-        ``vm_min_pu``, ``vm_max_pu`` (to 1e-4), ``loading_max`` (to 1e-3 where it is above 0.1;
-        None without ratings), for people, not for the verdict; ``low`` and ``high``:
-        (bus, interval) beyond voltage limits; ``over``: (bus, interval) of overloaded branches;
-        ``moving``: voltages that had not settled; ``shown`` as in
-        :func:`veilgrid.sealed.proofs.loss_margins.narrowed`. Where losses grow without end, as of
-        :func:`untried`.
+        ``vm_min_pu`` and ``vm_max_pu`` (to 1e-4) and ``loading_max`` (to 1e-3 above 0.1; None
+        without ratings) are for display and do not affect the verdict. ``low`` and ``high`` list
+        the (bus, interval) beyond voltage limits, ``over`` those of overloaded branches, and
+        ``moving`` the voltages that did not converge. ``shown`` is described in
+        :func:`veilgrid.sealed.proofs.loss_margins.narrowed`. If the losses diverge, the result is
+        that of :func:`untried`.
     """
     feeder, times = _Feeder(mpc, register, demand_p, demand_q), register.interval_count
     voltages = tournament(register.bus_count * times, 2)
@@ -286,7 +291,7 @@ def electrical_check(
 
 
 def _solved(feeder: _Feeder) -> Steps[tuple[Words, list[list[int]]]]:
-    """Repeat the sweeps; return the voltages before the last, or where losses grow without end."""
+    """Run the sweeps; return the voltages before the last one, and where the losses diverge."""
     yield from feeder.flows()
     yield from feeder.voltages()
     feeder.keep_lossless()
@@ -318,10 +323,11 @@ def _ends(mpc: Mpc, feeder: _Feeder, masks: Sequence[Masks] | Sequence[None]) ->
 def out_of_reach(
     mpc: Mpc, register: Register, demand_p: Shares, demand_q: Shares
 ) -> Steps[list[list[int]]]:
-    """Open where net demands make flows or voltages so large that no power flow can be tried.
+    """Open where net demands make flows or voltages too large for a power flow.
 
-    Right for numbers of any size, as long as the sites' demands are within their ranges: a bid may
-    ask for more than any line carries, and what it makes of others' numbers must not be compared.
+    This is correct for numbers of any size, provided that the sites' demands are within their
+    ranges. A bid may demand more than any line carries, and the resulting values must not enter
+    ordinary comparisons.
 
     Returns
     -------
@@ -352,9 +358,9 @@ def out_of_reach(
 
 
 def _beyond(mpc: Mpc, register: Register, slacks: list[Shares]) -> Steps[list[list[int]]]:
-    """Open at which (bus, interval) any of some slacks is below zero, right for any size.
+    """Open the (bus, interval) at which any slack is negative, for slacks of any size.
 
-    Their bounds are those of slacks that are not.
+    The declared bounds are those of non-negative slacks.
     """
     if isinstance(mpc, Engine):
         alike = [(concatenate(some), 0) for _, some in groupby(slacks, lambda one: one.bound)]
@@ -368,7 +374,7 @@ def _beyond(mpc: Mpc, register: Register, slacks: list[Shares]) -> Steps[list[li
 
 
 def untried(places: list[list[int]]) -> dict[str, Any]:
-    """Say that there is no power flow to speak of, as far as it can be tried, for these places."""
+    """Return the result for a plan whose power flow could not be run at these locations."""
     nothing = dict.fromkeys(("vm_min_pu", "vm_max_pu", "loading_max"))
     return {"low": [], "high": [], "over": [], "moving": len(places), **nothing, "untried": places}
 
@@ -376,10 +382,9 @@ def untried(places: list[list[int]]) -> dict[str, Any]:
 def _shown(
     mpc: Mpc, register: Register, feeder: _Feeder, found: dict[str, Any], ends: tuple[Words, Words]
 ) -> Steps[dict[str, Any]]:
-    """Open by how much the models differ where limits are exceeded, in coarse steps.
+    """Open the coarsely rounded difference of the two models where limits are violated.
 
-    Voltages themselves stay shut: those of neighbouring buses would tell everybody what one site
-    draws.
+    The voltages stay secret, because those of neighbouring buses would reveal a site's demand.
     """
     result: dict[str, Any] = {"low": [], "high": [], "over": []}
     places = [(name, *place) for name in ("low", "high") for place in found[name]]
@@ -396,7 +401,7 @@ def _shown(
 
 
 def _coarse(mpc: Mpc, feeder: _Feeder, numbers: Words, bits: int) -> Steps[list[float]]:
-    """Open numbers of so many binary places, rounded to :data:`SHOWN_BITS`."""
+    """Open numbers with ``bits`` fractional bits, rounded to :data:`SHOWN_BITS`."""
     if not len(numbers):
         return []
     (cut,) = yield from feeder.cut([numbers], bits - SHOWN_BITS, is_exact=True)

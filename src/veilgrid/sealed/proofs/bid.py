@@ -1,9 +1,9 @@
 """The bid that a site commits to at gate closure, and its optimality proof [sealed 5].
 
-A bid is the site's own problem (:class:`veilgrid.grid.site.Site`) as integers. Which devices there
-are, hence where its matrices have entries, stands in the operator's register; every number in it
-is secret. A proof is the plan with multipliers at the agreed prices: feasibility, signs and
-complementarity can then be checked without solving anything.
+A bid is the site's own problem (:class:`veilgrid.grid.site.Site`) in fixed-point integers. The
+kinds of devices, and hence the sparsity pattern of its matrices, are public parameters, but every
+number in it is secret. A proof is the plan with its Lagrange multipliers at the agreed prices, so
+that feasibility, signs and complementarity can be checked without solving anything.
 """
 
 from typing import Final
@@ -22,11 +22,11 @@ from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 
 SLACK: Final = 4
-"""Steps by which a proof's multipliers exceed what rounding might lack."""
+"""Fixed-point units that are added to a proof's multipliers to absorb rounding errors."""
 
 
 def fallback_of(site: Site) -> tuple[Floats, Floats]:
-    """Return the net demands (interval,) of a site that nobody coordinates, per-unit."""
+    """Return a site's uncoordinated net demands (interval,), per-unit."""
     return site.demand_p(site.uncontrolled), site.demand_q(site.uncontrolled)
 
 
@@ -36,16 +36,16 @@ def bid_of(site: Site, unit: float, alone: Floats) -> Integers:
     Parameters
     ----------
     site
-        Its problem.
+        The site's problem.
     unit
-        Price unit of the register.
+        The price unit of the public parameters.
     alone : (variable,), per-unit
-        What the site would do alone, at the tariff: who gains is measured against it.
+        The site's stand-alone plan at the tariff, against which its gain is measured.
 
     Raises
     ------
     InputError
-        A number is beyond the range of the scales; the device's site is named.
+        A number exceeds the fixed-point range; the message names the site.
     """
     _, _, entries = entries_of(site)
     reactive = site.inject_q.tocoo()
@@ -91,17 +91,17 @@ def proof_of(
     Parameters
     ----------
     site
-        Its problem.
+        The site's problem.
     x : (variable,), per-unit
         The plan.
     point : (variable,), per-unit
-        The site's cheapest answer to the prices, where its cost is made linear.
+        The site's optimal response to the prices, at which its cost is linearised.
     row_multipliers : (row,), currency
-        Of the site's own rows at ``point``; positive pushes up.
+        The multipliers of the site's own constraints at ``point``; positive pushes up.
     price_p, price_q : (interval,), currency per per-unit
         The agreed prices.
     unit
-        Price unit of the register.
+        The price unit of the public parameters.
 
     Notes
     -----
@@ -141,7 +141,7 @@ def proof_of(
 
 
 def _grid(values: Floats, bits: int) -> Floats:
-    """Round to the integers that stand for the values on shares."""
+    """Round values to their fixed-point representation on shares."""
     return np.asarray(np.rint(np.asarray(values) * 2.0**bits) / 2.0**bits)
 
 

@@ -1,11 +1,11 @@
-"""Is a day infeasible? Proved on shares from the committed bids, not from claims [sealed 7].
+"""Prove on shares, from the committed bids, that a day is infeasible [sealed 7].
 
-Shadow prices of network rows and the least that all sites can leave of them prove that no plan
-keeps the limits [Farkas]. The least is a linear problem of each site over its own committed
-constraints: its plan and multipliers are checked like those of the certificate, at the part of its
-prices that comes from rows and with devices that cost nothing. What a proof lacks to the least
-counts against the claim that the day is infeasible, so a site that relieves less than it could
-cannot have a day called so; it is named.
+Weight the network constraints by their shadow prices. If the smallest weighted load that the sites
+can achieve still exceeds the weighted limits, no plan is feasible [Farkas]. That minimum is a
+linear program for each site over its committed constraints. Its solution and multipliers are
+checked like those of the certificate, using only the congestion part of the prices and zero device
+costs. The optimality gap of each proof counts against the claim of infeasibility. A site that gives
+less relief than it could therefore cannot make a day infeasible, and is identified instead.
 """
 
 from collections.abc import Sequence
@@ -28,25 +28,27 @@ from veilgrid.sealed.proofs.optimality import placed
 from veilgrid.sealed.proofs.proof_layout import Stack
 
 INFEASIBILITY_MIN: Final = 2.0**-14
-"""Price units; by so much, and by what proofs may lack, the least that is left must exceed the
-bounds: far above rounding."""
+"""Margin in price units, far above rounding, by which the minimum must exceed the limits.
+
+The gaps that the proofs are allowed are added to it.
+"""
 
 HONEST_MAX: Final = 2**77
-"""Bound of honest surpluses and of what proofs lack, scale 2**65: 4,096 price units."""
+"""Bound of honest surpluses and proof gaps at scale 2**65: 4,096 price units."""
 
 
 @dataclass(frozen=True)
 class Doubted:
-    """A day that looks infeasible.
+    """A day that is suspected to be infeasible.
 
     Attributes
     ----------
     priced
-        The network step whose rows cannot be met, as it seems.
+        The network step whose constraints appear to be unsatisfiable.
     absent
-        Buses without a bid that counts.
+        Buses without a valid bid.
     allowed : price units
-        What all proofs together may lack.
+        The total optimality gap that all proofs together may have.
     """
 
     priced: Priced
@@ -61,10 +63,10 @@ def infeasibility_program(
     proofs: Mailbox,
     doubted: Doubted,
 ) -> Steps[dict[str, Any]]:
-    """Open whether the rows in force are exceeded whatever the sites do, and by whom it is hidden.
+    """Open whether the binding constraints are infeasible, and which sites' proofs fail.
 
-    If they are, it opens by how much, in coarse steps, the demands that relieve them most exceed
-    which.
+    If they are infeasible, the violations that remain under the most relieving demands are opened
+    too, coarsely rounded.
     """
     proved = yield from take_in(mpc, proofs, PRICE_MAX)
     priced, register = doubted.priced, doubted.priced.register
@@ -111,7 +113,7 @@ def _compared(
     doubted: Doubted,
     members: Sequence[int],
 ) -> Steps[tuple[list[int], bool]]:
-    """Open who lacks too much to its least, and whether the least of all exceeds the bounds."""
+    """Open which sites' gaps are too large, and whether the joint minimum exceeds the limits."""
     subtract = PRIME_FIELD.subtract
     spare = rounded_steps(doubted.allowed / max(len(members), 1), COST_BITS + 1)
     own = np.ascontiguousarray(gaps.data[list(members)])

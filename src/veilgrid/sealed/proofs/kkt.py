@@ -1,6 +1,6 @@
-"""KKT checks on shares: whether each site's plan is the cheapest of its bid [sealed 5, 6].
+"""KKT checks on shares that each site's plan is optimal for its bid [sealed 5, 6].
 
-Each check is a shared number whose sign is compared; of a site only opens how many it fails.
+Each check is the sign of a shared number. Only the number of checks that a site fails is revealed.
 """
 
 from collections.abc import Sequence
@@ -24,20 +24,22 @@ from veilgrid.sealed.iteration.dual import COMPARED_BOUND, rounded_steps
 from veilgrid.sealed.proofs.proof_layout import Stack, owners_of
 
 PRIMAL_MAX: Final = 2.0**-23
-"""Per-unit; by so much a row may be exceeded, 1.2e-7."""
+"""The largest accepted violation of a site's constraint: 1.2e-7 per-unit."""
 
 DUAL_MAX: Final = 2.0**-30
-"""Price units; by so much a reduced cost may differ from its proof."""
+"""The largest accepted difference between a reduced cost and its proof, in price units."""
 
 FINE_BITS: Final = 12
-"""Places of these tolerances that are compared: with seven parties, at least 98 % of them count."""
+"""Bits of these tolerances that are compared; with seven parties at least 98 % is effective."""
 
 COST_BITS: Final = 2 * POWER_BITS
-"""Binary places of amounts in price units."""
+"""Fractional bits of amounts in price units."""
 
 NARROW: Final = 2**57
-"""Bound of what is compared in steps of ``2**-32``: what passes the range check may exceed
-:data:`PRICE_MAX` by 2**11 [mpc 7.8]."""
+"""Bound of compared values at scale ``2**32``.
+
+A value that passes the range check may exceed :data:`PRICE_MAX` by a factor of 2**11 [mpc 7.8].
+"""
 
 ERROR_MAX: Final = 2**32
 """Bound of an honest reduced cost less its proof, scale 2**62: :data:`DUAL_MAX`."""
@@ -46,11 +48,11 @@ PRODUCT_MAX: Final = 2**69
 """Bound of honest products, scale 2**62: 128 per-unit or price units."""
 
 PRODUCT_GROUP: Final = 64
-"""Products that are looked at together: what passes stays below what may be rounded, 2**76."""
+"""Products per range check, so that accepted ones stay below the truncation limit of 2**76."""
 
 
 class AssumedRange(NamedTuple):
-    """Numbers that the checks of sites take for small, whose they are, and how small."""
+    """Shared numbers that the KKT checks assume to be small, with their owners and their bound."""
 
     values: Words
     owners: Integers
@@ -60,7 +62,7 @@ class AssumedRange(NamedTuple):
 
 @dataclass(frozen=True)
 class Products:
-    """Products of two secrets that the checks need, summed to where they belong."""
+    """The products of two secrets that the checks need, summed by constraint or variable."""
 
     activity: Words
     pull: Words
@@ -71,18 +73,18 @@ class Products:
 
 
 class KktResult(NamedTuple):
-    """What :func:`check_kkt` finds out about each site.
+    """The result of :func:`check_kkt` for each site.
 
     Attributes
     ----------
     demand_p, demand_q : (site * interval,), on shares, scale 2**32
-        That follow from bid and plan.
+        The net demands that follow from bid and plan.
     failed : (site,)
-        How many checks a site fails.
+        The number of checks that each site fails.
     gaps : (site,), on shares, scale 2**65
-        What the cheapest plan would save each site at these prices.
+        Each site's optimality gap at these prices.
     windows
-        What :func:`beyond` has to look at before any of this counts.
+        The range assumptions that :func:`beyond` must verify before the result is valid.
     """
 
     demand_p: Shares
@@ -129,9 +131,9 @@ def _windows(stack: Stack, products: Products, price_p: Shares) -> list[AssumedR
 
 
 def beyond(mpc: Engine, windows: Sequence[AssumedRange]) -> Steps[list[int]]:
-    """Open which sites' products are too large for the checks to mean anything [sealed 6].
+    """Open which sites' products are too large for the checks to be valid [sealed 6].
 
-    A comparison looks at the low bits of a number, so one that is far too large can pass it.
+    A comparison reads only the low bits of a number, so one that is far too large could pass.
     """
     parts: dict[str, BoundedVector] = {}
     for kind, (values, owners, bound, group) in enumerate(windows):
@@ -152,7 +154,7 @@ def demands(mpc: Mpc, stack: Stack) -> Steps[tuple[Shares, Shares]]:
 
 
 def rounded(mpc: Mpc, wide: Shares) -> Steps[Shares]:
-    """Bring numbers from scale 2**62 to 2**32, to the nearest step."""
+    """Round numbers from scale 2**62 to the nearest value at scale 2**32."""
     half = wide + 2 ** (FACTOR_BITS - 1)
     fine = yield from mpc.truncate(half.claim(COMPARED_BOUND), FACTOR_BITS)
     return fine.claim(NARROW)
@@ -193,7 +195,7 @@ def _multiplied(mpc: Mpc, stack: Stack, price_q: Shares) -> Steps[Products]:
 
 
 def product_of(mpc: Mpc, left: Shares, right: Shares) -> Steps[Shares]:
-    """Multiply; on a day without any choice there is nothing to multiply."""
+    """Multiply two vectors, which are empty on a day without flexible devices."""
     if not len(left):
         return left
     return (yield from mpc.multiply(left, right))
@@ -205,7 +207,7 @@ def gathered(values: Words, index: Integers, count: int) -> Words:
 
 
 def active_demands(stack: Stack) -> Shares:
-    """Return the sites' net active demands, scale 2**32; no message."""
+    """Return the sites' net active demands at scale 2**32, without communication."""
     out, start, time = [], 0, 0
     for shape in stack.shapes:
         load = stack.bids["load_p"][time : time + shape.interval_count]
@@ -242,13 +244,13 @@ def _row_values(mpc: Mpc, products: Products) -> Steps[Shares]:
 
 
 def _bend(mpc: Mpc, products: Products) -> Steps[Shares]:
-    """Return curvatures times how far set-points are from the proofs' points, scale 2**32."""
+    """Return curvature times the set-points' distance from the linearisation point, scale 2**32."""
     wide = (products.bent - products.bent_point).claim(COMPARED_BOUND // 2)
     return (yield from rounded(mpc, wide)) if len(wide) else wide
 
 
 def _site_checks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) -> Steps[list[int]]:
-    """Count, for each site, bounds that are broken and multipliers that do not fit."""
+    """Count each site's violated bounds and inconsistent multipliers."""
     bids, proofs = stack.bids, stack.proofs
     x = proofs["x"]
     # Without any tolerance: bounds that exclude each other would prove whatever one likes. The
@@ -275,7 +277,7 @@ def _site_checks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) ->
 
 
 class Slack(NamedTuple):
-    """What may not be below zero, whose it is, and how many low bits are too small to matter."""
+    """Values that must be non-negative, their owners, and the number of negligible low bits."""
 
     values: Shares
     owners: Sequence[Integers]
@@ -283,9 +285,9 @@ class Slack(NamedTuple):
 
 
 def counted(mpc: Mpc, stack: Stack, *slacks: Slack) -> Steps[list[int]]:
-    """Open how many of its numbers are below zero, for each site; dropped bits let none pass.
+    """Open the number of negative slacks of each site; dropping bits lets none of them pass.
 
-    Counting takes two products a number more, so it is first asked whether there is any.
+    Counting costs two more products per number, so it is first checked whether any is negative.
     """
     if not (yield from mpc.is_any_negative(*((one.values, one.dropped) for one in slacks))):
         return [0] * len(stack.shapes)
@@ -303,9 +305,9 @@ def _signs(mpc: Mpc, slack: Slack) -> Steps[Shares]:
 
 
 def _dual_slacks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) -> Slack:
-    """Return by how much reduced costs are within :data:`DUAL_MAX` of their proofs, scale 2**62.
+    """Return the slack of each reduced cost's error against :data:`DUAL_MAX`, scale 2**62.
 
-    Larger errors than are compared rightly here do not pass :func:`beyond`.
+    Errors that are too large to be compared correctly here are caught by :func:`beyond`.
     """
     error = mpc.wrap(_errors(stack, products, price_p), 2 * GROUP_MAX * ERROR_MAX)
     tolerance = rounded_steps(DUAL_MAX, POWER_BITS + FACTOR_BITS)
@@ -320,7 +322,7 @@ def _errors(stack: Stack, products: Products, price_p: Shares) -> Words:
 
 
 def row_slacks(mpc: Mpc, stack: Stack, activity: Words) -> Slack:
-    """Return by how much the sites' own rows keep their bounds, scale 2**62."""
+    """Return the slacks of the sites' own constraints, at scale 2**62."""
     subtract = PRIME_FIELD.subtract
     parts, owners = [activity[:0]], []
     for has, bound, sign in (("has_lower", "row_lower", 1), ("has_upper", "row_upper", -1)):
@@ -431,7 +433,7 @@ def own_costs(mpc: Mpc, stack: Stack, bent: Shares) -> Steps[Shares]:
 
 
 def _with_fallbacks(mpc: Mpc, stack: Stack, own: Shares) -> Shares:
-    """Add what the devices of sites that take their fallback cost; no message."""
+    """Add the device costs of the sites that take their fallback, without communication."""
     is_fixed = np.array([shape.variable_count == 0 for shape in stack.shapes])
     up = encode_words(np.where(is_fixed, 2 ** (COST_BITS + 1 - POWER_BITS), 0).astype(np.int64))
     costs = PRIME_FIELD.multiply(np.ascontiguousarray(stack.bids["fallback_cost"].data), up)

@@ -1,10 +1,11 @@
-"""Narrower limits after the AC power flow refused a plan, without anybody's demands [sealed 6.1].
+"""Tighten limits after the AC power flow rejects a plan, without revealing demands [sealed 6.1].
 
-At the places where the refused plan is beyond its limits (these open in any case), the difference
-of the two models opens, in steps of ``2**-13``: what the losses make of a voltage, or of what a
-branch carries. Limits are narrowed by it. Limits elsewhere stay; should one of those be next,
-another plan follows. Neither model's voltages open: those of a bus and its neighbours would be an
-equation about the one site there.
+The locations at which the plan violates its limits are public in any case. For each of them, the
+parties also open the difference between the AC and the linear model, rounded to ``2**-13``. This is
+the effect of the losses on a voltage or a branch flow, and the limit is tightened by it. Other
+limits are unchanged; if the next plan violates one of them, the day is planned again. The voltages
+themselves are never opened, because those of a bus and its neighbours would reveal that site's
+demand.
 """
 
 import math
@@ -18,19 +19,19 @@ from veilgrid.grid.loss_margins import STEP_PU, carried_over
 from veilgrid.grid.network import Floats
 
 REFUSALS_MAX: Final = 6
-"""Plans that are planned again; what the AC power flow says of the next one stands."""
+"""Maximum number of re-plans; the AC verdict on the plan after that is final."""
 
 SHOWN_BITS: Final = 13
-"""Binary places of differences that open, per-unit squared or shares of a squared rating."""
+"""Fractional bits of opened differences, in per-unit squared or relative to a squared rating."""
 
 HALF: Final = 2.0 ** -(SHOWN_BITS + 1)
-"""What a difference may have been rounded down by."""
+"""The largest amount by which a difference may have been rounded down."""
 
 OVER_MAX: Final = 0.75
 """A rating is halved at most."""
 
 Places = Sequence[Sequence[float]]
-"""Bus, interval, and numbers about the place."""
+"""Entries of a bus, an interval and the values there."""
 
 
 def narrowed(
@@ -39,16 +40,16 @@ def narrowed(
     interval_count: int,
     shown: Mapping[str, Places],
 ) -> Limits:
-    """Narrow limits where a plan was refused.
+    """Tighten the limits at the locations where a plan was rejected.
 
     Parameters
     ----------
     limits
-        What the plan was made within; nothing in the result is wider.
+        The limits under which the plan was made; none of them is widened.
     voltage_limits : (bus,), per-unit of the tree's base, None = unbounded
-        What the AC power flow has to keep.
+        The limits that the AC power flow must meet.
     interval_count
-        Of the day.
+        The number of intervals in the day.
     shown
         ``low``, ``high``: bus, interval, squared voltage in LinDistFlow less that in AC, per-unit;
         ``over``: branch, interval, squared apparent power in AC (the larger end) less that in
@@ -90,5 +91,5 @@ def narrowed(
 
 
 def has_places(shown: Mapping[str, Any]) -> bool:
-    """Whether a plan was refused somewhere."""
+    """Whether the plan violated a limit at any location."""
     return any(shown.get(name) for name in ("low", "high", "over"))

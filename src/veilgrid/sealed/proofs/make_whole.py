@@ -1,12 +1,14 @@
-"""Payments on shares by which no site loses while all together save [sealed 6.7].
+"""Make-whole payments on shares: no site loses if the community as a whole saves [sealed 6.7].
 
-The same rule as in the open (:func:`veilgrid.plan.settlement.make_whole`): what sites pay more than
-alone at marginal prices is covered by what binding limits collect, then by the gains of the others,
-in proportion. Amounts are whole steps of ``2**-28`` price units, below the millionth of a currency
-unit that is paid in; proportions are divided digit by digit, all candidates for a digit at once.
+The rule is that of :func:`veilgrid.plan.settlement.make_whole`. What a site pays at marginal prices
+beyond its stand-alone cost is covered first by the congestion rent, and then pro rata by the gains
+of the others. Amounts are multiples of ``2**-28`` price units, which is finer than the millionth of
+a currency unit in which payments are made. Ratios are computed by long division, testing all
+candidates for a digit at once.
 
-Comparisons are right only for numbers in range, and a site can bid so that it would gain anything.
-Who would gain or lose more than 2,048 price units is settled at marginal prices alone.
+Comparisons are correct only for numbers in range, and a site can bid so that its gain is arbitrary.
+A site that would gain or lose more than 2,048 price units is therefore settled at marginal prices
+only.
 """
 
 from dataclasses import dataclass
@@ -20,39 +22,39 @@ from veilgrid.mpc.rounds import together
 from veilgrid.sealed.proofs.kkt import COST_BITS, AssumedRange, beyond
 
 AMOUNT_BITS: Final = 28
-"""Binary places of what is paid, in price units."""
+"""Fractional bits of payments, in price units."""
 
 SHIFT: Final = COST_BITS + 1 - AMOUNT_BITS
-"""Places between amounts of the certificate and steps."""
+"""Bits between the scale of the certificate's amounts and that of payments."""
 
 AMOUNT_MAX: Final = 2**40
-"""Bound of a site's gain in steps: 4,096 price units."""
+"""Bound of a site's gain in fixed-point units: 4,096 price units."""
 
 GAIN_MAX: Final = AMOUNT_MAX << SHIFT - 1
-"""Bound of honest gains, scale 2**65; what passes for one is at most twice as large."""
+"""Bound of honest gains at scale 2**65; a gain that passes the check is at most twice this."""
 
 TOTAL_MAX: Final = 2**52
-"""Bound of sums over all sites, in steps."""
+"""Bound of sums over all sites, in fixed-point units."""
 
 DIGIT_BITS: Final = 9
 DIGITS: Final = 4
 RATIO_BITS: Final = DIGIT_BITS * DIGITS
-"""Binary places of proportions: together with an amount they stay comparable."""
+"""Fractional bits of ratios, few enough for a product with an amount to be compared."""
 
 TINY: Final = 2**16
-"""Steps, 0.0002 price units: a loss of all together that is no more comes from rounding."""
+"""A total loss of at most this (0.0002 price units) is attributed to rounding."""
 
 
 @dataclass(frozen=True)
 class Paid:
-    """What sites pay.
+    """The sites' payments.
 
     Attributes
     ----------
     payments : (site,), on shares, steps of ``2**-28`` price units
-        What is left over of their sum is the substation's.
+        The payment of each site. The substation receives their balance.
     worse_off
-        How many pay more than alone: none unless all together do.
+        The number of sites that pay more than alone, which is zero unless the community does.
     """
 
     payments: Shares
@@ -60,16 +62,16 @@ class Paid:
 
 
 def settled(mpc: Engine, paid: Shares, own: Shares, alone: Shares, exchange: Shares) -> Steps[Paid]:
-    """Return what each site pays, whatever was bid; parameters are of scale 2**65.
+    """Return each site's payment, correctly for arbitrary bids; all inputs have scale 2**65.
 
     Parameters
     ----------
     mpc
-        Where to compute.
+        The engine.
     paid, own, alone : (site,)
-        What each pays at marginal prices, what its devices cost it, and both together alone.
+        Each site's payment at marginal prices, its device cost, and its total stand-alone cost.
     exchange : one element
-        What the substation pays for the exchange with the grid above.
+        The cost of the substation's exchange with the upstream grid.
     """
     count = len(paid)
     amounts = concatenate([alone - own - paid, paid.claim(GAIN_MAX).sum() - exchange])
@@ -85,11 +87,11 @@ def made_whole(mpc: Mpc, paid: Shares, gains: Shares, rent: Shares) -> Steps[Pai
     Parameters
     ----------
     mpc
-        Where to compute.
+        The engine.
     paid, gains : (site,), scale 2**65
-        What each pays at marginal prices, and saves by it.
+        Each site's payment at marginal prices, and its saving at those prices.
     rent : one element, scale 2**65
-        What binding limits collect.
+        The congestion rent.
     """
     count = len(paid)
     wide = concatenate([gains, rent]) + 2 ** (SHIFT - 1)

@@ -1,8 +1,9 @@
-"""The day's certificate on shares: every site's committed problem, the network, the gap [sealed 6].
+"""The optimality certificate of a day, checked on shares against the committed bids [sealed 6].
 
-For any prices and multipliers, ``cost - bound`` is the sum of each site's complementarity and of
-the network's own gap (:mod:`veilgrid.coordination.optimality_gap`). Each summand is a shared
-number; signs and sums are checked by comparisons, and only verdicts, the cost and the gap open.
+For any prices and multipliers, the duality gap ``cost - bound`` is the sum of each site's
+complementarity gap and the network's gap (:mod:`veilgrid.coordination.optimality_gap`). Each term
+is a shared number. Signs and sums are checked by secure comparisons, and only the verdicts, the
+cost and the gap are revealed.
 """
 
 from dataclasses import dataclass
@@ -34,28 +35,30 @@ from veilgrid.sealed.proofs.proof_layout import Stack
 from veilgrid.sealed.proofs.standalone_cost import check_alone
 
 ROWS_MAX: Final = 2.0**-20
-"""Per-unit; by so much a network row may be exceeded, 9.5e-7: a little more than answers that end
-the coordination may exceed it (``ExchangeSettings.excess_max``), so these are not refused here."""
+"""The largest accepted violation of a network constraint: 9.5e-7 per-unit.
+
+It is slightly above ``ExchangeSettings.excess_max``, so that a converged plan is not rejected.
+"""
 
 SUM_MAX: Final = BOUND_MAX
-"""Sums over all sites may be anything: who makes them large is named after they open."""
+"""Bound of sums over all sites; a site that inflates them is identified after they are opened."""
 
 
 @dataclass(frozen=True)
 class SealedCertificate:
-    """What opens about a finished day, and what stays shared for the settlement.
+    """The public results of a day's certificate, and the shares that the settlement needs.
 
     Attributes
     ----------
     failed : (site,)
-        How many of a site's own checks failed; zero for a site that kept its word.
+        The number of checks that each site failed, which is zero for an honest site.
     exceeded
         Exceeded network rows, (row, interval).
     cost, gap : price units
-        Of the plan, and above the bound that its prices prove.
+        The cost of the plan, and its distance from the lower bound that its prices prove.
     payments, own_costs, costs_alone, gaps : (site,), on shares, scale 2**65
-        Of each site, at marginal prices; its part of the gap is what its cheapest answer would save
-        it.
+        The values of each site at marginal prices. A site's gap is what its optimal response would
+        save it.
     exchanged : one element, on shares, scale 2**65
         Cost of the exchange with the grid above.
     """
@@ -84,9 +87,9 @@ def certify(
     Parameters
     ----------
     mpc
-        Where to compute.
+        The engine.
     register
-        The public model; its inner distance is ignored.
+        The public parameters; their safety margin to the limits is ignored.
     stack
         All sites' bids and proofs, one site a bus.
     buses : (site,)

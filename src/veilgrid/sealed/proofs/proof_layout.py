@@ -14,7 +14,7 @@ from veilgrid.mpc.field.fields import Words
 
 @dataclass(frozen=True)
 class Stack:
-    """All sites' vectors, one after the other: where each part lies; public."""
+    """The concatenated bids and proofs of all sites, with the public position of each part."""
 
     shapes: tuple[Shape, ...]
     proofs: dict[str, Shares]
@@ -26,10 +26,11 @@ class Stack:
     def of(
         cls, shapes: Sequence[Shape], bids: Sequence[Shares], proofs: Sequence[Shares | None]
     ) -> "Stack":
-        """Cut bids and proofs into parts and join each part over all sites.
+        """Split bids and proofs into parts and concatenate each part over all sites.
 
-        A site without a proof takes its fallback. An equality has one bound, whatever was bid, and
-        a row that is not bounded below or above no multiplier for that: neither would be paid for.
+        A site without a proof takes its fallback. Whatever was bid, an equality gets a single
+        bound, and an unbounded side of a constraint gets no multiplier, because neither would be
+        reflected in the gap.
         """
         own = [
             shape if proof is not None else shape.fixed()
@@ -90,7 +91,7 @@ def _idle(shape: Shape, bid: Shares) -> Shares:
 
 
 def _where(chosen: "np.typing.NDArray[np.bool_]", data: Words, otherwise: Shares) -> Shares:
-    """Take other shares at some places."""
+    """Replace the shares at some indices."""
     mixed = np.where(chosen[:, np.newaxis], data, otherwise.data)
     return Shares(np.ascontiguousarray(mixed), otherwise.bound)
 

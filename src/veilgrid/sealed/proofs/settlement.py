@@ -1,4 +1,4 @@
-"""The last task of a sealed day: its certificate, and what is paid [sealed 6]."""
+"""The last task of a sealed day: the optimality certificate and the payments [sealed 6]."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -31,18 +31,18 @@ from veilgrid.sealed.proofs.proof_layout import Stack
 from veilgrid.sealed.proofs.report_check import unlike
 
 GAP_FACTOR: Final = 1.5
-"""Multiple of the gap that ends the coordination which the certificate still accepts."""
+"""The certificate accepts this multiple of the gap at which ADMM stops."""
 
 
 @dataclass(frozen=True)
 class LastReported:
-    """What the sites claimed last, and who has no bid that counts.
+    """The sites' last reports, and the buses without a valid bid.
 
     Attributes
     ----------
     allowed : price units
-        The gap that ends the coordination. It follows from what sites claim to cost, which their
-        proofs show; not from what is certified, in which a fallback's cost is only said.
+        The gap at which ADMM stops. It is derived from the reported costs, which the proofs
+        confirm, and not from the certified cost, which includes the unverified cost of fallbacks.
     """
 
     answers: Mailbox | None
@@ -126,7 +126,7 @@ def _settle(
     result: dict[str, Any],
     may_narrow: bool,
 ) -> Steps[dict[str, Any]]:
-    """Try the AC power flow on proved demands, unless it is known to fail, and open payments."""
+    """Run the AC power flow on the proved demands, unless it must fail, and open the payments."""
     demand_p, demand_q, *amounts = proved
     electrical = result["electrical"]
     if electrical:

@@ -1,7 +1,8 @@
 """Each site's stand-alone cost, computed on shares from its committed plan [sealed 6.7].
 
-Who claims to pay little alone is made whole for more. So the cost follows from a plan that keeps
-the committed bid, at the substation's tariff: no plan but the cheapest serves its site better.
+A site that understated its stand-alone cost would receive a larger make-whole payment. The cost is
+therefore computed at the substation's tariff from a plan that must be feasible for the committed
+bid, so a site does best by committing to its cheapest plan.
 """
 
 from dataclasses import replace
@@ -31,16 +32,16 @@ from veilgrid.sealed.proofs.proof_layout import Stack
 
 
 class Alone(NamedTuple):
-    """What is found out about the sites' plans alone.
+    """The result of checking the sites' stand-alone plans.
 
     Attributes
     ----------
     costs : (site,), on shares, scale 2**65
-        Of devices and of the exchange at the tariff.
+        The cost of each site's devices and of its net demand at the tariff.
     failed : (site,)
-        How many of its own bounds a site's plan breaks.
+        The number of its own constraints that each site's plan violates.
     windows
-        What has to be in range before any of this counts.
+        The range assumptions that must be verified before the result is valid.
     """
 
     costs: Shares
@@ -49,7 +50,7 @@ class Alone(NamedTuple):
 
 
 def check_alone(mpc: Mpc, register: Register, committed: Stack) -> Steps[Alone]:
-    """Check what each site would do alone against its committed bid, and price it."""
+    """Check each site's stand-alone plan against its committed bid, and compute its cost."""
     bids, x = committed.bids, committed.bids["alone"]
     stack = replace(committed, proofs={**committed.proofs, "x": x})
     rows, curved = stack.rows("rows"), stack.columns("curved")

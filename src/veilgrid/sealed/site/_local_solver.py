@@ -1,6 +1,6 @@
-"""The small problems that sites of a sealed day solve from own secrets [sealed 4.1].
+"""Solvers for the local subproblems of the sites of a sealed day [sealed 4.1].
 
-Pure functions, so that they run as jobs beside the machine of the sites.
+They are pure functions, so that they can run as jobs outside the sites' state machine.
 """
 
 from dataclasses import replace
@@ -17,14 +17,14 @@ from veilgrid.qp.solve import solve
 
 
 class Cheapest(NamedTuple):
-    """Cheapest answers to prices alone, with the multipliers that prove it."""
+    """The sites' optimal responses to prices without a penalty term, and their multipliers."""
 
     setpoints: list[Floats]
     row_multipliers: list[Floats]
 
 
 def cheapest(sites: list[Site], price_p: Floats, price_q: Floats) -> Cheapest:
-    """Solve sites at prices (site, interval) alone; multipliers push up where positive."""
+    """Solve sites at prices (site, interval) without a penalty; positive multipliers push up."""
     problem = stack(sites)
     pull = [
         site.inject_p.T @ price_p[place] + site.inject_q.T @ price_q[place]
@@ -63,5 +63,5 @@ def free_of_cost(site: Site) -> Site:
 def near(
     steps: SiteSteps, price_p: Floats, price_q: Floats, target_p: Floats, target_q: Floats
 ) -> SiteAnswer:
-    """Answer prices near targets; arrays are (site, interval)."""
+    """Solve the proximal ADMM subproblems for prices and targets of shape (site, interval)."""
     return steps.answer(price_p, price_q, target_p, target_q)

@@ -31,7 +31,7 @@ from veilgrid.sealed.site._local_solver import Cheapest, free_of_cost
 from veilgrid.sealed.stall_watch import SpotCheck
 
 Vectors = dict[int, Integers | list[int]]
-"""What each site shares, by bus."""
+"""The vector that each site secret-shares, by bus."""
 
 
 class _Answer(NamedTuple):
@@ -43,7 +43,7 @@ class _Answer(NamedTuple):
 
 
 class OwnSites:
-    """Prices, states, answers and past of the sites of a group that still take part.
+    """The prices, ADMM states, solutions and history of a process's participating sites.
 
     Parameters
     ----------
@@ -52,16 +52,16 @@ class OwnSites:
     own
         Buses that take part, in the order of all arrays.
     register
-        The public model.
+        The public parameters.
     executor
-        Where sites are solved side by side.
+        Solves the sites' subproblems in parallel.
 
     Attributes
     ----------
     price_p, price_q, ray_p, ray_q : (site, interval), currency per per-unit
     state, image, demand : (active then reactive, site, interval), per-unit
     alone_steps, steps
-        The problems that states are made from, without penalties and with the present ones.
+        The subproblems from which states are computed, without penalties and with the current ones.
     is_stepped
         Whether ``image``, the plain ADMM update, follows from the present states.
     """
@@ -90,7 +90,7 @@ class OwnSites:
         self.is_stepped = False
 
     def _weigh(self, register: Register) -> None:
-        """Take the penalties of the public model; arrays are (part, site, interval)."""
+        """Adopt the penalties of the public parameters; arrays are (part, site, interval)."""
         self.register = register
         inverse_penalty = np.stack(
             [register.inverse_penalty_p[self.own], register.inverse_penalty_q[self.own]]
@@ -105,12 +105,12 @@ class OwnSites:
         self.steps = self.alone_steps.with_penalties(penalty[0], penalty[1])
 
     def is_of_other_rules(self, register: Register) -> bool:
-        """Whether penalties or the distance from limits are no longer those of before."""
+        """Whether the penalties or the safety margin to the limits have changed."""
         mine = self.register
         return register.stiffness is not mine.stiffness or register.inner != mine.inner
 
     def reweigh(self, register: Register) -> None:
-        """Go on from the same targets and prices under other penalties."""
+        """Continue from the same targets and prices with new penalties."""
         targets = self.targets
         self._weigh(register)
         self.state = targets + self._inverse_penalty * np.stack([self.price_p, self.price_q])
@@ -118,9 +118,9 @@ class OwnSites:
     # -- hearing --------------------------------------------------------------------------------
 
     def hear(self, bus: int, prices: Floats, *, is_ray: bool) -> None:
-        """Take a site's prices, active then reactive where there are any.
+        """Store a site's prices: active, followed by reactive if there are any.
 
-        Impossible ones, which only a state out of range brings about, are cut off.
+        Prices out of range, which only a state out of range can cause, are clipped.
         """
         most = PRICE_ACCEPTED_MAX * self.register.unit
         prices = np.minimum(np.maximum(prices, -most), most)
@@ -135,12 +135,12 @@ class OwnSites:
         self.state = targets + self._inverse_penalty * np.stack([price_p, price_q])
 
     def packed(self) -> bytes:
-        """Return targets and prices as octets of float64: no penalty is in them."""
+        """Return targets and prices as float64 bytes, which are independent of the penalties."""
         values = np.concatenate([self.targets, np.stack([self.price_p, self.price_q])])
         return octets_of(values)
 
     def restore(self, octets: bytes) -> bool:
-        """Go on from what :meth:`packed` returned; return whether it is of these sites."""
+        """Resume from the result of :meth:`packed`; return whether it belongs to these sites."""
         values, shape = doubles_in(octets), (4, *self.price_p.shape)
         if values.size != np.prod(shape):
             return False
@@ -152,13 +152,13 @@ class OwnSites:
 
     @property
     def targets(self) -> Floats:
-        """What answers are to be near: (active then reactive, site, interval), per-unit."""
+        """The proximal targets: (active then reactive, site, interval), per-unit."""
         return np.asarray(
             self.state - self._inverse_penalty * np.stack([self.price_p, self.price_q])
         )
 
     def take(self, setpoints: list[Floats]) -> None:
-        """Take the answers to the present prices."""
+        """Store the subproblem solutions for the current prices."""
         self.setpoints, self.demand = setpoints, self._demands(setpoints)
 
     def _demands(self, setpoints: list[Floats]) -> Floats:
@@ -167,14 +167,14 @@ class OwnSites:
 
     @cached_property
     def _together(self) -> tuple[Floats, sparse.csr_matrix]:
-        """Return the loads of all sites, and what takes their set-points to what they feed in."""
+        """The loads of all sites, and the matrix that maps their set-points to injections."""
         active = [site.load_p for site in self.members], [site.inject_p for site in self.members]
         reactive = [site.load_q for site in self.members], [site.inject_q for site in self.members]
         blocks = [sparse.block_diag(one, format="csr") for _, one in (active, reactive)]
         return np.array([active[0], reactive[0]]), sparse.vstack(blocks, format="csr")
 
     def state_first(self) -> None:
-        """Ask for the active demands that answered the tariff alone, and for the reactive load."""
+        """Set the first state: the active demand at the tariff, and the reactive load."""
         load_q = np.array([site.load_q for site in self.members])
         start = np.stack([self.demand[0], load_q.reshape(self.demand[0].shape)])
         self.state = start + np.stack([self.price_p, self.price_q]) * self._inverse_penalty
@@ -215,7 +215,7 @@ class OwnSites:
         return {bus: np.concatenate([states[bus], points[bus]]) for bus in self.own}
 
     def _pairs(self, values: Floats) -> dict[int, Integers]:
-        """Return one vector a bus, active then reactive, in steps."""
+        """Return one fixed-point vector per bus, active then reactive."""
         return dict(zip(self.own, np.hstack(list(power_steps(values))), strict=True))
 
     def answers(self) -> Vectors:
@@ -241,7 +241,7 @@ class OwnSites:
         return vectors
 
     def excess_proofs(self, found: Cheapest) -> Vectors:
-        """Return what proves each site's demands that reduce the weighted excess of rows most."""
+        """Return each site's proof of the demands that minimise the weighted violation."""
         vectors: Vectors = {}
         for place, bus in enumerate(self.own):
             site, x = self.members[place], found.setpoints[place]

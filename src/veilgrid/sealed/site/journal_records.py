@@ -1,4 +1,4 @@
-"""How a day ended for the sites of a process, and what they keep on the way [sealed 4.6]."""
+"""The outcome of a day for a site process, and its journal records [sealed 4.6]."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from veilgrid.sealed.messages import Began, SplittingStates
 
 
 class SiteOutcome(msgspec.Struct, frozen=True, tag=True):
-    """How a day ended for the sites of a group; arrays as octets of float64.
+    """The outcome of a day for the sites of one process; arrays are float64 bytes.
 
     Attributes
     ----------
@@ -16,7 +16,7 @@ class SiteOutcome(msgspec.Struct, frozen=True, tag=True):
     payments, own_costs : by bus, currency
     price_p, price_q : by flexible bus, (interval,), currency per per-unit and interval
     public
-        What opened to all.
+        The public outputs.
     """
 
     setpoints: dict[int, bytes]
@@ -28,12 +28,12 @@ class SiteOutcome(msgspec.Struct, frozen=True, tag=True):
 
 
 class Proved(msgspec.Struct, frozen=True, tag=True):
-    """Record of sites: the plan that they are about to prove, without what they pay.
+    """The sites' journal record of the plan that they are about to prove, without payments.
 
     Attributes
     ----------
     task
-        In which, of an attempt.
+        The number of the certificate task within its attempt.
     """
 
     attempt: int

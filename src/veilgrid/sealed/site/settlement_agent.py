@@ -1,7 +1,7 @@
-"""Who is owed and owes all payments of a sealed day: it hears them, and nothing else [sealed 4.10].
+"""The settlement agent: the counterparty of all payments, which learns only those [sealed 4.10].
 
-It takes part in gate closure with seeds that stand for no bid. At the end all payments open behind
-its pads, in the round in which each opens behind its site's.
+At gate closure it submits seeds but no bid. At the end, all payments are output to it under its
+pads, in the same round in which each site receives its own.
 """
 
 from collections.abc import Mapping, Sequence
@@ -53,9 +53,9 @@ def balanced(payments: Mapping[int, float], substation: int) -> dict[int, float]
     Parameters
     ----------
     payments : by bus, currency
-        What each site was told; rounded to millionths.
+        The payment that each site received as output; it is rounded to millionths.
     substation
-        Its bus.
+        The substation's bus.
     """
     steps = {bus: round(paid * MICRO) for bus, paid in payments.items()}
     if steps:
@@ -71,11 +71,11 @@ class SettlementAgent:
     me
         Name of the process.
     agreement
-        Who takes part; names this settlement agent and its key.
+        The day's participants, including this settlement agent and its key.
     unit : currency per per-unit and interval
-        Of prices on shares.
+        The price unit of the fixed-point representation.
     records
-        What an earlier incarnation persisted.
+        The journal records from before a restart.
     """
 
     def __init__(
@@ -141,19 +141,19 @@ class SettlementAgent:
         return [*self._said(self._kept.submission), *self._ask()]
 
     def _ask(self, *, is_new: bool = False) -> list[Effect]:
-        """Ask how the day stands, or for the keys that parties told an earlier incarnation."""
+        """Ask for the state of the day, or for ephemeral keys that were sent before a restart."""
         word = Rejoined(self.agreement.day, self.agreement.attempt, is_new)
         return [Send(party, word) for party in self.agreement.parties]
 
     def _commit(self) -> list[Effect]:
-        """Commit once the parties' keys of the day are known, or the time for them is over."""
+        """Commit once the parties' ephemeral keys are known or the timeout has expired."""
         if self._day_keys.are_known:
             return self._commit_now()
         self._is_waiting = True
         return [_KEYS_DUE]
 
     def _commit_now(self) -> list[Effect]:
-        """Share seeds with the parties; what they stand for is a zero that nobody computes with."""
+        """Share seeds with the parties; they encode a zero that is never used."""
         agreement, self._is_waiting = self.agreement, False
         submission, seeds = submit_with_seeds(
             agreement.session(0),
@@ -172,7 +172,7 @@ class SettlementAgent:
         return [Send(party, submission) for party in self.agreement.parties]
 
     def _on_again(self, sender: NodeId, again: Again) -> list[Effect]:
-        """Commit anew where gate closure begins anew; else what was committed stands."""
+        """Commit again if gate closure is repeated; otherwise the commitment stands."""
         agreement = self.agreement
         if again.day != agreement.day or again.attempt <= agreement.attempt:
             return []
@@ -184,7 +184,7 @@ class SettlementAgent:
         return self._commit()
 
     def _on_over(self, sender: NodeId, over: DayOver) -> list[Effect]:
-        """Take the pads off once more parties say the same than may be corrupt."""
+        """Remove the pads once more than ``degree`` parties report the same output."""
         if over.day != self.agreement.day:
             return []
         self._overs[sender] = over
@@ -203,7 +203,7 @@ class SettlementAgent:
         return [Persist(self.collected), Decide(self.collected)]
 
     def _on_stopped(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
-        """End where more parties say that the day stopped than may be corrupt."""
+        """End once more than ``degree`` parties report that the day was aborted."""
         is_clear = self._stops.take(sender, stopped, self.agreement)
         if not is_clear and self._stops.last is not None:
             return [SetTimer(WORDS, WORDS_NS)]
@@ -211,7 +211,7 @@ class SettlementAgent:
 
     @property
     def stopped(self) -> Stopped | None:
-        """What follows from the parties' words that the day stopped, if enough came."""
+        """The conclusion from the parties' abort notices, if enough have arrived."""
         return self._stops.last
 
     def _stop(self) -> list[Effect]:

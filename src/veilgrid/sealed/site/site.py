@@ -1,8 +1,9 @@
-"""The sites of a sealed day: bids, states, answers and proofs from own secrets [sealed 4.1].
+"""The sites' state machine, which submits bids, ADMM states, answers and proofs [sealed 4.1].
 
-A group holds the edge devices of several sites that run in one process. Each site signs and
-shares its own messages; the group only saves solving small problems one by one. What it hears
-and says is here, its numbers are in :mod:`.sites_own`, its solving in :mod:`.sites_solve`.
+A group holds the edge devices of several sites that run in one process. Each site signs and shares
+its own messages; grouping only lets their small subproblems be solved together. This module handles
+the messages. The numerical state is in :mod:`._private_state`, and the solvers are in
+:mod:`._local_solver`.
 """
 
 import copy
@@ -84,7 +85,7 @@ from veilgrid.secret import Randomness, Secret
 _ANSWERED: Final = "answered"
 _CHEAPEST: Final = "cheapest"
 STATES_KEPT_INTERVAL: Final = 4
-"""Iterations from one record of where the sites stand to the next."""
+"""Iterations between two journal records of the sites' ADMM states."""
 
 
 def _octets(own: list[int], arrays: Floats | list[Floats]) -> dict[int, bytes]:
@@ -92,29 +93,29 @@ def _octets(own: list[int], arrays: Floats | list[Floats]) -> dict[int, bytes]:
 
 
 class SiteGroup:
-    """Sites of one process, over all tasks of a day.
+    """The state machine of one process's sites over all tasks of a day.
 
     Parameters
     ----------
     me
         Name of the process.
     agreement
-        Who takes part.
+        The day's participants.
     schedule
-        Where the day starts; a copy for this group alone.
+        The initial schedule, as a copy that only this group uses.
     sites : by bus
         The sites' own problems.
     plans_alone : by bus, (variable,), per-unit
-        What each would do alone at the tariff; who gains is measured against it.
+        Each site's stand-alone plan at the tariff, against which its gain is measured.
     keys : by bus
         Each site's own keys.
     executor
-        Where sites are solved side by side.
+        Solves the sites' subproblems in parallel.
     records
-        What an earlier incarnation of this process persisted.
+        The journal records from before a restart.
     start
-        Where the sites stood when the last day ended: from there the second iteration begins,
-        if the same sites take part. The first answers the tariff in any case.
+        The sites' final states of the previous day. They warm-start the second iteration if the
+        same sites take part. The first iteration always responds to the tariff.
     """
 
     def __init__(
@@ -156,7 +157,7 @@ class SiteGroup:
         self._arrange()
 
     def _restore(self, records: Sequence[SiteRecord]) -> None:
-        """Take up what an earlier incarnation left; it says nothing more in that attempt."""
+        """Restore the state from the journal; nothing more is sent in the interrupted attempt."""
         for record in records:
             match record:
                 case Began(attempt, _, bids, seeds):
@@ -210,7 +211,7 @@ class SiteGroup:
                 return []
 
     def _back(self) -> list[Effect]:
-        """Ask for another attempt: what an earlier incarnation said cannot be gone on with."""
+        """Request a new attempt, because an attempt cannot be continued after a restart."""
         if self._ended is not None:
             self._is_over = True
             return [Decide(self._ended)]
@@ -237,7 +238,7 @@ class SiteGroup:
         return [Send(sender, bid) for bid in self._bids_to_resend] if is_own_key else []
 
     def _on_over(self, sender: NodeId, over: DayOver) -> list[Effect]:
-        """End with the plan that was proved: the day ended while this process was away."""
+        """Finish with the proved plan, because the day ended while this process was down."""
         if not (self._is_back or self._is_waiting) or over.day != self.agreement.day:
             return []
         self._overs[sender] = over
@@ -261,7 +262,7 @@ class SiteGroup:
         return [Persist(outcome), Decide(outcome)]
 
     def _read_amounts(self, own: Mapping[int, bytes], session: bytes) -> None:
-        """Read payments and costs; who never bid pays nothing."""
+        """Read payments and costs; a site that never bid pays nothing."""
         unit = self.schedule.register.unit
         self._payments = dict.fromkeys(self._sites, 0.0)
         self._own_costs = dict.fromkeys(self._sites, 0.0)
@@ -271,7 +272,7 @@ class SiteGroup:
             self._payments[bus], self._own_costs[bus] = amounts
 
     def _bid(self) -> list[Effect]:
-        """Bid as soon as the parties' keys of the day are known, or the time for them is over."""
+        """Bid as soon as the parties' ephemeral keys are known or the timeout has expired."""
         if self._day_keys.are_known:
             return self._bid_now()
         self._is_waiting = True
@@ -289,7 +290,7 @@ class SiteGroup:
         return [Persist(self._began()), *said]
 
     def _began(self) -> Began:
-        """Return the record of the present attempt, and of what the bids' pads come from."""
+        """Return the journal record of the current attempt, with the seeds of the bids' pads."""
         seeds = {
             bus: one.octets.reveal_to("own encrypted journal") for bus, one in self._seeds.items()
         }
@@ -297,7 +298,7 @@ class SiteGroup:
         return Began(attempt, bids=self.bid_digests, seeds=seeds, submissions=resend)
 
     def _submit(self, vectors: Mapping[int, Integers | list[int]], name: str) -> list[Effect]:
-        """Share one vector a site with all parties, for the present task."""
+        """Secret-share one vector per site for the current task."""
         session = self.agreement.session(self.schedule.task.number)
         invariant(session not in self._sessions, "a site sends once in a session")
         self._sessions.add(session)
@@ -314,7 +315,7 @@ class SiteGroup:
     def _message(
         self, session: bytes, bus: int, name: str, vector: Integers | list[int]
     ) -> Submission:
-        """Seal fresh seeds for a bid."""
+        """Create a bid's submission with fresh, encrypted seeds."""
         client, signer = client_of(bus, name), self._keys[bus].signer
         submission, self._seeds[bus] = submit_with_seeds(
             session,
@@ -345,7 +346,7 @@ class SiteGroup:
         return self.agreement.attempt, self.schedule.task.number
 
     def _on_again(self, sender: NodeId, again: Again) -> list[Effect]:
-        """Begin again once more parties say so than may be corrupt, from the last states."""
+        """Restart from the last states once more than ``degree`` parties announce an attempt."""
         agreement = self.agreement
         if again.day != agreement.day or again.attempt <= agreement.attempt:
             return []
@@ -372,7 +373,7 @@ class SiteGroup:
         return [Persist(self._began()), *self._act()]
 
     def _on_word(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
-        """Stop once more parties say so than may be corrupt."""
+        """Stop once more than ``degree`` parties report an abort."""
         is_clear = self._stops.take(sender, stopped, self.agreement)
         if is_clear and self._stops.last is not None:
             return self._on_stopped(self._stops.last)
@@ -383,7 +384,7 @@ class SiteGroup:
         return [Decide(stopped)]
 
     def _go_on(self) -> list[Effect]:
-        """Do the next task once enough parties agree on what the last one opened."""
+        """Start the next task once enough parties agree on the output of the last one."""
         task = self.schedule.task
         notice = agreed(self._notices.get(task.number, {}), self.agreement)
         if notice is None:
@@ -401,7 +402,7 @@ class SiteGroup:
         return self._act()
 
     def _read(self, own: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
-        """Take the pads off what opens to the sites of this group alone."""
+        """Remove the pads from the private outputs of this group's sites."""
         task, unit = self.schedule.task, self.schedule.register.unit
         session = self.agreement.session(task.number)
         if task.kind == CERTIFICATE:
@@ -459,13 +460,13 @@ class SiteGroup:
         return self._send_proof()
 
     def _begin_warm(self) -> None:
-        """Go on from where the last day or a refused plan ended, once, as after a loss."""
+        """Warm-start once from the previous day or a rejected plan, as after a restart."""
         start, self._start = self._start, None
         if start is not None and start.own == self._mine.own:
             self._mine.restore(start.values)
 
     def stand(self) -> SplittingStates:
-        """Return where the sites stand: secret like their data."""
+        """Return the sites' current ADMM states, which are as secret as their data."""
         return SplittingStates(self._mine.own, self._mine.packed())
 
     def _answer(self) -> Compute:
