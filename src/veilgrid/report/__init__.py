@@ -1,1 +1,1 @@
-"""What a run leaves for people: the results folder, its tables and the self-contained report."""
+"""The output of a run: the results folder, its tables and the self-contained HTML report."""

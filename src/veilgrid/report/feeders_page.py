@@ -1,4 +1,4 @@
-"""Many feeders on one page: which save most, which limits bind, which days have no plan."""
+"""The report of many feeders: the largest savings, binding limits and days without a plan."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -10,18 +10,18 @@ from veilgrid.report.page import _page
 from veilgrid.report.text import money
 
 SHOWN: Final = 200
-"""Rows of each table on the page; the data set has them all."""
+"""The number of rows of each table on the page; the data set has all of them."""
 
 
 def summary_of_feeders(days: pd.DataFrame, failed: Mapping[str, str]) -> dict[str, Any]:
-    """Return what many feeders come to, as ``run --each --json`` prints it.
+    """Return the summary of many feeders that ``run --each --json`` prints.
 
     Parameters
     ----------
     days
-        One row a feeder and day: see :mod:`veilgrid.report.parquet`.
+        One row per feeder and day; see :mod:`veilgrid.report.parquet`.
     failed
-        By feeder without any result, why.
+        The error of each feeder that has no result.
     """
     planned = days[days["cost"].notna()]
     currencies = planned["currency"].unique().tolist()

@@ -6,13 +6,13 @@ from collections.abc import Iterable
 
 LENGTH_MAX = 80
 RESERVED = re.compile(r"(con|prn|aux|nul|com\d|lpt\d)(\..*)?", re.IGNORECASE)
-"""What Windows takes for a device."""
+"""File names that Windows reserves for devices."""
 
 
 def file_names(names: Iterable[str], blank: str) -> list[str]:
-    """Return a file name for each name, all different, also where letter case does not count.
+    """Return a unique file name for each name, also on case-insensitive file systems.
 
-    ``blank`` stands for a name of which nothing is left.
+    ``blank`` replaces a name that has no usable characters.
     """
     taken: set[str] = set()
     found = []

@@ -1,4 +1,4 @@
-"""The report as one HTML file that needs nothing else: no network, no other file."""
+"""Render a report as one self-contained HTML file, which needs no network and no other file."""
 
 import json
 from collections.abc import Iterable, Mapping
@@ -27,14 +27,14 @@ PICTURES = (
     charts.loading,
     charts.convergence,
 )
-"""What is planned and what it is worth, then the network, then how the plan came about."""
+"""The order of the charts: the plan and its value, the network, then convergence."""
 BARS = (
     ("saving", "saving against everybody alone (%)", 1.0),
     ("iterations", "iterations", 1.0),
     ("seconds", "time (s)", 1.0),
     ("bytes", "sent between processes (MB)", 1e-6),
 )
-"""What schemes are compared by: key, title with unit, factor to that unit."""
+"""The metrics by which schemes are compared: key, title with unit, and factor to that unit."""
 
 
 def render(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> str:
@@ -53,7 +53,7 @@ def render(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> st
 
 
 def run_words(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> dict[str, Any]:
-    """Return what the report and the dashboard say of a run, pictures apart."""
+    """Return the texts and tables of a run that the report and the dashboard show."""
     scheme, currency, horizon = str(summary.get("scheme")), scenario.currency, scenario.horizon
     period = words.period(horizon)
     checks = (words.certificate(summary), words.ac_check(summary, *common_limits(scenario.network)))
@@ -87,7 +87,7 @@ def run_words(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) ->
 
 
 def run_pictures(view: View) -> list[Picture]:
-    """Draw all pictures of a run that have a subject."""
+    """Return all charts of a run for which there is data."""
     chosen = [draw for draw in PICTURES if view.scheme != "alone" or draw is not charts.savings]
     return [picture for draw in chosen if (picture := draw(view)) is not None]
 
@@ -111,7 +111,7 @@ def render_compare(comparison: Mapping[str, Any]) -> str:
 
 
 def compare_rows(comparison: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return one row a scheme: what a table of schemes shows."""
+    """Return the comparison table, with one row per scheme."""
     return [
         {
             "scheme": str(run.get("scheme")),
@@ -133,12 +133,12 @@ def compare_rows(comparison: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def compare_pictures(rows: list[dict[str, Any]]) -> list[Picture]:
-    """Draw :data:`BARS` of what :func:`compare_rows` returned."""
+    """Plot each metric of :data:`BARS` for the rows of :func:`compare_rows`."""
     return [picture for bars in BARS if (picture := _bars(rows, *bars)) is not None]
 
 
 def _exposed(run: Mapping[str, Any]) -> str:
-    """Say what others saw: as the run tells it, else as the scheme is known to do."""
+    """Describe which role saw which data, from the run's own record or else from its scheme."""
     told = run.get("exposed")
     if isinstance(told, str) and told:
         return told
@@ -148,7 +148,7 @@ def _exposed(run: Mapping[str, Any]) -> str:
 
 
 def _bars(rows: list[dict[str, Any]], key: str, title: str, factor: float) -> Picture | None:
-    """Draw one figure of all schemes as bars; ``None`` if no scheme has it."""
+    """Plot one metric of all schemes as bars; ``None`` if no scheme has it."""
     values = np.array([np.nan if row[key] is None else row[key] * factor for row in rows])
     if not np.isfinite(values).any():
         return None
@@ -228,7 +228,7 @@ def _environment() -> Environment:
 
 @cache
 def _plotly() -> str:
-    """Return plotly.js, which is what draws; MIT-licensed, its notice stands at its top."""
+    """Return the source of plotly.js, which begins with its MIT licence notice."""
     return str(get_plotlyjs())
 
 

@@ -1,10 +1,10 @@
-"""Results of many feeders as Parquet data sets, which pandas, DuckDB and Dask read as they are.
+"""Results of many feeders as Parquet data sets, which pandas, DuckDB and Dask read directly.
 
 days.parquet/<feeder>.parquet       one row a day: what it costs and saves, which limits bind
 <table>.parquet/<feeder>.parquet    the tables of all plans: buses, branches, devices, ...
 
-Each table begins with the columns ``feeder`` and ``day``. A feeder is written whole: its days come
-last, with a digest of what was planned, so that a run that was cut short goes on after it.
+Each table begins with the columns ``feeder`` and ``day``. A feeder's ``days`` file is written last
+and holds a digest of its task, so that an interrupted run can skip the finished feeders.
 """
 
 import secrets
@@ -49,13 +49,13 @@ class DataSet:
     Parameters
     ----------
     folder
-        Made where there is none.
+        The output folder, which is created if necessary.
     feeders
         Names of all feeders that may be written.
     tables
         Names of the tables besides ``days``.
     is_resumed
-        Whether what an earlier run left there stays; else it is removed.
+        Whether the results of an earlier run are kept instead of removed.
 
     Raises
     ------
@@ -103,7 +103,7 @@ class DataSet:
         days: Sequence[Mapping[str, Any]],
         tables: Mapping[str, pd.DataFrame],
     ) -> None:
-        """Write a feeder, its days last, in place of what was there of it.
+        """Write a feeder's tables, ``days`` last, replacing any earlier ones.
 
         Raises
         ------
@@ -135,7 +135,7 @@ class DataSet:
 
 
 def _write(table: pa.Table, path: Path) -> None:
-    """Write a file whole or not at all; readers of data sets pass over names with a dot."""
+    """Write a file atomically, through a temporary name with a dot that data-set readers ignore."""
     aside = path.with_name(f".{secrets.token_hex(4)}")
     try:
         pq.write_table(table, aside)

@@ -1,4 +1,4 @@
-"""The results folder of a run: written whole or not at all, read back exactly.
+"""The results folder of a run, which is written atomically and read back exactly.
 
 run.json             the JSON object that ``veilgrid run --json`` prints
 folder.json          format, version and digests of what is read back
@@ -66,7 +66,7 @@ class RunRecord:
     summary
         Exactly the JSON object of ``veilgrid run --json``.
     scenario
-        What was planned.
+        The scenario that was planned.
     tables
         Results by bus, branch, device, interval, iteration and site.
     """
@@ -85,12 +85,12 @@ def write_run(path: Path, record: RunRecord) -> Path:
     Returns
     -------
     Path
-        Of the report.
+        The path of the report.
 
     Raises
     ------
     InputError
-        ``path`` holds something else than a run of ours.
+        ``path`` holds something other than a veilgrid run.
     SetupError
         It cannot be written.
     """
@@ -102,7 +102,7 @@ def write_run(path: Path, record: RunRecord) -> Path:
 
 
 def write_report(path: Path) -> Path:
-    """Render the report of an existing run folder anew.
+    """Render the report of an existing run folder again.
 
     Raises
     ------
@@ -116,7 +116,7 @@ def write_report(path: Path) -> Path:
 
 
 def write_page(target: Path, text: str) -> None:
-    """Write one file whole or not at all.
+    """Write one file atomically.
 
     Raises
     ------
@@ -177,18 +177,18 @@ def read_run(path: Path) -> RunRecord:
 
 
 def damage(path: Path) -> list[Finding]:
-    """Return every file of a run folder that is missing or was changed; all are read for it.
+    """Read all files of a run folder and return those that are missing or were changed.
 
     Raises
     ------
     InputError
-        ``path`` is no run folder.
+        ``path`` is not a run folder.
     """
     return list(_damage(path, _manifest(path)["digests"]))
 
 
 def check_target(path: Path) -> None:
-    """Raise unless ``path`` is free, empty, or a run of ours with nothing of others in it.
+    """Raise unless ``path`` is free, empty, or a run folder without foreign files.
 
     Raises
     ------
@@ -259,7 +259,7 @@ def _not_writable(path: Path, error: OSError) -> SetupError:
 
 
 def _write_files(folder: Path, record: RunRecord) -> None:
-    """Write everything; the marker comes last, so that a half-written folder is not ours."""
+    """Write all files, the manifest last, so that a partial folder is not taken for a run."""
     for name, table in record.tables.named().items():
         invariant(tuple(table.columns) == COLUMNS[name], f"{name} has its declared columns")
         table.to_parquet(folder / f"{name}.parquet", index=False)
@@ -278,7 +278,7 @@ def _write_files(folder: Path, record: RunRecord) -> None:
 
 
 def _write_schedules(folder: Path, record: RunRecord) -> None:
-    """Write what devices and sites have to do, as CSV."""
+    """Write the schedules of devices and sites as CSV."""
     scenario, tables = record.scenario, record.tables
     _write_csv(folder / DEVICES, device_schedule(tables))
     (folder / SITES).mkdir()
@@ -304,7 +304,7 @@ def _digest(file: Path) -> str:
 
 
 def _manifest(path: Path) -> dict[str, Any]:
-    """Read the marker of a run folder."""
+    """Read the manifest of a run folder."""
     advice = "name the folder that `veilgrid run --out` wrote"
     if not path.is_dir():
         problem = "is not a folder" if path.exists() else "does not exist"

@@ -15,11 +15,11 @@ from veilgrid.report.units import SITE
 from veilgrid.tables.cells import escape_formula
 
 _DECIMALS = 6
-"""A milliwatt: what is less is a solver's rounding."""
+"""Decimals down to a milliwatt; anything smaller is solver noise."""
 
 
 def device_schedule(tables: Tables) -> pd.DataFrame:
-    """Return one row a device and interval: set-points, stored energy, what could be fed in."""
+    """Return one row per device and interval: set-points, stored energy and available power."""
     devices = tables.devices
     schedule = devices[["device", "kind", "bus", "interval", "start"]].copy()
     for column, name in (

@@ -1,4 +1,4 @@
-"""A run in plain words: what happened, what it is worth, what was checked, who saw what."""
+"""Plain-language descriptions of a run: its outcome, savings, checks and data exposure."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -21,10 +21,10 @@ SCHEMES = {
     "masked": "masked subproblems, solved by third-party workers and verified by validators",
     "sealed": "agreement on prices computed by a committee on secret shares",
 }
-"""How each scheme plans."""
+"""A description of how each scheme plans."""
 
 USUAL_SCHEMES = ("exchange", "sealed", "central", "alone")
-"""What a community chooses among, the usual one first; the others are for comparisons."""
+"""The schemes for communities, the default first; the others exist for comparison."""
 
 EXPOSED = {
     "alone": "Nothing: sites tell nobody their data or plans.",
@@ -65,7 +65,7 @@ EXPOSED = {
         "of plans in this report could be drawn because one program played all sites."
     ),
 }
-"""What others get to see, by scheme."""
+"""The data that each scheme discloses to others."""
 
 SEEN_BY = {
     "alone": "nobody",
@@ -77,7 +77,7 @@ SEEN_BY = {
     "masked": "workers",
     "sealed": "nobody",
 }
-"""Who sees data of a site; :data:`EXPOSED` says which."""
+"""The roles that see a site's data; :data:`EXPOSED` says which data."""
 
 STATUSES = {
     "converged": "converged",
@@ -102,20 +102,20 @@ HELP = {
     "voltage_max": "move load or charging to these hours, or relax voltage_max_pu",
     "rating": "move load or feed-in to other hours, or relax the rating in branches.csv",
 }
-"""What to do about a limit that cannot be kept."""
+"""Advice for each kind of limit that cannot be met."""
 
 BEST_EFFORT = "veilgrid run --best-effort plans as much as is possible and says what is missing"
 
 EXACT_FORECASTS = "the saving assumes exact forecasts"
 
 PLACES_MAX = 6
-"""So many buses and branches are named; the rest is counted."""
+"""The maximum number of buses and branches that are named; the rest are only counted."""
 
 HALF_A_CENT = 0.005
 LOST_MIN_MWH = 5e-5
-"""Less is told as nothing."""
+"""Losses below this are reported as zero."""
 NETTED_SHARE_MIN = 0.05
-"""Below this share of what all sites pay and earn, their sum says nothing in per cent."""
+"""No percentage is given if the net cost is below this fraction of the sites' gross amounts."""
 
 CHOICE_GAP_MIN = 1e-6
 GAP_NOISE = 1e-5
@@ -124,7 +124,7 @@ GAP_NOISE = 1e-5
 
 @dataclass(frozen=True)
 class Fact:
-    """A figure of the header. ``verdict`` is ``good``, ``bad`` or empty."""
+    """A key result in the report's header. ``verdict`` is ``good``, ``bad`` or empty."""
 
     label: str
     value: str
@@ -151,10 +151,10 @@ def part(summary: Mapping[str, Any], key: str) -> Mapping[str, Any]:
 
 
 def saving_percent(cost: float | None, costs_alone: Sequence[float]) -> float | None:
-    """Return the saving in per cent of what all pay alone; ``None`` where that says nothing.
+    """Return the saving in per cent of the stand-alone cost; ``None`` if that is meaningless.
 
-    So it is where somebody earns in the end, and where costs and earnings of the sites alone
-    nearly cancel: a few cents of difference would be hundreds of per cent.
+    It is meaningless if the total is a net income, or if the sites' stand-alone costs and incomes
+    nearly cancel, so that a few cents would be hundreds of per cent.
     """
     alone = math.fsum(costs_alone)
     least = max(0.01, NETTED_SHARE_MIN * math.fsum(abs(one) for one in costs_alone))
@@ -184,13 +184,13 @@ def against_alone(summary: Mapping[str, Any], currency: str) -> str:
 
 
 def period(horizon: Horizon) -> str:
-    """Name what was planned."""
+    """Describe the planned period."""
     is_day = horizon.hours * horizon.interval_count in (23.0, 24.0, 25.0)
     return "day" if is_day else "horizon"
 
 
 def headline(summary: Mapping[str, Any], currency: str, period: str = "day") -> str:
-    """Say in one sentence what came out; ``period`` names what was planned."""
+    """Summarise the outcome in one sentence; ``period`` describes the planned period."""
     status, cost = str(summary.get("status")), number(summary.get("cost"))
     if status in ("infeasible", "aborted") or cost is None:
         return f"There is no plan: the run {STATUSES.get(status, status)}."
@@ -202,7 +202,7 @@ def headline(summary: Mapping[str, Any], currency: str, period: str = "day") -> 
 
 
 def facts(summary: Mapping[str, Any], currency: str, period: str = "day") -> list[Fact]:
-    """List the figures of the header."""
+    """List the key results for the report's header."""
     cost = number(summary.get("cost"))
     found = [
         Fact(
@@ -233,7 +233,7 @@ def facts(summary: Mapping[str, Any], currency: str, period: str = "day") -> lis
 
 
 def _saved(summary: Mapping[str, Any], currency: str) -> Fact | None:
-    """Say what planning together is worth to all."""
+    """Describe the community's saving from coordination."""
     cost, costs_alone = number(summary.get("cost")), _costs_alone(summary)
     if cost is None or not costs_alone or summary.get("scheme") == "alone":
         return None
@@ -253,7 +253,7 @@ def _saved(summary: Mapping[str, Any], currency: str) -> Fact | None:
 
 
 def _alone(summary: Mapping[str, Any]) -> str:
-    """Say what plans alone may do."""
+    """Describe the stand-alone baseline."""
     if part(summary, "settlement").get("alone") == "network":
         return "within the limits of the network"
     return "at the tariff and whatever the network carries"
@@ -310,7 +310,7 @@ def site_facts(summary: Mapping[str, Any], site: str, currency: str) -> list[Fac
 
 
 def _losses(summary: Mapping[str, Any], currency: str) -> Fact | None:
-    """Say what lines and transformers turn into heat."""
+    """Describe the losses in lines and transformers."""
     entry = part(summary, "losses")
     lost, cost = number(entry.get("mwh")), number(entry.get("cost"))
     if lost is None or cost is None or lost < LOST_MIN_MWH:
@@ -381,7 +381,7 @@ def certificate(summary: Mapping[str, Any]) -> Fact | None:
 
 
 def ac_check(summary: Mapping[str, Any], low: float | None, high: float | None) -> Fact | None:
-    """Say whether the plan stands in an AC power flow."""
+    """Describe whether the plan passed the AC power flow."""
     entry = part(summary, "ac_check")
     if not entry:
         return None
@@ -463,7 +463,7 @@ def _made_whole(settlement: Mapping[str, Any], currency: str) -> Fact:
 
 
 def remarks(summary: Mapping[str, Any]) -> list[str]:
-    """List what a person should know of the input; runs of earlier versions have none."""
+    """List the warnings about the input; runs of earlier versions have none."""
     return [str(remark) for remark in summary.get("remarks") or []]
 
 

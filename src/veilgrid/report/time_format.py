@@ -1,4 +1,4 @@
-"""When an interval begins, as people say it."""
+"""Format the local start time of an interval."""
 
 from veilgrid.grid.horizon import Horizon
 
@@ -6,8 +6,8 @@ from veilgrid.grid.horizon import Horizon
 def clock(horizon: Horizon, interval: int) -> str:
     """Return the local time of an interval's start.
 
-    With the date if the horizon has more than one, and with the offset if the clocks change
-    within it: then 02:00 can come twice.
+    It includes the date if the horizon spans several, and the UTC offset if daylight saving time
+    changes within it, since 02:00 can then occur twice.
     """
     moment = horizon.local_time(interval)
     first, last = horizon.local_time(0), horizon.local_time(horizon.interval_count - 1)

@@ -1,4 +1,4 @@
-"""Units in which people read: a site in kW and kWh, a network above 1 kV in MW and MWh."""
+"""Display units: kW and kWh for a site, and MW and MWh for a network above 1 kV."""
 
 from dataclasses import dataclass
 
@@ -7,14 +7,14 @@ from veilgrid.grid.network import Network
 
 @dataclass(frozen=True, slots=True)
 class Units:
-    """How power and energy are told; tables hold MW and MWh.
+    """The display units of power and energy; the tables hold MW and MWh.
 
     Attributes
     ----------
     power
-        ``kW`` or ``MW``; energy is that with an ``h`` behind.
+        ``kW`` or ``MW``; the unit of energy appends an ``h``.
     factor
-        What a value in MW or MWh is multiplied by.
+        The factor that converts from MW or MWh.
     """
 
     power: str
@@ -22,7 +22,7 @@ class Units:
 
     @classmethod
     def of(cls, network: Network) -> "Units":
-        """Choose by the nominal voltage: it is the same every day, the load is not."""
+        """Choose units by the nominal voltage, which unlike the load is the same every day."""
         return cls("kW", 1000.0) if network.base_kv < 1.0 else cls("MW", 1.0)
 
     @property
@@ -31,9 +31,9 @@ class Units:
         return f"{self.power}h"
 
     def told(self, value: float, digits: int = 2) -> str:
-        """Write a power in MW with its unit."""
+        """Format a power given in MW, with its display unit."""
         return f"{value * self.factor + 0.0:,.{digits}f} {self.power}"
 
 
 SITE = Units("kW", 1000.0)
-"""Of one site or device, whatever the network: its owner knows it in kW."""
+"""The units of a single site or device, which are kW in any network."""

@@ -1,1 +1,1 @@
-"""What attackers gain and learn, and what the system does in simulated weather."""
+"""Experiments: what attackers gain and learn, and how the system behaves under injected faults."""

@@ -24,7 +24,7 @@ TABLES: Final = ("buses", "branches", "devices", "substation", "settlement")
 """What is kept of each plan, besides one row a day."""
 
 REACHED: Final = 1e-5
-"""Per-unit: a limit that a plan comes so close to binds."""
+"""A limit counts as binding if a plan comes this close to it, per-unit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -104,7 +104,7 @@ def _area(view: View, group: str, name: str, colour: str, values: Floats) -> dic
 
 
 def _stacks(view: View) -> tuple[list[tuple[str, str, Floats]], list[tuple[str, str, Floats]]]:
-    """Sum injections by kind and sign: (name, colour, (interval,), as the picture has it)."""
+    """Sum injections by kind and sign: (name, colour, (interval,)), in the chart's units."""
     devices = view.tables.devices
     count = view.day.interval_count
     above: list[tuple[str, str, Floats]] = []
@@ -272,7 +272,7 @@ def _price_message(view: View, values: Floats) -> str:
 
 
 def convergence(view: View) -> Picture | None:
-    """Draw residuals and cost by iteration, one below the other; one iteration is no way."""
+    """Plot residuals and cost by iteration; ``None`` if there was only one iteration."""
     table = view.tables.iterations
     count = len(table)
     if count < 2:
@@ -333,7 +333,7 @@ def convergence(view: View) -> Picture | None:
 
 
 def _decades(values: Floats) -> int | None:
-    """Label every so many decades, so that labels stay apart."""
+    """Return the number of decades between axis labels that keeps them apart."""
     known = values[np.isfinite(values)]
     if len(known) < 2:
         return 1
@@ -341,7 +341,7 @@ def _decades(values: Floats) -> int | None:
 
 
 def savings(view: View) -> Picture | None:
-    """Draw what each site saves against alone, sorted; a bare substation is no site."""
+    """Plot each site's saving against planning alone, sorted, without an empty substation bus."""
     table = view.tables.settlement
     bare = bare_substation(view.day)
     active = table[(table[["payment", "cost", "cost_alone"]].abs() > NEGLIGIBLE_MONEY).any(axis=1)]

@@ -1,8 +1,9 @@
 """The feeder diagram: a tree layout in which no buses or labels overlap.
 
-Buses stand at their depth (hops from the substation). The longest way through each subtree is a
-straight row; the ways that leave it are packed above and below, the farthest from the substation
-first, each in the nearest row that is free over its whole length [after Reingold and Tilford 1981].
+Each bus is placed at its depth (hops from the substation). The longest path through each subtree
+forms a straight row. The paths that branch off it are packed above and below, the farthest from the
+substation first, each into the nearest row that is free over its whole length
+[after Reingold and Tilford 1981].
 """
 
 from dataclasses import dataclass, field
@@ -31,7 +32,7 @@ from veilgrid.report.plots.style import (
 from veilgrid.report.units import SITE
 
 NAMED_MAX = 30
-"""Up to so many buses carry their name in the picture; more only when pointed at."""
+"""The maximum number of buses that are labelled; with more, names appear only on hover."""
 
 COLOURS = [
     [0.0, "#2166ac"],
@@ -45,7 +46,7 @@ COLOURS = [
 
 @dataclass
 class _Shape:
-    """A laid-out subtree: rows of its buses relative to its first bus, and what it covers.
+    """A laid-out subtree: the rows of its buses relative to its first bus, and its contour.
 
     ``top`` and ``bottom`` give the extreme rows at each depth.
     """
@@ -108,7 +109,7 @@ def place(tree: Tree) -> tuple[Integers, Integers]:
 def _shape(
     first: int, children: list[list[int]], depth: Integers, shapes: dict[int, _Shape]
 ) -> _Shape:
-    """Lay out the subtree of ``first``: its longest way straight, the others around it."""
+    """Lay out the subtree of ``first``, with its longest path straight and the others around it."""
     way = [first]
     while children[way[-1]]:
         way.append(children[way[-1]][0])
@@ -393,7 +394,7 @@ def voltage_band(view: View) -> Picture | None:
 
 
 def _note(text: str, value: float, anchor: str) -> dict[str, Any]:
-    """Write a word at the right end of a level."""
+    """Add a label at the right end of a horizontal line."""
     return {
         "text": text,
         "xref": "paper",

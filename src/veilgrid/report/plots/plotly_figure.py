@@ -18,12 +18,12 @@ from veilgrid.report.plots.style import MISSING, View
 
 
 def plan_figure(day: Day, tables: Mapping[str, pd.DataFrame], scheme: str, name: str) -> go.Figure:
-    """Draw one picture of a plan in the report's light colours.
+    """Return one chart of a plan in the report's light colours.
 
     Raises
     ------
     InputError
-        There is no such picture of this plan.
+        This plan has no such chart.
     """
     view = View.of(day, Tables(**tables), scheme)
     pictures = {picture.name: picture for picture in run_pictures(view)}
@@ -39,7 +39,7 @@ def plan_figure(day: Day, tables: Mapping[str, pd.DataFrame], scheme: str, name:
 
 
 def _resolved(value: Any, key: str = "") -> Any:
-    """Put colours in place of their names and numbers in place of packed ones, as the page does."""
+    """Resolve colour names and unpack arrays, as the page's script does."""
     if isinstance(value, dict):
         if "packed" in value:
             return _unpacked(value)

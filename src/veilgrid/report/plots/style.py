@@ -1,8 +1,8 @@
 """Shared parts of all charts: the view of a run, number encoding, axes and named colours.
 
-A picture is a plotly figure as plain data. Colours are names (``@pv``, ``@plan/0.2``) that the
-page resolves from its style sheet, so that light, dark and print need no second picture; large
-arrays are packed into 16 bits, which the page unpacks.
+A chart is a plotly figure as plain data. Colours are names (``@pv``, ``@plan/0.2``) that the page
+resolves from its style sheet, so one chart serves the light, dark and print themes. Large arrays
+are quantised to 16 bits and unpacked by the page.
 """
 
 import base64
@@ -26,17 +26,17 @@ LABELS_MAX = 20
 ROW_LABELS_MAX = 8
 LABEL_LENGTH_MAX = 18
 CELLS_MAX = 80_000
-"""So many values of a (bus, interval) array go into the page; more are thinned by interval."""
+"""The maximum values of a (bus, interval) array in the page; larger ones skip intervals."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Picture:
-    """A plotly figure with its message.
+    """A chart: a plotly figure with its title and caption.
 
     Attributes
     ----------
     name
-        Its place in the page.
+        Its identifier in the page.
     title
         What it shows, as a sentence.
     caption
@@ -55,7 +55,7 @@ class Picture:
 
 @dataclass(frozen=True, kw_only=True)
 class View:
-    """A run as pictures see it.
+    """The data of a run in the form that the charts use.
 
     Attributes
     ----------
@@ -63,9 +63,9 @@ class View:
         Starts of all intervals and the end of the last, local time; with its offset where the
         clocks change in between.
     zone
-        What the times are of.
+        The time zone of ``times``.
     scheme
-        Under which the run was; empty if it does not matter.
+        The run's scheme; empty if it does not matter.
     """
 
     day: Day
@@ -91,17 +91,17 @@ class View:
 
     @property
     def are_clocks_changed(self) -> bool:
-        """Whether an hour is missing or there twice, so that a time needs its offset."""
+        """Whether daylight saving time changes, so that times need their UTC offset."""
         return len(self.times[0]) > len("2016-07-18T21:00:00")
 
     @property
     def units(self) -> Units:
-        """In which power and energy are told."""
+        """The display units of power and energy."""
         return Units.of(self.day.network)
 
     @property
     def price_unit(self) -> str:
-        """Currency for an energy, safe to show."""
+        """The unit of energy prices, escaped for display."""
         return f"{safe(self.day.currency)}/{self.units.energy}"
 
     @property
@@ -122,7 +122,7 @@ class View:
 
     @property
     def names(self) -> list[str]:
-        """Names of the buses, safe to show."""
+        """The names of the buses, escaped for display."""
         return [safe(bus.name) for bus in self.day.network.buses]
 
 
@@ -230,10 +230,10 @@ def names_axis(title: str, names: Sequence[str], **more: Any) -> dict[str, Any]:
 
 
 def rows_axis(title: str, names: Sequence[str], **more: Any) -> dict[str, Any]:
-    """Describe the axis of a map whose rows are ``names``, the first one on top.
+    """Describe the axis of a heat map whose rows are ``names``, the first one on top.
 
-    The rows are categories, so that pointing at one tells its name; a tick is found by its
-    category, for a bus may be called 8 and stand in row 12.
+    The rows are categories, so that hovering shows their names. Ticks are located by category,
+    because a bus may be called 8 and be in row 12.
     """
     places = range(0, len(names), max(1, math.ceil(len(names) / ROW_LABELS_MAX)))
     return axis(
@@ -250,7 +250,7 @@ def rows_axis(title: str, names: Sequence[str], **more: Any) -> dict[str, Any]:
 
 
 def layout(**more: Any) -> dict[str, Any]:
-    """Begin a layout with what all share."""
+    """Return a layout with the settings that all charts share."""
     return {
         "font": {"family": "system-ui, sans-serif", "size": 13, "color": "@ink"},
         "paper_bgcolor": "@clear",
@@ -291,7 +291,7 @@ def step_line(view: View, values: Floats, name: str, colour: str, **more: Any) -
 
 
 def level(value: float, yref: str = "y") -> dict[str, Any]:
-    """Mark a level across the whole picture."""
+    """Return a horizontal line across the whole chart."""
     return {
         "type": "line",
         "xref": "paper",
@@ -305,7 +305,7 @@ def level(value: float, yref: str = "y") -> dict[str, Any]:
 
 
 def colour_bar(title: str, **more: Any) -> dict[str, Any]:
-    """Describe a key of colours above the picture."""
+    """Describe a colour bar above the chart."""
     return {
         "title": {"text": title, "side": "top", "font": {"size": 13}},
         "orientation": "h",

@@ -1,4 +1,4 @@
-"""The colluding dispatcher: whoever plans favours one site [masked 7]."""
+"""The colluding-dispatcher attack, in which the planner favours one site [masked 7]."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -27,17 +27,17 @@ PREMIUMS: Final = (0.05, 0.1, 0.2, 0.4, 0.7, 1.0)
 """Premiums that a colluding dispatcher tries, in units of the highest tariff."""
 
 MASKED_PREMIUMS: Final = (0.1, 1.0)
-"""Of these, the ones that a coordinator of masked sites tries: each is a whole day."""
+"""The subset that is tried under the masked scheme, where each one takes a whole run."""
 
 PATIENCE: Final = 5
-"""Iterations beyond those of an honest day that a favoured one may take to pass."""
+"""The extra iterations that a manipulated day may take, compared with the honest one."""
 
 UNNOTICED: Final = 0.004
 """A dispatcher who wants to stay unnoticed raises the total cost by at most this share."""
 
 
 class _Favour(NamedTuple):
-    """A plan that favours one site, and what that brings."""
+    """A plan that favours one site, with the site's gain and the total cost."""
 
     premium: float
     plan: Coordination
@@ -78,7 +78,7 @@ def _favours(setting: AttackSetting) -> Iterator[_Favour]:
 
 
 def _account(setting: AttackSetting, plan: Coordination, price_p: Floats) -> float:
-    """Return what a site really bears under a plan at given prices, currency."""
+    """Return a site's true total cost under a plan at the given prices, in currency."""
     day, index = setting.day, setting.site
     settled = settle(
         day,
@@ -118,7 +118,7 @@ def colluding_dispatcher(setting: AttackSetting) -> AttackResult:
 
 
 def _verified_dispatch(setting: AttackSetting, tried: list[_Favour]) -> AttackResult:
-    """Hand favoured plans to validators; pay what passes at recomputed prices."""
+    """Submit the favouring plans to validators; settle those that pass at recomputed prices."""
     case, day, limits = "colluding-dispatcher", setting.day, setting.limits
     refused, gain, cost = 0, 0.0, setting.honest_cost
     for favour in tried:

@@ -1,4 +1,4 @@
-"""What all attacks share: the honest plan, and how an attack ended [masked 7]."""
+"""The setting and the result types that all attacks share [masked 7]."""
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
@@ -19,11 +19,11 @@ PARTY_COUNT: Final = 4
 """Computing parties of an attacked sealed day by default: the number that `init` recommends."""
 
 GAIN_MIN: Final = 1e-5
-"""Share of the cost of all alone above which a gain counts as one."""
+"""The smallest gain that counts, as a fraction of the total stand-alone cost."""
 
 
 class AttackOutcome(StrEnum):
-    """How an attack ended."""
+    """The outcome of an attack."""
 
     SUCCEEDED = "succeeded"
     PREVENTED = "prevented"
@@ -32,18 +32,18 @@ class AttackOutcome(StrEnum):
 
 
 class AttackResult(NamedTuple):
-    """One case under one scheme.
+    """The result of one attack against one scheme.
 
     Attributes
     ----------
     attacker_gain : currency
-        By how much better off the attacker is than under the honest plan, true costs counted.
+        The attacker's gain over the honest plan, evaluated at its true costs.
     cost_change_percent
-        Of the community's true cost against the honest plan.
+        The change of the community's true cost from the honest plan.
     culprit
-        Who is named; ``None`` if nobody is.
+        The participant that was identified as faulty, or ``None``.
     why
-        What made the outcome, for a person.
+        A human-readable explanation of the outcome.
     obstacles
         Limits that no plan can meet; empty unless the day ended as infeasible.
     """
@@ -70,14 +70,14 @@ def without(day: Day, indices: Collection[int]) -> Day:
 
 @dataclass(frozen=True, kw_only=True)
 class AttackSetting:
-    """What all cases share: the honest plan of the scheme.
+    """The input of an attack: the scheme's honest plan and the attacker.
 
     Attributes
     ----------
     site : index
-        The attacker, or whom the dispatcher favours.
+        The attacker, or the site that the dispatcher favours.
     progress
-        Called once an iteration of each run; must raise nothing but what ends the attack.
+        Called once per iteration of each run. It may raise only to end the attack.
     party_count
         The number of computing parties under `sealed`.
     """
@@ -92,12 +92,12 @@ class AttackSetting:
 
     @property
     def limits(self) -> Limits:
-        """Within which the honest plan was made."""
+        """The limits under which the honest plan was made."""
         return self.honest.limits
 
     @property
     def name(self) -> str:
-        """Of the site."""
+        """The name of the attacking site."""
         return str(self.day.sites[self.site].name)
 
     @property
@@ -115,14 +115,15 @@ class AttackSetting:
         return found
 
     def gain(self, plan: Coordination, said: Day | None = None) -> float:
-        """Return by how much less the attacker bears under a plan than under the honest one.
+        """Return the attacker's saving under a plan, compared with the honest plan.
 
         Parameters
         ----------
         plan
-            With set-points.
+            A plan with set-points.
         said
-            The day as sites act; they pay for that. ``None`` = as they are.
+            The day as the sites present it, which determines their payments. ``None`` means the
+            true day.
 
         Returns
         -------
@@ -140,7 +141,7 @@ class AttackSetting:
 
     @property
     def honest_account(self) -> float:
-        """What the attacker bears under the honest plan, currency."""
+        """The attacker's total cost under the honest plan, in currency."""
         return self._settlement.accounts[self.site].cost / MICRO
 
     def result(
@@ -168,7 +169,7 @@ class AttackSetting:
         plan: Coordination | None,
         culprit: str | None = None,
     ) -> AttackResult:
-        """Report that no plan came about: everybody is left alone, the attacker as well."""
+        """Report that there is no plan, so that every site, the attacker too, plans alone."""
         alone = self._settlement.accounts[self.site].cost_alone / MICRO
         unmet = () if plan is None else obstacles(self.day, plan.limits or self.limits, plan)
         return self.result(

@@ -1,9 +1,9 @@
-"""What each role could recover of a site's data, by really attacking what it holds [masked 8].
+"""Measure what each role can recover of a site's data by attacking its view [masked 8].
 
-Who should see what is in [privacy 2].
+[privacy 2] lists what each role is meant to see.
 
-A masked audit attacks masked problems (:mod:`veilgrid.study.leakage.masked`); for the other schemes
-it scores what their messages show.
+The audit of the masked scheme attacks the masked problems (:mod:`veilgrid.study.leakage.masked`).
+For the schemes in plain text it scores what their messages disclose.
 """
 
 from collections.abc import Callable
@@ -28,9 +28,9 @@ class Audit(NamedTuple):
     Attributes
     ----------
     tests
-        On whether views tell secrets apart; under `sealed`.
+        Under `sealed`: statistical tests of whether views distinguish different secrets.
     controls
-        Attacks with more than a role has, which succeed; under `sealed`.
+        Under `sealed`: attacks that get more data than any role has, and must succeed.
     """
 
     scheme: str
@@ -54,14 +54,14 @@ def audit(
     plan
         The day under the scheme to audit.
     site : index
-        Which one.
+        The site to audit.
     randomness
-        For masks.
+        Source of the masks.
     scheme
-        ``None`` = the plan's. ``masked`` is run anew within the plan's limits, ``sealed`` from
-        gate closure on.
+        ``None`` means the plan's scheme. ``masked`` is run again within the plan's limits, and
+        ``sealed`` from gate closure on.
     other
-        Another day on the same network, to look for the site in; ``None`` = the same one.
+        Another day on the same network, for re-identification; ``None`` means the same day.
     """
     chosen = plan.scheme if scheme is None else scheme
     day, name = plan.day, str(plan.day.sites[site].name)
@@ -94,7 +94,7 @@ def _truths(plan: DayPlan, site: int) -> dict[str, tuple[Floats, str]]:
 
 
 def _audit_open(role: str, how: str) -> Callable[[DayPlan, int], list[Recovered]]:
-    """Everything is handed to a role in plain text."""
+    """Return the audit of a scheme in which one role receives everything in plain text."""
 
     def read(plan: DayPlan, site: int) -> list[Recovered]:
         return [

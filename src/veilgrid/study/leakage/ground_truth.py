@@ -1,7 +1,7 @@
-"""What was so on a recorded day: what attacks are scored against [sealed 8.2].
+"""The ground truth of a recorded sealed day, against which attacks are scored [sealed 8.2].
 
-All of it is read with the shares and seeds of all parties together, or off the plan: for the
-truth, never for an attack.
+It is read from the plan or reconstructed from the shares and seeds of all parties. Attacks never
+use it.
 """
 
 from dataclasses import replace
@@ -28,18 +28,18 @@ from veilgrid.study.leakage.views import RecordedViews
 
 
 class Stand(NamedTuple):
-    """What sites did when what opened last was opened.
+    """The sites' true demands and costs at the time of the last public output.
 
     Attributes
     ----------
     demand_p, demand_q : (bus, interval), per-unit
-        Of the plan; of the last answers where no plan keeps the limits.
+        The demands of the plan, or of the last answers on an infeasible day.
     cost : (bus,), currency
-        Of each site's devices.
+        The cost of each site's devices.
     total : currency
-        What opened of all together.
+        The total cost, which is public.
     exchange_cost : currency or None
-        The exchange's part of it, where that opened: with a plan.
+        The part of it that is due to the substation's exchange, which is public if there is a plan.
     """
 
     demand_p: Floats
@@ -60,7 +60,7 @@ def last_task(views: RecordedViews, kind: str) -> int:
 
 
 def stand_of(day: Day, views: RecordedViews) -> Stand:
-    """Return what sites did at the end of a recorded day."""
+    """Return the sites' true demands and costs at the end of a recorded day."""
     if is_unmet(views):
         return _answered(day, views)
     setpoints, opened = views.coordination.setpoints, getattr(views.coordination, "opened", {})
@@ -103,7 +103,7 @@ def step_squares(views: RecordedViews, bus: int) -> dict[int, float]:
 
 
 def _at_first(day: Day, views: RecordedViews) -> list[Floats]:
-    """Return set-points of who proves nothing: its load, or its fallback if it was left out."""
+    """Return the set-points of sites without a proof: load only, or the fallback if excluded."""
     out = list(day.load_only)
     for bus in views.coordination.opened.get("excluded", {}):
         out[int(bus)] = day.uncontrolled[int(bus)]
@@ -111,9 +111,9 @@ def _at_first(day: Day, views: RecordedViews) -> list[Floats]:
 
 
 def relieved(day: Day, views: RecordedViews) -> RecordedViews:
-    """Return the views of a day that no plan can keep, with what its sites proved in the end.
+    """Return the views of an infeasible day, with the plans that its sites finally proved.
 
-    That are the plans that relieve the limits most; prices are those of the last states.
+    These plans relieve the limits most. The prices are those of the last states.
     """
     setpoints = proved(day, views, last_task(views, INFEASIBILITY), INFEASIBILITY)
     price_p = np.zeros((len(day.sites), day.interval_count))
@@ -142,7 +142,7 @@ def demands_of(day: Day, views: RecordedViews, number: int) -> tuple[Floats, Flo
 
 
 def whole(views: RecordedViews, number: int, name: str) -> Integers:
-    """Open a vector with the shares of all parties."""
+    """Reconstruct a vector from the shares of all parties."""
     shares = [party.shares(number, name) for party in views.parties]
     values = open_shares(PRIME_FIELD, shares, views.degree).values
     invariant(values is not None, "honest parties' shares agree")

@@ -1,8 +1,8 @@
-"""Attacks by who takes part in a sealed day, or steals from it later [sealed 8.2].
+"""Attacks by participants of a sealed day, and by a later thief of keys [sealed 8.2].
 
-A site that is curious, or lies once, solves its own prices for what all others draw; a party
-computes with other numbers than the rest, so that there is something to settle; a thief takes old
-messages, journals and lasting keys. Each is scored beside a guess without any view.
+A curious site, or one that lies once, infers the others' total demand from its own prices. A party
+uses other public parameters than the rest, to provoke messages that might leak a bid. A thief
+obtains old messages, journals and long-term keys. Each attack is scored against a blind guess.
 """
 
 from collections.abc import Mapping, Sequence
@@ -39,11 +39,11 @@ OTHER: Final = "a party whose numbers differ"
 THIEF: Final = "a thief of old journals and lasting keys"
 
 INSIDE: Final = 1e-6
-"""Part of the tariff by which a price that tells something lies between buying and selling."""
+"""Margin to both tariffs, in price units, beyond which a price is informative."""
 
 
 class Remembering(DeviantGroup):
-    """Sites of which some may lie; they remember the states that they shared, by iteration."""
+    """A group of possibly dishonest sites that records its shared states by iteration."""
 
     shared: dict[int, dict[int, list[int]]]
 
@@ -66,13 +66,13 @@ def between(register: Register, me: int, guess: Floats, at: int) -> Change:
     Parameters
     ----------
     register
-        The public model.
+        The public parameters.
     me
-        Who lies.
+        The dishonest site.
     guess : (interval,), per-unit
-        What all others draw, as far as it can tell.
+        Its estimate of the total demand of all other sites.
     at
-        When.
+        The iteration of the lie.
     """
     inverse_penalty = float(register.inverse_penalty_p.sum())
     aim = (register.buy + register.sell) / 2.0 * inverse_penalty
@@ -89,7 +89,7 @@ def between(register: Register, me: int, guess: Floats, at: int) -> Change:
 def play_up_to(
     day: Day, limits: Limits, draw: Randomness, lies: Mapping[int, Change], at: int
 ) -> Remembering:
-    """Play a day up to the prices of an iteration; return its sites, of which some lie."""
+    """Run a day up to the prices of an iteration, and return its group of sites."""
     public = PublicDay.of(day, limits)
     players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), draw)
     players.group.__class__ = Remembering
@@ -108,21 +108,21 @@ def play_up_to(
 def attack_total(
     day: Day, limits: Limits, me: int, draw: Randomness, *, at: int = 1, is_lying: bool = False
 ) -> list[Recovered]:
-    """Read what the states of all others add up to off a site's own prices.
+    """Infer the sum of all other sites' states from one site's own prices.
 
-    Where the price lies between the tariffs it is this sum over that of the inverse penalties. In
-    the first iteration a state is what a site draws, plus what everybody knows.
+    A price between the tariffs equals this sum divided by the sum of the inverse penalties. In the
+    first iteration, a state is the site's demand plus a public term.
 
     Parameters
     ----------
     day, limits, draw
-        As of any audit of `sealed`.
+        As for :func:`.sealed.audit_sealed`.
     me
         The site that attacks.
     at
-        In which iteration.
+        The iteration whose prices are attacked.
     is_lying
-        Whether it lies so that the price tells something; it then knows the others' mean load.
+        Whether the site lies to make the price informative. It then knows the others' mean load.
     """
     register, times = PublicDay.of(day, limits).register, day.interval_count
     mean = np.full(times, sum(float(one.load_p.mean()) for one in day.sites))
@@ -163,12 +163,12 @@ def attack_total(
 def attack_dispute(
     day: Day, limits: Limits, target: Target, draw: Randomness
 ) -> tuple[list[Recovered], tuple[str, ...]]:
-    """Compute with other numbers than the other parties, and read a bid off what they then say.
+    """Let a party use other public parameters, and try to read a bid from the others' messages.
 
     Returns
     -------
     tuple
-        What it got, and whom the others name.
+        The recovered quantities, and the parties that the others identify as faulty.
     """
     public = PublicDay.of(day, limits)
     players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), draw)
@@ -191,9 +191,9 @@ def attack_dispute(
 def attack_stolen(
     views: RecordedViews, target: Target, *, with_day_keys: bool = False
 ) -> Recovered:
-    """Read a bid with all parties' lasting keys, from the messages that their journals keep.
+    """Try to decrypt a journalled bid with the long-term keys of all parties.
 
-    ``with_day_keys`` is a control: keys that are erased when the day is over.
+    ``with_day_keys`` is a control that adds the ephemeral keys, which are erased after the day.
     """
     seeds = []
     for place, party in enumerate(views.parties):
@@ -210,7 +210,7 @@ def attack_stolen(
 
 
 def _left(correction: bytes, known: Sequence[Mapping[Members, bytes]], target: Target) -> Floats:
-    """Return what is left of a vector when known seeds are taken off, as numbers."""
+    """Subtract the known seeds from a vector and return the rest as numbers."""
     total: Words = PRIME_FIELD.from_words(words_of(correction))
     for members, seed in {key: one for seeds in known for key, one in seeds.items()}.items():
         words = client_words(seed, members, 2 * len(total))

@@ -1,7 +1,8 @@
-"""Attacks on what opens about limits: amounts that no plan can meet, extremes of the power flow.
+"""Attacks on the public outputs about limits: unavoidable violations and power-flow extremes.
 
-Each of these numbers is an equation between all demands of one interval [sealed 8.2]. What opens
-is rounded; controls have the exact numbers, solve the same way, and show what rounding is for.
+Each such output is an equation in all demands of one interval [sealed 8.2]. The outputs are
+rounded. The controls solve the same equations with the exact values, which shows what the rounding
+protects.
 """
 
 from collections.abc import Sequence
@@ -31,21 +32,22 @@ EXTREMES: Final = "who got the exact extremes, which stay shut"
 
 Found = tuple[list[Recovered], list[Recovered]]
 Linear = tuple[Floats, Floats, float]
-"""A row: coefficients (bus,) of active and of reactive demands, and their sum."""
+"""A linear equation: coefficients (bus,) of active and reactive demands, and their sum."""
 
 
 def attack_limits(day: Day, views: RecordedViews, site: int) -> Found:
-    """Attack one site through amounts exceeded, or through a plan's extremes.
+    """Attack one site through the published violations or through a plan's extremes.
 
     Parameters
     ----------
     day, views, site
-        As of any audit of `sealed`; of an infeasible day :func:`.audit_truth.relieved`.
+        The day, its recorded views and the target. For an infeasible day, the views are those of
+        :func:`.ground_truth.relieved`.
 
     Returns
     -------
     tuple
-        Rows of who is promised to see nothing, and controls.
+        The results of the roles that should learn nothing, and of the controls.
     """
     demands = day.demands(views.coordination.setpoints)
     if is_unmet(views):
@@ -65,7 +67,7 @@ def _beside_exact(
     demands: tuple[Floats, Floats],
     names: tuple[str, str],
 ) -> Found:
-    """Solve what opened, and as controls what is exact, for everybody and with all others' data."""
+    """Solve the public equations, and as controls the exact ones, with and without side data."""
     what, control = names
     rows, beyond = attack_equations(day, views, site, equations[0], demands, what)
     exact, others = attack_equations(day, views, site, equations[1], demands, f"exact {what}")
@@ -77,9 +79,9 @@ def _beside_exact(
 def unmet_equations(
     views: RecordedViews, demands: tuple[Floats, Floats]
 ) -> tuple[list[Equations], list[Equations]]:
-    """Return what amounts exceeded say of the demands that relieve limits most: coarse and exact.
+    """Return rounded and exact equations in the relieving demands, from the violations.
 
-    Amounts are rounded up, so an attacker takes half a step off.
+    The violations are rounded up, so the attacker subtracts half a step.
     """
     limits = views.coordination.limits or views.public.register.limits
     unmet = next(one["unmet"] for one in reversed(views.opened) if one.get("is_unmet"))
@@ -97,10 +99,11 @@ def unmet_equations(
 def extreme_equations(
     day: Day, shown: dict[str, Any], demands: tuple[Floats, Floats]
 ) -> tuple[list[Equations], list[Equations]]:
-    """Return what a plan's lowest and highest voltage and loading say of demands.
+    """Return the equations in the demands that a plan's extreme voltages and loading give.
 
-    The attacker is given more than opens: where they stand, what losses make of them, and the
-    angle of what the heaviest branch carries. What it has from the day is the number.
+    The attacker gets more than is public: the locations of the extremes, the effect of the losses
+    there, and the phase angle of the flow in the most loaded branch. Only the values come from the
+    day's public outputs.
     """
     limits = Limits.of(day.network)
     state, linear = ac_flow(limits.tree, *demands), flows(limits.tree, *demands)

@@ -1,7 +1,7 @@
-"""Attacks on what workers, validators and the coordinator held of a masked site [masked 8].
+"""Attacks on the views of workers, validators and coordinator of a masked site [masked 8].
 
-The day is run, what each role held is kept and attacked with
-:mod:`veilgrid.study.leakage.unmasking`, and the result is scored against the truth.
+The day is run while each role's view is recorded. The views are attacked with
+:mod:`veilgrid.study.leakage.unmasking`, and the results are scored against the true data.
 """
 
 from collections import deque
@@ -97,7 +97,7 @@ def _slack_identities(day: Day, limits: Limits, last: Watched) -> list[Recovered
 
 
 class _Bounds(NamedTuple):
-    """What slacks of lower and upper bounds tell: position above the minimum, and the range."""
+    """What the slacks of the bounds disclose: the distance above the minimum, and the range."""
 
     above: Floats
     width: Floats
@@ -244,7 +244,7 @@ def _attack_costs(day: Day, evidence: _Evidence, bounds: _Bounds, role: str) -> 
 
 
 def _attack_coordinator(day: Day, evidence: _Evidence) -> list[Recovered]:
-    """Use the recovery rows, and with what lies beside the ledger the load."""
+    """Recover net demand from the recovery rows, and the load with the off-ledger data."""
     base, site = day.network.base_mva, evidence.form.site
     demand = evidence.demand_p * base
     above = _bounds(evidence).above
@@ -263,10 +263,11 @@ def _attack_coordinator(day: Day, evidence: _Evidence) -> list[Recovered]:
 
 
 def _link(day: Day, limits: Limits, other: Day, site: int, draw: Randomness) -> Recovered:
-    """Mask a site on one day and all sites on another; look for the site among all of them.
+    """Re-identify a site masked on one day among all sites masked on another.
 
-    Workers hold the problem without penalty too: range(G') and the generalised eigenvalues of its
-    H' stay what they are under any mask, and while devices and their costs stay, on any day.
+    Workers also hold the problem without the penalty term. The range of G' and the generalised
+    eigenvalues of its H' are invariant under any mask, and across days while the devices and their
+    costs are unchanged.
     """
 
     def shown(form: SiteForm) -> MaskedProblem:

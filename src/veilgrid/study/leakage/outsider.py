@@ -1,8 +1,8 @@
-"""Attacks of somebody outside: what the ledger's records and sizes on the wire tell [masked 8].
+"""Attacks by an outsider, using only the ledger's records and message sizes [masked 8].
 
-Nobody but the participants holds masked data. The public reads the ledger (names, digests, steps,
-payments at settlement), knows tariff and network, meters the substation, and sees how long messages
-under transport encryption are. All attacks here use only that.
+Only participants hold masked data. An outsider reads the ledger (names, digests, steps and settled
+payments), knows the tariff and the network, meters the substation, and sees the lengths of
+encrypted messages.
 """
 
 from typing import NamedTuple
@@ -20,7 +20,7 @@ NUMBER_OCTETS = 8
 
 
 class Sizes(NamedTuple):
-    """Octets that are sent for one site: problem near a target, H' without penalty, one c'."""
+    """The bytes sent for one site: its proximal problem, H' without penalty, and one c'."""
 
     near: int
     cheapest: int
@@ -34,14 +34,14 @@ class Sizes(NamedTuple):
 
 
 class InferredShape(NamedTuple):
-    """What sizes tell of a site: set-points, and of these stored energies, an interval."""
+    """The numbers of set-points and of storage states per interval, inferred from sizes."""
 
     groups: int
     storages: int
 
 
 def shape_from(sizes: Sizes, intervals: int) -> InferredShape:
-    """Solve sizes for the numbers of variables and rows, and these for the devices.
+    """Infer the numbers of variables and rows from message sizes, and from those the devices.
 
     c' has one number for each masked variable, G' and h' have a row for each bound of each
     set-point and a few for other rules, and each storage takes one equation an interval out of
@@ -57,16 +57,16 @@ def shape_from(sizes: Sizes, intervals: int) -> InferredShape:
 def audit_public(
     day: Day, plan: Coordination, site: int, problem: MaskedProblem
 ) -> list[Recovered]:
-    """Attack what the public has of a site, and score it.
+    """Attack the public information about a site, and score the result.
 
     Parameters
     ----------
     day, plan
-        What was done: the truth, the substation's exchange and the payments.
+        The true day and its plan, with the substation's exchange and the payments.
     site : index
-        Which one.
+        The target site.
     problem
-        Of which only the size is used.
+        The site's masked problem, of which only the size is used.
     """
     own, base = day.sites[site], day.network.base_mva
     x = plan.setpoints[site]

@@ -1,7 +1,7 @@
-"""Attacks on what opens to one site behind its pads, where all parties see it [sealed 3.4].
+"""Attacks on a site's private outputs, which all parties see under one-time pads [sealed 3.4].
 
-A coalition has what opened and the seeds that the site gave its members: it takes off what of the
-pads these stand for, subtracts one task from the next, and fits the rest.
+A coalition has the padded values and the seeds that the site gave its members. It removes its known
+part of the pads, subtracts consecutive tasks, and fits the remainder by regression.
 """
 
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ from veilgrid.study.leakage.score import Recovered, Target, beside, best, fitted
 from veilgrid.study.leakage.views import RecordedViews
 
 FITTED_MIN: Final = 8
-"""Numbers from which on something is fitted: a fit to fewer is luck."""
+"""The minimum number of values for a regression; a fit to fewer would be chance."""
 
 
 BEHIND_PADS: Final = {
@@ -29,11 +29,11 @@ BEHIND_PADS: Final = {
     RAY: "the part of its prices that comes from rows",
     CERTIFICATE: "its payment and own cost",
 }
-"""What opens to one site, by kind of task."""
+"""The private output of a site, by kind of task."""
 
 
 class _Told(NamedTuple):
-    """What opened about a site in one task behind the pads of a bus, pads taken off."""
+    """A private output about a site in one task, with its pads removed."""
 
     quantity: str
     bus: int
@@ -45,7 +45,7 @@ class _Told(NamedTuple):
 
 
 def padded_elements(views: RecordedViews) -> list[Words]:
-    """Return all that opened behind pads, one array a task, sites in order."""
+    """Return all padded outputs, as one array per task with the sites in order."""
     return [
         np.concatenate([_elements(own[bus]) for bus in sorted(own)])
         for _, own in sorted(views.padded.items())
@@ -59,20 +59,20 @@ def _elements(octets: bytes) -> Words:
 def known_pads(
     views: RecordedViews, coalition: Sequence[int], site: int, task: int, count: int
 ) -> Words:
-    """Return the part of a site's pads that a coalition's seeds stand for.
+    """Return the part of a site's pads that a coalition can compute from its seeds.
 
     Parameters
     ----------
     views
         The recorded day.
     coalition
-        Places of parties.
+        The indices of the colluding parties.
     site : index
-        Whose pads.
+        The site whose pads are attacked.
     task
-        For which task.
+        The number of the task.
     count
-        How many numbers opened in it.
+        The number of padded values in that task.
     """
     bids = next(number for number, kind, _ in views.tasks if kind == "bids")
     name, total, seen = client_of(site, BID), PRIME_FIELD.zeros(count), set()
@@ -94,16 +94,16 @@ def attack_padded(
     coalition: Sequence[int],
     honest: RecordedViews | None = None,
 ) -> list[Recovered]:
-    """Read a site's last prices, their change, and its payment off what opened behind its pads.
+    """Try to recover a site's last prices, their change and its payment from padded outputs.
 
     Parameters
     ----------
     day, views, site
-        As of any audit of `sealed`.
+        The day, its recorded views and the target site.
     coalition
-        Places of the parties that put their seeds together; more than the bound, and they succeed.
+        The indices of the parties that pool their seeds. They succeed if they exceed the threshold.
     honest
-        Where the truth is read, if the views do not hold it behind the site's own pads.
+        The views from which the truth is read, if ``views`` lack it under the site's own pads.
     """
     role = " and ".join(f"party {place + 1}" for place in coalition)
     role += ", beyond the bound" if len(coalition) > views.degree else ""
@@ -129,7 +129,7 @@ def attack_padded(
 
 
 def _change(found: Sequence[tuple[_Told, Words]], role: str) -> list[Recovered]:
-    """Subtract the last two openings of prices: a pad that served twice would drop out."""
+    """Subtract the last two price outputs, which would cancel a pad that was used twice."""
     prices = [(told, rest) for told, rest in found if told.quantity.startswith("its prices")]
     if len(prices) < 2:
         return []
@@ -143,7 +143,7 @@ def _change(found: Sequence[tuple[_Told, Words]], role: str) -> list[Recovered]:
 
 
 def _told(day: Day, views: RecordedViews, site: int) -> list[_Told]:
-    """Return the last two openings of prices, the last of all else, newest first."""
+    """Return the last two price outputs and the last of each other output, newest first."""
     register, kinds = views.public.register, {n: kind for n, kind, _ in views.tasks}
     price = register.unit / 2.0 ** (POWER_BITS + FACTOR_BITS)
     hours = day.horizon.hours * day.network.base_mva
@@ -186,7 +186,7 @@ def _read(
     factor: float,
     unit: str,
 ) -> _Told:
-    """Take all pads of a bus off, as nobody can who has no seeds of all parties."""
+    """Remove all pads of a bus, which needs the seeds of all parties."""
     elements = _elements(views.padded[task][bus])
     pads = known_pads(views, range(len(views.parties)), bus, task, len(elements))
     truth = _numbers(PRIME_FIELD.subtract(elements, pads)[places]) * factor

@@ -1,8 +1,9 @@
-"""Attacks on what opens to all on a sealed day: rows and voltages, signs, sums [sealed 8.2].
+"""Attacks on a sealed day's public outputs: binding limits, voltages, signs, sums [sealed 8.2].
 
-None of it is a site's number, but each of it is an equation or a hint about all sites' numbers
-together. Here everybody solves for one site: who sees only what opens, the operator with its
-register and the payments, one other site with its own data, and, as a control, all others together.
+No public output is a site's own value, but each is an equation or a hint about all sites' values
+together. Four attackers solve these for one site: an observer of the public outputs, the operator
+with the public parameters and the payments, another site with its own data, and, as a control, all
+other sites together.
 """
 
 from collections.abc import Mapping, Sequence
@@ -26,14 +27,14 @@ OTHERS: Final = "all other sites together"
 VOLTAGES: Final = "who got the voltages, which stay shut"
 
 POWER_FACTORS: Final = (0.0, 0.2, 0.33, 0.5)
-"""Reactive demands, as shares of active ones, that an attacker tries as its prejudice."""
+"""Ratios of reactive to active demand that an attacker tries as its prior."""
 
 REACTIVE_SPREAD: Final = 0.05
-"""How far from that share it takes a site's reactive demand to be."""
+"""The assumed spread of a site's reactive demand around that ratio."""
 
 
 class Equations(NamedTuple):
-    """What opened says of one interval's net demands: ``active p + reactive q = value``.
+    """Public equations in one interval's net demands: ``active p + reactive q = value``.
 
     Attributes
     ----------
@@ -48,14 +49,14 @@ class Equations(NamedTuple):
 
 
 class PriorKnowledge(NamedTuple):
-    """What an attacker brings along.
+    """An attacker's prior knowledge of the demands.
 
     Attributes
     ----------
     spread : (bus,), >= 0
-        How large it takes demands to be; 0 = it knows them.
+        The assumed magnitude of each bus's demand; 0 if the demand is known.
     demand_p, demand_q : (bus, interval), per-unit
-        What it knows; only rows without spread count.
+        The known demands; only rows with zero spread are used.
     """
 
     role: str
@@ -67,17 +68,17 @@ class PriorKnowledge(NamedTuple):
 def attack_opened(
     day: Day, views: RecordedViews, site: int
 ) -> tuple[list[Recovered], list[Recovered]]:
-    """Attack one site through everything that opened.
+    """Attack one site through all public outputs.
 
     Parameters
     ----------
     day, views, site
-        As of any audit of `sealed`.
+        The day, its recorded views and the target site.
 
     Returns
     -------
     tuple
-        Rows of who is promised to see nothing, and controls.
+        The results of the roles that should learn nothing, and of the controls.
     """
     found, controls = list[Recovered](), list[Recovered]()
     # Where no plan keeps the limits, rows that bind say nothing of the demands that are left.
@@ -95,7 +96,7 @@ def attack_opened(
 def _attack_rows(
     day: Day, views: RecordedViews, site: int
 ) -> tuple[list[Recovered], list[Recovered]]:
-    """Take each row that binds at the end for an equation between the final plan's demands."""
+    """Treat each finally binding constraint as an equation in the plan's demands."""
     register = views.public.register
     limits = views.coordination.limits or register.limits
     rows = [
@@ -126,9 +127,9 @@ def joined(interval: int, rows: Sequence[tuple[Floats, Floats, float]]) -> Equat
 def _attack_voltages(
     day: Day, views: RecordedViews, site: int
 ) -> tuple[list[Recovered], list[Recovered]]:
-    """Take places beyond limits for equations: of each refused plan, as if they stood at them.
+    """Treat each violation of a rejected plan as an equation with the voltage at its limit.
 
-    The control has the voltages themselves, which stay shut, and solves the same way.
+    The control solves the same equations with the exact voltages, which stay secret.
     """
     found, controls = list[Recovered](), list[Recovered]()
     register, limits = views.public.register, views.public.register.limits
@@ -162,12 +163,12 @@ def _planned(limits: Limits, shown: dict[str, Any], place: tuple[int, int]) -> f
 
 
 def voltage_equations(limits: Limits, voltages: Mapping[tuple[int, int], float]) -> list[Equations]:
-    """Return what squared voltages of the lossless model say of demands, interval by interval.
+    """Return the equations in the demands that lossless squared voltages give, by interval.
 
     Parameters
     ----------
     limits
-        On the network.
+        The network's limits.
     voltages
         Squared per-unit by bus and interval.
     """
@@ -183,12 +184,12 @@ def voltage_equations(limits: Limits, voltages: Mapping[tuple[int, int], float])
 def attack_losses(
     day: Day, site: int, shown: Mapping[str, Any], demands: tuple[Floats, Floats]
 ) -> list[Recovered]:
-    """Read what branches carry off the differences of losses at both of their ends.
+    """Infer branch flows from the loss differences at both of their ends.
 
     Parameters
     ----------
     day, site
-        Whom to attack.
+        The day and the target site.
     shown
         Bus, interval and difference of both models under ``low`` and ``high``.
     demands : (bus, interval), per-unit
@@ -234,18 +235,18 @@ def attack_equations(
     demands: tuple[Floats, Floats],
     what: str,
 ) -> tuple[list[Recovered], list[Recovered]]:
-    """Solve equations for one site in every role, and for whom they tell most about.
+    """Solve equations for one site in every role, and for the site that they expose most.
 
     Parameters
     ----------
     day, views, site
-        As of any audit of `sealed`.
+        The day, its recorded views and the target site.
     chosen
-        What is known, interval by interval.
+        The known equations, by interval.
     demands : (bus, interval), per-unit
         The truth, active and reactive.
     what
-        Where the equations come from.
+        A description of the source of the equations.
     """
     if not chosen:
         return [], []
@@ -264,14 +265,14 @@ def attack_equations(
 
 
 def _against_a_guess(row: Recovered) -> float:
-    """Return an error as a share of the error of who sees nothing."""
+    """Return an error as a fraction of the error of a blind guess."""
     return row.max_error / max(row.baseline_error or 0.0, 1e-12)
 
 
 def _attackers(
     day: Day, views: RecordedViews, site: int, demands: tuple[Floats, Floats]
 ) -> list[PriorKnowledge]:
-    """Return who solves with what: junctions are public, own data is known."""
+    """Return each attacker's prior knowledge: empty buses are public, own data is known."""
     inverse_penalty = views.public.register.inverse_penalty_p
     is_customer = np.array([bus.kind == "customer" for bus in day.network.buses])
     even = is_customer.astype(np.float64)
@@ -320,16 +321,16 @@ def _solved(
 
 
 def least(given: Equations, known: PriorKnowledge, site: int, factor: float) -> tuple[float, float]:
-    """Return a site's least active and reactive demand that fit equations, per-unit.
+    """Return a site's minimum-norm active and reactive demand that fit equations, per-unit.
 
     Parameters
     ----------
     given
-        Of one interval.
+        The equations of one interval.
     known
-        The attacker.
+        The attacker's prior knowledge.
     site : index
-        Whom it attacks.
+        The target site.
     factor
         Reactive demand as a share of active demand before anything is known.
     """

@@ -1,4 +1,4 @@
-"""How much of a quantity a role got: what audits report [masked 8]."""
+"""Score how much of a private quantity a role recovered, for the audit's report [masked 8]."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -15,26 +15,26 @@ EXACT = 1e-6
 
 
 class Recovered(NamedTuple):
-    """How much of one quantity a role got.
+    """The result of one role's attack on one quantity.
 
     Attributes
     ----------
     quantity, role
-        What, and who.
+        The attacked quantity and the attacking role.
     max_error
         Largest difference from the truth, in the quantity's unit.
     share_recovered : in [0, 1]
         Part of the entries within :data:`EXACT` of the truth.
     unit
-        Of the error.
+        The unit of the error.
     how
         The attack, in a few words.
     options
         Whether row scaling, permutation and decoys were on.
     baseline_error
-        Of who sees nothing; ``None`` where nobody compared.
+        The error of a blind guess; ``None`` if it was not computed.
     is_in_table
-        Whether the scheme says that this opens: then finding it is no leak.
+        Whether the quantity is public by design, so that recovering it is not a leak.
     """
 
     quantity: str
@@ -49,7 +49,7 @@ class Recovered(NamedTuple):
 
 
 class Target(NamedTuple):
-    """What is attacked: where a quantity lies in a vector, and the truth."""
+    """The target of an attack: a quantity's position in a vector, and its true value."""
 
     quantity: str
     task: int
@@ -80,15 +80,15 @@ def scored(
 
 
 def nothing(quantity: str, role: str, truth: Floats, unit: str, how: str) -> Recovered:
-    """Score a role that has nothing better than to guess zero; zeros guessed do not count."""
+    """Score a role that can only guess zero; correctly guessed zeros do not count."""
     worst = float(np.max(np.abs(truth), initial=0.0))
     return Recovered(quantity, role, worst, 0.0, unit, how)
 
 
 def beside(target: Target, role: str, guess: Floats, how: str) -> Recovered:
-    """Score a guess beside that of who sees nothing: zero, or the mean of half of the truth.
+    """Score a guess against a blind one, which is zero or the mean of half of the truth.
 
-    Entries that are zero count for nobody.
+    Entries that are zero are ignored for both.
     """
     truth = target.truth
     row = scored(target.quantity, role, guess, truth, target.unit, how)
@@ -123,7 +123,7 @@ def fitted(columns: Sequence[Floats], truth: Floats) -> Floats:
 
 
 def is_told_by_half(truth: Floats) -> bool:
-    """Whether half of the truth tells the other half by itself, as of a constant."""
+    """Whether half of the truth already predicts the other half, as for a constant."""
     size = max(float(np.max(np.abs(truth), initial=0.0)), 1e-3)
     return bool(np.max(np.abs(fitted([], truth) - truth), initial=0.0) <= EXACT * size)
 

@@ -1,8 +1,8 @@
-"""Attacks on what every role held of a sealed day, scored beside a guess without any view.
+"""Attacks on every role's view of a sealed day, scored against a blind guess.
 
-The day runs with every message kept (:mod:`veilgrid.study.leakage.views`); the attackers are those
-of the masked audit: reading numbers off, least squares, the slack identity, correlation,
-recognising a site, and whatever else a role's view suggests [sealed 8.2].
+The day is run with all messages recorded (:mod:`veilgrid.study.leakage.views`). The attacks are
+those of the masked audit (direct reading, least squares, the slack identity, correlation and
+re-identification), plus those that are specific to a role's view [sealed 8.2].
 """
 
 from collections.abc import Sequence
@@ -52,22 +52,22 @@ from veilgrid.study.leakage.views import RecordedViews, record
 
 OTHER_LOAD: Final = 0.5
 LOAD_UNMET: Final = 0.9
-"""Load of the second secret day, as a share of the first; of one that no plan can keep, which the
-second one is to be as well."""
+"""Load of the second day relative to an infeasible first day, so that both are infeasible."""
 
 LIE_AT: Final = 4
-"""Iteration of a single lie: a false first state is named before it tells anything."""
+"""The iteration of a single lie; a false first state would be detected before it leaks."""
 
 FULL: Final = 2.0**127
 
 
 class SealedAudit(NamedTuple):
-    """Rows as of any audit, tests on views, and what reads on: to show that attacks work.
+    """The results of a sealed audit: recovered quantities, statistical tests and controls.
 
     Attributes
     ----------
     controls
-        Views beyond what is promised: one party more than the bound, all other sites together.
+        Attacks on views beyond the guarantee, which must succeed: one party more than the
+        threshold, or all other sites together.
     """
 
     recovered: list[Recovered]
@@ -83,11 +83,11 @@ def audit_sealed(
     Parameters
     ----------
     day, limits, site
-        As of any audit.
+        The day, its network limits and the target site.
     draw
-        Of all keys and shares.
+        Source of all keys and shares.
     other
-        The day with other secrets; ``None`` = the same with less load.
+        A day with different secrets; ``None`` means the same day with less load.
     """
     views = record(day, limits, draw)
     if is_unmet(views):
@@ -122,7 +122,7 @@ def audit_sealed(
 def _attack_from_inside(
     day: Day, limits: Limits, site: int, load: Target, draw: Randomness
 ) -> list[Recovered]:
-    """Let another site read its prices, honest and lying, and a party have other numbers."""
+    """Run the attacks of an honest and a lying site, and of a party with other parameters."""
     found, _ = attack_dispute(day, limits, load, draw)
     others = [bus for bus in day.flexible if bus != site]
     if others:
@@ -195,7 +195,7 @@ def _named(coalition: Sequence[int]) -> str:
 def _attack_shares(
     views: RecordedViews, coalition: Sequence[int], targets: Sequence[Target]
 ) -> list[Recovered]:
-    """Read, subtract what is known, fit: each quantity keeps its most successful attack."""
+    """Try direct reading, subtraction and regression; keep the best for each quantity."""
     found = []
     for target in targets:
         shares = [views.parties[p].shares(target.task, target.name) for p in coalition]
@@ -230,7 +230,7 @@ def _slacks(
 
 
 def _beyond_the_bound(views: RecordedViews, targets: Sequence[Target]) -> list[Recovered]:
-    """Open with one party more than the bound: shows that the attack reads what it is given."""
+    """Reconstruct with one party more than the threshold, to show that the attack works."""
     count = views.degree + 1
     found = []
     for target in targets:
@@ -250,9 +250,9 @@ def _beyond_the_bound(views: RecordedViews, targets: Sequence[Target]) -> list[R
 
 
 def _recognise(day: Day, views: RecordedViews, site: int, draw: Randomness) -> Recovered:
-    """Look for the site among those whose bids have its shape, by one party's shares of two days.
+    """Re-identify the site among those with the same bid shape, from one party's shares.
 
-    On the other day everybody bids the same again: nothing could be more alike.
+    All bids are identical on both days, which is the best case for the attacker.
     """
     own = day.sites[site]
     length = sum(Shape.of(own).bid_parts.values())
@@ -305,10 +305,10 @@ def _demand(day: Day, views: RecordedViews, site: int) -> Target:
 
 
 def _attack_sites(day: Day, views: RecordedViews, site: int) -> Recovered:
-    """Guess from what another site has: its own data, its prices, what opened to all.
+    """Guess from another site's view: its own data, its prices and the public outputs.
 
-    Sites may be alike. What its own demand tells it about the other's, without any price, counts
-    as a guess without a view.
+    Sites may be similar, so whatever its own demand predicts without any price counts as the blind
+    guess.
     """
     base, target = day.network.base_mva, _demand(day, views, site)
     stand = stand_of(day, views)
@@ -360,7 +360,7 @@ def _tariff(day: Day, views: RecordedViews) -> Floats:
 
 
 def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
-    """Guess from what opened to all; the operator has the register of ranges as well."""
+    """Guess from the public outputs, and for the operator also from the public ranges."""
     base, own = day.network.base_mva, day.sites[site]
     target, tariff = _demand(day, views, site), _tariff(day, views)
     stand = stand_of(day, views)
@@ -392,7 +392,7 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
 
 
 def _attack_payment(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
-    """Spread a site's payment, which the settlement agent sees, as the substation's meter runs."""
+    """Spread a site's payment, known to the settlement agent, over the substation's profile."""
     demand_p, _ = day.demands(views.coordination.setpoints)
     paid = views.payments[site]
     tariff, metered = _tariff(day, views), demand_p.sum(axis=0)

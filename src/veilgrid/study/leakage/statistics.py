@@ -1,6 +1,6 @@
-"""Statistical tests on recorded views of a sealed day [sealed 8.2].
+"""Statistical tests on the recorded views of a sealed day [sealed 8.2].
 
-They compare the views of two days whose secrets differ, and one view with uniform numbers.
+They compare the views of two days with different secrets, and one view with uniform numbers.
 """
 
 from collections.abc import Sequence
@@ -17,33 +17,33 @@ from veilgrid.study.leakage.views import PartyView
 BINS: Final = 64
 
 ALPHA: Final = 1e-6
-"""A family of tests fails if its least p-value times their number is below this.
+"""Significance level of a family of tests, after Bonferroni correction.
 
-An audit has eleven families: at 1e-3 one of a hundred called honest views a leak. With a thousand
-numbers and more, what is told apart is so by far less than this.
+An audit has eleven families, so at 1e-3 one audit in a hundred reported a false leak. With a
+thousand samples or more, real differences have far smaller p-values than this.
 """
 
 
 SAMPLES_MIN: Final = 1000
-"""Below so many numbers a test of their bits would say nothing."""
+"""The minimum number of samples for a meaningful test of their bits."""
 
 ROUND_MIN: Final = 24
-"""Numbers opened in a round from which on they are compared by themselves."""
+"""The minimum number of opened values for which a round is tested separately."""
 
 NEAR_BITS: Final = 108
-"""Opened numbers of two days that differ by less are near each other."""
+"""Opened values of two days count as near if their difference is below ``2**NEAR_BITS``."""
 
 NEAR_SHARE: Final = 2.0**-11
-"""Share of opened numbers, masked by 119 bits or more, that are near by chance, at most."""
+"""The largest fraction of opened values, masked by 119 bits or more, that is near by chance."""
 
 
 class FamilyResult(NamedTuple):
-    """One family of tests.
+    """The result of one family of tests.
 
     Attributes
     ----------
     p_least : in [0, 1]
-        Least p-value, times the number of tests.
+        The smallest p-value times the number of tests.
     """
 
     what: str
@@ -54,7 +54,7 @@ class FamilyResult(NamedTuple):
 
     @property
     def is_passed(self) -> bool:
-        """Whether nothing was told apart."""
+        """Whether no test distinguished the views."""
         return self.p_least > ALPHA
 
 
@@ -108,14 +108,14 @@ def combined(shares: Sequence[Words]) -> list[Words]:
 def tell_shares_apart(
     role: str, first: Sequence[Words], second: Sequence[Words]
 ) -> list[FamilyResult]:
-    """Test a coalition's shares of two different secrets.
+    """Test whether a coalition's shares distinguish two different secrets.
 
     Parameters
     ----------
     role
-        Who the coalition is.
+        The name of the coalition.
     first, second
-        Shares of each of the secrets, one array a member of the coalition.
+        The shares of each secret, as one array per member of the coalition.
     """
     pairs = list(zip(combined(first), combined(second), strict=True))
     uniform = [chi_square(bits) for pair in pairs for part in pair for bits in low_and_high(part)]
@@ -137,12 +137,12 @@ def tell_shares_apart(
 def tell_padded_apart(
     role: str, first: Sequence[Words], second: Sequence[Words]
 ) -> list[FamilyResult]:
-    """Test what opened behind pads on two days with different secrets.
+    """Test whether the padded outputs distinguish two days with different secrets.
 
     Parameters
     ----------
     role
-        Whose view it is.
+        The role whose view is tested.
     first, second
         Elements of each day, one array a task.
 
@@ -180,11 +180,11 @@ def tell_padded_apart(
 
 
 def openings(first: PartyView, second: PartyView, n: int) -> list[tuple[Words, Words]]:
-    """Return what a party works out from all words of each round, on each of two days.
+    """Return the values that a party can reconstruct in each round, on each of two days.
 
-    Words of all parties are added with the factors that open a sharing, and as they are, which
-    opens a product. Only rounds in which as much was said on both days are compared: what is
-    computed follows from what opened.
+    All parties' words are combined with the Lagrange coefficients, which opens a sharing, and
+    summed directly, which opens a product. Only rounds with equal message sizes on both days are
+    compared, because the course of the computation depends on the public outputs.
     """
     weights = [
         PRIME_FIELD.vector([1] * n),
@@ -209,10 +209,10 @@ def openings(first: PartyView, second: PartyView, n: int) -> list[tuple[Words, W
 
 
 def nearness(pairs: Sequence[tuple[Words, Words]]) -> float:
-    """Return the p-value of so many opened numbers lying near those at their place another day.
+    """Return the p-value of the number of opened values that are near those of another day.
 
-    What opens at one place on two days comes from like secrets, but from masks of its own. Where a
-    mask is too short, the two lie near each other.
+    Corresponding values of two days hide similar secrets under independent masks. They are near
+    each other if a mask is too short.
     """
     near = count = 0
     edge = np.uint64((1 << (127 - NEAR_BITS)) - 1)
@@ -224,14 +224,14 @@ def nearness(pairs: Sequence[tuple[Words, Words]]) -> float:
 
 
 def tell_words_apart(role: str, first: PartyView, second: PartyView, n: int) -> FamilyResult:
-    """Test what a party works out from all that is said on two days with different secrets.
+    """Test whether a party's transcript distinguishes two days with different secrets.
 
     Parameters
     ----------
     role
-        Whose view it is.
+        The role whose view is tested.
     first, second
-        What was heard, with own words.
+        The messages of each day, including the party's own.
     n
         Number of parties.
     """

@@ -1,8 +1,8 @@
-"""What a masked problem gives away: attacks on H', c', G', h' and solutions [masked 8].
+"""Attacks that recover private data from a masked problem and its solutions [masked 8].
 
-All of them use only what a worker holds, plus what anybody can guess of a site's kind (its devices
-inject or consume, a day has so many intervals, tariffs are public). They are written to be scored
-against the truth by an audit; nothing else uses them.
+They use only what a worker holds (H', c', G', h') and what anybody can assume about a site: its
+devices inject or consume, the number of intervals is known, and tariffs are public. Only the audit
+uses them.
 """
 
 from typing import NamedTuple
@@ -16,7 +16,7 @@ from veilgrid.qp.problem import Floats
 Integers = np.ndarray
 
 PAIR_TOLERANCE = 1e-8
-"""Two unit rows whose sum is smaller are opposite."""
+"""Two unit rows count as opposite if the norm of their sum is below this."""
 
 
 def slacks(problem: MaskedProblem, y: Floats) -> Floats:
@@ -28,7 +28,7 @@ def slacks(problem: MaskedProblem, y: Floats) -> Floats:
 
 
 class Pairs(NamedTuple):
-    """Rows that are opposite: a variable's lower and upper bound, up to scale.
+    """Pairs of opposite rows, which are a variable's lower and upper bound up to scale.
 
     Attributes
     ----------
@@ -122,7 +122,7 @@ def is_redundant(problem: MaskedProblem, row: int) -> bool:
 
 
 def sparse_relation(directions: Floats, target: int) -> Floats:
-    """Find the relation with least absolute sum among directions in which one has weight 1.
+    """Find the relation among directions with minimal L1 norm in which one has weight 1.
 
     Physical equations, such as a battery's from one interval to the next, are such relations.
 
@@ -131,7 +131,7 @@ def sparse_relation(directions: Floats, target: int) -> Floats:
     directions : (pair, masked)
         Scaled so that each box has width one.
     target
-        Whose weight is 1.
+        The index of the direction whose weight is 1.
     """
     null = linalg.null_space(directions.T)
     if null.shape[1] == 0:

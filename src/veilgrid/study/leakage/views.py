@@ -1,7 +1,7 @@
-"""What parties, sites and everybody else hold of a sealed day, recorded as it runs [sealed 8.2].
+"""Record the view of each party, site and observer while a sealed day runs [sealed 8.2].
 
-A view is all that somebody receives or works out from it: a party's shares of what sites sent,
-every word that it receives, what opens to all.
+A view is everything that a participant receives or can compute from it: a party's shares of the
+sites' inputs, all its incoming messages, and the public outputs.
 """
 
 from collections.abc import Callable, Sequence
@@ -27,18 +27,18 @@ from veilgrid.sealed.scheme import cast_of, coordination_of, step_in_memory
 from veilgrid.secret import Randomness
 
 WORDS_MAX: Final = 1 << 22
-"""Words of a party's view of what is said that are kept."""
+"""The maximum number of received words that are recorded for a party."""
 
 PartyView = dict[tuple[str, int, int], Words]
-"""Words by task, round and author, as long as a view keeps them."""
+"""The recorded words by task, round and sender."""
 
 
 OPEN: Final = ("output", "roster")
-"""How rounds are labelled in which results open, which is the policy's, and who sent what."""
+"""Labels of the rounds that open intended outputs or that list the clients' submissions."""
 
 
 class RecordingParty(SealedParty):
-    """An honest party that keeps everything it received."""
+    """An honest party that records everything that it receives."""
 
     words: dict[tuple[int, int, int], Words]
     _word_count: int
@@ -47,12 +47,12 @@ class RecordingParty(SealedParty):
     _kinds: dict[int, str]
 
     def watch(self) -> None:
-        """Begin to keep."""
+        """Start recording."""
         self.words, self._word_count, self._results = {}, 0, set()
         self._sessions, self._kinds = {}, {}
 
     def handle(self, event: Event) -> list[Effect]:
-        """Keep what is said, then do as any party."""
+        """Record the message, then handle it like any party."""
         match event:
             case Received(sender, Said() as said) if sender in self.agreement.parties:
                 self._keep_words(said, sender)
@@ -65,16 +65,16 @@ class RecordingParty(SealedParty):
         return effects
 
     def _leave_out_results(self) -> None:
-        """Remember rounds in which results open: those are the policy's, and differ."""
+        """Mark the rounds that open intended outputs, which differ between days by design."""
         for party in (self._inner, self._former):
             for place, record in party.state.rounds.items() if party is not None else ():
                 if any(one in record.label for one in OPEN):
                     self._results.add((party.session, place))  # type: ignore[union-attr]
 
     def hidden(self) -> PartyView:
-        """Return what was heard in rounds in which no result opens.
+        """Return the messages of the rounds that open no output.
 
-        Tasks go by kind and how many of it came before, so that those of two days are matched.
+        Tasks are keyed by their kind and occurrence, so that those of two days can be matched.
         """
         results = {(self._task_of(session), place) for session, place in self._results}
         return {
@@ -109,23 +109,23 @@ class RecordingParty(SealedParty):
         return self._mailboxes[number]
 
     def shares(self, number: int, name: str) -> Words:
-        """Return own shares of what a site sent for a task."""
+        """Return this party's shares of a site's input to a task."""
         engine = self._inner.state.engine if self._inner is not None else None
         return vector(engine, self._mailboxes[number], name, 2**60).data  # type: ignore[arg-type]
 
 
 @dataclass
 class RecordedViews:
-    """One recorded day.
+    """The views of one recorded day.
 
     Attributes
     ----------
     opened
-        What opened to all, task by task.
+        The public output of each task.
     padded
-        What opened to all behind the pads of one site, by task and bus, as octets.
+        The padded private outputs as bytes, by task and bus.
     payments : by bus, currency
-        What the settlement agent heard.
+        The payments that the settlement agent received.
     """
 
     public: PublicDay
@@ -138,7 +138,7 @@ class RecordedViews:
     payments: dict[int, float] = field(default_factory=dict)
 
     def known_part(self, coalition: Sequence[int], number: int, name: str) -> Words:
-        """Return a site's vector less all that a coalition's seeds stand for."""
+        """Return a site's vector minus the expansion of all seeds that a coalition holds."""
         total = PRIME_FIELD.from_words(
             words_of(
                 self.parties[coalition[0]].mailbox(number).received[name].submission.correction
@@ -209,7 +209,7 @@ def record(
 
 
 class _Notices:
-    """Keeps what opens to all on its way to the sites and to the settlement agent."""
+    """Records the public outputs on their way to the sites and the settlement agent."""
 
     def __init__(self, passed: Any) -> None:
         self._passed = passed
@@ -224,7 +224,7 @@ class _Notices:
         return self._passed(event)  # type: ignore[no-any-return]
 
     def passing(self, passed: Callable[[Event], list[Effect]]) -> Callable[[Event], list[Effect]]:
-        """Keep what the settlement agent is told, too."""
+        """Record the settlement agent's messages too."""
 
         def handle(event: Event) -> list[Effect]:
             match event:

@@ -107,7 +107,7 @@ class SilentSince:
 
     @property
     def ledger(self) -> Any:
-        """As of the wrapped machine."""
+        """The ledger client of the wrapped state machine."""
         return self._machine.ledger
 
     def handle(self, event: Event) -> list[Effect]:

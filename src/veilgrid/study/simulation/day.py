@@ -184,16 +184,16 @@ def simulate_day(
     Parameters
     ----------
     day
-        What to plan.
+        The day to plan.
     seed
-        Of everything: keys of masks, weather, liars.
+        The seed of all randomness: masks, network faults and Byzantine behaviour.
     faults
-        What goes wrong; checked before.
+        The validated faults to inject.
     step_max
-        Events until the day counts as stalled.
+        The number of events after which the day counts as stalled.
     attest
-        By process: what makes its evidence and, of a validator, what judges that of others. None
-        asks nobody for evidence.
+        Returns a process's evidence source and, for a validator, its verifier. None disables
+        attestation.
     """
     day, costs = plant_canaries(day, seed)
     agreement = agreement_for(day, faults, is_attested=attest is not None)
@@ -314,7 +314,7 @@ def day_builds(
 
 
 def _add_attestation(inner: Build, name: str, agreement: LedgerAgreement, attest: Attest) -> Build:
-    """Put asking and showing evidence around a machine."""
+    """Wrap a state machine so that it requests and presents attestation evidence."""
 
     def built(records: Sequence[Any]) -> Machine:
         quote, assessor = attest(name)

@@ -10,9 +10,9 @@ from veilgrid.ledger.day.attestation import Assessor, Quote
 from veilgrid.secret import Secret, SeededRandomness
 
 NOW_S: Final = 1_800_000_000.0
-"""Seconds since 1970 throughout a simulated day: evidence does not grow old in it."""
+"""The fixed Unix time of a simulated day, so that evidence never expires during it."""
 _APART: Final = 1 << 48
-"""Seeds of nonces are no seeds of masks: equal bytes on the wire would look like a leak."""
+"""Separates the seeds of nonces from those of masks, since equal bytes would look like a leak."""
 _AGE_S: Final = 1000.0
 _PROGRAM: Final = bytes(48)
 
@@ -29,12 +29,12 @@ def simulate_attestation(
     Parameters
     ----------
     kinds
-        By process: in which way its evidence is wrong, one of ``EVIDENCE`` of the faults file;
-        who is not named shows genuine evidence.
+        The kind of invalid evidence by process, one of ``EVIDENCE`` of the faults file. All other
+        processes present valid evidence.
     validators
-        Who judges.
+        The processes that verify evidence.
     seed
-        Of the nonces.
+        The seed of the nonces.
     """
     genuine = SoftwareProvider(Secret(bytes(range(32))), _PROGRAM)
     policy = Policy(

@@ -73,7 +73,7 @@ class WrongEvidence(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     Attributes
     ----------
     node
-        A process that is asked: ``validator-1`` …, ``worker-1`` …, ``site-1`` … with all its sites.
+        An attested process: ``validator-1`` …, ``worker-1`` …, or ``site-1`` … with all its sites.
     """
 
     node: str
@@ -81,7 +81,7 @@ class WrongEvidence(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 
 class Faults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The whole file.
+    """The contents of a faults file.
 
     Attributes
     ----------
@@ -103,7 +103,7 @@ class Faults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     @property
     def world_weather(self) -> Weather:
-        """As the simulated world takes it."""
+        """The network faults in the simulator's form."""
         weather = self.weather
         return Weather(
             loss_probability=weather.loss,
@@ -120,16 +120,16 @@ class Faults(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 def check_faults(faults: Faults, nodes: Collection[str], buses: Collection[str], path: str) -> None:
-    """Refuse faults that cannot be played, all findings at once.
+    """Reject faults that cannot be simulated, listing all errors at once.
 
     Parameters
     ----------
     faults
-        As read from the file.
+        The faults as read from the file.
     nodes, buses
         Processes and sites of the day.
     path
-        The file, for findings.
+        The file's path, for error messages.
     """
     findings = [*_counts(faults, path), *_weather(faults.weather, path)]
     for number, crash in enumerate(faults.crash, 1):
