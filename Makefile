@@ -31,8 +31,8 @@ $(READY): $(INSTALLED)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -e '.[dev]'
 	@touch $@
 
-demo: $(INSTALLED)  ## set up, plan a bundled day so that nobody sees the data, write out/demo/report.html
-	$(BIN)/veilgrid run --scheme sealed --out out/demo
+demo: $(INSTALLED)  ## set up; plan, backtest and bill the bundled street; write out/demo/report.html
+	@$(BIN)/python tools/demo.py
 
 test: $(READY)  ## set up, check, run every test, JOBS=3 files at a time
 	@$(MAKE) --no-print-directory -j2 check kernels

@@ -97,7 +97,7 @@ def facts(result: Backtest) -> list[Fact]:
 def render_backtest(result: Backtest) -> str:
     """Render the report as one self-contained page."""
     period = result.period
-    pictures = [_cumulative_saving(result), _member_savings(result), _forecast(result)]
+    pictures = [cumulative_saving(result), _member_savings(result), _forecast(result)]
     return _page(
         "backtest.html.j2",
         pictures + _network(result),
@@ -140,7 +140,8 @@ def _picture(name: str, title: str, caption: str, data: list[Any], **more: Any) 
     return Picture(name=name, title=title, caption=caption, figure=figure)
 
 
-def _cumulative_saving(result: Backtest) -> Picture:
+def cumulative_saving(result: Backtest) -> Picture:
+    """Plot the saving up to each day, beside that of perfect foresight."""
     starts, days = _days(result)
 
     def saved(costs: Floats) -> Floats:

@@ -1,0 +1,59 @@
+"""`make demo` on two days: its three steps agree, and it can be repeated."""
+
+import html
+import json
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[1]
+
+
+def run(*arguments: str) -> subprocess.CompletedProcess[str]:
+    done = subprocess.run(
+        [sys.executable, *arguments],
+        cwd=ROOT,
+        capture_output=True,
+        encoding="utf-8",
+        timeout=900,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+@pytest.mark.slow
+def test_the_demo_reports_plan_backtest_and_statement_and_can_be_repeated(tmp_path: Path) -> None:
+    """The bills add up to the backtest's cost, and the report holds what the terminal says."""
+    (tmp_path / "notes.txt").write_text("mine")
+    demo = ("tools/demo.py", "--days", "2", "--out", str(tmp_path))
+    done = run(*demo)
+    report = (tmp_path / "report.html").read_text(encoding="utf-8")
+    plan = json.loads((tmp_path / "plan" / "run.json").read_text(encoding="utf-8"))
+    backtest = json.loads((tmp_path / "backtest" / "backtest.json").read_text(encoding="utf-8"))
+    assert (plan["scheme"], plan["status"]) == ("sealed", "converged")
+    assert backtest["cost"] < backtest["cost_alone"]
+    for amount in (plan["cost"], backtest["cost"], backtest["cost_alone"] - backtest["cost"]):
+        assert f"{amount:,.2f} EUR" in " ".join(done.stdout.split())
+        assert f"{amount:,.2f} EUR" in report
+    assert "day 2 of 2" in done.stderr
+    assert done.stdout.rstrip().endswith(str(tmp_path / "report.html"))
+
+    body = report.partition("</main>")[0]
+    assert "<h1>Statement for home-11</h1>" in html.unescape(body)
+    links = re.findall(r'<a href="([^#"]+)"', body)
+    assert len(links) == 3
+    assert all((tmp_path / link).is_file() for link in links)
+
+    (command,) = re.findall(r"<code>(veilgrid bill .*?)</code>", body)
+    bill = json.loads(run("-m", *shlex.split(html.unescape(command)), "--json").stdout)
+    total = sum(member["total"] for member in bill["members"])
+    assert total == pytest.approx(backtest["cost"], abs=0.01)
+
+    assert run(*demo).stdout == done.stdout
+    assert not list(tmp_path.glob("bills/*/correction-*"))
+    assert (tmp_path / "notes.txt").read_text() == "mine"

@@ -1,0 +1,192 @@
+"""Plan, backtest and bill the bundled street, and write one report. `make demo` runs this.
+
+The plan is a `veilgrid run` in a second process, so that it overlaps with the backtest. Each step
+also writes its usual results into a subfolder, and the report names the command that repeats it.
+"""
+
+import re
+import shlex
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from datetime import date, timedelta
+from pathlib import Path
+
+import click
+from jinja2 import ChoiceLoader, Environment, FileSystemLoader, PackageLoader, StrictUndefined
+from plotly.offline import get_plotlyjs
+
+import veilgrid
+from veilgrid.billing.archive import ClosedBill
+from veilgrid.report import backtest_page, page
+from veilgrid.report.plots.style import View
+from veilgrid.report.results import RunRecord, read_run, write_page
+from veilgrid.report.statements import period_text, statement_html
+
+SCENARIO = "street"
+FIRST_DAY = date(2016, 4, 18)
+"""The first day with two weeks of history before it."""
+MEMBER = "home-11"
+"""A member with PV and a battery, whose statement has both charges and credits."""
+COMMUNITY_PRICE = "0.20 EUR/kWh"
+TARIFF = Path(__file__).resolve().parents[1] / "scenarios" / SCENARIO / "tariff.csv"
+
+
+def show_progress(step: str, text: str) -> None:
+    """Print one line of progress on stderr."""
+    click.echo(f"{step:<9}{text}", err=True)
+
+
+def plan_arguments(out: Path) -> list[str]:
+    """Return the arguments of the planning command. A seed keeps all parties in one process."""
+    return ["run", SCENARIO, "--scheme", "sealed", "--seed", "1", "--out", str(out / "plan")]
+
+
+def plan(out: Path) -> RunRecord:
+    """Plan the street's first day on secret shares."""
+    show_progress("plan", "one day on secret shares (the first run also compiles the kernels)")
+    command = [sys.executable, "-m", "veilgrid", *plan_arguments(out)]
+    output = []
+    with subprocess.Popen(  # noqa: S603 - this interpreter with fixed arguments
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, encoding="utf-8"
+    ) as process:
+        for line in process.stdout or ():
+            output.append(line)
+            if iteration := re.search(r": (iteration \d+),", line):
+                show_progress("plan", iteration[1])
+    if process.returncode:
+        raise click.ClickException(f"the plan failed:\n{''.join(output)}")
+    show_progress("plan", "done")
+    return read_run(out / "plan")
+
+
+def backtest(out: Path, days: int) -> veilgrid.Backtest:
+    """Replay recorded days with forecasts and real-time control."""
+    show_progress("backtest", f"{days} recorded days, each without knowledge of the future")
+
+    def count_days(stage: str, fraction: float) -> None:
+        if stage.startswith("forecast") and fraction:
+            show_progress("backtest", f"day {round(fraction * days)} of {days}")
+
+    last_day = FIRST_DAY + timedelta(days=days - 1)
+    result = veilgrid.backtest(
+        SCENARIO, FIRST_DAY, last_day, community_price=COMMUNITY_PRICE, progress=count_days
+    )
+    backtest_page.write_backtest(out / "backtest", result)
+    return result
+
+
+def bill(out: Path, result: veilgrid.Backtest) -> ClosedBill:
+    """Bill the meter readings that the backtest produced."""
+    meters = result.tables()["meters"]
+    readings = meters.pivot_table(index="start", columns="site", values="net_demand_kw", sort=False)
+    path = out / "readings_kw.csv"
+    write_page(path, readings.to_csv(index_label="time", lineterminator="\n"))
+    statements = veilgrid.bill(path, TARIFF, community_price=COMMUNITY_PRICE)
+    show_progress("bill", f"{len(statements.statements)} statements")
+    return veilgrid.save_bill(statements, out / "bills")
+
+
+def commands(out: Path, result: veilgrid.Backtest) -> dict[str, str]:
+    """Return the command that repeats each step."""
+    price = ["--community-price", COMMUNITY_PRICE]
+    period = ["--from", str(result.first_day), "--to", str(result.last_day)]
+    tariff = ["--tariff", f"scenarios/{SCENARIO}/tariff.csv"]
+    steps = {
+        "plan": plan_arguments(out),
+        "backtest": ["backtest", SCENARIO, *period, *price, "--out", str(out / "backtest")],
+        "bill": ["bill", f"{out}/readings_kw.csv", *tariff, *price, "--out", str(out / "bills")],
+    }
+    return {step: shlex.join(["veilgrid", *arguments]) for step, arguments in steps.items()}
+
+
+def summarise(run: RunRecord, result: veilgrid.Backtest, closed: ClosedBill) -> dict[str, str]:
+    """Return the result of each step in plain words, for the terminal and the report."""
+
+    def money(amount: float) -> str:
+        return f"{amount:,.2f} {run.scenario.currency}"
+
+    own = closed.bill.members.set_index("member").loc[MEMBER]
+    members, saving = len(result.sites), result.cost_alone - result.cost
+    gaining = sum(site.saving > 0.0 for site in result.sites)
+    return {
+        "Plan": (
+            f"{members} neighbours planned {period_text(run.scenario.horizon)} together on secret "
+            f"shares. With exact forecasts, the day costs {money(run.summary['cost'])} instead of "
+            f"{money(run.summary['cost_alone'])}, and the network stays within its limits."
+        ),
+        "Backtest": (
+            f"From {period_text(result.period.horizon)}, with forecasts made from past readings, "
+            f"they pay {money(result.cost)} instead of {money(result.cost_alone)}. That saves "
+            f"{money(saving)} ({saving / result.cost_alone:.0%}), and {gaining} of {members} "
+            "members are better off than alone."
+        ),
+        "Bill": (
+            f"For those days, {MEMBER} {'pays' if own['total'] >= 0 else 'is credited'} "
+            f"{money(abs(own['total']))}. It sold {own['supplied_kwh']:,.0f} kWh to its neighbours "
+            f"and bought {own['received_kwh']:,.0f} kWh from them."
+        ),
+    }
+
+
+def render(out: Path, run: RunRecord, result: veilgrid.Backtest, closed: ClosedBill) -> str:
+    """Render the three results as one self-contained page."""
+    loaders = [FileSystemLoader(Path(__file__).parent), PackageLoader("veilgrid.report")]
+    environment = Environment(
+        loader=ChoiceLoader(loaders), autoescape=True, undefined=StrictUndefined, trim_blocks=True
+    )
+    plan_picture = page.run_pictures(View.of(run.scenario.day(), run.tables, "sealed"))[0]
+    pictures = [plan_picture, backtest_page.cumulative_saving(result)]
+    statement = next(one for one in closed.bill.statements if one.member == MEMBER)
+    return environment.get_template("demo.html.j2").render(
+        title="veilgrid demo",
+        summary=summarise(run, result, closed),
+        commands=commands(out, result),
+        plan=page.run_words(run.summary, run.scenario, run.tables),
+        backtest_headline=backtest_page.headline(result),
+        backtest_facts=backtest_page.facts(result),
+        backtest_warnings=result.warnings,
+        bill_warnings=closed.bill.remarks,
+        member=MEMBER,
+        community_price=COMMUNITY_PRICE,
+        statement=statement_html(statement, closed.bill.terms),
+        accounts=(closed.folder.resolve() / "accounts.html").relative_to(out.resolve()).as_posix(),
+        pictures=pictures,
+        figures=page.embedded({picture.name: picture.figure for picture in pictures}),
+        plotly=get_plotlyjs(),
+        style=page.asset("page.css"),
+        script=page.asset("page.js"),
+    )
+
+
+@click.command()
+@click.option(
+    "--out",
+    type=click.Path(file_okay=False, path_type=Path),
+    default="out/demo",
+    show_default=True,
+    help="Folder for the report and the results of each step.",
+)
+@click.option(
+    "--days", type=click.IntRange(2, 28), default=7, show_default=True, help="Days to backtest."
+)
+def main(out: Path, days: int) -> None:
+    """Plan, backtest and bill the bundled street, and write one report."""
+    try:
+        with ThreadPoolExecutor(1) as background:
+            planning = background.submit(plan, out)
+            result = backtest(out, days)
+            closed = bill(out, result)
+            run = planning.result()
+        write_page(out / "report.html", render(out, run, result, closed))
+    except veilgrid.VeilgridError as error:
+        raise click.ClickException(str(error)) from error
+    click.echo()
+    for step, text in summarise(run, result, closed).items():
+        indents = {"initial_indent": f"{step + ':':<10}", "subsequent_indent": " " * 10}
+        click.echo(click.wrap_text(text, 80, **indents))
+    click.echo(f"\nReport:   {out / 'report.html'}")
+
+
+if __name__ == "__main__":
+    main()
