@@ -42,7 +42,7 @@ def test_nobody_within_the_bound_reads_a_number_off_a_refused_day(
     refused: tuple[Day, RecordedViews],
 ) -> None:
     found, controls = attack_opened(*refused, OIL)
-    roles = {row.role for row in found if "of a refused plan" in row.how}
+    roles = {row.role for row in found if "of a rejected plan" in row.how}
     assert roles == {"ledger and public", "operator", "any one other site"}
     for row in found:
         assert row.is_in_table or row.share_recovered == 0.0, row

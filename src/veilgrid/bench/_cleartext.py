@@ -65,7 +65,7 @@ def beside_plain(
             result.outcomes[0] if result.outcomes else {"reason": result.stderr}
         )
         if opened(outcome.get("result")) != right:
-            reason = outcome.get("reason", "a result differs from the plain one")
+            reason = outcome.get("reason", "a result differs from the cleartext result")
             raise RunAborted(f"{what}: {reason}")
     seconds = max(result.seconds for result in results)
     return {

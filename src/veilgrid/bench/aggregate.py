@@ -126,7 +126,7 @@ def _hierarchy(count: int, regions: int) -> list[dict[str, Any]]:
             )
             label = f"{what}, {regions} {WAYS[way]} first"
             if abs(float(done.report["value"]) / float(flat["value"]) - 1) > 1e-6:
-                raise RunAborted(f"{label}: the figure differs from the flat one")
+                raise RunAborted(f"{label}: the result differs from that of the flat aggregation")
             rows.append(_timing_row(label, hierarchy.seconds, hierarchy.octets, flat["seconds"]))
             label = f"{label}: the big committee's part"
             rows.append(

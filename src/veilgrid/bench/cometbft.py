@@ -59,7 +59,7 @@ class _Client:
                 self._rpc.submit(self.transaction(load.operation_count))
             done = msgspec.msgpack.decode(self._rpc.query("last", name))
             if time.monotonic() > deadline:
-                raise RunAborted(f"CometBFT did not end the load within {_TIMEOUT_S:.0f} s")
+                raise RunAborted(f"CometBFT did not finish the load within {_TIMEOUT_S:.0f} s")
             time.sleep(_AT_ONCE_S)
 
 
@@ -135,4 +135,4 @@ def _together(clients: list[_Client], loads: list[Load]) -> None:
     for thread in threads:
         thread.join()
     if faults:
-        raise RunAborted(f"a load under CometBFT ended: {faults[0]}")
+        raise RunAborted(f"a load under CometBFT failed: {faults[0]}")

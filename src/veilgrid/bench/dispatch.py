@@ -117,7 +117,10 @@ def in_child(scenario: str, scheme: str, count: int, timeout_s: float) -> Row | 
     if done.returncode != 0:
         why = done.stderr.strip()[-500:]
         if done.returncode < 0:
-            why = f"signal {-done.returncode} ended it; if memory ran out, leave this scheme out"
+            why = (
+                f"it was killed by signal {-done.returncode}; if memory ran out, leave this "
+                "scheme out"
+            )
         raise SetupError(f"benchmark of {scheme} failed: {why}")
     found: Row = json.loads(done.stdout.splitlines()[-1])
     return found

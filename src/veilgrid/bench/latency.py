@@ -28,7 +28,9 @@ def round_trips(asked: str) -> tuple[float, ...]:
             found.append(value)
         else:
             advice = f"use milliseconds from 0 to {DELAY_MAX_MS:.0f}, such as 0.5,20"
-            findings.append(Finding("--delay-ms", f"{one or 'nothing'} is no round trip", advice))
+            findings.append(
+                Finding("--delay-ms", f"{one!r} is not a valid round-trip time", advice)
+            )
     if findings:
         raise InputError(findings)
     return tuple(found)

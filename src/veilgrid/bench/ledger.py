@@ -50,12 +50,12 @@ def _measured(validators: int, loads: list[Load]) -> tuple[list[ProcessResult], 
     with Deployment(_specs(validators, loads)) as deployment:
         deployment.start()
         if not deployment.wait(_TIMEOUT_S):
-            raise RunAborted(f"the load did not end within {_TIMEOUT_S:.0f} s")
+            raise RunAborted(f"the load did not finish within {_TIMEOUT_S:.0f} s")
         results = deployment.stop()
     clients = results[validators:]
     for result, load in zip(clients, loads, strict=True):
         if sorted(result.outcomes) != list(range(1, load.request_count + 1)):
-            raise RunAborted(f"{result.node} did not get every answer: {result.stderr}")
+            raise RunAborted(f"{result.node} did not receive every response: {result.stderr}")
     return results[:validators], clients
 
 

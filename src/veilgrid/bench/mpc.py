@@ -115,7 +115,7 @@ def measured(workload: Workload, n: int) -> dict[str, float]:
     for result in results:
         outcome = result.outcomes[-1] if result.outcomes else {"reason": result.stderr}
         if outcome.get("result") != right:
-            reason = outcome.get("reason", "a result differs from the plain one")
+            reason = outcome.get("reason", "a result differs from the cleartext result")
             raise RunAborted(f"{workload.kind} with {n} parties: {reason}")
     return {
         "seconds": max(one.seconds - sum(one.outcome_seconds[:-1]) for one in results),

@@ -42,8 +42,8 @@ _PACKET_MAX: Final = 1 << 17
 _BURST: Final = 64
 _PINGS: Final = 15
 _RIGHTS: Final = (
-    "run it as root, or with `unshare --user --map-root-user --net` in front, "
-    "or take relays on loopback (--delay-by relays)"
+    "run it as root or under `unshare --user --map-root-user --net`, or use relays on loopback "
+    "(--delay-by relays)"
 )
 
 
@@ -274,4 +274,4 @@ def apart(by: str, nodes: Sequence[NodeId], delay_s: float) -> "Namespaces | Rel
         return Relays(delay_s)
     if by == "namespaces":
         return Namespaces(nodes, delay_s)
-    raise SetupError(f"processes cannot be kept apart by {by}; use namespaces or relays")
+    raise SetupError(f"{by} is not a way to delay messages; use namespaces or relays")

@@ -506,7 +506,7 @@ def run_sealed(
     crew = Participants.drawn(party_count, len(day.sites), SystemRandomness(), degree=degree)
     with deployed(day, public, crew, wiring=wiring) as sealed:
         if not sealed.wait(timeout_s):
-            raise RunAborted(f"the day did not end in {timeout_s:.0f} s")
+            raise RunAborted(f"the day did not finish within {timeout_s:.0f} s")
         driven, results = sealed.stop()
     coordination = coordination_of(day, driven, SITES, public.register.unit, limits)
     parties = [one for one in results if one.node not in (SITES, AGENT_NODE)]

@@ -94,7 +94,7 @@ def _account(setting: AttackSetting, plan: Coordination, price_p: Floats) -> flo
 def colluding_dispatcher(setting: AttackSetting) -> AttackResult:
     case = "colluding-dispatcher"
     if setting.scheme in ("alone", "neighbour"):
-        why = "nobody dispatches: there is no one to collude with"
+        why = "this scheme has no dispatcher to collude with"
         return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
     if setting.scheme == "masked":
         return _favoured_masked(setting)
@@ -112,7 +112,7 @@ def colluding_dispatcher(setting: AttackSetting) -> AttackResult:
             return setting.result(
                 case, AttackOutcome.SUCCEEDED, why, gain=best.gain, cost=best.cost
             )
-        why = "no premium that stays unnoticed brings the site a gain"
+        why = "no premium that is small enough to go unnoticed gives the site a gain"
         return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
     return _verified_dispatch(setting, list(_favours(setting)))
 
@@ -149,7 +149,7 @@ def _favoured_masked(setting: AttackSetting) -> AttackResult:
     """Let the coordinator offer one site better prices; the day has to pass its certificate."""
     case, day, limits, index = "colluding-dispatcher", setting.day, setting.limits, setting.site
     if index not in day.flexible:
-        why = "a site without choice answers no price: there is nothing to favour"
+        why = "a site without flexible devices does not respond to prices, so it cannot be favoured"
         return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
     highest = float(np.max(np.abs(day.buy)))
     last = setting.honest.outcome.iteration_count + PATIENCE

@@ -116,11 +116,22 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
     """Read what answers tell the coordinator, and guess the rest from net demand."""
     own, truths = plan.day.sites[site], _truths(plan, site)
     demand, unit = truths["net demand"]
-    found = [scored("net demand", "coordinator", demand.copy(), demand, unit, "read from answers")]
+    found = [
+        scored(
+            "net demand", "coordinator", demand.copy(), demand, unit, "read from its ADMM responses"
+        )
+    ]
     load, _ = truths["load"]
     # The best guess without the load: production is what shows as negative net demand.
     found.append(
-        scored("load", "coordinator", np.maximum(demand, 0.0), load, unit, "net demand for load")
+        scored(
+            "load",
+            "coordinator",
+            np.maximum(demand, 0.0),
+            load,
+            unit,
+            "net demand taken as the load",
+        )
     )
     if "schedule" in truths:
         schedule, _ = truths["schedule"]
@@ -129,7 +140,14 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
         shape = np.maximum(-demand, 0.0)
         guess = np.tile(shape / max(groups, 1), groups)
         found.append(
-            scored("schedule", "coordinator", guess, schedule, unit, "exports, shared evenly")
+            scored(
+                "schedule",
+                "coordinator",
+                guess,
+                schedule,
+                unit,
+                "exports divided evenly among its devices",
+            )
         )
         cost = own.cost(plan.outcome.setpoints[site])
         found.append(
@@ -139,11 +157,11 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
                 np.array([cost]),
                 np.array([cost]),
                 plan.day.currency,
-                "read from answers",
+                "read from its ADMM responses",
             )
         )
     found += [
-        nothing(name, "neighbour", truth, unit, "gets no message about it")
+        nothing(name, "neighbour", truth, unit, "receives no message about it")
         for name, (truth, unit) in truths.items()
     ]
     return found
@@ -172,11 +190,11 @@ def _audit_neighbour(plan: DayPlan, site: int) -> list[Recovered]:
             np.maximum(together, 0.0),
             truths["load"][0],
             unit,
-            "net demand for load",
+            "net demand taken as the load",
         ),
     ]
     found += [
-        nothing(name, "neighbour", truth, unit, "stays with the site")
+        nothing(name, "neighbour", truth, unit, "never leaves the site")
         for name, (truth, unit) in truths.items()
         if name in ("schedule", "cost coefficients")
     ]
@@ -185,7 +203,7 @@ def _audit_neighbour(plan: DayPlan, site: int) -> list[Recovered]:
 
 _AUDITS: dict[str, Callable[[DayPlan, int], list[Recovered]]] = {
     "alone": _audit_alone,
-    "central": _audit_open("operator", "it is handed everything"),
+    "central": _audit_open("operator", "receives all data in plain text"),
     "ledger": _audit_open("public", "read from the ledger"),
     "neighbour": _audit_neighbour,
     "neighbour-ledger": _audit_open("public", "bids and iterates are recorded in plain text"),

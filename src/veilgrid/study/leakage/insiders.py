@@ -184,7 +184,7 @@ def attack_dispute(
         guess = _left(received.submission.correction, [received.seeds], target)
     ends = [one for party in parties[1:] for one in driven.outcomes[party.me]]
     named = {name for one in ends for name in getattr(one, "culprits", [])}
-    how = "its own seeds and all that others said when numbers did not agree"
+    how = "its own seeds and all messages after a mismatch of public parameters"
     return [beside(target, OTHER, guess, how)], tuple(sorted(named))
 
 
@@ -205,7 +205,7 @@ def attack_stolen(
             seeds.append(received.seeds)
     sent = views.parties[0].mailbox(target.task).received[target.name].submission.correction
     role = f"{THIEF}, and of keys of the day" if with_day_keys else THIEF
-    how = f"{len(seeds)} of {len(views.parties)} boxes open"
+    how = f"{len(seeds)} of {len(views.parties)} encrypted seed boxes decrypted"
     return beside(target, role, _left(sent, seeds, target), how)
 
 

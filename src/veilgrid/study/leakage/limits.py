@@ -52,7 +52,7 @@ def attack_limits(day: Day, views: RecordedViews, site: int) -> Found:
     demands = day.demands(views.coordination.setpoints)
     if is_unmet(views):
         rough, exact = unmet_equations(views, demands)
-        names = "amounts by which rows are exceeded", AMOUNTS
+        names = "published constraint violations", AMOUNTS
     else:
         rough, exact = extreme_equations(day, views.coordination.opened["electrical"], demands)
         names = "lowest and highest voltage, highest loading", EXTREMES

@@ -44,7 +44,7 @@ def audit_masked(
     if site not in day.flexible:
         own = day.sites[site]
         load = own.load_p * day.network.base_mva
-        how = "a site without choice declares it"
+        how = "a site without flexible devices declares it"
         return [
             scored("net demand", "coordinator", load.copy(), load, "MW", how),
             nothing("load", "worker", load, "MW", "no problem of this site is solved"),
@@ -153,7 +153,7 @@ def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
         how = "sum of both bounds' slacks" if quantity != "battery path" else "slack"
         found.append(scored(quantity, role, guess[chosen] * base, truth * base, unit, how))
     load = site.load_p * base
-    found.append(nothing("load", role, load, "MW", "only its sum with the target shows"))
+    found.append(nothing("load", role, load, "MW", "only its sum with the target is visible"))
     found += _efficiencies(site, bounds, count, role)
     return found + _attack_costs(day, evidence, bounds, role)
 
@@ -181,7 +181,7 @@ def _efficiencies(site: Site, bounds: _Bounds, count: int, role: str) -> list[Re
         truth += (-storage[[charge + 1, discharge + 1]] / storage[energy + 1]).tolist()
     if not guess or not np.isfinite(guess).all():
         return []
-    how = "stored energy a unit of power, from the equation that the rows of N R satisfy"
+    how = "stored energy per unit of power, from the equation that the rows of N R satisfy"
     return [scored("battery efficiencies", role, np.array(guess), np.array(truth), "hours", how)]
 
 
@@ -238,7 +238,7 @@ def _attack_costs(day: Day, evidence: _Evidence, bounds: _Bounds, role: str) -> 
         guess / energy,
         truth / energy,
         f"{day.currency}/MWh",
-        "least squares on c' at the end, tariff taken for the price",
+        "least squares on the final c', with the tariff as the price",
     )
     return [quadratic, linear]
 
@@ -290,7 +290,7 @@ def _link(day: Day, limits: Limits, other: Day, site: int, draw: Randomness) -> 
         if angles[name] <= 1e-6 and float(np.max(off)) <= 1e-6:
             alike.append(name)
     own = str(day.sites[site].name)
-    when = "the same day masked anew" if other is day else "another day"
+    when = "the same day with new masks" if other is day else "another day"
     return Recovered(
         "linkability between days",
         "worker",
@@ -350,7 +350,7 @@ def _true_pairs(key: Mask, form: SiteForm) -> dict[int, int]:
     finite_low = np.flatnonzero(np.isfinite(form.site.lower))
     finite_high = np.flatnonzero(np.isfinite(form.site.upper))
     of_row = np.concatenate([finite_low, finite_high])
-    invariant(len(of_row) <= 2 * own, "at most two bounds a variable")
+    invariant(len(of_row) <= 2 * own, "at most two bounds per variable")
     found = {}
     for row, source in key.true_rows().items():
         if source < len(of_row):

@@ -86,17 +86,19 @@ def audit_public(
             np.array([energy]) * base * hours,
             np.array([due]) * base * hours,
             "MWh",
-            f"its payment at the tariff, spread as the substation's exchange: {off:.0%} off",
+            f"its payment at the tariff, spread over the substation's profile: {off:.0%} off",
         )
     )
-    how = f"the same, explains {_explained(guess, truth):.0%} of its square"
+    how = f"the same estimate explains {_explained(guess, truth):.0%} of its sum of squares"
     found.append(scored("net demand", "public", guess * base, truth * base, "MW", how))
     powers = powers_of(own.spans, day.interval_count)
     if len(powers):
         parts = len(powers) // day.interval_count
         output = np.tile(np.maximum(-guess, 0.0) / parts, parts)
         told = _explained(output, x[powers])
-        how = f"exports of that net demand, shared evenly, explain {told:.0%} of its square"
+        how = (
+            f"exports of that net demand, divided evenly, explain {told:.0%} of its sum of squares"
+        )
         row = scored("schedule", "public", output * base, x[powers] * base, "MW", how)
         is_told = bool((output > 0.0).all())  # A zero guessed for want of better is no find.
         found.append(row if is_told else row._replace(share_recovered=0.0))
@@ -116,7 +118,7 @@ def _devices(day: Day, site: int, problem: MaskedProblem) -> list[Recovered]:
             np.array(shape, dtype=np.float64),
             np.array([len(own.linear) / count, storages]),
             "an interval",
-            "lengths of what it sends",
+            "lengths of its messages",
         )
     ]
 

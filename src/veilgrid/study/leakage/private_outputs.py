@@ -118,8 +118,8 @@ def attack_padded(
         places = np.arange(len(told.truth))
         target = Target(told.quantity, told.task, "", places, told.truth, told.unit, 1.0)
         guesses = {
-            "what opened, read as the number": opened,
-            "what is left of it when known seeds are taken off": left,
+            "the padded output taken as the value": opened,
+            "the padded output minus the known part of the pad": left,
         }
         if len(told.truth) >= FITTED_MIN and not is_told_by_half(told.truth):
             how = "least squares on both, fitted to half of the truth"
@@ -139,7 +139,14 @@ def _change(found: Sequence[tuple[_Told, Words]], role: str) -> list[Recovered]:
     places = np.arange(len(truth))
     target = Target("change of its prices", last.task, "", places, truth, last.unit, 1.0)
     guess = _numbers(PRIME_FIELD.subtract(mine, other)) * last.factor
-    return [beside(target, role, guess, "difference of two openings, known seeds taken off")]
+    return [
+        beside(
+            target,
+            role,
+            guess,
+            "difference of two padded outputs, minus the known parts of the pads",
+        )
+    ]
 
 
 def _told(day: Day, views: RecordedViews, site: int) -> list[_Told]:

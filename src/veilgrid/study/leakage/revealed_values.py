@@ -109,7 +109,7 @@ def _attack_rows(
         for t in sorted({t for t, _ in rows})
     ]
     demands = day.demands(views.coordination.setpoints)
-    return attack_equations(day, views, site, chosen, demands, "rows that bind")
+    return attack_equations(day, views, site, chosen, demands, "binding constraints")
 
 
 def row_of(limits: Limits, number: int, interval: int) -> tuple[Floats, Floats, float]:
@@ -140,13 +140,15 @@ def _attack_voltages(
         demands = demands_of(day, views, int(result["task"]))
         places = [(int(b), int(t)) for name in ("low", "high") for b, t, _ in shown[name]]
         stands = {place: _planned(limits, shown, place) for place in places}
-        how = "places of a refused plan, taken to stand at their limits"
+        how = "violations of a rejected plan, assumed to be at their limits"
         chosen = voltage_equations(limits, stands)
         rows, beyond = attack_equations(day, views, site, chosen, demands, how)
         found, controls = found + rows, controls + beyond
         voltage = flows(limits.tree, *demands).voltage_squared
         exact = voltage_equations(limits, {place: float(voltage[place]) for place in places})
-        rows, beyond = attack_equations(day, views, site, exact, demands, "voltages of places")
+        rows, beyond = attack_equations(
+            day, views, site, exact, demands, "voltages at the violations"
+        )
         controls += [row._replace(role=VOLTAGES) for row in rows if row.role == PUBLIC] + beyond
         found += attack_losses(day, site, shown, demands)
         own = register.voltage_limits
@@ -312,7 +314,7 @@ def _solved(
     rows: list[list[Recovered]] = [[], []]
     for factor in POWER_FACTORS:
         guess = np.array([least(one, known, site, factor) for one in chosen]).T * base
-        how = f"{what} in {count} intervals, likeliest demands that fit"
+        how = f"{what} in {count} intervals, most likely demands that fit"
         rows[0].append(beside(demand, known.role, guess[0], how))
         rows[1].append(
             beside(mixed, known.role, weights[0] * guess[0] + weights[1] * guess[1], how)
@@ -372,14 +374,14 @@ def _attack_products(views: RecordedViews, site: int) -> tuple[list[Recovered], 
     )
     how = "its share of the sums of products"
     rows = [
-        beside(target, PUBLIC, even, f"an even part of {len(own)} sums of products"),
+        beside(target, PUBLIC, even, f"an equal share of {len(own)} public inner products"),
         beside(target, OPERATOR, wide, f"{how}, by registered ranges"),
     ]
     columns = [even, np.log(np.maximum(even, 1e-12))]
     if not is_told_by_half(truth):
         how = "least squares on the sums, half known"
         rows.append(beside(target, PUBLIC, fitted(columns, truth), how))
-    others = beside(target, OTHERS, truth, "the sums less their own, which open to all")
+    others = beside(target, OTHERS, truth, "the public sums minus their own contributions")
     return [best(rows[::2]), rows[1]], [others]
 
 
@@ -403,7 +405,10 @@ def attack_signs(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
     told = [part for part in columns.values() if np.ptp(part) > 0.0]
     guess = np.zeros_like(truth) if is_told_by_half(truth) else fitted(told, truth)
     judged = sum(1 for one in views.opened if "stiffer" in one)
-    how = f"least squares on {judged} rounds of signs, directions and rows, fitted to half of it"
+    how = (
+        f"least squares on {judged} rounds of signs, directions and constraints, fitted to "
+        "half of the truth"
+    )
     return [beside(target, PUBLIC, guess, how)]
 
 
@@ -422,7 +427,7 @@ def _attack_prices(day: Day, views: RecordedViews, site: int) -> list[Recovered]
     truth = views.coordination.price_p[site] / hours
     measure = f"{day.currency}/MWh"
     target = Target("its prices", 0, "", np.arange(len(truth)), truth, measure, 1.0)
-    how = "tariffs where the substation's price stands at one"
+    how = "the tariff wherever the substation's price equals it"
     return [beside(target, PUBLIC, guess / hours, how)._replace(is_in_table=True)]
 
 

@@ -201,7 +201,10 @@ def _attack_shares(
         shares = [views.parties[p].shares(target.task, target.name) for p in coalition]
         known = views.known_part(coalition, target.task, target.name)
         own = [_numbers(one[target.places]) * target.factor for one in (*shares, known)]
-        guesses = {"a share read as the number": own[0], "all that known seeds leave": own[-1]}
+        guesses = {
+            "a share taken as the value": own[0],
+            "the input minus the expansion of the known seeds": own[-1],
+        }
         if not is_told_by_half(target.truth):
             how = "least squares on shares, fitted to half of the truth"
             guesses[how] = fitted(own, target.truth)
@@ -225,7 +228,7 @@ def _slacks(
     )
     truth = bound.truth[plan.places] - plan.truth
     target = plan._replace(quantity="slack identity", truth=truth)
-    how = "share of the upper bound less share of the plan"
+    how = "share of the upper bound minus share of the plan"
     return [beside(target, _named(coalition), _numbers(shown) * plan.factor, how)]
 
 
@@ -243,7 +246,7 @@ def _beyond_the_bound(views: RecordedViews, targets: Sequence[Target]) -> list[R
                 target,
                 f"any {count} parties, beyond the bound",
                 guess,
-                "interpolated: what the bound is for",
+                "interpolated from more shares than the threshold",
             )
         )
     return found
@@ -288,7 +291,7 @@ def _recognise(day: Day, views: RecordedViews, site: int, draw: Randomness) -> R
         1.0 - likeness[site],
         1.0 if is_found else 0.0,
         "1 - correlation",
-        f"correlation with the same bids shared anew, {len(likeness)} sites of its shape",
+        f"correlation with fresh shares of the same bids, among {len(likeness)} sites of its shape",
     )
 
 
@@ -339,16 +342,16 @@ def _all_others(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
     others = float(np.delete(stand.cost, site).sum())
     if stand.exchange_cost is None:
         left = shown = stand.total - others - known
-        basis = "the total cost, as if the rest were nothing"
+        basis = "the total cost, assuming that all other costs are zero"
     else:
         left, shown = stand.exchange_cost - known, stand.total - stand.exchange_cost - others
-        basis = "total cost less their own, which opens to all"
+        basis = "the public total cost minus their own costs"
     guess = tariff * (left / float(tariff @ tariff)) * day.network.base_mva
     own = np.array([float(stand.cost[site])])
     role, target = "all other sites together", _demand(day, views, site)
     cost = Target("cost of its devices", 0, "", np.arange(1), own, day.currency, 1.0)
     return [
-        beside(target, role, guess, "least demand that fits the cost of the exchange"),
+        beside(target, role, guess, "smallest demand that fits the cost of the exchange"),
         beside(cost, role, np.array([shown]), basis),
     ]
 
@@ -386,7 +389,7 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
         schedule = Target("schedule", 0, "", powers, plan, "MW", 1.0)
         groups = len(plan) // day.interval_count
         fed = np.tile(np.abs(wide) / max(groups, 1), groups)
-        how = "the same, shared evenly among its devices"
+        how = "the same estimate, divided evenly among its devices"
         found.append(beside(schedule, "operator", fed, how))
     return found
 
@@ -400,7 +403,7 @@ def _attack_payment(day: Day, views: RecordedViews, site: int) -> list[Recovered
     profile = metered if abs(worth) > EXACT else np.ones_like(metered)
     base = day.network.base_mva
     guess = paid / float(tariff @ profile) * profile * base
-    role, how = "payer", "its payment at the tariff, spread as the substation's exchange"
+    role, how = "payer", "its payment at the tariff, spread over the substation's profile"
     energy = np.array([float(demand_p[site].sum()) * base * day.horizon.hours])
     spent = Target("energy of the day", 0, "", np.arange(1), energy, "MWh", 1.0)
     return [
