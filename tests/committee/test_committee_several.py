@@ -134,7 +134,7 @@ def test_a_journal_keeps_what_each_question_needs() -> None:
         QuestionRecord("a", ReputationsUpdated(2)),
         ReputationsUpdated(9),
     ]
-    kept = retention_for(("a", "b"), party.needed)(records)
+    kept = retention_for(("a", "b"), party.records_to_retain)(records)
     assert kept == [
         QuestionRecord("a", ReputationsUpdated(2)),
         QuestionRecord("b", ReputationsUpdated(5)),

@@ -43,7 +43,7 @@ from veilgrid.sealed.schedule import COARSEST, TaskSchedule
 from veilgrid.sealed.task_kinds import ANSWER, STATE
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.leakage.insiders import (
-    Remembering,
+    RecordingGroup,
     attack_dispute,
     attack_total,
     between,
@@ -106,7 +106,7 @@ def test_a_site_that_has_penalties_raised_reads_the_total_no_finer_for_it(
             return [*own[: 2 * times + 1], own[2 * times + 1] - 2**45, *own[2 * times + 2 :]]
         return [*last, *own[len(last) :]] if kind == STATE and iteration == at else own
 
-    def played() -> tuple[Remembering, np.ndarray]:
+    def played() -> tuple[RecordingGroup, np.ndarray]:
         group = play_up_to(day, limits, SeededRandomness(1), {me: lie}, at)
         states = [np.array(one[:times]) for bus, one in group.shared[at].items() if bus != me]
         rigid = [site.load_p for bus, site in enumerate(day.sites) if bus not in day.flexible]

@@ -20,7 +20,7 @@ from veilgrid.scenario.folders import save_scenario
 from veilgrid.sealed.iteration.network_step import UNMET_BITS, excess_of
 from veilgrid.sealed.proofs.ac_power_flow import electrical_check
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.leakage.ground_truth import is_unmet, relieved, stand_of
+from veilgrid.study.leakage.ground_truth import final_demands, is_unmet, relieved
 from veilgrid.study.leakage.limits import (
     AMOUNTS,
     attack_limits,
@@ -104,7 +104,7 @@ def test_pulls_open_behind_pads_and_two_parties_take_these_off(unmet: RecordedVi
 
 def test_where_no_plan_is_the_truth_is_what_sites_answered_last(unmet: RecordedViews) -> None:
     """What opened of all together must be the sum of what attacks are scored against."""
-    day, stand = UNMET.day(), stand_of(UNMET.day(), unmet)
+    day, stand = UNMET.day(), final_demands(UNMET.day(), unmet)
     paid = day.exchange_cost(stand.demand_p.sum(axis=0))
     assert stand.cost.sum() + paid == pytest.approx(stand.total)
     assert stand.exchange_cost is None, "it opens with a plan only"

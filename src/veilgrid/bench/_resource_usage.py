@@ -60,5 +60,5 @@ def in_turn(main: Callable[[list[str]], None], commands: str) -> None:
             if ended.code not in (0, 1) or not answer.getvalue().strip():
                 raise SystemExit(ended.code or 1) from None
         used = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
-        seconds = sum(one.ru_utime + one.ru_stime for one in used)
-        print(json.dumps([seconds, max(one.ru_maxrss for one in used) * 1024 / 1e6]))
+        seconds = sum(usage.ru_utime + usage.ru_stime for usage in used)
+        print(json.dumps([seconds, max(usage.ru_maxrss for usage in used) * 1024 / 1e6]))

@@ -100,8 +100,8 @@ def _lines(kind: str, size: int) -> Iterator[str]:
     elif kind == "capacity":
         yield "device,capacity_kw,failure_probability"
         sizes, chances = draw.choice([2, 3.5, 5, 7.5, 11], size), draw.choice([0.01, 0.05], size)
-        for row, one in enumerate(zip(sizes.tolist(), chances.tolist(), strict=True)):
-            yield f"d{row},{one[0]},{one[1]}"
+        for row, device in enumerate(zip(sizes.tolist(), chances.tolist(), strict=True)):
+            yield f"d{row},{device[0]},{device[1]}"
     else:
         yield "participant,side,price,quantity"
         is_buy = draw.random(size) < 0.5
@@ -117,5 +117,7 @@ def _typical(arguments: Sequence[str], least: Sequence[str]) -> tuple[Usage, Usa
     runs = [measured(arguments, least)]
     while sum(start.seconds + more.seconds for start, more in runs) < REPEATED_S:
         runs.append(measured(arguments, least))
-    start, more = (Usage(*map(median, zip(*one, strict=True))) for one in zip(*runs, strict=True))
+    start, more = (
+        Usage(*map(median, zip(*usages, strict=True))) for usages in zip(*runs, strict=True)
+    )
     return start, more

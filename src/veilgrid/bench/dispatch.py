@@ -122,8 +122,8 @@ def in_child(scenario: str, scheme: str, count: int, timeout_s: float) -> Row | 
                 "scheme out"
             )
         raise SetupError(f"benchmark of {scheme} failed: {why}")
-    found: Row = json.loads(done.stdout.splitlines()[-1])
-    return found
+    row: Row = json.loads(done.stdout.splitlines()[-1])
+    return row
 
 
 def bench_dispatch(

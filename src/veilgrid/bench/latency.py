@@ -18,22 +18,22 @@ DELAY_MAX_MS = 2000.0
 
 def round_trips(asked: str) -> tuple[float, ...]:
     """Parse a list of round-trip times in milliseconds, reporting all invalid entries."""
-    findings, found = [], []
-    for one in [part.strip() for part in asked.split(",")] if asked else []:
+    findings, delays = [], []
+    for entry in [part.strip() for part in asked.split(",")] if asked else []:
         try:
-            value = float(one)
+            value = float(entry)
         except ValueError:
             value = -1.0
         if 0.0 <= value <= DELAY_MAX_MS:
-            found.append(value)
+            delays.append(value)
         else:
             advice = f"use milliseconds from 0 to {DELAY_MAX_MS:.0f}, such as 0.5,20"
             findings.append(
-                Finding("--delay-ms", f"{one!r} is not a valid round-trip time", advice)
+                Finding("--delay-ms", f"{entry!r} is not a valid round-trip time", advice)
             )
     if findings:
         raise InputError(findings)
-    return tuple(found)
+    return tuple(delays)
 
 
 def check_rights(by: str) -> None:
@@ -90,13 +90,13 @@ def check_model(
     """
     rows, before = [], _run(day, parties, timeout_s, None).seconds
     for round_trip_ms in round_trips_ms:
-        found, told = _apart(day, parties, round_trip_ms, by=by, timeout_s=timeout_s)
+        run, link = _run_with_delay(day, parties, round_trip_ms, by=by, timeout_s=timeout_s)
         after = _run(day, parties, timeout_s, None).seconds
-        rows.append(_row(len(day.sites), (before, after), found, told))
+        rows.append(_row(len(day.sites), (before, after), run, link))
         tell(
-            f"{round_trip_ms:g} ms by {told['by']}: {found.seconds:.2f} s; on loopback before and "
-            f"after {before:.2f} and {after:.2f} s, {found.rounds} rounds, {found.trips} trips of "
-            f"{told['round_trip_ms'] / 2:.3f} ms: the model says {rows[-1]['peer']:.2f} s"
+            f"{round_trip_ms:g} ms by {link['by']}: {run.seconds:.2f} s; on loopback before and "
+            f"after {before:.2f} and {after:.2f} s, {run.rounds} rounds, {run.trips} trips of "
+            f"{link['round_trip_ms'] / 2:.3f} ms: the model says {rows[-1]['peer']:.2f} s"
         )
         before = after
     return rows
@@ -113,23 +113,23 @@ def _run(day: Day, parties: int, timeout_s: float, wiring: Any) -> SealedRun:
     )
 
 
-def _apart(
+def _run_with_delay(
     day: Day, parties: int, round_trip_ms: float, *, by: str, timeout_s: float
 ) -> tuple[SealedRun, Row]:
     nodes = [*(NodeId(f"party-{k}") for k in range(1, parties + 1)), SITES, AGENT_NODE]
     with apart(by, nodes, round_trip_ms / 2e3) as wiring:
         found_ms = wiring.round_trip_s() * 1e3
-        told: Row = {"delay_ms": round_trip_ms, "round_trip_ms": found_ms, "by": wiring.what}
+        link: Row = {"delay_ms": round_trip_ms, "round_trip_ms": found_ms, "by": wiring.what}
         run = _run(day, parties, timeout_s, wiring)
     if run.trips == 0:
         raise RunAborted("the day ended without a message")
-    return run, told
+    return run, link
 
 
-def _row(sites: int, near: tuple[float, float], run: SealedRun, told: Row) -> Row:
-    model = predicted(sum(near) / 2.0, run.trips, told["round_trip_ms"])
+def _row(sites: int, near: tuple[float, float], run: SealedRun, link: Row) -> Row:
+    model = predicted(sum(near) / 2.0, run.trips, link["round_trip_ms"])
     return {
-        "what": f"sealed, {sites} sites, {told['delay_ms']:g} ms apart, beside the model",
+        "what": f"sealed, {sites} sites, {link['delay_ms']:g} ms apart, beside the model",
         "ours": run.seconds,
         "peer": model,
         "ratio": model / run.seconds,
@@ -142,5 +142,5 @@ def _row(sites: int, near: tuple[float, float], run: SealedRun, told: Row) -> Ro
         "trips": run.trips,
         "megabytes": run.octets_a_party / 1e6,
         "loopback_seconds": list(near),
-        **told,
+        **link,
     }

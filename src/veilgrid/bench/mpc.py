@@ -118,7 +118,7 @@ def measured(workload: Workload, n: int) -> dict[str, float]:
             reason = outcome.get("reason", "a result differs from the cleartext result")
             raise RunAborted(f"{workload.kind} with {n} parties: {reason}")
     return {
-        "seconds": max(one.seconds - sum(one.outcome_seconds[:-1]) for one in results),
+        "seconds": max(result.seconds - sum(result.outcome_seconds[:-1]) for result in results),
         "octets": max(result.octets_sent for result in results),
         "peak": max(result.peak_memory_octets for result in results),
         "processor_seconds": max(result.processor_seconds for result in results),
@@ -140,6 +140,6 @@ def _peer(kind: str, count: int) -> dict[str, float] | None:
         )
     for line in done.stdout.splitlines():
         if line.startswith("RESULT "):
-            found: dict[str, float] = json.loads(line.removeprefix("RESULT "))
-            return found
+            measurement: dict[str, float] = json.loads(line.removeprefix("RESULT "))
+            return measurement
     return None

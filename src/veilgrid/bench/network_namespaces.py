@@ -145,8 +145,8 @@ class Namespaces:
                 asking = socket.create_connection((self.host(there), port), timeout=10)
             answering, _ = server.accept()
         with asking, answering:
-            for one in (asking, answering):
-                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            for endpoint in (asking, answering):
+                endpoint.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             return median(_ping(asking, answering) for _ in range(_PINGS))
 
     # -- set up ----------------------------------------------------------------------------------
@@ -178,10 +178,10 @@ class Namespaces:
             fcntl.ioctl(device, _TUN_SET_OFFLOAD, _OFFLOAD)
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as tool:
                 for request, address in ((_SET_ADDRESS, host), (_SET_MASK, "255.255.0.0")):
-                    told = struct.pack(
+                    ifreq = struct.pack(
                         "16sHH4s8x", _DEVICE, socket.AF_INET, 0, socket.inet_aton(address)
                     )
-                    fcntl.ioctl(tool, request, told)
+                    fcntl.ioctl(tool, request, ifreq)
                 for name in (_DEVICE, b"lo"):
                     fcntl.ioctl(tool, _SET_FLAGS, struct.pack("16sH22x", name, _UP_AND_RUNNING))
         except OSError as error:

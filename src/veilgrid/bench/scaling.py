@@ -103,8 +103,8 @@ def start_up(*, is_cold: bool) -> dict[str, Any]:
         "seconds": seconds,
         "megabytes": None,
         "rounds": None,
-        "peak_megabytes": max(one.peak_memory_octets for one in results) / 1e6,
-        "processor_seconds": max(one.processor_seconds for one in results),
+        "peak_megabytes": max(result.peak_memory_octets for result in results) / 1e6,
+        "processor_seconds": max(result.processor_seconds for result in results),
     }
 
 

@@ -38,31 +38,31 @@ def bench_sealed(
     for size in sizes:
         count = max(1, round(size / feeder))
         day = copies(opened, count).day()
-        found = run_sealed(
+        run = run_sealed(
             day,
             Limits.of(day.network),
             party_count=party_count,
             degree=(party_count - 1) // 2,
             timeout_s=timeout_s,
         )
-        plan = found.coordination
+        plan = run.coordination
         cost = day.cost(plan.setpoints) if plan.setpoints else None
         ours: dict[str, Any] = {
-            "ours": found.seconds,
+            "ours": run.seconds,
             "unit": "s",
             "sites": len(day.sites),
             "parties": party_count,
             "iterations": plan.iteration_count,
             "status": str(plan.status),
             "cost": cost,
-            "rounds": found.rounds,
-            "trips": found.trips,
-            "megabytes": found.octets_a_party / 1e6,
-            "memory_mib": found.peak_megabytes * 1e6 / 2**20,
-            "processor_seconds": list(found.processor_seconds),
+            "rounds": run.rounds,
+            "trips": run.trips,
+            "megabytes": run.octets_a_party / 1e6,
+            "memory_mib": run.peak_megabytes * 1e6 / 2**20,
+            "processor_seconds": list(run.processor_seconds),
         }
         for place, milliseconds in ROUND_TRIPS_MS.items():
-            ours[f"{place}_seconds"] = predicted(found.seconds, found.trips, milliseconds)
+            ours[f"{place}_seconds"] = predicted(run.seconds, run.trips, milliseconds)
         tell(f"sealed, {len(day.sites)} sites: {plan.status}")
         rows += _beside(scenario, peers, count, ours, timeout_s)
         if round_trips_ms:

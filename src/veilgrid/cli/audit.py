@@ -60,20 +60,37 @@ VERDICTS = {
 }
 """What each scheme hides and what it does not, in plain words."""
 
+_LABELS = {
+    "who got the exact amounts, which stay shut": "an observer of the exact, secret violations",
+    "who got the exact extremes, which stay shut": "an observer of the exact, secret extremes",
+    "who got the voltages, which stay shut": "an observer of the secret voltages",
+    "a party whose numbers differ": "a party with other public parameters",
+    "lasting keys": "long-term keys",
+    "keys of the day": "ephemeral keys",
+    "beyond the bound": "above the threshold",
+    "of whom it is told best": "of the most exposed site",
+    "what the states of all others add up to": "sum of the other sites' ADMM states",
+    "comes from rows": "comes from network limits",
+    "what opens behind pads, and its changes,": "padded outputs and their differences",
+    "what opens behind pads on two days is": "padded outputs of two days are",
+    "what is said and opened on two days is": "transcripts of two days are",
+}
+"""Display wording for parts of roles, quantities and tests, whose JSON values are stable."""
+
 
 def largest(day: Day) -> int:
     """Return the site with most variables: it has the most data to reveal."""
     return max(range(len(day.sites)), key=lambda i: len(day.sites[i].linear))
 
 
-def audit_summary(found: Audit) -> dict[str, Any]:
+def audit_summary(result: Audit) -> dict[str, Any]:
     """Return the keys of ``audit --json`` [contract]."""
     return {
-        "scheme": found.scheme,
-        "site": found.site,
-        "recovered": [_row(row) for row in found.recovered],
-        **_tests(found),
-        "verdict": _verdict(found),
+        "scheme": result.scheme,
+        "site": result.site,
+        "recovered": [_row(row) for row in result.recovered],
+        **_tests(result),
+        "verdict": _verdict(result),
     }
 
 
@@ -82,10 +99,10 @@ def _verdict(result: Audit) -> str:
     plain = VERDICTS.get(result.scheme, "")
     if result.scheme != "sealed":
         return plain
-    got = [row for row in result.recovered if row.share_recovered > 0.0 and not row.is_in_table]
-    apart = [test for test in result.tests if not test.is_passed]
-    leaks = [f"{row.role} recovered {row.share_recovered:.0%} of {row.quantity}" for row in got]
-    leaks += [f"test failed for {test.role}: {test.what}" for test in apart]
+    leaked = [row for row in result.recovered if row.share_recovered > 0.0 and not row.is_in_table]
+    failed = [test for test in result.tests if not test.is_passed]
+    leaks = [f"{row.role} recovered {row.share_recovered:.0%} of {row.quantity}" for row in leaked]
+    leaks += [f"test failed for {test.role}: {test.what}" for test in failed]
     return f"LEAK: {'; '.join(leaks)}." if leaks else plain
 
 
@@ -106,7 +123,7 @@ def _row(row: Recovered) -> dict[str, Any]:
 
 
 def _tests(result: Audit) -> dict[str, Any]:
-    """Return tests and controls of an audit that has any."""
+    """Return the statistical tests and the controls of an audit, if it has any."""
     if not result.tests:
         return {}
     tests = [
@@ -240,8 +257,8 @@ def _show(summary: dict[str, Any], name: str) -> None:
     for row in summary["recovered"]:
         blind = [_amount(row.get("baseline_error"), row["unit"])] if is_compared else []
         table.add_row(
-            row["quantity"] + (" (all options on)" if row["options"] else ""),
-            row["role"],
+            _label(row["quantity"]) + (" (all options on)" if row["options"] else ""),
+            _label(row["role"]),
             f"{100.0 * row['share_recovered']:.0f} %",
             _amount(row["max_error"], row["unit"]),
             *blind,
@@ -252,6 +269,13 @@ def _show(summary: dict[str, Any], name: str) -> None:
     if "tests" in summary:
         _show_tests(summary, console)
     console.print(summary["verdict"])
+
+
+def _label(text: str) -> str:
+    """Return a role, a quantity or a test in its display wording."""
+    for stable, display in _LABELS.items():
+        text = text.replace(stable, display)
+    return text
 
 
 def _amount(value: float | None, unit: str) -> str:
@@ -269,10 +293,10 @@ def _show_tests(summary: dict[str, Any], console: Console) -> None:
         table.add_column(title)
     for row in summary["tests"]:
         verdict = "indistinguishable" if row["passed"] else "DISTINGUISHABLE"
-        table.add_row(
-            row["what"], row["role"], f"{row['samples']:,}", f"{row['p_least']:.3f}", verdict
-        )
+        samples, p_value = f"{row['samples']:,}", f"{row['p_least']:.3f}"
+        table.add_row(_label(row["what"]), _label(row["role"]), samples, p_value, verdict)
     console.print(table)
     for row in summary["controls"]:
         share = 100.0 * row["share_recovered"]
-        console.print(f"control: {row['role']}: {row['quantity']} {share:.0f} % ({row['how']})")
+        subject = _label(f"{row['role']}: {row['quantity']}")
+        console.print(f"control: {subject} {share:.0f} % ({row['how']})")

@@ -185,7 +185,7 @@ def questions_of(file: CommitteeFile | QuestionsFile) -> Questions:
     """Return the queries by name, each with the sources that take part in it."""
     if isinstance(file, CommitteeFile):
         return {"": file}
-    return {one.name: _alone(one, file) for one in file.question}
+    return {query.name: _alone(query, file) for query in file.question}
 
 
 def _alone(asked: NamedQuestion, file: QuestionsFile) -> CommitteeFile:
@@ -193,7 +193,7 @@ def _alone(asked: NamedQuestion, file: QuestionsFile) -> CommitteeFile:
     common: dict[str, Any] = {
         name: getattr(asked, name) for name in QuestionTable.__struct_fields__
     }
-    source = tuple(one for one in file.source if asked.takes(one))
+    source = tuple(source for source in file.source if asked.takes(source))
     return CommitteeFile(format=file.format, source=source, **common)
 
 
@@ -202,10 +202,10 @@ def _capacity_of(file: CommitteeFile) -> Query:
     from veilgrid.analytics.capacity.program import FailureModel
     from veilgrid.committee.capacity_query import Fleet, FleetCapacity
 
-    bounds = np.array([(one.lower, one.upper) for one in file.source], np.float64)
-    failure = np.array([one.failure for one in file.source], np.float64).T
+    bounds = np.array([(source.lower, source.upper) for source in file.source], np.float64)
+    failure = np.array([source.failure for source in file.source], np.float64).T
     fleet = Fleet(
-        tuple(one.name for one in file.source),
+        tuple(source.name for source in file.source),
         np.maximum(bounds[:, 0], 0.0),  # Below zero is for what the same source sells or feeds in.
         bounds[:, 1],
         file.scenarios,
@@ -216,13 +216,13 @@ def _capacity_of(file: CommitteeFile) -> Query:
 
 
 def _market_of(file: CommitteeFile) -> MarketQuery:
-    bounds = np.array([(one.lower, one.upper) for one in file.source], np.float64)
+    bounds = np.array([(source.lower, source.upper) for source in file.source], np.float64)
     prices = Prices(
         lower=Fraction(str(file.price_lower or 0.0)),
         upper=Fraction(str(file.price_upper)),
         step=Fraction(str(file.price_step)),
     )
-    names = [one.name for one in file.source]
+    names = [source.name for source in file.source]
     return MarketQuery(names, bounds[:, 0], bounds[:, 1], prices, file.rule, file.minimum)
 
 
@@ -234,12 +234,12 @@ def agreed_on(
     degree_min: int | None = None,
 ) -> dict[str, "Agreed"]:
     """Return the shared configuration of each query."""
-    found = {}
+    by_name = {}
     for question, file in questions.items():
         name = scoped(committee, question)
         terms = Terms(name.encode(), tuple(party_names), degree, degree_min)
-        found[question] = Agreed(name, file, terms, question)
-    return found
+        by_name[question] = Agreed(name, file, terms, question)
+    return by_name
 
 
 @dataclass(frozen=True)
@@ -281,8 +281,15 @@ class Agreed:
         if file.function == MARKET:
             return _market_of(file)
         sources = tuple(
-            Source(one.name, one.tier, one.lower, one.upper, one.baseline, one.reliability)
-            for one in file.source
+            Source(
+                source.name,
+                source.tier,
+                source.lower,
+                source.upper,
+                source.baseline,
+                source.reliability,
+            )
+            for source in file.source
         )
         if file.epsilon is None:
             return AggregateQuery(file.question(), sources)
@@ -295,7 +302,7 @@ class Agreed:
     @cached_property
     def rows(self) -> Mapping[str, int]:
         """The row index of each source."""
-        return {one.name: row for row, one in enumerate(self.file.source)}
+        return {source.name: row for row, source in enumerate(self.file.source)}
 
     def invitation(self, source: str) -> bytes:
         """Return the public key of a source's invitation."""

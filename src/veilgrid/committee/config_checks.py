@@ -38,8 +38,8 @@ def check_committee(file: CommitteeFile | QuestionsFile, where: str) -> None:
         findings.append(Finding(f"{where}, key format", problem, "make the folder anew"))
     if isinstance(file, QuestionsFile):
         findings += _names_that_do_not_fit(file, where)
-    for name, one in questions_of(file).items():
-        findings += _asked_wrongly(one, f"{where}, question {name}" if name else where)
+    for name, query in questions_of(file).items():
+        findings += _asked_wrongly(query, f"{where}, question {name}" if name else where)
     findings += _sources_that_do_not_fit(file.source, where)
     if findings:
         raise ConfigError(findings)
@@ -48,18 +48,18 @@ def check_committee(file: CommitteeFile | QuestionsFile, where: str) -> None:
 def _names_that_do_not_fit(file: QuestionsFile, where: str) -> Iterator[Finding]:
     if not file.question:
         yield Finding(f"{where}, key question", "has no entry")
-    names = [one.name for one in file.question]
-    known = {one.name for one in file.source}
-    for one in file.question:
-        here = f"{where}, question {one.name[:40]}"
-        if not _NAME.fullmatch(one.name):
+    names = [query.name for query in file.question]
+    known = {entry.name for entry in file.source}
+    for query in file.question:
+        here = f"{where}, question {query.name[:40]}"
+        if not _NAME.fullmatch(query.name):
             advice = "at most 40 letters, digits, - and _"
-            yield Finding(f"{here}, key name", f"is {one.name[:80]!r}", advice)
-        if names.count(one.name) > 1:
+            yield Finding(f"{here}, key name", f"is {query.name[:80]!r}", advice)
+        if names.count(query.name) > 1:
             yield Finding(here, "stands there twice")
-        for tier in sorted(set(one.tiers) - set(TIERS)):
+        for tier in sorted(set(query.tiers) - set(TIERS)):
             yield Finding(f"{here}, key tiers", f"has {tier!r}", f"one of {', '.join(TIERS)}")
-        for name in sorted(set(one.sources) - known):
+        for name in sorted(set(query.sources) - known):
             yield Finding(f"{here}, key sources", f"has {name[:80]!r}, which is no source")
 
 
@@ -112,9 +112,9 @@ def _figure_that_is_not_offered(file: CommitteeFile, where: str) -> Iterator[Fin
     try:
         file.question()
     except InputError as error:
-        for one in error.findings:
-            here = f"{where}, key {one.where.removeprefix('--')}"
-            yield Finding(here, one.problem, one.advice)
+        for finding in error.findings:
+            here = f"{where}, key {finding.where.removeprefix('--')}"
+            yield Finding(here, finding.problem, finding.advice)
 
 
 def _fleet_that_does_not_fit(file: CommitteeFile, where: str) -> Iterator[Finding]:
@@ -130,11 +130,11 @@ def _fleet_that_does_not_fit(file: CommitteeFile, where: str) -> Iterator[Findin
         yield Finding(f"{where}, key chances", problem, f"one each, at most {SCENARIO_COUNT_MAX}")
     elif min(chances) < 0 or abs(sum(chances) - 1) > 1e-9:
         yield Finding(f"{where}, key chances", f"add up to {sum(chances):g}", "they are 1 in all")
-    for one in file.source:
-        is_probable = all(0 <= chance <= 1 for chance in one.failure)
-        if len(one.failure) != count or not is_probable:
+    for source in file.source:
+        is_probable = all(0 <= chance <= 1 for chance in source.failure)
+        if len(source.failure) != count or not is_probable:
             advice = "a probability of each scenario"
-            yield Finding(f"{where}, {one.name[:40]}, key failure", "does not fit", advice)
+            yield Finding(f"{where}, {source.name[:40]}, key failure", "does not fit", advice)
 
 
 def _prices_that_do_not_fit(file: CommitteeFile, where: str) -> Iterator[Finding]:
@@ -151,13 +151,13 @@ def _prices_that_do_not_fit(file: CommitteeFile, where: str) -> Iterator[Finding
 
 def _sources_that_do_not_fit(sources: Sequence[SourceEntry], where: str) -> Iterator[Finding]:
     seen: set[str] = set()
-    for number, one in enumerate(sources, 1):
-        here = f"{where}, source {number} ({one.name[:40]})"
-        if one.name in seen:
+    for number, source in enumerate(sources, 1):
+        here = f"{where}, source {number} ({source.name[:40]})"
+        if source.name in seen:
             yield Finding(here, "stands there twice")
-        if one.tier not in TIERS:
-            yield Finding(f"{here}, key tier", f"is {one.tier!r}", f"one of {', '.join(TIERS)}")
-        if not np.isfinite([one.lower, one.upper]).all() or one.lower > one.upper:
-            problem = f"lower bound {one.lower:g}, upper bound {one.upper:g}"
+        if source.tier not in TIERS:
+            yield Finding(f"{here}, key tier", f"is {source.tier!r}", f"one of {', '.join(TIERS)}")
+        if not np.isfinite([source.lower, source.upper]).all() or source.lower > source.upper:
+            problem = f"lower bound {source.lower:g}, upper bound {source.upper:g}"
             yield Finding(here, problem, "both are numbers, the lower one first")
-        seen.add(one.name)
+        seen.add(source.name)

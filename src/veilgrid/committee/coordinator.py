@@ -149,7 +149,9 @@ class CommitteeCoordinator:
         match event:
             case TimerFired(name) if name == START:
                 # A party that has them already says so again.
-                return [effect for one in self._joined.values() for effect in self._hand_on(one)]
+                return [
+                    effect for joined in self._joined.values() for effect in self._hand_on(joined)
+                ]
             case TimerFired(name) if name.startswith(_WINDOW):
                 return self._close(int(name.removeprefix(_WINDOW)))
             case Received(sender, Due(time_s)) if sender == self.me:
@@ -205,7 +207,9 @@ class CommitteeCoordinator:
         if not self._budget.allows(time_s, number):
             self._caller = None
             return [*before, Decide(Failed(time_s, "the privacy budget of the day is spent"))]
-        self._failures = [one for one in self._failures if not self._is_settled(one, number)]
+        self._failures = [
+            failure for failure in self._failures if not self._is_settled(failure, number)
+        ]
         timing = self._timing
         self._caller = RoundCoordinator(
             self.me,
@@ -214,7 +218,7 @@ class CommitteeCoordinator:
             verify_keys=self._keys,
             records=[
                 *self._former,
-                *(Concluded(one) for one in self._failures),
+                *(Concluded(failure) for failure in self._failures),
                 *(Present(party_index, last) for party_index, last in self._present.items()),
             ],
             resend_ns=timing.patience_ns,
@@ -347,9 +351,9 @@ class CommitteeCoordinator:
         return ""
 
     def _is_invited(self, enrolment: wire.Enrolment) -> bool:
-        said = wire.statement(self._agreed.name, enrolment.source, enrolment.verify_key)
+        statement = wire.statement(self._agreed.name, enrolment.source, enrolment.verify_key)
         invitation = self._agreed.invitation(enrolment.source)
-        return verify(invitation, wire.ENROLMENT, said, enrolment.signature)
+        return verify(invitation, wire.ENROLMENT, statement, enrolment.signature)
 
     def _hand_on(self, joined: Joined) -> list[Effect]:
         return [Send(name, joined) for name in self._agreed.terms.names(joined.members)]
@@ -372,21 +376,28 @@ class CommitteeCoordinator:
         if admitted.reason:
             return [_told(ticket, admitted.source, "refused", admitted.reason)]
         answer = wire.Answer(
-            "registered", receipts=tuple(receipts[one] for one in admitted.members)
+            "registered", receipts=tuple(receipts[member] for member in admitted.members)
         )
         return [Persist(self._joined[key]), Decide(SourceAnswer(ticket, admitted.source, answer))]
 
     def _take(self, ticket: int, reading: wire.Reading) -> list[Effect]:
         """Forward a source's message, or reply with the reason for rejecting it."""
-        said, held = reading.submission, self._held
-        source, submission = said.client, Submission(**msgspec.structs.asdict(said))
-        if held is not None and said.session in held.times_s:
+        message, held = reading.submission, self._held
+        source, submission = message.client, Submission(**msgspec.structs.asdict(message))
+        if held is not None and message.session in held.times_s:
             if refused := self._not_genuine(ticket, reading, held.members):
                 return refused
             held.waiting[source] = submission
             held.tickets.append(ticket)
             return []
-        round_ = next((one for one in self._rounds.values() if one.session == said.session), None)
+        round_ = next(
+            (
+                candidate
+                for candidate in self._rounds.values()
+                if candidate.session == message.session
+            ),
+            None,
+        )
         if round_ is None or held is not None:
             detail = "the round is over or unknown here; ask for the next"
             return [_told(ticket, source, "again", detail)]
@@ -406,11 +417,11 @@ class CommitteeCoordinator:
             return [_told(ticket, source, "refused", "the message is not signed with its key")]
         return []
 
-    def _take_for(self, round_: _Round, ticket: int, said: Submission) -> list[Effect]:
+    def _take_for(self, round_: _Round, ticket: int, submission: Submission) -> list[Effect]:
         """Forward a message that is valid only in its own round."""
-        source = said.client
+        source = submission.client
         if source in round_.sent:
-            if round_.sent[source] != said.correction:
+            if round_.sent[source] != submission.correction:
                 detail = "the round has another reading of this source"
                 return [_told(ticket, source, "repeated", detail)]
             if round_.answer is not None:
@@ -421,9 +432,9 @@ class CommitteeCoordinator:
             is_again = round_.answer is not None and round_.answer.reason == "again"
             detail = f"round {round_.call.number} takes no more readings"
             return [_told(ticket, source, "again" if is_again else "late", detail)]
-        round_.sent[source] = said.correction
+        round_.sent[source] = submission.correction
         round_.tickets.append(ticket)
-        sent: list[Effect] = [Send(name, said) for name in self._names(round_)]
+        sent: list[Effect] = [Send(name, submission) for name in self._names(round_)]
         is_whole = len(round_.sent) == len(self._agreed.rows)
         return [*sent, *(self._close(round_.call.number) if is_whole else [])]
 
@@ -447,8 +458,8 @@ class CommitteeCoordinator:
             if entry.former != round_.former:
                 self._held.keep_only(round_.session)
             lapsed = self._held.lapsed()
-        told: list[Effect] = [Decide(Lapsed(lapsed))] if lapsed else []
-        return told if round_.is_open else [*told, *self._open(round_, party_index, entry)]
+        effects: list[Effect] = [Decide(Lapsed(lapsed))] if lapsed else []
+        return effects if round_.is_open else [*effects, *self._open(round_, party_index, entry)]
 
     def _open(self, round_: _Round, party_index: int, entry: Entry) -> list[Effect]:
         """Open a round to sources once more than ``degree`` parties take part."""
@@ -480,24 +491,24 @@ class CommitteeCoordinator:
         present = round_.sent if self._held is None else self._held.sessions
         missing = [name for name in self._agreed.rows if name not in present]
         messages = (*fresh.values(), Sent(round_.session, missing))
-        sent = [Send(name, one) for one in messages for name in self._names(round_)]
+        sent = [Send(name, message) for message in messages for name in self._names(round_)]
         return [*sent, Decide(RoundClosed(tuple(fresh)))]
 
-    def _on_found(self, party_index: int, found: PartyFigure) -> list[Effect]:
+    def _on_found(self, party_index: int, signed: PartyFigure) -> list[Effect]:
         """Publish a result as soon as more than ``degree`` parties have signed it."""
-        round_ = self._rounds.get(found.number)
+        round_ = self._rounds.get(signed.number)
         party = self._agreed.terms.parties[party_index - 1]
         if round_ is None or party_index not in round_.call.members or round_.answer is not None:
             return []
-        if not verify(self._keys[party], wire.FIGURE, found.figure, found.signature):
+        if not verify(self._keys[party], wire.FIGURE, signed.figure, signed.signature):
             return []
-        round_.found[str(party)] = found
-        alike = {name: one for name, one in round_.found.items() if one.figure == found.figure}
+        round_.found[str(party)] = signed
+        alike = {name: vote for name, vote in round_.found.items() if vote.figure == signed.figure}
         if len(alike) <= self._agreed.terms.degree:
             return []
-        signatures = {name: one.signature.hex() for name, one in sorted(alike.items())}
-        line = msgspec.json.encode(wire.SignedFigure(msgspec.Raw(found.figure), signatures))
-        published = Published(found.number, line)
+        signatures = {name: vote.signature.hex() for name, vote in sorted(alike.items())}
+        line = msgspec.json.encode(wire.SignedFigure(msgspec.Raw(signed.figure), signatures))
+        published = Published(signed.number, line)
         kept: list[Effect] = []
         if self._agreed.file.learns:  # Parties go by no older one, so it must not be lost.
             self._last, kept = line, [Persist(published)]
@@ -505,7 +516,7 @@ class CommitteeCoordinator:
             *kept,
             *(Send(name, published) for name in self._agreed.terms.parties),
             Decide(published),
-            self._answer(round_, self._with_summary(line, found.figure, alike)),
+            self._answer(round_, self._with_summary(line, signed.figure, alike)),
         ]
 
     def _with_summary(
@@ -513,7 +524,7 @@ class CommitteeCoordinator:
     ) -> wire.Answer:
         """Return the reply to sources: the result, and its summary if all signers signed that."""
         summary, pages = result_page.paginate(figure)
-        signatures = {name: one.summary_signature.hex() for name, one in alike.items()}
+        signatures = {name: vote.summary_signature.hex() for name, vote in alike.items()}
         signed = wire.SignedFigure(msgspec.Raw(summary), signatures)
         keys = {name: self._keys[NodeId(name)] for name in alike}
         if not pages or len(wire.signers_of(signed, keys, result_page.SUMMARY)) < len(alike):
@@ -522,13 +533,15 @@ class CommitteeCoordinator:
         return wire.Answer("figure", figure=line.decode(), summary=short, pages=pages)
 
 
-def needed(records: Sequence[CoordinatorRecord]) -> list[CoordinatorRecord]:
+def records_to_retain(records: Sequence[CoordinatorRecord]) -> list[CoordinatorRecord]:
     """Return the journal records that a coordinator needs after a restart."""
-    calls = [one for one in records if isinstance(one, Called)]
-    proofs = [one for one in records if isinstance(one, Concluded) and one.report.exclusion]
-    keys = [one for one in records if isinstance(one, Joined)]
-    latest = {(one.members, one.enrolment.source): one for one in keys}
-    last = [one for one in records if isinstance(one, Published)][-1:]
+    calls = [record for record in records if isinstance(record, Called)]
+    proofs = [
+        record for record in records if isinstance(record, Concluded) and record.report.exclusion
+    ]
+    keys = [record for record in records if isinstance(record, Joined)]
+    latest = {(record.members, record.enrolment.source): record for record in keys}
+    last = [record for record in records if isinstance(record, Published)][-1:]
     return [*latest.values(), *present_days(records), *last, *proofs, *calls[-1:]]
 
 

@@ -66,9 +66,9 @@ class HeldMailbox(KeyedMailbox):
     def taken(self, mpc: Engine, flags: dict[str, str]) -> Steps[tuple[Mask, Words, Words]]:
         """Return the inputs that all parties hold, and accept no further messages."""
         self.close(())  # If the coordinator has not said in time who is silent.
-        found = yield from super().taken(mpc, flags)
+        inputs = yield from super().taken(mpc, flags)
         self._marks = {name: mark for name, mark in self._marks.items() if name not in flags}
-        return found
+        return inputs
 
     def marks(self) -> list[str]:
         """Return the marks by which sources recognise that their new message was used."""

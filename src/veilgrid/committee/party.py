@@ -108,7 +108,7 @@ class CommitteeParty:
             signer=signer,
             verify_keys=verify_keys,
             randomness=randomness,
-            records=[one for one in records if isinstance(one, Entered | Ended)],
+            records=[record for record in records if isinstance(record, Entered | Ended)],
             intake_ns=timing.intake_ns,
             patience_ns=timing.patience_ns,
             patience_count=timing.patience_count,
@@ -177,8 +177,8 @@ class CommitteeParty:
             if reason
             else wire.sign_statement(self._agreed.name, wire.RECEIPT, self._signer, *about)
         )
-        told = Send(self._coordinator, Admitted(*together, source, reason, receipt))
-        return [told] if is_known or reason else [Persist(joined), told]
+        reply = Send(self._coordinator, Admitted(*together, source, reason, receipt))
+        return [reply] if is_known or reason else [Persist(joined), reply]
 
     def _admit(self, joined: Joined) -> str:
         """Store a source's keys; return the reason for rejecting them, or an empty string."""
@@ -188,12 +188,12 @@ class CommitteeParty:
             return f"{source} is not a source of {agreed.name}"
         if not self._is_together(joined):
             return "its keys are for parties that do not compute together"
-        said = wire.statement(agreed.name, source, enrolment.verify_key)
-        if not verify(agreed.invitation(source), wire.ENROLMENT, said, enrolment.signature):
+        statement = wire.statement(agreed.name, source, enrolment.verify_key)
+        if not verify(agreed.invitation(source), wire.ENROLMENT, statement, enrolment.signature):
             return "its invitation is not the present one; ask for a new one"
         if self._enrolled.get(source, enrolment.verify_key) != enrolment.verify_key:
             return "somebody has used its invitation before, with other keys; ask for a new one"
-        found = admit(
+        party_keys = admit(
             joined.registration,
             wire.scope_of(agreed.name, *together, agreed.form(source)),
             Enrolled(enrolment.verify_key),
@@ -202,13 +202,17 @@ class CommitteeParty:
             joined.degree,
             self._box_key,
         )
-        if found is None:
+        if party_keys is None:
             return f"{self.me} cannot read its keys, or they are for other bounds"
-        if not self._source_keys.get(together, {}).get(source, found).has_masters_of(found):
+        if (
+            not self._source_keys.get(together, {})
+            .get(source, party_keys)
+            .has_masters_of(party_keys)
+        ):
             return "it has registered other seeds for these parties before"
         self._enrolled[source] = enrolment.verify_key
         self._joined[together, source] = joined
-        self._source_keys.setdefault(together, {})[source] = found
+        self._source_keys.setdefault(together, {})[source] = party_keys
         return ""
 
     def _is_together(self, joined: Joined) -> bool:
@@ -309,15 +313,15 @@ class CommitteeParty:
         return len(wire.signers_of(line, keys)) > self._agreed.terms.degree
 
 
-def needed(records: Sequence[PartyRecord]) -> list[PartyRecord]:
+def records_to_retain(records: Sequence[PartyRecord]) -> list[PartyRecord]:
     """Return the journal records that a party needs after a restart."""
-    rounds = [one for one in records if isinstance(one, Entered | Ended)]
-    learnt = [one for one in records if isinstance(one, ReputationsUpdated)]
-    last = max((k for k, one in enumerate(rounds) if isinstance(one, Entered)), default=0)
+    rounds = [record for record in records if isinstance(record, Entered | Ended)]
+    learnt = [record for record in records if isinstance(record, ReputationsUpdated)]
+    last = max((k for k, record in enumerate(rounds) if isinstance(record, Entered)), default=0)
     joined = {
-        (one.members, one.degree, one.enrolment.source): one
-        for one in records
-        if isinstance(one, Joined)
+        (record.members, record.degree, record.enrolment.source): record
+        for record in records
+        if isinstance(record, Joined)
     }
     return [*joined.values(), *present_days(records), *learnt[-1:], *rounds[last:]]
 
@@ -327,7 +331,7 @@ def figure_of(
 ) -> bytes:
     """Return the JSON object that every party of a round signs; it is the same at all of them."""
     file = agreed.file
-    told: dict[str, Any] = {
+    payload: dict[str, Any] = {
         "committee": agreed.committee,
         **({"question": agreed.question} if agreed.question else {}),
         "round": outcome.number,
@@ -342,16 +346,16 @@ def figure_of(
     if outcome.kind == "refused":
         why, _, _ = outcome.reason.partition(";")  # What follows is advice for who runs one round.
         kept = {"standings": encode_reputations(standings)} if file.learns else {}
-        return json.dumps({**told, **kept, "withheld": why}).encode()
-    answer, found = agreed.computation.answer(outcome.result, standings)
+        return json.dumps({**payload, **kept, "withheld": why}).encode()
+    answer, details = agreed.computation.answer(outcome.result, standings)
     flags = outcome.result["flags"]
     rejected = [
         {"source": name, "reason": _reason(flags[name])} for name in agreed.rows if name in flags
     ]
-    told |= {"confidence": file.confidence, **found, "rejected": rejected}
+    payload |= {"confidence": file.confidence, **details, "rejected": rejected}
     if file.rating is not None and answer is not None:
-        told |= check_rating(answer, file.rating)
-    return json.dumps(told).encode()
+        payload |= check_rating(answer, file.rating)
+    return json.dumps(payload).encode()
 
 
 def _reason(flag: str) -> str:

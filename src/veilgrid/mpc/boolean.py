@@ -176,7 +176,7 @@ def _block_carries(engine: Arithmetic, u: Words, v: Words) -> Steps[tuple[Words,
     for place in range(1, size):
         a, b = u[place::size], v[place::size]
         count, carry = len(a), generate[: len(a)]
-        # Nobody asks what the lowest block propagates.
+        # The propagate bit of the lowest block is never used.
         left = np.concatenate([a ^ carry, propagate[1:count]])
         joined = yield from engine.both(left, np.concatenate([b ^ carry, a[1:] ^ b[1:]]))
         generate = np.concatenate([joined[:count] ^ carry, generate[count:]])
@@ -199,7 +199,7 @@ def top_carry(engine: Arithmetic, generate: Words, propagate: Words) -> Steps[Wo
         pairs = generate.shape[0] // 2
         g_low, g_high = generate[0 : 2 * pairs : 2], generate[1 : 2 * pairs : 2]
         p_low, p_high = propagate[0 : 2 * pairs : 2], propagate[1 : 2 * pairs : 2]
-        # Nobody asks what the lowest segment propagates.
+        # The propagate bit of the lowest segment is never used.
         factors = np.concatenate([p_high, p_high[1:]])
         joined = yield from engine.both(factors, np.concatenate([g_low, p_low[1:]]))
         g_rest, p_rest = generate[2 * pairs :], propagate[2 * pairs :]
@@ -214,7 +214,7 @@ def _add_all(engine: Arithmetic, terms: list[Words], wanted: Sequence[int]) -> S
     u, v = yield from save_carry(engine, terms)
     total = u ^ v
     generate = yield from engine.both(u[:-1], v[:-1])
-    # What each place generates, then what it propagates.
+    # The generate bits of all positions, then their propagate bits.
     wires, count = np.concatenate([generate, total[:-1]]), len(generate)
     for left, right, into in _prefix_levels(count, tuple(wanted)):
         joined = yield from engine.both(wires[left], wires[right])

@@ -116,7 +116,7 @@ def negative_bits(engine: Arithmetic, x: Shares, masks: Masks) -> Steps[Words]:
         boolean.magnitude_bits(x) <= masks.bits, "the masks were made for numbers of this size"
     )
     bits = masks.bits + spare
-    # How often number and mask went round the field is added to the places that are spare.
+    # The number of wrap-arounds of number plus mask is added to the spare low bits.
     shifted = ((x + 2**masks.bits) * 2**spare).data
     opened = yield from engine.reveal(PRIME_FIELD.add(shifted, masks.total[:count]))
     groups = masks.products.shape[1]

@@ -75,7 +75,7 @@ class Engine:
         }
         self._octal_weight = np.uint64(octal_weights(self.n)[self.me - 1])
 
-    # -- without a message ----------------------------------------------------------------------
+    # -- local operations -----------------------------------------------------------------------
 
     def constant(self, values: Iterable[int]) -> Shares:
         """Return shares of public integers."""
@@ -461,7 +461,7 @@ class Engine:
         if any(not np.array_equal(one.shared, own) for one in incoming):
             raise CheckFailed("the parties received different messages")
         self._agreed = self.digest()
-        # The check that this ends is one; of another that still runs more is to be compared.
+        # One running check is the current one; any other will add to the transcript.
         self._is_settled = self._running <= 1
 
     @property

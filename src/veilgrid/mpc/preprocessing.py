@@ -98,7 +98,7 @@ class Stock:
 NO_STOCK: Final = Stock(np.zeros((0, _PLANES, 3), np.uint64), np.zeros((0, 2, 64, 2), np.uint64))
 
 
-# -- making ---------------------------------------------------------------------------------------
+# -- offline phase --------------------------------------------------------------------------------
 
 
 def made(engine: Arithmetic, count: int) -> Steps[Stock]:
@@ -154,7 +154,7 @@ def _terms(engine: Arithmetic, words: int) -> Steps[Words]:
     return np.concatenate([lower, bits[4:], (yield from engine.both(lower, bits[[4] * 6]))])
 
 
-# -- using ----------------------------------------------------------------------------------------
+# -- online phase ---------------------------------------------------------------------------------
 
 
 def negative_bits(engine: Arithmetic, x: Shares, drawn: Drawn) -> Steps[Words]:
@@ -191,7 +191,7 @@ def _joined(
     masked = np.array(wires) ^ terms[[0, 1, 2, 3, 6]]
     opened = yield from engine.reveal_octal(masked.reshape(-1, 3))
     p0, p1, g0, g1, p2 = opened.reshape(masked.shape)[..., :1]
-    # Each wire is its mask and what opened. Everything has the highest neighbour as a factor.
+    # Each wire is its mask plus the opened bit. The highest wire is a factor of every term.
     a0, a1, b0, b1, a0a1, b0a1 = terms[7:] ^ (p2 & terms[:6])
     one = wires[4]
     second = a1 ^ (p1 & one)

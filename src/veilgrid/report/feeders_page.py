@@ -45,53 +45,53 @@ def summary_of_feeders(days: pd.DataFrame, failed: Mapping[str, str]) -> dict[st
 
 
 def _records(table: pd.DataFrame) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = json.loads(table.to_json(orient="records"))
-    return found
+    rows: list[dict[str, Any]] = json.loads(table.to_json(orient="records"))
+    return rows
 
 
 def _savings(planned: pd.DataFrame) -> list[dict[str, Any]]:
     """Return one entry a feeder, the one that saves most first."""
-    found = planned.groupby(["feeder", "currency"], as_index=False).agg(
+    totals = planned.groupby(["feeder", "currency"], as_index=False).agg(
         days=("day", "size"),
         cost=("cost", "sum"),
         cost_alone=("cost_alone", "sum"),
         saving=("saving", "sum"),
     )
-    return _records(found.sort_values("saving", ascending=False, kind="stable"))
+    return _records(totals.sort_values("saving", ascending=False, kind="stable"))
 
 
 def _limits(planned: pd.DataFrame) -> list[dict[str, Any]]:
     """Return which limits bind, the one that binds on most days first."""
     each = planned[["feeder", "day", "limits"]].explode("limits").dropna()
-    found = each.groupby(["feeder", "limits"], as_index=False).agg(days=("day", "size"))
-    ordered = found.sort_values("days", ascending=False, kind="stable")
+    totals = each.groupby(["feeder", "limits"], as_index=False).agg(days=("day", "size"))
+    ordered = totals.sort_values("days", ascending=False, kind="stable")
     return _records(ordered.rename(columns={"limits": "limit"}))
 
 
-def render_feeders(name: str, found: Mapping[str, Any]) -> str:
+def render_feeders(name: str, summary: Mapping[str, Any]) -> str:
     """Render what :func:`summary_of_feeders` returned as a page."""
-    currency = found["currency"] or ""
+    currency = summary["currency"] or ""
     title = "No day has a plan"
-    if found["days_planned"]:
-        saved = money(found["saving"], currency)
+    if summary["days_planned"]:
+        saved = money(summary["saving"], currency)
         title = f"Planning together saves {saved}" if currency else "Feeders in several currencies"
     facts = [
-        ("feeders", f"{found['feeders']:,}, of which {len(found['failed'])} failed"),
-        ("days", f"{found['days']:,}, of which {found['days_planned']:,} have a plan"),
-        ("cost together", money(found["cost"], currency)),
-        ("everybody alone", money(found["cost_alone"], currency)),
+        ("feeders", f"{summary['feeders']:,}, of which {len(summary['failed'])} failed"),
+        ("days", f"{summary['days']:,}, of which {summary['days_planned']:,} have a plan"),
+        ("cost together", money(summary["cost"], currency)),
+        ("everybody alone", money(summary["cost_alone"], currency)),
     ]
     savings = [
         (
-            one["feeder"],
-            money(one["saving"], one["currency"]),
-            money(one["cost"], one["currency"]),
-            str(one["days"]),
+            row["feeder"],
+            money(row["saving"], row["currency"]),
+            money(row["cost"], row["currency"]),
+            str(row["days"]),
         )
-        for one in found["saves_most"]
+        for row in summary["saves_most"]
     ]
-    limits = [(one["feeder"], one["limit"], str(one["days"])) for one in found["limits"]]
-    lacking = [(one["feeder"], one["day"], one["status"], one["why"]) for one in _lacking(found)]
+    limits = [(row["feeder"], row["limit"], str(row["days"])) for row in summary["limits"]]
+    lacking = [(row["feeder"], row["day"], row["status"], row["why"]) for row in _lacking(summary)]
     return _page(
         "round.html.j2",
         [],
@@ -106,9 +106,9 @@ def render_feeders(name: str, found: Mapping[str, Any]) -> str:
     )
 
 
-def _lacking(found: Mapping[str, Any]) -> list[dict[str, str]]:
-    failed = [{"day": "all", "status": "failed", **one} for one in found["failed"]]
-    return [*failed, *found["without_plan"]]
+def _lacking(summary: Mapping[str, Any]) -> list[dict[str, str]]:
+    failed = [{"day": "all", "status": "failed", **row} for row in summary["failed"]]
+    return [*failed, *summary["without_plan"]]
 
 
 def _table(

@@ -15,12 +15,12 @@ def file_names(names: Iterable[str], blank: str) -> list[str]:
     ``blank`` replaces a name that has no usable characters.
     """
     taken: set[str] = set()
-    found = []
+    safe_names = []
     for name in names:
         plain = re.sub(r"[^\w .+-]", "-", name)[:LENGTH_MAX].strip(". ") or blank
         plain = f"{plain}-" if RESERVED.fullmatch(plain) else plain
         counts = (f"-{count}" if count > 1 else "" for count in itertools.count(1))
         chosen = next(plain + count for count in counts if (plain + count).lower() not in taken)
         taken.add(chosen.lower())
-        found.append(chosen)
-    return found
+        safe_names.append(chosen)
+    return safe_names

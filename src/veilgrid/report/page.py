@@ -48,8 +48,8 @@ def render(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> st
         What was planned, and the results.
     """
     drawn = run_pictures(View.of(scenario.day(), tables, str(summary.get("scheme"))))
-    told = run_words(summary, scenario, tables)
-    return _page("report.html.j2", drawn, title=told["title"], view=told)
+    texts = run_words(summary, scenario, tables)
+    return _page("report.html.j2", drawn, title=texts["title"], view=texts)
 
 
 def run_words(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) -> dict[str, Any]:
@@ -126,7 +126,7 @@ def compare_rows(comparison: Mapping[str, Any]) -> list[dict[str, Any]]:
             "ac": words.part(run, "ac_check").get("passed"),
             "seen_by": words.SEEN_BY.get(str(run.get("scheme")), "not stated"),
             "exposed": _exposed(run),
-            "attacks": [dict(found) for found in run.get("attacks") or []],
+            "attacks": [dict(attack) for attack in run.get("attacks") or []],
         }
         for run in comparison.get("schemes") or []
     ]
@@ -139,11 +139,11 @@ def compare_pictures(rows: list[dict[str, Any]]) -> list[Picture]:
 
 def _exposed(run: Mapping[str, Any]) -> str:
     """Describe which role saw which data, from the run's own record or else from its scheme."""
-    told = run.get("exposed")
-    if isinstance(told, str) and told:
-        return told
-    if isinstance(told, Iterable) and not isinstance(told, str | Mapping) and told:
-        return "; ".join(str(entry) for entry in told)
+    exposure = run.get("exposed")
+    if isinstance(exposure, str) and exposure:
+        return exposure
+    if isinstance(exposure, Iterable) and not isinstance(exposure, str | Mapping) and exposure:
+        return "; ".join(str(entry) for entry in exposure)
     return words.EXPOSED.get(str(run.get("scheme")), "")
 
 

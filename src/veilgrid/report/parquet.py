@@ -74,14 +74,14 @@ class DataSet:
         self._files = dict(zip(feeders, file_names(plain, "feeder"), strict=True))
         own = {SUMMARY, PAGE, *(f"{name}.parquet" for name in (DAYS, *tables))}
         try:
-            found = sorted(one.name for one in folder.iterdir()) if folder.is_dir() else []
-            foreign = [name for name in found if name not in own]
+            contents = sorted(entry.name for entry in folder.iterdir()) if folder.is_dir() else []
+            foreign = [name for name in contents if name not in own]
             if foreign or (folder.exists() and not folder.is_dir()):
                 problem = f"holds {foreign[0]}, which is not ours" if foreign else "is a file"
                 raise InputError([Finding(str(folder), problem, "name another folder with --out")])
-            for name in [] if is_resumed else found:
-                one = folder / name
-                shutil.rmtree(one) if one.is_dir() else one.unlink()
+            for name in [] if is_resumed else contents:
+                entry = folder / name
+                shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
             for name in (DAYS, *tables):
                 (folder / f"{name}.parquet").mkdir(parents=True, exist_ok=True)
         except OSError as error:
@@ -110,14 +110,14 @@ class DataSet:
         SetupError
             The folder cannot be written.
         """
-        own = pa.Table.from_pylist([dict(one) for one in days], SCHEMA)
+        own = pa.Table.from_pylist([dict(row) for row in days], SCHEMA)
         try:
             self._path(DAYS, feeder).unlink(missing_ok=True)
             for name in self._tables:
                 self._path(name, feeder).unlink(missing_ok=True)
                 if len(tables[name]):
-                    found = pa.Table.from_pandas(tables[name], preserve_index=False)
-                    _write(found.replace_schema_metadata(None), self._path(name, feeder))
+                    arrow_table = pa.Table.from_pandas(tables[name], preserve_index=False)
+                    _write(arrow_table.replace_schema_metadata(None), self._path(name, feeder))
             _write(own.replace_schema_metadata({_DIGEST: digest}), self._path(DAYS, feeder))
         except OSError as error:
             raise _not_writable(self.folder, error) from error
@@ -127,8 +127,8 @@ class DataSet:
         files = sorted((self.folder / f"{DAYS}.parquet").glob("*.parquet"))
         parts = [pq.read_table(file, schema=SCHEMA) for file in files]
         whole = pa.concat_tables(parts) if parts else SCHEMA.empty_table()
-        found: pd.DataFrame = whole.to_pandas()
-        return found
+        frame: pd.DataFrame = whole.to_pandas()
+        return frame
 
     def _path(self, table: str, feeder: str) -> Path:
         return self.folder / f"{table}.parquet" / f"{self._files[feeder]}.parquet"

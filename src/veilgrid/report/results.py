@@ -319,8 +319,8 @@ def _manifest(path: Path) -> dict[str, Any]:
     if not isinstance(manifest, dict) or manifest.get("format") != FORMAT:
         raise InputError([Finding(str(marker), "does not belong to a run folder", advice)])
     if manifest.get("version") != VERSION or not isinstance(manifest.get("digests"), dict):
-        found = manifest.get("version")
-        problem = f"has format version {found}, this veilgrid reads {VERSION}"
+        version = manifest.get("version")
+        problem = f"has format version {version}, this veilgrid reads {VERSION}"
         raise InputError([Finding(str(marker), problem, RUN_AGAIN)])
     return manifest
 

@@ -71,16 +71,16 @@ def summary_of(
             }
             for replan in plan.replans
         ],
-        "infeasible": [obstacle_summary(found) for found in plan.obstacles],
+        "infeasible": [obstacle_summary(obstacle) for obstacle in plan.obstacles],
         "lacking": [
             {
-                "site": one.site,
-                "device": one.device,
-                "what": one.what,
-                "mwh": one.mwh,
-                "text": str(one),
+                "site": shortfall.site,
+                "device": shortfall.device,
+                "what": shortfall.what,
+                "mwh": shortfall.mwh,
+                "text": str(shortfall),
             }
-            for one in lacking
+            for shortfall in lacking
         ],
         "remarks": [str(remark) for remark in scenario.remarks],
         **({"opened": outcome.opened} if outcome.opened else {}),
@@ -94,36 +94,36 @@ def _residual(last: float | None, certified: float | None) -> float | None:
 
 
 def _certificate(plan: DayPlan) -> Summary:
-    found = plan.certificate
-    if found is None:
+    certificate = plan.certificate
+    if certificate is None:
         return {
             "accepted": False,
             **dict.fromkeys(("primal", "dual", "gap", "gap_of_choices", "bound")),
         }
     return {
-        "accepted": found.is_accepted,
-        "primal": finite(found.primal),
-        "dual": finite(found.dual),
-        "gap": finite(found.gap),
-        "gap_of_choices": finite(found.choice_gap),
-        "bound": finite(found.bound),
+        "accepted": certificate.is_accepted,
+        "primal": finite(certificate.primal),
+        "dual": finite(certificate.dual),
+        "gap": finite(certificate.gap),
+        "gap_of_choices": finite(certificate.choice_gap),
+        "bound": finite(certificate.bound),
     }
 
 
 def _ac_check(plan: DayPlan) -> Summary:
-    found = plan.ac_check
-    if found is None:
+    check = plan.ac_check
+    if check is None:
         nothing = dict.fromkeys(("vm_min_pu", "vm_max_pu", "loading_max"))
         return {"passed": False, **nothing, "findings": []}
     return {
-        "passed": found.passed,
-        "vm_min_pu": found.vm_min_pu,
-        "vm_max_pu": found.vm_max_pu,
-        "loading_max": found.loading_max,
-        "mismatch_pu": found.mismatch_pu,
-        "power_flow": found.power_flow,
-        "note": found.note,
-        "findings": [str(finding) for finding in found.findings],
+        "passed": check.passed,
+        "vm_min_pu": check.vm_min_pu,
+        "vm_max_pu": check.vm_max_pu,
+        "loading_max": check.loading_max,
+        "mismatch_pu": check.mismatch_pu,
+        "power_flow": check.power_flow,
+        "note": check.note,
+        "findings": [str(finding) for finding in check.findings],
     }
 
 
@@ -131,8 +131,8 @@ def _losses(plan: DayPlan) -> Summary:
     """Return the losses of lines and transformers; null without a plan."""
     if not plan.outcome.setpoints:
         return {"mwh": None, "cost": None}
-    found = losses(plan.day, plan.outcome.setpoints)
-    return {"mwh": found.mwh, "cost": found.cost}
+    lost = losses(plan.day, plan.outcome.setpoints)
+    return {"mwh": lost.mwh, "cost": lost.cost}
 
 
 def _no_settlement() -> Summary:
@@ -140,16 +140,16 @@ def _no_settlement() -> Summary:
 
 
 def _settlement(plan: DayPlan) -> Summary:
-    found = plan.settlement
-    if found is None:
+    settlement = plan.settlement
+    if settlement is None:
         return _no_settlement()
     return {
-        "sum": found.total / MICRO,
-        "individually_rational": found.is_rational,
+        "sum": settlement.total / MICRO,
+        "individually_rational": settlement.is_rational,
         "alone": "network" if plan.is_alone_in_network else "tariff",
         "substation": bare_substation(plan.day),
-        "rent": found.rent / MICRO,
-        "rent_expected": found.rent_expected / MICRO,
+        "rent": settlement.rent / MICRO,
+        "rent_expected": settlement.rent_expected / MICRO,
         "sites": [
             {
                 "site": account.site,
@@ -158,7 +158,7 @@ def _settlement(plan: DayPlan) -> Summary:
                 "cost_alone": account.cost_alone / MICRO,
                 "made_whole": account.made_whole / MICRO,
             }
-            for account in found.accounts
+            for account in settlement.accounts
         ],
     }
 

@@ -157,7 +157,7 @@ def saving_percent(cost: float | None, costs_alone: Sequence[float]) -> float | 
     nearly cancel, so that a few cents would be hundreds of per cent.
     """
     alone = math.fsum(costs_alone)
-    least = max(0.01, NETTED_SHARE_MIN * math.fsum(abs(one) for one in costs_alone))
+    least = max(0.01, NETTED_SHARE_MIN * math.fsum(abs(amount) for amount in costs_alone))
     if cost is None or cost < 0.0 or alone < least:
         return None
     return 100.0 * (alone - cost) / alone
@@ -204,7 +204,7 @@ def headline(summary: Mapping[str, Any], currency: str, period: str = "day") -> 
 def facts(summary: Mapping[str, Any], currency: str, period: str = "day") -> list[Fact]:
     """List the key results for the report's header."""
     cost = number(summary.get("cost"))
-    found = [
+    header = [
         Fact(
             label=f"{'Cost' if cost is None or cost >= 0.0 else 'Income'} of the {period}",
             value=money(abs(cost), currency) if cost is not None else "no plan",
@@ -214,12 +214,12 @@ def facts(summary: Mapping[str, Any], currency: str, period: str = "day") -> lis
     ]
     if part(summary, "opened").get("fallback"):
         detail = "no common plan was found within the iteration limit"
-        found.append(Fact(label="Schedules", value="fallback", detail=detail, verdict="bad"))
+        header.append(Fact(label="Schedules", value="fallback", detail=detail, verdict="bad"))
     compared = (_saved(summary, currency), _gains(summary, currency), _losses(summary, currency))
-    found += [fact for fact in compared if fact is not None]
+    header += [fact for fact in compared if fact is not None]
     seconds = number(summary.get("seconds"))
     if seconds is not None:
-        found.append(
+        header.append(
             Fact(
                 label="Time to plan",
                 value=_seconds(seconds),
@@ -229,7 +229,7 @@ def facts(summary: Mapping[str, Any], currency: str, period: str = "day") -> lis
                 verdict="" if summary.get("status") == "converged" else "bad",
             )
         )
-    return found
+    return header
 
 
 def _saved(summary: Mapping[str, Any], currency: str) -> Fact | None:
@@ -276,20 +276,20 @@ def _gains(summary: Mapping[str, Any], currency: str) -> Fact | None:
         return None
     gaining = sum(gain >= HALF_A_CENT for gain in gains.values())
     is_fair = settlement.get("individually_rational") is not False
-    told = f"most at {most}: {money(gains[most], currency)}; "
-    told += (
+    text = f"most at {most}: {money(gains[most], currency)}; "
+    text += (
         "nobody is worse off than alone"
         if is_fair
         else f"{least} is worse off by {money(-gains[least], currency)}"
     )
     value = f"{gaining} of {len(gains)} sites"
-    return Fact(label="Who gains", value=value, detail=told, verdict="good" if is_fair else "bad")
+    return Fact(label="Who gains", value=value, detail=text, verdict="good" if is_fair else "bad")
 
 
 def site_facts(summary: Mapping[str, Any], site: str, currency: str) -> list[Fact]:
     """Say what the plan costs one site and what it gains by it."""
     accounts = part(summary, "settlement").get("sites") or []
-    account = next((one for one in accounts if str(one["site"]) == site), None)
+    account = next((entry for entry in accounts if str(entry["site"]) == site), None)
     if account is None:
         return []
     saved = float(account["cost_alone"]) - float(account["cost"])
@@ -359,23 +359,23 @@ def certificate(summary: Mapping[str, Any]) -> Fact | None:
     if not entry:
         return None
     primal, gap = number(entry.get("primal")), number(entry.get("gap"))
-    told = []
+    phrases = []
     if gap is not None:
         share = f"{max(100.0 * abs(gap), 1e-4):.2g}\u00a0%"
         side = f"within {share} of" if gap > -GAP_NOISE else f"{share} below"
-        told.append(f"the cost is {side} a bound that no feasible plan can undercut")
+        phrases.append(f"the cost is {side} a bound that no feasible plan can undercut")
     choices = number(entry.get("gap_of_choices")) or 0.0
     if choices > CHOICE_GAP_MIN:
-        told.append(
+        phrases.append(
             f"{100.0 * choices:.2g}\u00a0% of it by devices that are on or off, charge or discharge"
         )
     if primal is not None:
-        told.append(f"limits and devices are kept within {max(primal, 1e-9):.0e} pu")
+        phrases.append(f"limits and devices are kept within {max(primal, 1e-9):.0e} pu")
     is_accepted = entry.get("accepted") is True
     return Fact(
         label="Certificate",
         value="accepted" if is_accepted else "not accepted",
-        detail=", ".join(told),
+        detail=", ".join(phrases),
         verdict="good" if is_accepted else "bad",
     )
 
@@ -387,22 +387,22 @@ def ac_check(summary: Mapping[str, Any], low: float | None, high: float | None) 
         return None
     least, most = number(entry.get("vm_min_pu")), number(entry.get("vm_max_pu"))
     heaviest = number(entry.get("loading_max"))
-    told = []
+    phrases = []
     if least is not None and most is not None:
         limits = [f"{side:g}" if side is not None else "none" for side in (low, high)]
         bounds = f" (limits {limits[0]} to {limits[1]})" if (low, high) != (None, None) else ""
-        told.append(f"voltages {least:.4f} to {most:.4f} pu{bounds}")
+        phrases.append(f"voltages {least:.4f} to {most:.4f} pu{bounds}")
     if heaviest is not None and heaviest > 0.0:
-        told.append(f"highest branch loading {100.0 * heaviest:.1f}\u00a0%")
+        phrases.append(f"highest branch loading {100.0 * heaviest:.1f}\u00a0%")
     if entry.get("power_flow"):
-        told.append(f"{entry['power_flow']} power flow")
+        phrases.append(f"{entry['power_flow']} power flow")
     passed = entry.get("passed") is True
     if not passed:
-        told.append("the plan must not be released as it stands")
+        phrases.append("the plan must not be released as it stands")
     return Fact(
         label="AC power flow",
         value="passed" if passed else "not passed",
-        detail=". ".join(filter(None, (", ".join(told), entry.get("note")))),
+        detail=". ".join(filter(None, (", ".join(phrases), entry.get("note")))),
         verdict="good" if passed else "bad",
     )
 
@@ -469,9 +469,9 @@ def remarks(summary: Mapping[str, Any]) -> list[str]:
 
 def obstacles(summary: Mapping[str, Any], horizon: Horizon) -> list[str]:
     """Say why there is no plan and what to do about it, or what the plan lacks or exceeds."""
-    told = [str(lack["text"]) for lack in summary.get("lacking") or []]
-    told += [str(finding) for finding in part(summary, "ac_check").get("findings") or []]
-    return [*why_infeasible(summary.get("infeasible") or [], horizon), *told]
+    lines = [str(lack["text"]) for lack in summary.get("lacking") or []]
+    lines += [str(finding) for finding in part(summary, "ac_check").get("findings") or []]
+    return [*why_infeasible(summary.get("infeasible") or [], horizon), *lines]
 
 
 def why_infeasible(entries: Sequence[Mapping[str, Any]], horizon: Horizon) -> list[str]:
@@ -483,15 +483,15 @@ def why_infeasible(entries: Sequence[Mapping[str, Any]], horizon: Horizon) -> li
     for entry in entries:
         places.setdefault((str(entry["limit"]), str(entry["bus"])), []).append(entry)
     lines = []
-    for (limit, bus), found in list(places.items())[:PLACES_MAX]:
-        worst, when = found[0], clock(horizon, int(found[0]["interval"]))
+    for (limit, bus), violations in list(places.items())[:PLACES_MAX]:
+        worst, when = violations[0], clock(horizon, int(violations[0]["interval"]))
         if worst.get("limit_pu") is None:
             text = f"the branch to bus {bus} is loaded {worst['short_by']:.4f} MVA above its rating"
         else:
             side = "lower" if limit == "voltage_min" else "upper"
             text = f"bus {bus} reaches {worst['reached_pu']:.4f} pu at best, its {side} limit is "
             text += f"{worst['limit_pu']:.4f} pu"
-        more = f"; too much in {len(found)} intervals" if len(found) > 1 else ""
+        more = f"; too much in {len(violations)} intervals" if len(violations) > 1 else ""
         lines.append(f"{when} (interval {worst['interval']}): {text}{more}")
     if len(places) > PLACES_MAX:
         lines.append(f"and {len(places) - PLACES_MAX} more places")

@@ -431,7 +431,7 @@ class TaskSchedule:
             self._go(ANSWER, 1)
             return
         if self.history[-1].iteration < iteration:
-            # Nothing but prices moved: what was seen last stands.
+            # Only the prices changed, so the last public outputs still apply.
             self.history.append(replace(self.history[-1], iteration=iteration))
         self._begin(iteration + 1)
 

@@ -287,7 +287,7 @@ class IterationWatch:
         """Report the iterations since the last call."""
         seen = self._schedule.history
         if len(seen) < self._shown:
-            self._shown = 0  # The coordination began anew.
+            self._shown = 0  # ADMM has restarted.
         while self._shown < len(seen):
             one = seen[self._shown]
             self._shown += 1
@@ -313,7 +313,7 @@ def coordination_of(
     ``limits`` are the day's initial limits; ``None`` means those of its network.
     """
     outcomes = driven.outcomes.get(group, [])
-    # The sites' word first: they name whom more parties blame than may be corrupt.
+    # Prefer the sites' outcome: they name only those whom a quorum of parties accuses.
     all_ends = [outcomes, *driven.outcomes.values()]
     stopped = [one for each in all_ends for one in each if isinstance(one, Stopped)]
     if stopped or not outcomes or not isinstance(outcomes[0], SiteOutcome):

@@ -72,7 +72,7 @@ def days_in(path: str) -> dict[str, Path]:
     if folder.is_file() or _is_scenario(folder):
         return {folder.stem if folder.is_file() else folder.resolve().name: folder}
     inside = sorted(folder.iterdir()) if folder.is_dir() else []
-    days = {one.name: one for one in inside if one.is_dir() and _is_scenario(one)}
+    days = {entry.name: entry for entry in inside if entry.is_dir() and _is_scenario(entry)}
     if not days:
         problem = "holds no scenario" if folder.is_dir() else "no such folder"
         advice = "name a scenario folder, or a folder of them: the days of one feeder"
@@ -91,7 +91,9 @@ def files_in(day: Path) -> dict[str, bytes]:
 
 
 def _is_scenario(folder: Path) -> bool:
-    return folder.is_dir() and any(one.is_file() and _concerns(one) for one in folder.iterdir())
+    return folder.is_dir() and any(
+        entry.is_file() and _concerns(entry) for entry in folder.iterdir()
+    )
 
 
 def _concerns(file: Path) -> bool:
@@ -155,7 +157,7 @@ def row_of(plan: DayPlan) -> dict[str, Any]:
     check, cost = plan.ac_check, plan.cost
     return {
         "status": str(plan.outcome.status),
-        "why": "; ".join(str(one) for one in plan.obstacles[:3]),
+        "why": "; ".join(str(obstacle) for obstacle in plan.obstacles[:3]),
         "start": pd.Timestamp(plan.day.horizon.start).tz_convert("UTC"),
         "currency": plan.day.currency,
         "cost": cost,
@@ -176,7 +178,9 @@ def limits_of(plan: DayPlan) -> list[str]:
     """Return which limits bind, or forbid any plan, as ``voltage_max at bus`` by number of rows."""
     day, limits = plan.day, plan.limits
     if not plan.outcome.setpoints:
-        return list(dict.fromkeys(f"{one.limit} at {one.bus}" for one in plan.obstacles))
+        return list(
+            dict.fromkeys(f"{obstacle.limit} at {obstacle.bus}" for obstacle in plan.obstacles)
+        )
     if limits.are_absent:
         return []
     excess = limits.excess(day.flows(plan.outcome.setpoints))

@@ -122,8 +122,8 @@ class CommitteeProcess:
         intake = None
         if settings.me.role == "coordinator":
             answer_s = max(
-                one.file.window_s + timing_of(settings, one).verdicts_ns / 1e9
-                for one in questions.values()
+                query.file.window_s + timing_of(settings, query).verdicts_ns / 1e9
+                for query in questions.values()
             )
             port = settings.me.source_port or 0
             address = settings.listen_host, port, answer_s
@@ -180,11 +180,11 @@ class CommitteeProcess:
         match outcome:
             case Published(number, line):
                 if file.write(line, question, number):
-                    found = figure_in(line)
-                    _log.info("%s%s", head, summarise_result(found))
-                    self.board.figure(line, found["time"])
+                    result = figure_in(line)
+                    _log.info("%s%s", head, summarise_result(result))
+                    self.board.figure(line, result["time"])
                     if topics is not None:
-                        topics.publish(line, found)
+                        topics.publish(line, result)
             case Failed(_, reason, is_final):
                 _log.warning("%s%s", head, f"no figure: {reason}" if is_final else reason)
                 if is_final:
@@ -223,7 +223,7 @@ def _part(settings: Settings, questions: Mapping[str, Agreed], intake: SourceApi
     """Return a process's role: its state machines, record types and background tasks."""
     is_party = intake is None
     make = _party if is_party else _coordinator
-    of_one = party.needed if is_party else coordinator.needed
+    of_one = party.records_to_retain if is_party else coordinator.records_to_retain
 
     def build(records: Sequence[Any]) -> Machine:
         if is_party:
@@ -253,7 +253,7 @@ def _part(settings: Settings, questions: Mapping[str, Agreed], intake: SourceApi
 
 def _warm_up(questions: Mapping[str, Agreed]) -> None:
     """Load compiled kernels before anybody waits for this party."""
-    if any(one.file.function in (CAPACITY, MARKET) for one in questions.values()):
+    if any(query.file.function in (CAPACITY, MARKET) for query in questions.values()):
         from veilgrid.analytics.market.workload import warm_up_rounds
 
         warm_up_rounds()
@@ -262,7 +262,10 @@ def _warm_up(questions: Mapping[str, Agreed]) -> None:
 
 
 def _keys(settings: Settings) -> dict[NodeId, bytes]:
-    return {NodeId(one.node): bytes.fromhex(one.verify_key) for one in settings.deployment.process}
+    return {
+        NodeId(process.node): bytes.fromhex(process.verify_key)
+        for process in settings.deployment.process
+    }
 
 
 def _coordinator(settings: Settings, agreed: Agreed, records: Sequence[Any]) -> Machine:

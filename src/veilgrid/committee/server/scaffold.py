@@ -102,15 +102,17 @@ def create_committee(folder: Path, plan: CommitteePlan) -> tuple[list[ProcessEnt
 
 def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]:
     """Reject invalid settings, and return warnings about the valid ones."""
-    others = [one.entry for request in requests for one in request.processes]
-    count = plan.parties + len([one for one in others if one.role == "party"])
+    others = [process.entry for request in requests for process in request.processes]
+    count = plan.parties + len([process for process in others if process.role == "party"])
     findings = list(committee_findings({"party": count, "coordinator": 1}, "--parties"))
     findings += [
-        Finding("--request", f"{one.node} has role {one.role}", "a committee takes parties only")
-        for one in others
-        if one.role != "party"
+        Finding(
+            "--request", f"{process.node} has role {process.role}", "a committee takes parties only"
+        )
+        for process in others
+        if process.role != "party"
     ]
-    names = [one.node for one in others]
+    names = [process.node for process in others]
     findings += [
         Finding("--request", f"{name} is asked for twice")
         for name in sorted(set(names))
@@ -138,8 +140,8 @@ def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]
     agreed = agreed_on(plan.name, questions_of(plan.file), party_names, plan.degree or most)
     return [
         f"{name}: {remark}" if name else remark
-        for name, one in agreed.items()
-        for remark in (*one.computation.remarks, *([_HELD] if one.file.hold_s else []))
+        for name, process in agreed.items()
+        for remark in (*process.computation.remarks, *([_HELD] if process.file.hold_s else []))
     ]
 
 
@@ -175,20 +177,22 @@ def _fill(
     for path in plan.requests:
         (folder / REQUESTS).mkdir(exist_ok=True)
         write_public(folder / REQUESTS / path.name, path.read_bytes())
-    processes = own + [one.entry for request in requests for one in request.processes]
+    processes = own + [process.entry for request in requests for process in request.processes]
     keys.certify(requests, plan.valid_days)
-    signers = {one.name: fresh_signer() for one in plan.file.source}
+    signers = {source.name: fresh_signer() for source in plan.file.source}
     question = question_text(plan.file, signers)
     write_public(folder / QUESTION, question)
     write_new(folder / DEPLOYMENT, _deployment_text(plan, processes, question))
-    for one in processes:
-        port = (one.port or 0) + STATUS_PORT
+    for process in processes:
+        port = (process.port or 0) + STATUS_PORT
         status = f"127.0.0.1:{port if port <= PORT_MAX else 0}"
-        file = NodeFile(format=FORMAT, node=one.node, state=f"../state/{one.node}", status=status)
-        write_new(folder / "nodes" / f"{one.node}.toml", node_text(file))
+        file = NodeFile(
+            format=FORMAT, node=process.node, state=f"../state/{process.node}", status=status
+        )
+        write_new(folder / "nodes" / f"{process.node}.toml", node_text(file))
     _invite(folder, plan, processes, signers)
     write_private(folder / ".gitignore", _SECRET)
-    write_services(folder, [one.node for one in own], home)
+    write_services(folder, [process.node for process in own], home)
     if requests:
         pack(folder)
     return processes
@@ -201,9 +205,13 @@ def _invite(
     signers: Mapping[str, Signer],
 ) -> None:
     """Write an invitation file for each source."""
-    coordinator = next(one for one in processes if one.role == "coordinator")
+    coordinator = next(process for process in processes if process.role == "coordinator")
     authority = (folder / "authority" / "ca.pem").read_text(encoding="ascii")
-    parties = tuple(PartyKey(one.node, one.verify_key) for one in processes if one.role == "party")
+    parties = tuple(
+        PartyKey(process.node, process.verify_key)
+        for process in processes
+        if process.role == "party"
+    )
     (folder / INVITATIONS).mkdir(mode=0o700)
     for source, signer in signers.items():
         made = Invitation(
@@ -236,19 +244,19 @@ def question_text(file: CommitteeFile | QuestionsFile, signers: Mapping[str, Sig
             lines += [*head, *_lines(asked, leaving_out=("name",))]
     else:
         lines += _lines(file, leaving_out=("format", "source"))
-    for one in file.source:
-        key = signers[one.name].verify_key.hex()
-        lines += ["", "[[source]]", *_lines(msgspec.structs.replace(one, invitation=key))]
+    for source in file.source:
+        key = signers[source.name].verify_key.hex()
+        lines += ["", "[[source]]", *_lines(msgspec.structs.replace(source, invitation=key))]
     return "\n".join([*lines, ""]).encode()
 
 
 def _lines(
     table: CommitteeFile | NamedQuestion | SourceEntry, leaving_out: Sequence[str] = ()
 ) -> list[str]:
-    found = [(name, getattr(table, name)) for name in table.__struct_fields__]
+    settings = [(name, getattr(table, name)) for name in table.__struct_fields__]
     return [
         f"{name} = {json.dumps(value, ensure_ascii=False)}"
-        for name, value in found
+        for name, value in settings
         if value not in (None, (), "") and name not in leaving_out
     ]
 
@@ -256,7 +264,7 @@ def _lines(
 def _deployment_text(
     plan: CommitteePlan, processes: Sequence[ProcessEntry], question: bytes
 ) -> str:
-    parties = len([one for one in processes if one.role == "party"])
+    parties = len([process for process in processes if process.role == "party"])
     lines = [
         "# Who takes part: the same for everybody, nothing is secret. docs/committee.md",
         f"format = {FORMAT}",
@@ -267,4 +275,4 @@ def _deployment_text(
         f"degree = {_degree(plan, parties)}  # so many parties together learn nothing",
         f"patience_s = {plan.patience_s:g}  # so long parties wait for each other",
     ]
-    return "\n".join(lines) + "\n\n" + "\n".join(entry_text(one) for one in processes)
+    return "\n".join(lines) + "\n\n" + "\n".join(entry_text(process) for process in processes)

@@ -78,10 +78,10 @@ def specs_of(
         )
 
     public = validator_arguments(day, limits, agreement)
-    told = operator_arguments(day, limits, agreement)
+    for_operator = operator_arguments(day, limits, agreement)
     groups = dict.fromkeys(agreement.groups.values())
     return [
-        spec(agreement.operator, "operator", "build_operator", told),
+        spec(agreement.operator, "operator", "build_operator", for_operator),
         *(spec(n, "validator", "build_validator", public) for n in agreement.validators),
         *(spec(n, "worker", "build_worker", agreement) for n in agreement.workers),
         *(
@@ -145,10 +145,10 @@ class DayDeployment:
         return ended[-1] if ended else None
 
     def _outcomes(self) -> list[DayResult | StepEnded]:
-        found: list[DayResult | StepEnded] = self.deployment.outcomes(
+        outcomes: list[DayResult | StepEnded] = self.deployment.outcomes(
             NodeId(self.agreement.operator), DayResult | StepEnded
         )
-        return found
+        return outcomes
 
     @property
     def seconds(self) -> float:
@@ -172,7 +172,7 @@ class DayDeployment:
     def wait_for_step(self, step: int, timeout_s: float) -> bool:
         """Wait until a step was approved."""
         return self.deployment.wait_until(
-            lambda: any(one.step >= step for one in self.steps), timeout_s
+            lambda: any(ended.step >= step for ended in self.steps), timeout_s
         )
 
 

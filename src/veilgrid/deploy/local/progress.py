@@ -66,7 +66,10 @@ class WatchedParty:
         if len(seen) < self._shown:
             self._shown = 0  # The coordination began anew.
         fresh, self._shown = seen[self._shown :], len(seen)
-        return [Decide(Iterated(one.iteration, one.cost, one.gap, one.residual)) for one in fresh]
+        return [
+            Decide(Iterated(entry.iteration, entry.cost, entry.gap, entry.residual))
+            for entry in fresh
+        ]
 
 
 class WatchedSites:
@@ -95,7 +98,9 @@ def build_party(
 ) -> WatchedParty:
     """Make one party; a factory for processes."""
     party = assembly.build_party(me, arguments, records, randomness, signer, verify_keys)
-    return WatchedParty(party, has_bids=any(isinstance(one, BidsCommitted) for one in records))
+    return WatchedParty(
+        party, has_bids=any(isinstance(record, BidsCommitted) for record in records)
+    )
 
 
 def build_sites(

@@ -48,8 +48,8 @@ def folder_of(target: Path) -> Path:
 def check_kept(target: Path) -> None:
     """Raise an error if the journals' folder holds anything that is not ours."""
     folder = folder_of(target)
-    found = {one.name for one in folder.iterdir()} if folder.is_dir() else set()
-    names = {name.removesuffix(".new") for name in found} - {_JOURNAL, _KEY}
+    contents = {path.name for path in folder.iterdir()} if folder.is_dir() else set()
+    names = {name.removesuffix(".new") for name in contents} - {_JOURNAL, _KEY}
     if any(not name.endswith(_SUFFIX) for name in names) or (
         folder.exists() and not folder.is_dir()
     ):
@@ -232,14 +232,14 @@ def _journal_of(folder: Path, key: Secret[bytes], node: NodeId) -> tuple[Path, S
 
 def _records(folder: Path, key: Secret[bytes]) -> dict[NodeId, Sequence[Any]]:
     """Return the records in each machine's journal."""
-    found: dict[NodeId, Sequence[Any]] = {}
+    by_node: dict[NodeId, Sequence[Any]] = {}
     for path in sorted(folder.glob(f"*{_SUFFIX}")):
         node = NodeId(path.name.removesuffix(_SUFFIX))
         _await_free(path)
         journal = Journal.open(path, Codec(Machines), _journal_of(folder, key, node)[1])
-        found[node] = journal.records
+        by_node[node] = journal.records
         journal.close()
-    return found
+    return by_node
 
 
 def _await_free(path: Path) -> None:
@@ -254,21 +254,21 @@ def _await_free(path: Path) -> None:
 
 def _read(journal: Journal, digest: bytes, folder: Path, key: Secret[bytes]) -> DayBegun | None:
     """Return the first record of an earlier run; None if there is none or its bids are stale."""
-    opened = next((one for one in journal.records if isinstance(one, DayBegun)), None)
+    opened = next((record for record in journal.records if isinstance(record, DayBegun)), None)
     if opened is not None and opened.digest[:32] != digest[:32]:
         advice = f"run without --resume to begin anew; a day after others may need {KEEP_OPTION}"
         raise InputError([Finding(str(folder), "is of another scenario", advice)])
     if opened is None or opened.digest != digest:
         return None
-    told = [one for one in journal.records if isinstance(one, MachineRecord)]
-    if told:  # Earlier versions kept all machines' records in one journal.
-        for node in sorted({one.node for one in told}):
+    legacy = [record for record in journal.records if isinstance(record, MachineRecord)]
+    if legacy:  # Earlier versions kept all machines' records in one journal.
+        for node in sorted({record.node for record in legacy}):
             path, own = _journal_of(folder, key, NodeId(node))
             path.unlink(missing_ok=True)
             machine = Journal.open(path, Codec(Machines), own)
-            for one in told:
-                if one.node == node:
-                    machine.append(one.record)
+            for record in legacy:
+                if record.node == node:
+                    machine.append(record.record)
             machine.close()
         journal.compact([opened])
     return opened

@@ -250,7 +250,7 @@ class SealedDay:
         while self.deployment.wait_until(is_over, timeout_s):
             if len(self._ends) == len(self.roles):
                 return True
-            for node in [one for one in self.roles if not self.deployment.is_running(one)]:
+            for node in [name for name in self.roles if not self.deployment.is_running(name)]:
                 self._restart(node)
                 if restarted is not None:
                     restarted(node)
@@ -258,46 +258,48 @@ class SealedDay:
 
     def _take(self, node: NodeId, watch: Callable[[NodeId, ProgressEvent], None] | None) -> None:
         fresh = self.deployment.outcomes(node, _ENDS | ProgressEvent, self._read.get(node, 0))
-        for one in fresh:
+        for outcome in fresh:
             self._read[node] = self._read.get(node, 0) + 1
-            if isinstance(one, _ENDS):
-                self._ends[node] = one
+            if isinstance(outcome, _ENDS):
+                self._ends[node] = outcome
                 continue
-            self._told.setdefault(node, []).append(one)
+            self._told.setdefault(node, []).append(outcome)
             if watch is not None:
-                watch(node, one)
+                watch(node, outcome)
 
     def _restart(self, node: NodeId) -> None:
         self._restarts[node] = self._restarts.get(node, 0) + 1
-        code, said = self.deployment.ended(node)
+        code, last_output = self.deployment.ended(node)
         if code >= 0 or self._restarts[node] > RESTARTS_MAX:
             how = f"ended with {code}" if code >= 0 else "was killed too often"
-            raise RunAborted(f"process {node} {how}" + (f": {said}" if said else ""))
+            raise RunAborted(f"process {node} {how}" + (f": {last_output}" if last_output else ""))
         self.deployment.restart(node, START_TIMEOUT_S)
 
     @property
     def operator(self) -> Collected | Stopped:
         """The settlement agent's outcome of the day."""
-        found = self._ends[AGENT_NODE]
-        invariant(isinstance(found, Collected | Stopped), "the operator has no sites")
-        return found  # type: ignore[no-any-return]
+        outcome = self._ends[AGENT_NODE]
+        invariant(isinstance(outcome, Collected | Stopped), "the operator has no sites")
+        return outcome  # type: ignore[no-any-return]
 
     def told(self, kind: type) -> list[Any]:
         """Return all progress reports of one type."""
-        return [one for said in self._told.values() for one in said if isinstance(one, kind)]
+        return [
+            event for events in self._told.values() for event in events if isinstance(event, kind)
+        ]
 
     def stop(self) -> tuple[Driven, list[ProcessResult]]:
         """Stop all processes; return their outcomes, with sites merged, and their statistics."""
         results = self.deployment.stop(_ENDS | ProgressEvent)
         ends: dict[NodeId, list[Any]] = {node: [end] for node, end in self._ends.items()}
         sites = [self._ends.get(node) for node, role in self.roles.items() if role == "site"]
-        planned = [one for one in sites if isinstance(one, SiteOutcome)]
+        planned = [outcome for outcome in sites if isinstance(outcome, SiteOutcome)]
         if len(planned) == len(sites):
             ends[SITES] = [_together(planned)]
         driven = Driven(
             ends,
-            sum(one.frames_sent for one in results),
-            sum(one.octets_sent for one in results),
+            sum(result.frames_sent for result in results),
+            sum(result.octets_sent for result in results),
         )
         return driven, results
 
@@ -306,7 +308,7 @@ def _together(ends: list[SiteOutcome]) -> SiteOutcome:
     """Merge the outcomes of several site processes."""
 
     def of(name: str) -> Any:
-        return {bus: value for one in ends for bus, value in getattr(one, name).items()}
+        return {bus: value for outcome in ends for bus, value in getattr(outcome, name).items()}
 
     return SiteOutcome(
         setpoints=of("setpoints"),
@@ -407,15 +409,15 @@ class ByProcesses:
             except Interrupted:
                 return blank(day, RunStatus.ABORTED, watch.history)
             driven, _ = sealed.stop()
-        found = coordination_of(day, driven, SITES, public.register.unit, limits)
-        if found.status is not RunStatus.CONVERGED:
-            return found
-        stood = [one.last_states for one in sealed.told(FinalState)]
-        if day.flexible and len(stood) == len(crew.groups(day)):
-            found = replace(found, warm=Start.of(day, _joined(stood)))
+        coordination = coordination_of(day, driven, SITES, public.register.unit, limits)
+        if coordination.status is not RunStatus.CONVERGED:
+            return coordination
+        final_states = [state.last_states for state in sealed.told(FinalState)]
+        if day.flexible and len(final_states) == len(crew.groups(day)):
+            coordination = replace(coordination, warm=Start.of(day, _joined(final_states)))
         salts = {bus: keys.salt(crew.name, bus) for bus, keys in crew.keys.sites.items()}
         digests: Mapping[int, bytes] = sealed.told(BidsGathered)[-1].digests
-        return on_ledger(day, found, digests, salts, draw)
+        return on_ledger(day, coordination, digests, salts, draw)
 
     def _restarted(self, node: NodeId) -> None:
         self.tell(f"{node} was killed; it is started again and goes on from its journal")
@@ -423,7 +425,9 @@ class ByProcesses:
 
 def _names(processes: list[dict[str, object]]) -> str:
     """List the processes and their pids in one line."""
-    return "processes " + ", ".join(f"{one['node']} ({one['pid']})" for one in processes)
+    return "processes " + ", ".join(
+        f"{process['node']} ({process['pid']})" for process in processes
+    )
 
 
 class _Watch:
@@ -440,9 +444,9 @@ class _Watch:
         self._party_count, self._keepers = party_count, set[NodeId]()
         self.history: list[Progress] = []
 
-    def __call__(self, node: NodeId, told: ProgressEvent) -> None:
+    def __call__(self, node: NodeId, event: ProgressEvent) -> None:
         """Handle a progress report of a process."""
-        match told:
+        match event:
             case BidsGathered(digests):
                 self._keepers.add(node)
                 if self._kept is not None and len(self._keepers) == self._party_count:
@@ -509,18 +513,18 @@ def run_sealed(
             raise RunAborted(f"the day did not finish within {timeout_s:.0f} s")
         driven, results = sealed.stop()
     coordination = coordination_of(day, driven, SITES, public.register.unit, limits)
-    parties = [one for one in results if one.node not in (SITES, AGENT_NODE)]
-    ended = next(one for one in driven.outcomes[parties[0].node])
+    parties = [result for result in results if result.node not in (SITES, AGENT_NODE)]
+    ended = next(outcome for outcome in driven.outcomes[parties[0].node])
     invariant(isinstance(ended, DayEnded), "a day with a result was ended by its parties")
     return SealedRun(
         coordination=coordination,
-        seconds=max(one.seconds for one in results),
-        octets_a_party=max(one.octets_sent for one in parties),
-        peak_megabytes=max(one.peak_memory_octets for one in results) / 1e6,
+        seconds=max(result.seconds for result in results),
+        octets_a_party=max(result.octets_sent for result in parties),
+        peak_megabytes=max(result.peak_memory_octets for result in results) / 1e6,
         rounds=ended.round_count,
         trips=ended.trip_count,
         processor_seconds=(
-            max(one.processor_seconds for one in parties),
-            max(one.processor_seconds for one in results if one.node == SITES),
+            max(result.processor_seconds for result in parties),
+            max(result.processor_seconds for result in results if result.node == SITES),
         ),
     )

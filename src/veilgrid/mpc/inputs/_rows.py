@@ -28,13 +28,13 @@ class Rows:
     def __init__(
         self, mailbox: Mailbox, size: int, *, box_octets: int, signature_octets: int
     ) -> None:
-        self._mailbox = weakref.proxy(mailbox)  # In a cycle both would wait for the collector.
+        self._mailbox = weakref.proxy(mailbox)  # Avoid a reference cycle, to free both early.
         self.place = {name: row for row, name in enumerate(mailbox.clients)}
         count = len(self.place)
         self._sets = key_sets(mailbox.n, mailbox.degree)
         self._own = [members for members in self._sets if mailbox.party in members]
         self.is_present = np.zeros(count, bool)
-        # What checks found of each message: before this computation, and by its end.
+        # The validation result of each message, before this computation and after it.
         self.known = np.full(count, UNCHECKED, np.int8)
         self.found = self.known.copy()
         self.sessions = np.empty(count, object)
@@ -126,7 +126,7 @@ class Rows:
         """Copy some rows of another mailbox of the same party, clients and layout."""
         for name, own in vars(self).items():
             if isinstance(own, np.ndarray):
-                kept = own[~chosen]  # Few, where most readings stay.
+                kept = own[~chosen]  # Few rows if most readings are held.
                 own[:] = getattr(other, name)
                 own[~chosen] = kept
         self.known[chosen] = other.found[chosen]

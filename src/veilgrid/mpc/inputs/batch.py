@@ -56,7 +56,7 @@ def no_progress(text: str) -> None:
     """Ignore a progress message."""
 
 
-# -- what arrives --------------------------------------------------------------------------------
+# -- mailboxes -----------------------------------------------------------------------------------
 
 
 class BulkMailbox(Mailbox):
@@ -133,7 +133,7 @@ class BulkMailbox(Mailbox):
         return _SEED * sum(1 in members for members in key_sets(self.n, self.degree)) + 48
 
 
-# -- what comes out ------------------------------------------------------------------------------
+# -- batches -------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -374,7 +374,7 @@ def _agreed(
     digest = hashlib.sha256(table.tobytes() + mailbox.received.known.tobytes()).digest()
     incoming = yield Round(words_of(digest), label="roster digest")
     entries = table.reshape(-1, 5)
-    # A seed that cannot be read shows in its readers' tables, and in those of who says it likewise.
+    # An unreadable seed appears in the roster of every party that reports it as unreadable.
     is_same = all(np.array_equal(one.shared, incoming[0].shared) for one in incoming)
     if is_same and not entries[:, 4].any():
         is_there: Mask = (entries[:, :4] != 0).any(axis=1)

@@ -180,12 +180,12 @@ def feeder(view: View) -> Picture | None:
     }
     caption = "Blue is low, red is high. The square is the substation. "
     if _has_limits(network):
-        told = [
+        labels = [
             f"{word} limit {limit:g} pu"
             for word, limit in zip(("lower", "upper"), common_limits(network), strict=True)
             if limit is not None
         ]
-        caption += f"A ring marks a bus outside {', '.join(told) or 'its own limits'}. "
+        caption += f"A ring marks a bus outside {', '.join(labels) or 'its own limits'}. "
     return Picture(
         name="feeder",
         title=_message(view, shown, worst, plan is not None),
@@ -254,11 +254,11 @@ def _worst(values: Floats, network: Network) -> tuple[int, int]:
 def common_limits(network: Network) -> tuple[float | None, float | None]:
     """Return the lower and upper limit that all buses but the substation share, if they do."""
     others = np.arange(len(network.buses)) != network.tree.root
-    found: list[float | None] = []
+    shared: list[float | None] = []
     for limits in network.voltage_limits_pu:
         own = np.unique(limits[others]) if limits is not None else np.zeros(0)
-        found.append(float(own[0]) if len(own) == 1 else None)
-    return found[0], found[1]
+        shared.append(float(own[0]) if len(own) == 1 else None)
+    return shared[0], shared[1]
 
 
 def _has_limits(network: Network) -> bool:

@@ -121,7 +121,7 @@ def network_step(
         is_single = count > PASSES_AT_ONCE
         current = changed(register, current, moves, rows, tried, is_single=is_single)
         _remember(sound, result.active, todo, flagged)
-    # These prices are possible ones, so bounds from them hold; the targets exceed some rows.
+    # These prices are dual feasible, so their bounds are valid; the targets violate some rows.
     for interval in todo:
         current.price[interval], current.rows[interval] = sound.get(interval, (AT_HIGH, {}))
     yield from mpc.same(public_of(register, current))

@@ -218,7 +218,7 @@ def state_program(
     if strange:
         return {"missing": [[bus, NOT_BID] for bus in strange]}
     if step.passes > PASSES_MAX or not step.is_possible:
-        # Either the step is hard, or a state is so large that comparisons told nothing.
+        # Either the step is hard, or a state is so large that the comparisons were invalid.
         outside = yield from too_far(mpc, register, states)
         if outside:
             return _refused(outside)
@@ -334,7 +334,7 @@ def answer_program(
         plan = (mpc, register, *_network(mpc, register, everyone), limits.excess_max)
         # Ratings take two thirds of all comparisons: while none binds, they are looked at last.
         is_rated = any(row >= 2 * register.bus_count for _, row, _ in priced.binding.rows)
-        # Answers that nearly fit exceed those few rows, if any, that steps know of.
+        # Nearly feasible answers usually violate only rows of the working set, if any.
         known = [(row, interval) for interval, row, _ in priced.binding.rows if is_patient]
         missed, exceeded = yield from together(
             _missed(mpc, register, total, exchange),

@@ -317,7 +317,7 @@ class SealedOperator(Recorder):
         if view.is_bidding:
             return self._close_bids(word)
         if unfit(view, word):
-            return []  # Validators take them out first.
+            return []  # The validators exclude them first.
         if view.iteration == 1:
             return self._propose(outcome_proposal(day, word))
         collected = self._collected().pledges

@@ -118,7 +118,7 @@ def _compared(
     spare = rounded_steps(doubted.allowed / max(len(members), 1), COST_BITS + 1)
     own = np.ascontiguousarray(gaps.data[list(members)])
     near = mpc.constant([spare] * len(members)).data
-    # Below zero no honest one lies; what is subtracted would then be added.
+    # No honest gap is negative; subtracting a negative one would increase the total.
     slacks = np.concatenate([subtract(near, own), PRIME_FIELD.add(near, own)])
     up = encode([2 ** (COST_BITS + 1 - POWER_BITS - FACTOR_BITS)])
     bound = PRIME_FIELD.scale(up, step.rent().data)

@@ -112,7 +112,7 @@ def made_whole(mpc: Mpc, paid: Shares, gains: Shares, rent: Shares) -> Steps[Pai
     )
     factors = concatenate([ratios[:1].repeat(count), ratios[1:].repeat(count)])
     moved = yield from mpc.multiply(concatenate([won, lost]), factors)
-    # Rounded up: who gains gives the last step, who lost is not given it.
+    # Round up: a site that gains pays the last unit, and one that lost does not receive it.
     net = (moved[:count] - moved[count:]).claim(AMOUNT_MAX << RATIO_BITS) + (2**RATIO_BITS - 1)
     more = yield from mpc.truncate(net.claim(AMOUNT_MAX << RATIO_BITS), RATIO_BITS)
     moved_up = (more.claim(AMOUNT_MAX) * 2**SHIFT).data

@@ -85,7 +85,7 @@ def _idle(shape: Shape, bid: Shares) -> Shares:
     """Return the bid of a site that takes its fallback as its load."""
     times = shape.interval_count
     fallback, cost = bid[2 * times : 4 * times], 4 * times
-    # Who has no devices has none that cost.
+    # A site without devices has no device costs.
     spent = bid[cost : cost + 1] * int(shape.variable_count > 0)
     return concatenate([fallback, fallback, spent])
 

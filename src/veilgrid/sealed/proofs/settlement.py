@@ -135,7 +135,7 @@ def _settle(
         checked = electrical_check(mpc, register, demand_p, demand_q, is_shown=may_narrow)
         electrical, paid = yield from together(checked, settled(mpc, *amounts))
     own: dict[int, Words] = {}
-    if "shown" not in electrical:  # A plan that is planned again is paid by nobody.
+    if "shown" not in electrical:  # No payments for a plan that will be replaced.
         own = {
             bus: concatenate([paid.payments[bus], amounts[1][bus]]).data
             for bus in pads.buses_of(range(register.bus_count))

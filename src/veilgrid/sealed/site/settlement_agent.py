@@ -137,7 +137,7 @@ class SettlementAgent:
             return [Decide(self.collected)]
         if self._kept is None:
             return self._commit()
-        # What was sent may not have left; parties that have it drop the second.
+        # The first copy may never have been sent; parties that have it drop the duplicate.
         return [*self._said(self._kept.submission), *self._ask()]
 
     def _ask(self, *, is_new: bool = False) -> list[Effect]:

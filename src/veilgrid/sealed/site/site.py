@@ -395,7 +395,7 @@ class SiteGroup:
         before = set(self.schedule.excluded), len(self.schedule.refused)
         self.schedule.advance(result)
         if (set(self.schedule.excluded), len(self.schedule.refused)) != before:
-            self._start = self.stand()  # Fits where a plan was refused, not where a site was.
+            self._start = self.stand()  # Fits after a rejected plan, not after an exclusion.
             self._arrange()
         elif self._mine.is_of_other_rules(self.schedule.register):
             self._mine.reweigh(self.schedule.register)

@@ -109,10 +109,10 @@ class AttackSetting:
 
     @property
     def _settlement(self) -> Settlement:
-        found = self.honest.settlement
-        if found is None:
+        settlement = self.honest.settlement
+        if settlement is None:
             raise InvariantError("the honest day has a settlement")
-        return found
+        return settlement
 
     def gain(self, plan: Coordination, said: Day | None = None) -> float:
         """Return the attacker's saving under a plan, compared with the honest plan.
@@ -158,8 +158,8 @@ class AttackSetting:
         """Put a result together; ``cost`` is the community's true cost."""
         base = abs(self.honest_cost) or 1.0
         change = 0.0 if cost is None else 100.0 * (cost - self.honest_cost) / base
-        told = (gain, change, culprit, why, unmet)
-        return AttackResult(case, self.scheme, self.name, outcome, *told)
+        details = (gain, change, culprit, why, unmet)
+        return AttackResult(case, self.scheme, self.name, outcome, *details)
 
     def left_alone(
         self,

@@ -70,10 +70,10 @@ def audit(
         ours = audit_sealed(day, Limits.of(day.network), site, randomness, other)
         return Audit(chosen, name, tuple(ours.recovered), tuple(ours.tests), tuple(ours.controls))
     if chosen == "masked":
-        found = audit_masked(day, plan.limits, site, randomness, other)
+        recovered = audit_masked(day, plan.limits, site, randomness, other)
     else:
-        found = _AUDITS[chosen](plan, site)
-    return Audit(chosen, name, tuple(found))
+        recovered = _AUDITS[chosen](plan, site)
+    return Audit(chosen, name, tuple(recovered))
 
 
 # Schemes without masks: what their messages show.
@@ -83,14 +83,14 @@ def _truths(plan: DayPlan, site: int) -> dict[str, tuple[Floats, str]]:
     """Return the true quantities of a site, with their units."""
     day, own = plan.day, plan.day.sites[site]
     x, base = plan.outcome.setpoints[site], plan.day.network.base_mva
-    found = {
+    truths = {
         "net demand": (own.demand_p(x) * base, "MW"),
         "load": (own.load_p * base, "MW"),
     }
     if len(own.linear):
-        found["schedule"] = (x[powers_of(own.spans, day.interval_count)] * base, "MW")
-        found["cost coefficients"] = (own.linear / energy_of(day), f"{day.currency}/MWh")
-    return found
+        truths["schedule"] = (x[powers_of(own.spans, day.interval_count)] * base, "MW")
+        truths["cost coefficients"] = (own.linear / energy_of(day), f"{day.currency}/MWh")
+    return truths
 
 
 def _audit_open(role: str, how: str) -> Callable[[DayPlan, int], list[Recovered]]:
@@ -116,14 +116,14 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
     """Read what answers tell the coordinator, and guess the rest from net demand."""
     own, truths = plan.day.sites[site], _truths(plan, site)
     demand, unit = truths["net demand"]
-    found = [
+    recovered = [
         scored(
             "net demand", "coordinator", demand.copy(), demand, unit, "read from its ADMM responses"
         )
     ]
     load, _ = truths["load"]
     # The best guess without the load: production is what shows as negative net demand.
-    found.append(
+    recovered.append(
         scored(
             "load",
             "coordinator",
@@ -139,7 +139,7 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
         groups = len(schedule) // count
         shape = np.maximum(-demand, 0.0)
         guess = np.tile(shape / max(groups, 1), groups)
-        found.append(
+        recovered.append(
             scored(
                 "schedule",
                 "coordinator",
@@ -150,7 +150,7 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
             )
         )
         cost = own.cost(plan.outcome.setpoints[site])
-        found.append(
+        recovered.append(
             scored(
                 "cost of its devices",
                 "coordinator",
@@ -160,11 +160,11 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
                 "read from its ADMM responses",
             )
         )
-    found += [
+    recovered += [
         nothing(name, "neighbour", truth, unit, "receives no message about it")
         for name, (truth, unit) in truths.items()
     ]
-    return found
+    return recovered
 
 
 def _audit_neighbour(plan: DayPlan, site: int) -> list[Recovered]:
@@ -179,7 +179,7 @@ def _audit_neighbour(plan: DayPlan, site: int) -> list[Recovered]:
     together = flow[site] - flow[children].sum(axis=0)
     if site == tree.root:
         together = demand.copy()
-    found = [
+    recovered = [
         scored("net demand", "parent", flow[site], demand, unit, "the shared branch's flow"),
         scored(
             "net demand", "all neighbours together", together, demand, unit, "balance of the bus"
@@ -193,12 +193,12 @@ def _audit_neighbour(plan: DayPlan, site: int) -> list[Recovered]:
             "net demand taken as the load",
         ),
     ]
-    found += [
+    recovered += [
         nothing(name, "neighbour", truth, unit, "never leaves the site")
         for name, (truth, unit) in truths.items()
         if name in ("schedule", "cost coefficients")
     ]
-    return found
+    return recovered
 
 
 _AUDITS: dict[str, Callable[[DayPlan, int], list[Recovered]]] = {

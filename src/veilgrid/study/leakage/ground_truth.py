@@ -27,7 +27,7 @@ from veilgrid.study.leakage.private_outputs import read_prices
 from veilgrid.study.leakage.views import RecordedViews
 
 
-class Stand(NamedTuple):
+class FinalDemands(NamedTuple):
     """The sites' true demands and costs at the time of the last public output.
 
     Attributes
@@ -56,20 +56,20 @@ def is_unmet(views: RecordedViews) -> bool:
 
 def last_task(views: RecordedViews, kind: str) -> int:
     """Return the number of the last task of a kind."""
-    return next(number for number, one, _ in reversed(views.tasks) if one == kind)
+    return next(number for number, task_kind, _ in reversed(views.tasks) if task_kind == kind)
 
 
-def stand_of(day: Day, views: RecordedViews) -> Stand:
+def final_demands(day: Day, views: RecordedViews) -> FinalDemands:
     """Return the sites' true demands and costs at the end of a recorded day."""
     if is_unmet(views):
         return _answered(day, views)
     setpoints, opened = views.coordination.setpoints, getattr(views.coordination, "opened", {})
     cost = [site.cost(x) for site, x in zip(day.sites, setpoints, strict=True)]
     amounts = (float(opened.get(name, 0.0)) for name in ("cost", "exchange_cost"))
-    return Stand(*day.demands(setpoints), np.array(cost), *amounts)
+    return FinalDemands(*day.demands(setpoints), np.array(cost), *amounts)
 
 
-def _answered(day: Day, views: RecordedViews) -> Stand:
+def _answered(day: Day, views: RecordedViews) -> FinalDemands:
     number, times, unit = last_task(views, ANSWER), day.interval_count, views.public.register.unit
     active, reactive = day.demands(_at_first(day, views))
     cost = np.zeros(len(day.sites))
@@ -79,14 +79,17 @@ def _answered(day: Day, views: RecordedViews) -> Stand:
         own = whole(views, number, client_of(bus, f"{ANSWER} {number}"))
         active[bus], reactive[bus] = own[: 2 * times].reshape(2, times) / 2.0**POWER_BITS
         cost[bus] = own[2 * times] / 2.0**AMOUNT_BITS * unit
-    shown = next(one for one in views.opened if one["task"] == number)
-    return Stand(active, reactive, cost, float(shown["cost"]) * unit, None)
+    shown = next(output for output in views.opened if output["task"] == number)
+    return FinalDemands(active, reactive, cost, float(shown["cost"]) * unit, None)
 
 
 def step_squares(views: RecordedViews, bus: int) -> dict[int, float]:
     """Return a site's part of each squared step that opened with answers, by task."""
     register = views.public.register
-    length, opened = 2 * register.interval_count, {one["task"]: one for one in views.opened}
+    length, opened = (
+        2 * register.interval_count,
+        {output["task"]: output for output in views.opened},
+    )
     schedule, point, squares = TaskSchedule.of(views.public), np.zeros(length), {}
     for number, kind, _ in views.tasks:
         if number not in opened:
@@ -118,9 +121,9 @@ def relieved(day: Day, views: RecordedViews) -> RecordedViews:
     setpoints = proved(day, views, last_task(views, INFEASIBILITY), INFEASIBILITY)
     price_p = np.zeros((len(day.sites), day.interval_count))
     for bus in day.flexible:
-        found = read_prices(views, bus)
-        if found is not None:
-            price_p[bus] = found
+        prices = read_prices(views, bus)
+        if prices is not None:
+            price_p[bus] = prices
     plan = replace(views.coordination, setpoints=setpoints, price_p=price_p)
     return replace(views, coordination=plan)
 
@@ -150,12 +153,12 @@ def whole(views: RecordedViews, number: int, name: str) -> Integers:
 
 
 __all__ = [
-    "Stand",
+    "FinalDemands",
     "demands_of",
+    "final_demands",
     "is_unmet",
     "last_task",
     "proved",
     "relieved",
-    "stand_of",
     "whole",
 ]

@@ -42,7 +42,7 @@ INSIDE: Final = 1e-6
 """Margin to both tariffs, in price units, beyond which a price is informative."""
 
 
-class Remembering(DeviantGroup):
+class RecordingGroup(DeviantGroup):
     """A group of possibly dishonest sites that records its shared states by iteration."""
 
     shared: dict[int, dict[int, list[int]]]
@@ -50,13 +50,13 @@ class Remembering(DeviantGroup):
     def _submit(self, vectors: Mapping[int, Integers | list[int]], name: str) -> list[Effect]:
         task = self.schedule.task
         if task.kind == STATE:
-            own = {bus: [int(value) for value in one] for bus, one in vectors.items()}
+            own = {bus: [int(value) for value in vector] for bus, vector in vectors.items()}
             lies = {
                 bus: lie(STATE, task.iteration, own[bus])
                 for bus, lie in self.lies.items()
                 if bus in own
             }
-            self.shared[task.iteration] = own | {bus: one or [] for bus, one in lies.items()}
+            self.shared[task.iteration] = own | {bus: change or [] for bus, change in lies.items()}
         return super()._submit(vectors, name)
 
 
@@ -88,12 +88,12 @@ def between(register: Register, me: int, guess: Floats, at: int) -> Change:
 
 def play_up_to(
     day: Day, limits: Limits, draw: Randomness, lies: Mapping[int, Change], at: int
-) -> Remembering:
+) -> RecordingGroup:
     """Run a day up to the prices of an iteration, and return its group of sites."""
     public = PublicDay.of(day, limits)
     players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), draw)
-    players.group.__class__ = Remembering
-    group = cast(Remembering, players.group)
+    players.group.__class__ = RecordingGroup
+    group = cast(RecordingGroup, players.group)
     group.lies, group.pretended, group.shared = lies, {}, {}
 
     def watch() -> None:
@@ -125,14 +125,14 @@ def attack_total(
         Whether the site lies to make the price informative. It then knows the others' mean load.
     """
     register, times = PublicDay.of(day, limits).register, day.interval_count
-    mean = np.full(times, sum(float(one.load_p.mean()) for one in day.sites))
+    mean = np.full(times, sum(float(other.load_p.mean()) for other in day.sites))
     lies = {me: between(register, me, mean, at)} if is_lying else {}
     group = play_up_to(day, limits, draw, lies, at)
     if at not in group.schedule.bindings or me not in group._mine.own:
         return []
     register, own = group.schedule.registers[at], group._mine
     price = own.price_p[own.own.index(me)]
-    states = {bus: np.array(one[:times]) for bus, one in group.shared[at].items()}
+    states = {bus: np.array(state[:times]) for bus, state in group.shared[at].items()}
     inverse_penalty = float(register.inverse_penalty_p.sum()) * register.softness
     read = price * inverse_penalty - states[me] / 2.0**POWER_BITS
     truth = np.zeros(times)
@@ -140,24 +140,24 @@ def attack_total(
         if bus != me:
             truth += states[bus] / 2.0**POWER_BITS if bus in states else site.load_p
     active, inside = group.schedule.bindings[at].active(), INSIDE * register.unit
-    told = [
+    informative = [
         t
         for t in range(times)
         if active.price[t] == FREE
-        and all(one == AT_LOW for one in active.rows[t].values())
+        and all(status == AT_LOW for status in active.rows[t].values())
         and register.sell[t] + inside < price[t] < register.buy[t] - inside
     ]
-    if not told:
+    if not informative:
         return []
     base, fresh = day.network.base_mva, group.schedule.fresh(at)
-    shut = [max(register.grain, fresh_grain(register, t) if t in fresh else 0) for t in told]
+    shut = [max(register.grain, fresh_grain(register, t) if t in fresh else 0) for t in informative]
     coarse = register.unit * float(
-        max(np.exp2(np.array(shut) - POWER_BITS) * inverse_penalty[told])
+        max(np.exp2(np.array(shut) - POWER_BITS) * inverse_penalty[informative])
     )
     quantity = "what the states of all others add up to"
-    target = Target(quantity, 0, "", np.array(told), truth[told] * base, "MW", 1.0)
-    how = f"its own prices in {len(told)} intervals, in steps of {coarse * base:.2g} MW"
-    return [beside(target, LIAR if is_lying else CURIOUS, read[told] * base, how)]
+    target = Target(quantity, 0, "", np.array(informative), truth[informative] * base, "MW", 1.0)
+    how = f"its own prices in {len(informative)} intervals, in steps of {coarse * base:.2g} MW"
+    return [beside(target, LIAR if is_lying else CURIOUS, read[informative] * base, how)]
 
 
 def attack_dispute(
@@ -172,7 +172,7 @@ def attack_dispute(
     """
     public = PublicDay.of(day, limits)
     players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), draw)
-    parties = [one for one in players.machines.values() if isinstance(one, SealedParty)]
+    parties = [machine for machine in players.machines.values() if isinstance(machine, SealedParty)]
     own, register = parties[0], public.register
     own.schedule.register = replace(register, buy=np.nextafter(register.buy, np.inf))
     with players.pool:
@@ -182,8 +182,8 @@ def attack_dispute(
         guess = np.zeros_like(target.truth)
     else:
         guess = _left(received.submission.correction, [received.seeds], target)
-    ends = [one for party in parties[1:] for one in driven.outcomes[party.me]]
-    named = {name for one in ends for name in getattr(one, "culprits", [])}
+    ends = [outcome for party in parties[1:] for outcome in driven.outcomes[party.me]]
+    named = {name for outcome in ends for name in getattr(outcome, "culprits", [])}
     how = "its own seeds and all messages after a mismatch of public parameters"
     return [beside(target, OTHER, guess, how)], tuple(sorted(named))
 
@@ -212,12 +212,12 @@ def attack_stolen(
 def _left(correction: bytes, known: Sequence[Mapping[Members, bytes]], target: Target) -> Floats:
     """Subtract the known seeds from a vector and return the rest as numbers."""
     total: Words = PRIME_FIELD.from_words(words_of(correction))
-    for members, seed in {key: one for seeds in known for key, one in seeds.items()}.items():
+    for members, seed in {key: seed for seeds in known for key, seed in seeds.items()}.items():
         words = client_words(seed, members, 2 * len(total))
         total = PRIME_FIELD.add(total, PRIME_FIELD.from_words(words))
     numbers = [float(value) for value in decode(np.ascontiguousarray(total))]
-    found: Floats = np.array(numbers)[target.places] * target.factor
-    return found
+    values: Floats = np.array(numbers)[target.places] * target.factor
+    return values
 
 
 __all__ = ["attack_dispute", "attack_stolen", "attack_total", "between", "play_up_to"]

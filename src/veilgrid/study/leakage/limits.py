@@ -84,7 +84,7 @@ def unmet_equations(
     The violations are rounded up, so the attacker subtracts half a step.
     """
     limits = views.coordination.limits or views.public.register.limits
-    unmet = next(one["unmet"] for one in reversed(views.opened) if one.get("is_unmet"))
+    unmet = next(output["unmet"] for output in reversed(views.opened) if output.get("is_unmet"))
     rough: dict[int, list[Linear]] = {}
     exact: dict[int, list[Linear]] = {}
     for number, t, amount in unmet:
@@ -134,7 +134,7 @@ def extreme_equations(
 
 
 def _by_interval(rows: dict[int, list[Linear]]) -> list[Equations]:
-    return [joined(t, one) for t, one in sorted(rows.items())]
+    return [joined(t, interval_rows) for t, interval_rows in sorted(rows.items())]
 
 
 __all__ = ["AMOUNTS", "EXTREMES", "attack_limits", "extreme_equations", "unmet_equations"]

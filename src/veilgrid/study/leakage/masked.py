@@ -55,14 +55,14 @@ def audit_masked(
     last = held[-1]
     form = _form_of(day, limits, site)
     evidence = _evidence(day, form, last, place, site)
-    found = _slack_identities(day, limits, last)
+    recovered = _slack_identities(day, limits, last)
     for role in ("worker", "validator"):
-        found += _attack_plain(day, evidence, role)
-    found += _attack_coordinator(day, evidence)
-    found.append(_link(day, limits, day if other is None else other, site, draw))
-    found += _attack_options(day, evidence, draw)
-    found += audit_public(day, outcome.coordination, site, evidence.problem)
-    return found
+        recovered += _attack_plain(day, evidence, role)
+    recovered += _attack_coordinator(day, evidence)
+    recovered.append(_link(day, limits, day if other is None else other, site, draw))
+    recovered += _attack_options(day, evidence, draw)
+    recovered += audit_public(day, outcome.coordination, site, evidence.problem)
+    return recovered
 
 
 def _form_of(day: Day, limits: Limits, site: int) -> SiteForm:
@@ -124,7 +124,7 @@ def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
     base, count = day.network.base_mva, day.interval_count
     site, bounds = evidence.form.site, _bounds(evidence)
     powers = powers_of(site.spans, count)
-    found = [
+    recovered = [
         scored(
             "schedule",
             role,
@@ -151,11 +151,11 @@ def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
         if quantity == "battery size":  # The last interval's floor makes its box smaller.
             chosen, truth = chosen[: count - 1], span[: count - 1]
         how = "sum of both bounds' slacks" if quantity != "battery path" else "slack"
-        found.append(scored(quantity, role, guess[chosen] * base, truth * base, unit, how))
+        recovered.append(scored(quantity, role, guess[chosen] * base, truth * base, unit, how))
     load = site.load_p * base
-    found.append(nothing("load", role, load, "MW", "only its sum with the target is visible"))
-    found += _efficiencies(site, bounds, count, role)
-    return found + _attack_costs(day, evidence, bounds, role)
+    recovered.append(nothing("load", role, load, "MW", "only its sum with the target is visible"))
+    recovered += _efficiencies(site, bounds, count, role)
+    return recovered + _attack_costs(day, evidence, bounds, role)
 
 
 def _efficiencies(site: Site, bounds: _Bounds, count: int, role: str) -> list[Recovered]:
@@ -321,7 +321,7 @@ def _attack_options(day: Day, evidence: _Evidence, draw: Randomness) -> list[Rec
     forward = np.minimum(np.abs(position - inside), np.abs(1.0 - position - inside))
     chosen = forward[is_true]
     boxes = int(np.sum(site.upper - site.lower > 1e-9))
-    found = [
+    recovered = [
         Recovered(
             "schedule as share of its range",
             "worker",
@@ -332,7 +332,7 @@ def _attack_options(day: Day, evidence: _Evidence, draw: Randomness) -> list[Rec
             options=True,
         )
     ]
-    return [*found, _decoys(problem, truth, pairs), *_equations(day, form, pairs, variable)]
+    return [*recovered, _decoys(problem, truth, pairs), *_equations(day, form, pairs, variable)]
 
 
 def _masked_point(key: Mask, form: SiteForm, evidence: _Evidence) -> Floats:
@@ -351,11 +351,11 @@ def _true_pairs(key: Mask, form: SiteForm) -> dict[int, int]:
     finite_high = np.flatnonzero(np.isfinite(form.site.upper))
     of_row = np.concatenate([finite_low, finite_high])
     invariant(len(of_row) <= 2 * own, "at most two bounds per variable")
-    found = {}
+    variables = {}
     for row, source in key.true_rows().items():
         if source < len(of_row):
-            found[row] = int(of_row[source])
-    return found
+            variables[row] = int(of_row[source])
+    return variables
 
 
 def _decoys(problem: MaskedProblem, truth: dict[int, int], pairs: unmasking.Pairs) -> Recovered:

@@ -74,12 +74,12 @@ def audit_public(
     payments = (plan.price_p * demand_p + plan.price_q * demand_q).sum(axis=1)
     profile = demand_p.sum(axis=0)
     guess = _shared(payments[site], profile, plan.price_p[day.network.tree.root])
-    found = _devices(day, site, problem)
+    recovered = _devices(day, site, problem)
     truth = demand_p[site]
     hours = day.horizon.hours
     energy, due = float(guess.sum()), float(truth.sum())
     off = abs(energy - due) / abs(due) if due else np.inf
-    found.append(
+    recovered.append(
         scored(
             "energy of the day",
             "public",
@@ -89,20 +89,18 @@ def audit_public(
             f"its payment at the tariff, spread over the substation's profile: {off:.0%} off",
         )
     )
-    how = f"the same estimate explains {_explained(guess, truth):.0%} of its sum of squares"
-    found.append(scored("net demand", "public", guess * base, truth * base, "MW", how))
+    how = f"the same estimate explains {_explained(guess, truth):.0%} of its squared norm"
+    recovered.append(scored("net demand", "public", guess * base, truth * base, "MW", how))
     powers = powers_of(own.spans, day.interval_count)
     if len(powers):
         parts = len(powers) // day.interval_count
         output = np.tile(np.maximum(-guess, 0.0) / parts, parts)
-        told = _explained(output, x[powers])
-        how = (
-            f"exports of that net demand, divided evenly, explain {told:.0%} of its sum of squares"
-        )
+        explained = _explained(output, x[powers])
+        how = f"its exports, divided evenly, explain {explained:.0%} of its squared norm"
         row = scored("schedule", "public", output * base, x[powers] * base, "MW", how)
         is_told = bool((output > 0.0).all())  # A zero guessed for want of better is no find.
-        found.append(row if is_told else row._replace(share_recovered=0.0))
-    return found
+        recovered.append(row if is_told else row._replace(share_recovered=0.0))
+    return recovered
 
 
 def _devices(day: Day, site: int, problem: MaskedProblem) -> list[Recovered]:

@@ -32,7 +32,7 @@ BEHIND_PADS: Final = {
 """The private output of a site, by kind of task."""
 
 
-class _Told(NamedTuple):
+class _PrivateOutput(NamedTuple):
     """A private output about a site in one task, with its pads removed."""
 
     quantity: str
@@ -107,30 +107,32 @@ def attack_padded(
     """
     role = " and ".join(f"party {place + 1}" for place in coalition)
     role += ", beyond the bound" if len(coalition) > views.degree else ""
-    found, rows = list[tuple[_Told, Words]](), list[Recovered]()
-    for told in _told(day, honest or views, site):
-        elements = _elements(views.padded[told.task][told.bus])
-        known = known_pads(views, coalition, told.bus, told.task, len(elements))
-        elements, known = elements[told.places], known[told.places]
+    remainders, rows = list[tuple[_PrivateOutput, Words]](), list[Recovered]()
+    for output in _last_outputs(day, honest or views, site):
+        elements = _elements(views.padded[output.task][output.bus])
+        known = known_pads(views, coalition, output.bus, output.task, len(elements))
+        elements, known = elements[output.places], known[output.places]
         rest = PRIME_FIELD.subtract(elements, known)
-        opened, left = [_numbers(part) * told.factor for part in (elements, rest)]
-        found.append((told, rest))
-        places = np.arange(len(told.truth))
-        target = Target(told.quantity, told.task, "", places, told.truth, told.unit, 1.0)
+        opened, left = [_numbers(part) * output.factor for part in (elements, rest)]
+        remainders.append((output, rest))
+        places = np.arange(len(output.truth))
+        target = Target(output.quantity, output.task, "", places, output.truth, output.unit, 1.0)
         guesses = {
             "the padded output taken as the value": opened,
             "the padded output minus the known part of the pad": left,
         }
-        if len(told.truth) >= FITTED_MIN and not is_told_by_half(told.truth):
+        if len(output.truth) >= FITTED_MIN and not is_told_by_half(output.truth):
             how = "least squares on both, fitted to half of the truth"
-            guesses[how] = fitted([opened, left], told.truth)
+            guesses[how] = fitted([opened, left], output.truth)
         rows.append(best([beside(target, role, guess, how) for how, guess in guesses.items()]))
-    return [*rows, *_change(found, role)]
+    return [*rows, *_change(remainders, role)]
 
 
-def _change(found: Sequence[tuple[_Told, Words]], role: str) -> list[Recovered]:
+def _change(remainders: Sequence[tuple[_PrivateOutput, Words]], role: str) -> list[Recovered]:
     """Subtract the last two price outputs, which would cancel a pad that was used twice."""
-    prices = [(told, rest) for told, rest in found if told.quantity.startswith("its prices")]
+    prices = [
+        (output, rest) for output, rest in remainders if output.quantity.startswith("its prices")
+    ]
     if len(prices) < 2:
         return []
     (last, mine), (before, other) = prices
@@ -149,28 +151,28 @@ def _change(found: Sequence[tuple[_Told, Words]], role: str) -> list[Recovered]:
     ]
 
 
-def _told(day: Day, views: RecordedViews, site: int) -> list[_Told]:
+def _last_outputs(day: Day, views: RecordedViews, site: int) -> list[_PrivateOutput]:
     """Return the last two price outputs and the last of each other output, newest first."""
     register, kinds = views.public.register, {n: kind for n, kind, _ in views.tasks}
     price = register.unit / 2.0 ** (POWER_BITS + FACTOR_BITS)
     hours = day.horizon.hours * day.network.base_mva
     amount = register.unit / 2.0 ** (COST_BITS + 1)
-    found: dict[str, list[_Told]] = {kind: [] for kind in (STATE, RAY, CERTIFICATE)}
-    paid = list[_Told]()
+    by_kind: dict[str, list[_PrivateOutput]] = {kind: [] for kind in (STATE, RAY, CERTIFICATE)}
+    paid = list[_PrivateOutput]()
     for task, own in sorted(views.padded.items(), reverse=True):
         kind = kinds.get(task, "")
-        if kind not in found or site not in own:
+        if kind not in by_kind or site not in own:
             continue
         is_price, name = kind != CERTIFICATE, BEHIND_PADS[kind]
-        earlier = ", the time before" if found[kind] else ""
+        earlier = ", the time before" if by_kind[kind] else ""
         unit = f"{day.currency}/MWh" if is_price else day.currency
         factor = price / hours if is_price else amount
-        one = _read(views, f"{name}{earlier}", site, slice(None), task, factor, unit)
-        found[kind].append(one)
+        output = _read(views, f"{name}{earlier}", site, slice(None), task, factor, unit)
+        by_kind[kind].append(output)
         if AGENT in own:
             name, own_place = "its payment, opened to the settlement agent", slice(site, site + 1)
             paid.append(_read(views, name, AGENT, own_place, task, factor, unit))
-    return [*found[STATE][:2], *found[RAY][:1], *found[CERTIFICATE][:1], *paid[:1]]
+    return [*by_kind[STATE][:2], *by_kind[RAY][:1], *by_kind[CERTIFICATE][:1], *paid[:1]]
 
 
 def read_prices(views: RecordedViews, site: int) -> Floats | None:
@@ -180,8 +182,8 @@ def read_prices(views: RecordedViews, site: int) -> Floats | None:
     if not tasks:
         return None
     factor = register.unit / 2.0 ** (POWER_BITS + FACTOR_BITS)
-    found = _read(views, "its prices", site, slice(None), tasks[-1], factor, "currency")
-    return found.truth[: register.interval_count]
+    output = _read(views, "its prices", site, slice(None), tasks[-1], factor, "currency")
+    return output.truth[: register.interval_count]
 
 
 def _read(
@@ -192,12 +194,12 @@ def _read(
     task: int,
     factor: float,
     unit: str,
-) -> _Told:
+) -> _PrivateOutput:
     """Remove all pads of a bus, which needs the seeds of all parties."""
     elements = _elements(views.padded[task][bus])
     pads = known_pads(views, range(len(views.parties)), bus, task, len(elements))
     truth = _numbers(PRIME_FIELD.subtract(elements, pads)[places]) * factor
-    return _Told(quantity, bus, places, task, factor, truth, unit)
+    return _PrivateOutput(quantity, bus, places, task, factor, truth, unit)
 
 
 def _numbers(elements: Words) -> Floats:

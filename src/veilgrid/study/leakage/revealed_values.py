@@ -16,7 +16,7 @@ from veilgrid.grid.lindistflow import Limits, charging_injection, flows
 from veilgrid.grid.network import Floats
 from veilgrid.sealed.iteration.active_set import AT_HIGH, AT_LOW, FREE
 from veilgrid.sealed.proofs.loss_margins import narrowed
-from veilgrid.study.leakage.ground_truth import demands_of, is_unmet, stand_of, step_squares
+from veilgrid.study.leakage.ground_truth import demands_of, final_demands, is_unmet, step_squares
 from veilgrid.study.leakage.score import Recovered, Target, beside, best, fitted, is_told_by_half
 from veilgrid.study.leakage.views import RecordedViews
 
@@ -80,14 +80,14 @@ def attack_opened(
     tuple
         The results of the roles that should learn nothing, and of the controls.
     """
-    found, controls = list[Recovered](), list[Recovered]()
+    recovered, controls = list[Recovered](), list[Recovered]()
     # Where no plan keeps the limits, rows that bind say nothing of the demands that are left.
     for attack in (_attack_voltages,) if is_unmet(views) else (_attack_rows, _attack_voltages):
         rows, beyond = attack(day, views, site)
-        found, controls = found + rows, controls + beyond
+        recovered, controls = recovered + rows, controls + beyond
     rows, beyond = _attack_products(views, site)
-    found += [*rows, *attack_signs(day, views, site), *_attack_prices(day, views, site)]
-    return found, [*controls, *beyond]
+    recovered += [*rows, *attack_signs(day, views, site), *_attack_prices(day, views, site)]
+    return recovered, [*controls, *beyond]
 
 
 # -- equations: rows that bind, voltages of refused plans -----------------------------------------
@@ -131,7 +131,7 @@ def _attack_voltages(
 
     The control solves the same equations with the exact voltages, which stay secret.
     """
-    found, controls = list[Recovered](), list[Recovered]()
+    recovered, controls = list[Recovered](), list[Recovered]()
     register, limits = views.public.register, views.public.register.limits
     for result in views.opened:
         shown = result.get("electrical", {}).get("shown")
@@ -143,17 +143,17 @@ def _attack_voltages(
         how = "violations of a rejected plan, assumed to be at their limits"
         chosen = voltage_equations(limits, stands)
         rows, beyond = attack_equations(day, views, site, chosen, demands, how)
-        found, controls = found + rows, controls + beyond
+        recovered, controls = recovered + rows, controls + beyond
         voltage = flows(limits.tree, *demands).voltage_squared
         exact = voltage_equations(limits, {place: float(voltage[place]) for place in places})
         rows, beyond = attack_equations(
             day, views, site, exact, demands, "voltages at the violations"
         )
         controls += [row._replace(role=VOLTAGES) for row in rows if row.role == PUBLIC] + beyond
-        found += attack_losses(day, site, shown, demands)
+        recovered += attack_losses(day, site, shown, demands)
         own = register.voltage_limits
         limits = narrowed(limits, own, day.interval_count, shown)
-    return found, controls
+    return recovered, controls
 
 
 def _planned(limits: Limits, shown: dict[str, Any], place: tuple[int, int]) -> float:
@@ -254,8 +254,8 @@ def attack_equations(
         return [], []
     attackers = _attackers(day, views, site, demands)
     rows = [row for known in attackers for row in _solved(day, site, chosen, demands, known, what)]
-    beyond = [one for one in rows if one.role == OTHERS]
-    found = [one for one in rows if one.role != OTHERS]
+    beyond = [row for row in rows if row.role == OTHERS]
+    recovered = [row for row in rows if row.role != OTHERS]
     public = next(known for known in attackers if known.role == PUBLIC)
     everyone = [
         _solved(day, bus, chosen, demands, public, f"{what}, site {day.sites[bus].name}")[-1]
@@ -263,7 +263,10 @@ def attack_equations(
         if public.spread[bus] > 0.0
     ]
     worst = max(everyone, key=lambda row: (row.share_recovered, -_against_a_guess(row)))
-    return [*found, worst._replace(quantity=f"{worst.quantity}, of whom it is told best")], beyond
+    return [
+        *recovered,
+        worst._replace(quantity=f"{worst.quantity}, of whom it is told best"),
+    ], beyond
 
 
 def _against_a_guess(row: Recovered) -> float:
@@ -300,7 +303,7 @@ def _solved(
 ) -> list[Recovered]:
     """Return rows of a site's active demand, and of what its own branch makes of both demands."""
     base, tree = day.network.base_mva, day.network.tree
-    times = np.array([one.interval for one in chosen])
+    times = np.array([equations.interval for equations in chosen])
     own_p, own_q = (part[site, times] * base for part in demands)
     drops = float(tree.resistance_pu[site]), float(tree.reactance_pu[site])
     size = max(float(np.hypot(*drops)), 1e-300)
@@ -313,13 +316,13 @@ def _solved(
     )
     rows: list[list[Recovered]] = [[], []]
     for factor in POWER_FACTORS:
-        guess = np.array([least(one, known, site, factor) for one in chosen]).T * base
+        guess = np.array([least(equations, known, site, factor) for equations in chosen]).T * base
         how = f"{what} in {count} intervals, most likely demands that fit"
         rows[0].append(beside(demand, known.role, guess[0], how))
         rows[1].append(
             beside(mixed, known.role, weights[0] * guess[0] + weights[1] * guess[1], how)
         )
-    return [best(one) for one in rows]
+    return [best(row) for row in rows]
 
 
 def least(given: Equations, known: PriorKnowledge, site: int, factor: float) -> tuple[float, float]:
@@ -337,17 +340,17 @@ def least(given: Equations, known: PriorKnowledge, site: int, factor: float) -> 
         Reactive demand as a share of active demand before anything is known.
     """
     spread, t = known.spread, given.interval
-    told = np.where(spread > 0.0, 0.0, 1.0)
-    left = given.value - given.active @ (told * known.demand_p[:, t])
-    left = left - given.reactive @ (told * known.demand_q[:, t])
+    is_known = np.where(spread > 0.0, 0.0, 1.0)
+    left = given.value - given.active @ (is_known * known.demand_p[:, t])
+    left = left - given.reactive @ (is_known * known.demand_q[:, t])
     both = (given.active + factor * given.reactive) * spread
     # Where everything else is known, nothing speaks for a power factor.
     loose = 1.0 if known.role == OTHERS else REACTIVE_SPREAD
     table = np.concatenate([both, loose * given.reactive * spread], axis=1)
-    found = np.linalg.lstsq(table, left, rcond=1e-9)[0]
+    solution = np.linalg.lstsq(table, left, rcond=1e-9)[0]
     count = len(spread)
-    active = spread[site] * found[site]
-    return active, factor * active + loose * spread[site] * found[count + site]
+    active = spread[site] * solution[site]
+    return active, factor * active + loose * spread[site] * solution[count + site]
 
 
 # -- sums of products -----------------------------------------------------------------------------
@@ -359,7 +362,7 @@ def _attack_products(views: RecordedViews, site: int) -> tuple[list[Recovered], 
         return [], []
     squares = step_squares(views, site)
     own = list(squares.values())
-    sums = [one["products"][-1][-1] for one in views.opened if one["task"] in squares]
+    sums = [output["products"][-1][-1] for output in views.opened if output["task"] in squares]
     if not own:
         return [], []
     truth, total = np.sqrt(np.maximum(own, 0.0)), np.array(sums)
@@ -392,19 +395,19 @@ def attack_signs(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
     """Fit net demand to all bits that opened by interval, as if half of it were known."""
     count = day.interval_count
     columns: dict[str, Floats] = {}
-    for one in views.opened:
+    for output in views.opened:
         for name in ("stiffer", "softer"):
-            columns.setdefault(name, np.zeros(count))[one.get(name, [])] += 1.0
-        if "binding" in one:
+            columns.setdefault(name, np.zeros(count))[output.get(name, [])] += 1.0
+        if "binding" in output:
             price = columns.setdefault("price", np.zeros(count))
-            price += np.array(one["binding"]["price"], dtype=np.float64)
+            price += np.array(output["binding"]["price"], dtype=np.float64)
             rows = columns.setdefault("rows", np.zeros(count))
-            np.add.at(rows, [int(t) for t, *_ in one["binding"]["rows"]], 1.0)
-    truth = stand_of(day, views).demand_p[site] * day.network.base_mva
+            np.add.at(rows, [int(t) for t, *_ in output["binding"]["rows"]], 1.0)
+    truth = final_demands(day, views).demand_p[site] * day.network.base_mva
     target = Target("net demand", 0, "", np.arange(count), truth, "MW", 1.0)
-    told = [part for part in columns.values() if np.ptp(part) > 0.0]
-    guess = np.zeros_like(truth) if is_told_by_half(truth) else fitted(told, truth)
-    judged = sum(1 for one in views.opened if "stiffer" in one)
+    varying = [part for part in columns.values() if np.ptp(part) > 0.0]
+    guess = np.zeros_like(truth) if is_told_by_half(truth) else fitted(varying, truth)
+    judged = sum(1 for output in views.opened if "stiffer" in output)
     how = (
         f"least squares on {judged} rounds of signs, directions and constraints, fitted to "
         "half of the truth"
@@ -432,8 +435,8 @@ def _attack_prices(day: Day, views: RecordedViews, site: int) -> list[Recovered]
 
 
 def _last(views: RecordedViews, key: str) -> dict[str, Any]:
-    found: dict[str, Any] = next(one for one in reversed(views.opened) if key in one)
-    return found
+    last: dict[str, Any] = next(output for output in reversed(views.opened) if key in output)
+    return last
 
 
 __all__ = [

@@ -27,7 +27,7 @@ from veilgrid.sealed.keys import Keys
 from veilgrid.sealed.proofs.bid import bid_of, parts_of
 from veilgrid.sealed.task_kinds import ANSWER, CERTIFICATE, INFEASIBILITY
 from veilgrid.secret import Randomness
-from veilgrid.study.leakage.ground_truth import is_unmet, last_task, relieved, stand_of
+from veilgrid.study.leakage.ground_truth import final_demands, is_unmet, last_task, relieved
 from veilgrid.study.leakage.insiders import attack_dispute, attack_stolen, attack_total
 from veilgrid.study.leakage.limits import attack_limits
 from veilgrid.study.leakage.private_outputs import attack_padded, padded_elements
@@ -96,45 +96,45 @@ def audit_sealed(
         other = _other_secrets(day, LOAD_UNMET if is_unmet(views) else OTHER_LOAD)
     second = record(other, limits, draw)
     targets = _targets(day, views, site)
-    found: list[Recovered] = []
+    recovered: list[Recovered] = []
     count, degree = len(views.parties), views.degree
     for size in range(1, degree + 1):
         for coalition in combinations(range(count), size):
-            found += _attack_shares(views, coalition, targets)
-    found.append(_recognise(day, views, site, draw))
-    found.append(_attack_sites(day, views, site))
-    found += _attack_public(day, views, site)
+            recovered += _attack_shares(views, coalition, targets)
+    recovered.append(_recognise(day, views, site, draw))
+    recovered.append(_attack_sites(day, views, site))
+    recovered += _attack_public(day, views, site)
     for size in range(1, degree + 1):
         for coalition in combinations(range(count), size):
-            found += attack_padded(day, views, site, coalition)
+            recovered += attack_padded(day, views, site, coalition)
     opened, beyond = attack_opened(day, views, site)
     limited, controls = attack_limits(day, views, site)
-    found += [*opened, *limited]
+    recovered += [*opened, *limited]
     beyond += controls
     beyond += attack_padded(day, views, site, range(degree + 1))
-    found += _attack_from_inside(day, limits, site, targets[0], draw)
-    found.append(attack_stolen(views, targets[0]))
+    recovered += _attack_from_inside(day, limits, site, targets[0], draw)
+    recovered.append(attack_stolen(views, targets[0]))
     beyond.append(attack_stolen(views, targets[0], with_day_keys=True))
     controls = [*_beyond_the_bound(views, targets), *_all_others(day, views, site), *beyond]
-    return SealedAudit(found, _tests(views, second), controls)
+    return SealedAudit(recovered, _tests(views, second), controls)
 
 
 def _attack_from_inside(
     day: Day, limits: Limits, site: int, load: Target, draw: Randomness
 ) -> list[Recovered]:
     """Run the attacks of an honest and a lying site, and of a party with other parameters."""
-    found, _ = attack_dispute(day, limits, load, draw)
+    recovered, _ = attack_dispute(day, limits, load, draw)
     others = [bus for bus in day.flexible if bus != site]
     if others:
         me = max(others, key=lambda bus: float(day.sites[bus].load_p.sum()))
-        found += attack_total(day, limits, me, draw)
-        found += attack_total(day, limits, me, draw, at=LIE_AT, is_lying=True)
-    return found
+        recovered += attack_total(day, limits, me, draw)
+        recovered += attack_total(day, limits, me, draw, at=LIE_AT, is_lying=True)
+    return recovered
 
 
 def _other_secrets(day: Day, share: float) -> Day:
     sites = [
-        replace(one, load_p=share * one.load_p, load_q=share * one.load_q) for one in day.sites
+        replace(site, load_p=share * site.load_p, load_q=share * site.load_q) for site in day.sites
     ]
     return replace(day, sites=tuple(sites))
 
@@ -160,25 +160,25 @@ def _targets(day: Day, views: RecordedViews, site: int) -> list[Target]:
             factor,
         )
 
-    found = [
+    targets = [
         committed("load", "load_p", megawatts, "MW"),
         committed("forecasts and ratings", "upper", megawatts, "MW"),
         committed("cost coefficients", "linear", unit / 2.0**POWER_BITS, day.currency),
     ]
-    found = [one for one in found if len(one.places)]
+    targets = [target for target in targets if len(target.places)]
     if site in day.flexible:
         x = views.coordination.setpoints[site]
         kind = INFEASIBILITY if is_unmet(views) else CERTIFICATE
         number = last_task(views, kind)
         places = powers_of(own.spans, day.interval_count)
         proof = client_of(site, f"{kind} {number}")
-        found.append(Target("schedule", number, proof, places, x[places] * base, "MW", megawatts))
+        targets.append(Target("schedule", number, proof, places, x[places] * base, "MW", megawatts))
         last = last_task(views, ANSWER)
-        demand = stand_of(day, views).demand_p[site] * base
+        demand = final_demands(day, views).demand_p[site] * base
         places = np.arange(day.interval_count)
         answer = client_of(site, f"{ANSWER} {last}")
-        found.append(Target("net demand", last, answer, places, demand, "MW", megawatts))
-    return found
+        targets.append(Target("net demand", last, answer, places, demand, "MW", megawatts))
+    return targets
 
 
 # -- parties --------------------------------------------------------------------------------------
@@ -196,11 +196,11 @@ def _attack_shares(
     views: RecordedViews, coalition: Sequence[int], targets: Sequence[Target]
 ) -> list[Recovered]:
     """Try direct reading, subtraction and regression; keep the best for each quantity."""
-    found = []
+    recovered = []
     for target in targets:
         shares = [views.parties[p].shares(target.task, target.name) for p in coalition]
         known = views.known_part(coalition, target.task, target.name)
-        own = [_numbers(one[target.places]) * target.factor for one in (*shares, known)]
+        own = [_numbers(vector[target.places]) * target.factor for vector in (*shares, known)]
         guesses = {
             "a share taken as the value": own[0],
             "the input minus the expansion of the known seeds": own[-1],
@@ -209,16 +209,16 @@ def _attack_shares(
             how = "least squares on shares, fitted to half of the truth"
             guesses[how] = fitted(own, target.truth)
         rows = [beside(target, _named(coalition), guess, how) for how, guess in guesses.items()]
-        found.append(best(rows))
-    return [*found, *_slacks(views, coalition, targets)]
+        recovered.append(best(rows))
+    return [*recovered, *_slacks(views, coalition, targets)]
 
 
 def _slacks(
     views: RecordedViews, coalition: Sequence[int], targets: Sequence[Target]
 ) -> list[Recovered]:
     """Try the identity that breaks masking: a plan less its committed bound is its slack."""
-    plan = next((one for one in targets if one.quantity == "schedule"), None)
-    bound = next((one for one in targets if one.quantity == "forecasts and ratings"), None)
+    plan = next((target for target in targets if target.quantity == "schedule"), None)
+    bound = next((target for target in targets if target.quantity == "forecasts and ratings"), None)
     if plan is None or bound is None:
         return []
     party = views.parties[coalition[0]]
@@ -235,13 +235,13 @@ def _slacks(
 def _beyond_the_bound(views: RecordedViews, targets: Sequence[Target]) -> list[Recovered]:
     """Reconstruct with one party more than the threshold, to show that the attack works."""
     count = views.degree + 1
-    found = []
+    recovered = []
     for target in targets:
         shares = [party.shares(target.task, target.name)[target.places] for party in views.parties]
         values = open_shares(PRIME_FIELD, shares, views.degree).values
         invariant(values is not None, "honest parties' shares agree")
         guess = _numbers(values) * target.factor  # type: ignore[arg-type]
-        found.append(
+        recovered.append(
             beside(
                 target,
                 f"any {count} parties, beyond the bound",
@@ -249,7 +249,7 @@ def _beyond_the_bound(views: RecordedViews, targets: Sequence[Target]) -> list[R
                 "interpolated from more shares than the threshold",
             )
         )
-    return found
+    return recovered
 
 
 def _recognise(day: Day, views: RecordedViews, site: int, draw: Randomness) -> Recovered:
@@ -269,20 +269,20 @@ def _recognise(day: Day, views: RecordedViews, site: int, draw: Randomness) -> R
         _numbers(PRIME_FIELD.from_words(words_of(sent))),
     ]
     likeness = {}
-    for bus, one in enumerate(day.sites):
-        if sum(Shape.of(one).bid_parts.values()) != length:
+    for bus, candidate in enumerate(day.sites):
+        if sum(Shape.of(candidate).bid_parts.values()) != length:
             continue
         again = submit(
             b"another day",
             client_of(bus, BID),
-            [int(value) for value in bid_of(one, register.unit, alone[bus])],
+            [int(value) for value in bid_of(candidate, register.unit, alone[bus])],
             degree=views.degree,
             box_keys=[bytes(box.public_key) for box in keys.boxes],
             signer=keys.sites[bus].signer,
             randomness=draw,
         )
         seen = _numbers(PRIME_FIELD.from_words(words_of(again.correction)))
-        likeness[bus] = max(abs(_correlation(one, seen)) for one in mine)
+        likeness[bus] = max(abs(_correlation(share, seen)) for share in mine)
     best = max(likeness, key=lambda bus: likeness[bus])
     is_found = best == site and len(likeness) > 1 and likeness[site] > 0.5
     return Recovered(
@@ -295,15 +295,15 @@ def _recognise(day: Day, views: RecordedViews, site: int, draw: Randomness) -> R
     )
 
 
-def _correlation(one: Floats, other: Floats) -> float:
-    return float(np.corrcoef(one / FULL, other / FULL)[0, 1])
+def _correlation(first: Floats, other: Floats) -> float:
+    return float(np.corrcoef(first / FULL, other / FULL)[0, 1])
 
 
 # -- sites, ledger, operator ----------------------------------------------------------------------
 
 
 def _demand(day: Day, views: RecordedViews, site: int) -> Target:
-    truth = stand_of(day, views).demand_p[site] * day.network.base_mva
+    truth = final_demands(day, views).demand_p[site] * day.network.base_mva
     return Target("net demand", 0, "", np.arange(len(truth)), truth, "MW", 1.0)
 
 
@@ -314,7 +314,7 @@ def _attack_sites(day: Day, views: RecordedViews, site: int) -> Recovered:
     guess.
     """
     base, target = day.network.base_mva, _demand(day, views, site)
-    stand = stand_of(day, views)
+    stand = final_demands(day, views)
     others = [bus for bus in day.flexible if bus != site] or [
         bus for bus in range(len(day.sites)) if bus != site
     ]
@@ -328,16 +328,16 @@ def _attack_sites(day: Day, views: RecordedViews, site: int) -> Recovered:
         ]
         how = "least squares on own prices and demand, fitted to half of the truth"
         row = beside(target, role, fitted([price, mine], target.truth), how)
-        if row.share_recovered <= max(one.share_recovered for one in blind):
+        if row.share_recovered <= max(guess.share_recovered for guess in blind):
             row = row._replace(share_recovered=0.0)
-        least = min(one.max_error for one in blind)
+        least = min(guess.max_error for guess in blind)
         rows.append(row._replace(baseline_error=min(least, row.baseline_error or 0.0)))
     return best(rows)
 
 
 def _all_others(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
     """Subtract what all other sites together know from the sums that opened."""
-    stand, tariff = stand_of(day, views), _tariff(day, views)
+    stand, tariff = final_demands(day, views), _tariff(day, views)
     known = float((tariff * np.delete(stand.demand_p, site, axis=0)).sum())
     others = float(np.delete(stand.cost, site).sum())
     if stand.exchange_cost is None:
@@ -358,7 +358,7 @@ def _all_others(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
 
 def _tariff(day: Day, views: RecordedViews) -> Floats:
     """Return the tariff in force in each interval, from the direction that opened."""
-    last = next(one for one in reversed(views.opened) if "binding" in one)
+    last = next(output for output in reversed(views.opened) if "binding" in output)
     return np.where(np.array(last["binding"]["price"]) < 0, day.sell, day.buy)
 
 
@@ -366,11 +366,11 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
     """Guess from the public outputs, and for the operator also from the public ranges."""
     base, own = day.network.base_mva, day.sites[site]
     target, tariff = _demand(day, views, site), _tariff(day, views)
-    stand = stand_of(day, views)
+    stand = final_demands(day, views)
     paid = stand.total if stand.exchange_cost is None else stand.exchange_cost
     share = paid / float(tariff @ tariff)
     even = tariff * share * base / max(1, len(day.sites) - 1)
-    found = [beside(target, "ledger and public", even, "an even share of the exchange's cost")]
+    recovered = [beside(target, "ledger and public", even, "an even share of the exchange's cost")]
     inverse_penalty = views.public.register.inverse_penalty_p
     weight = (
         inverse_penalty[site] / inverse_penalty.sum()
@@ -378,11 +378,11 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
         else 1.0 / max(1, len(day.sites) - 1)
     )
     wide = tariff * share * base * weight
-    found.append(
+    recovered.append(
         beside(target, "operator", wide, "the exchange's cost shared by registered ranges")
     )
     if site in views.payments:
-        found += _attack_payment(day, views, site)
+        recovered += _attack_payment(day, views, site)
     if len(own.linear):
         powers = powers_of(own.spans, day.interval_count)
         plan = views.coordination.setpoints[site][powers] * base
@@ -390,8 +390,8 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
         groups = len(plan) // day.interval_count
         fed = np.tile(np.abs(wide) / max(groups, 1), groups)
         how = "the same estimate, divided evenly among its devices"
-        found.append(beside(schedule, "operator", fed, how))
-    return found
+        recovered.append(beside(schedule, "operator", fed, how))
+    return recovered
 
 
 def _attack_payment(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
@@ -423,18 +423,21 @@ def _all_shares(views: RecordedViews, place: int) -> Words:
 
 def _tests(first: RecordedViews, second: RecordedViews) -> list[FamilyResult]:
     """Compare every coalition's views of the two days."""
-    found = []
+    families = []
     for size in range(1, first.degree + 1):
         for coalition in combinations(range(len(first.parties)), size):
-            views = [[_all_shares(one, place) for place in coalition] for one in (first, second)]
-            found += tell_shares_apart(_named(coalition), views[0], views[1])
+            views = [
+                [_all_shares(day_views, place) for place in coalition]
+                for day_views in (first, second)
+            ]
+            families += tell_shares_apart(_named(coalition), views[0], views[1])
     for place, (mine, other) in enumerate(zip(first.parties, second.parties, strict=True)):
         count = len(first.parties)
-        found.append(tell_words_apart(_named([place]), mine.hidden(), other.hidden(), count))
-    padded = [padded_elements(one) for one in (first, second)]
+        families.append(tell_words_apart(_named([place]), mine.hidden(), other.hidden(), count))
+    padded = [padded_elements(day_views) for day_views in (first, second)]
     if all(padded):
-        found += tell_padded_apart("all parties", *padded)
-    return found
+        families += tell_padded_apart("all parties", *padded)
+    return families
 
 
 __all__ = ["SealedAudit", "audit_sealed"]

@@ -68,9 +68,9 @@ def low_and_high(elements: Words) -> list["np.typing.NDArray[np.int64]"]:
 
 def chi_square(values: "np.typing.NDArray[np.int64]", bins: int = BINS) -> float:
     """Return the p-value of values being uniform below ``bins``."""
-    found = np.bincount(values, minlength=bins)
+    counts = np.bincount(values, minlength=bins)
     expected = len(values) / bins
-    return float(special.chdtrc(bins - 1, float(((found - expected) ** 2).sum() / expected)))
+    return float(special.chdtrc(bins - 1, float(((counts - expected) ** 2).sum() / expected)))
 
 
 def chi_square_two(
@@ -197,13 +197,16 @@ def openings(first: PartyView, second: PartyView, n: int) -> list[tuple[Words, W
         is_whole = all(key in view for view in (first, second) for key in keys)
         if author or not is_whole or len(sizes) > 1 or sizes.pop() % 2:
             continue
-        said = [
+        messages = [
             np.stack([PRIME_FIELD.from_words(view[key]) for key in keys])
             for view in (first, second)
         ]
         out += [
-            (PRIME_FIELD.combine(one, said[0]), PRIME_FIELD.combine(one, said[1]))
-            for one in weights
+            (
+                PRIME_FIELD.combine(coefficients, messages[0]),
+                PRIME_FIELD.combine(coefficients, messages[1]),
+            )
+            for coefficients in weights
         ]
     return out
 
@@ -236,18 +239,18 @@ def tell_words_apart(role: str, first: PartyView, second: PartyView, n: int) -> 
         Number of parties.
     """
     pairs = openings(first, second, n)
-    found = [nearness(pairs)]
-    found += [kolmogorov(*pair) for pair in pairs if len(pair[0]) >= ROUND_MIN]
+    p_values = [nearness(pairs)]
+    p_values += [kolmogorov(*pair) for pair in pairs if len(pair[0]) >= ROUND_MIN]
     nothing = np.zeros((0, 2), np.uint64)
     one, other = (np.concatenate([nothing, *(pair[k] for pair in pairs)]) for k in (0, 1))
-    found += [
+    p_values += [
         chi_square_two(mine, his, BINS)
         for mine, his in zip(low_and_high(one), low_and_high(other), strict=True)
         if len(mine) >= SAMPLES_MIN
     ]
     what = "what is said and opened on two days is alike"
-    return FamilyResult(what, role, len(found), len(one), _least(found))
+    return FamilyResult(what, role, len(p_values), len(one), _least(p_values))
 
 
-def _least(found: Sequence[float]) -> float:
-    return min(1.0, min(found, default=1.0) * len(found))
+def _least(p_values: Sequence[float]) -> float:
+    return min(1.0, min(p_values, default=1.0) * len(p_values))

@@ -109,16 +109,16 @@ def is_redundant(problem: MaskedProblem, row: int) -> bool:
     """Ask a linear program whether a row can ever bind; true rows mostly can, decoys cannot."""
     others = np.delete(np.arange(len(problem.bound)), row)
     length = float(np.linalg.norm(problem.matrix[row]))
-    found = optimize.linprog(
+    solution = optimize.linprog(
         -problem.matrix[row] / length,
         A_ub=problem.matrix[others],
         b_ub=problem.bound[others],
         bounds=(None, None),
         method="highs",
     )
-    if found.status != 0:
+    if solution.status != 0:
         return False
-    return bool(-found.fun < problem.bound[row] / length - 1e-7)
+    return bool(-solution.fun < problem.bound[row] / length - 1e-7)
 
 
 def sparse_relation(directions: Floats, target: int) -> Floats:
@@ -139,7 +139,7 @@ def sparse_relation(directions: Floats, target: int) -> Floats:
     count, free = null.shape
     cost = np.concatenate([np.zeros(free), np.ones(count)])
     identity = np.eye(count)
-    found = optimize.linprog(
+    solution = optimize.linprog(
         cost,
         A_ub=np.block([[null, -identity], [-null, -identity]]),
         b_ub=np.zeros(2 * count),
@@ -148,4 +148,4 @@ def sparse_relation(directions: Floats, target: int) -> Floats:
         bounds=[(None, None)] * free + [(0.0, None)] * count,
         method="highs",
     )
-    return np.asarray(null @ found.x[:free]) if found.status == 0 else np.zeros(count)
+    return np.asarray(null @ solution.x[:free]) if solution.status == 0 else np.zeros(count)

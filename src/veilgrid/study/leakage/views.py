@@ -68,7 +68,7 @@ class RecordingParty(SealedParty):
         """Mark the rounds that open intended outputs, which differ between days by design."""
         for party in (self._inner, self._former):
             for place, record in party.state.rounds.items() if party is not None else ():
-                if any(one in record.label for one in OPEN):
+                if any(label in record.label for label in OPEN):
                     self._results.add((party.session, place))  # type: ignore[union-attr]
 
     def hidden(self) -> PartyView:
