@@ -205,7 +205,10 @@ class Engine:
 
     @staticmethod
     def by_kings(words: int) -> bool:
-        """Return whether a vector of so many words is opened through kings."""
+        """Return whether a vector of this length is opened through kings.
+
+        A king is the party that collects one slice of the vector and broadcasts its sum [mpc 4.3].
+        """
         return words >= KING_WORDS
 
     def slices(self, flat: Words, width: int) -> tuple[Words, ...]:

@@ -260,7 +260,7 @@ def _alone(summary: Mapping[str, Any]) -> str:
 
 
 def _gains(summary: Mapping[str, Any], currency: str) -> Fact | None:
-    """Say who gains most by planning together, and who loses."""
+    """Describe which sites gain most from coordination, and which lose."""
     settlement = part(summary, "settlement")
     gains = {
         str(site["site"]): float(site["cost_alone"]) - float(site["cost"])

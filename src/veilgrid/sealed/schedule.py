@@ -218,7 +218,7 @@ class TaskSchedule:
 
     @property
     def may_narrow(self) -> bool:
-        """Whether a plan that the AC power flow refuses is planned again."""
+        """Whether a plan that the AC power flow rejects is planned again."""
         return len(self.refused) < REFUSALS_MAX
 
     @property

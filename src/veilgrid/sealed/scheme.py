@@ -263,7 +263,7 @@ def on_ledger(
 def _narrowed(
     day: Day, outcome: Coordination, limits: Limits, refused: list[dict[str, Any]]
 ) -> Coordination:
-    """Add the plans that the AC power flow refused, and the limits of the last one."""
+    """Add the plans that the AC power flow rejected, and the limits of the last one."""
     own, plans = PublicDay.of(day, limits).register.voltage_limits, []
     for one in refused:
         places = {

@@ -196,7 +196,7 @@ def feeder(view: View) -> Picture | None:
 
 
 def _paper(depth: Integers, row: Integers) -> dict[str, Any]:
-    """Lay out the picture: depth to the right, rows without an axis."""
+    """Lay out the chart with depth on the horizontal axis and no axis for the rows."""
     return layout(
         hovermode="closest",
         showlegend=False,

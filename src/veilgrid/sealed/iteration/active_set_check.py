@@ -324,6 +324,6 @@ def _negated(values: Words, where: list[bool]) -> Words:
 
 
 def _times(matrix: Floats, shares: Words) -> Words:
-    """Multiply shares by a public matrix, whose factors add 30 binary places."""
+    """Multiply shares by a public matrix, whose entries add 30 fractional bits."""
     words = encode_words(factors(matrix).ravel()).reshape(*matrix.shape, 2)
     return apply_matrix(words, np.ascontiguousarray(shares))

@@ -71,7 +71,7 @@ class EncodedDual(NamedTuple):
 
     Attributes
     ----------
-    factors : (free entry, bus and kind, word), or (1, word) where only the price is in play
+    factors : (free entry, bus and kind, word), or (1, word) if the working set has no rows
     offset : (free entry, word), scale 2**62 price units, with half a step of truncation
     fixed : (entry, word), scale 2**32 price units
     low : (free entry, word), scale 2**32 price units

@@ -113,7 +113,7 @@ def _audit_alone(plan: DayPlan, site: int) -> list[Recovered]:
 
 
 def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
-    """Read what answers tell the coordinator, and guess the rest from net demand."""
+    """Read what the ADMM responses disclose to the coordinator; guess the rest from net demand."""
     own, truths = plan.day.sites[site], _truths(plan, site)
     demand, unit = truths["net demand"]
     recovered = [

@@ -84,7 +84,7 @@ def _answered(day: Day, views: RecordedViews) -> FinalDemands:
 
 
 def step_squares(views: RecordedViews, bus: int) -> dict[int, float]:
-    """Return a site's part of each squared step that opened with answers, by task."""
+    """Return a site's part of each public squared step length, by task."""
     register = views.public.register
     length, opened = (
         2 * register.interval_count,

@@ -157,7 +157,7 @@ def _attack_voltages(
 
 
 def _planned(limits: Limits, shown: dict[str, Any], place: tuple[int, int]) -> float:
-    """Return the squared voltage that a plan had to keep at a place."""
+    """Return the limit of the squared voltage that a plan had to meet at a bus and interval."""
     is_low = any((int(b), int(t)) == place for b, t, _ in shown["low"])
     own, sign, side = (limits.squared_min, 1.0, 0) if is_low else (limits.squared_max, -1.0, 1)
     more = 0.0 if limits.correction is None else float(limits.correction[side][place])
@@ -392,7 +392,7 @@ def _attack_products(views: RecordedViews, site: int) -> tuple[list[Recovered], 
 
 
 def attack_signs(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
-    """Fit net demand to all bits that opened by interval, as if half of it were known."""
+    """Fit net demand to all public bits of each interval, as if half of it were known."""
     count = day.interval_count
     columns: dict[str, Floats] = {}
     for output in views.opened:

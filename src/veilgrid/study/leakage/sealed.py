@@ -336,7 +336,7 @@ def _attack_sites(day: Day, views: RecordedViews, site: int) -> Recovered:
 
 
 def _all_others(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
-    """Subtract what all other sites together know from the sums that opened."""
+    """Subtract the joint knowledge of all other sites from the public sums."""
     stand, tariff = final_demands(day, views), _tariff(day, views)
     known = float((tariff * np.delete(stand.demand_p, site, axis=0)).sum())
     others = float(np.delete(stand.cost, site).sum())
@@ -357,7 +357,7 @@ def _all_others(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
 
 
 def _tariff(day: Day, views: RecordedViews) -> Floats:
-    """Return the tariff in force in each interval, from the direction that opened."""
+    """Return the tariff that applies in each interval, from the public flow direction."""
     last = next(output for output in reversed(views.opened) if "binding" in output)
     return np.where(np.array(last["binding"]["price"]) < 0, day.sell, day.buy)
 

@@ -155,7 +155,7 @@ class RecordedViews:
         return np.asarray(total)
 
     def names(self, number: int) -> list[str]:
-        """Return who sent something for a task."""
+        """Return the clients that submitted an input to a task."""
         return sorted(self.parties[0].mailbox(number).received)
 
     def numbers(self) -> list[int]:
