@@ -7,9 +7,11 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
 
 import httpx
 import pandas as pd
@@ -19,6 +21,7 @@ from selenium.webdriver import Chrome, ChromeOptions, ChromeService
 from selenium.webdriver.common.by import By
 from selenium.webdriver.support.ui import WebDriverWait
 
+from tests.support.running_community import ZONE, RunningCommunity
 from veilgrid.scenario.folders import open_scenario, save_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY
 from veilgrid.web.middleware import Bounds
@@ -42,10 +45,14 @@ class Dashboard(NamedTuple):
 
 @pytest.fixture(scope="module")
 def dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dashboard]:
-    command = [sys.executable, "-m", "veilgrid", "serve", ".", "--port", "0", "--json"]
-    process = subprocess.Popen(
-        command, cwd=tmp_path_factory.mktemp("community"), stdout=subprocess.PIPE, text=True
-    )
+    with serving(tmp_path_factory.mktemp("community")) as served:
+        yield served
+
+
+@contextmanager
+def serving(folder: Path, *options: str) -> Iterator[Dashboard]:
+    command = [sys.executable, "-m", "veilgrid", "serve", ".", "--port", "0", "--json", *options]
+    process = subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, text=True)
     try:
         assert process.stdout is not None
         told = json.loads(process.stdout.readline())
@@ -201,3 +208,30 @@ def test_the_long_name_of_the_bundled_day_cuts_no_table_off(
         reader.turn(width, height)
         tables = [one.rect for one in reader.browser.find_elements(By.TAG_NAME, "table")]
         assert max(one["x"] + one["width"] for one in tables) <= width
+
+
+def test_a_member_and_the_operator_find_their_plans_and_statements(
+    reader: Reader, tmp_path: Path
+) -> None:
+    today = datetime.now(ZoneInfo(ZONE)).date()
+    community = RunningCommunity(tmp_path, tuple(str(today + timedelta(n)) for n in range(3)))
+    with serving(community.anna, "--deployment", ".") as member:
+        reader.browser.get(member.url)
+        assert "Now and today" in reader.field("devices").text
+        reader.browser.find_element(By.TAG_NAME, "summary").click()
+        reader.look()
+        reader.browser.find_element(By.LINK_TEXT, "CSV").click()
+        reader.wait((tmp_path / "2026-05-001_home-1.csv").exists)
+        reader.follow("May 2026")
+        reader.look()
+        total = abs(community.bill.statements[0].total_cents) / 100
+        assert reader.field("due").text == f"{total:.2f} EUR"
+    with serving(community.dso, "--deployment", ".") as operator:
+        reader.browser.get(operator.url)
+        reader.look()
+        assert "home-6" in reader.field("plan").text
+        reader.follow("May 2026")
+        reader.look()
+        reader.follow("home-2")
+        reader.look()
+        assert "Partly estimated" in reader.browser.page_source

@@ -76,9 +76,22 @@ def load_terms(path: Path) -> BillingTerms:
 
 def load_period(period_folder: Path) -> ClosedBill:
     """Read the latest bill of a closed period."""
-    folder, revision = period_folder, 1
-    while (later := period_folder / f"correction-{revision}").is_dir():
-        folder, revision = later, revision + 1
+    return _load_bill(_revision_folders(period_folder)[-1])
+
+
+def load_revisions(period_folder: Path) -> list[ClosedBill]:
+    """Read the first bill of a closed period and then all its corrections."""
+    return [_load_bill(folder) for folder in _revision_folders(period_folder)]
+
+
+def _revision_folders(period_folder: Path) -> list[Path]:
+    folders = [period_folder]
+    while (later := period_folder / f"correction-{len(folders)}").is_dir():
+        folders.append(later)
+    return folders
+
+
+def _load_bill(folder: Path) -> ClosedBill:
     stored = load(folder / BILL_FILE, _BillFile, BILL_FORMAT)
     bill = Bill(
         terms=load_terms(folder / TERMS_FILE),
@@ -138,6 +151,8 @@ def _is_unchanged(closed: Bill, new: Bill) -> bool:
     terms = [msgspec.structs.replace(one.terms, party_keys=()) for one in (closed, new)]
     return terms[0] == terms[1] and all(
         old.totals.estimated_intervals == now.totals.estimated_intervals
+        and now.issuer in (None, old.issuer)
+        and now.recipient in (None, old.recipient)
         and abs(getattr(old.totals, name) - getattr(now.totals, name)) <= _NOISE
         for old, now in zip(closed.statements, new.statements, strict=True)
         for name in old.totals.__struct_fields__
@@ -161,6 +176,8 @@ def _as_correction(bill: Bill, closed: Bill, folder: Path) -> Bill:
                 number=f"{statement.number}-C{revision}",
                 corrects=old.number if old else "",
                 previous_cents=old.total_cents if old else 0,
+                issuer=statement.issuer or (old.issuer if old else None),
+                recipient=statement.recipient or (old.recipient if old else None),
             )
         )
     return replace(bill, statements=tuple(statements), revision=revision)

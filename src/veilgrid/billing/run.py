@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import numpy as np
 
 from veilgrid.billing import terms_input
+from veilgrid.billing.addresses import read_addresses, with_addresses
 from veilgrid.billing.readings import (
     Readings,
     check_plausible,
@@ -59,6 +60,7 @@ def bill(
     substation: str = "",
     power_max_kw: float = POWER_MAX_KW,
     community: str = "Energy community",
+    addresses: "Source | None" = None,
     parties: int = 0,
     seed: int | None = None,
 ) -> Bill:
@@ -85,6 +87,8 @@ def bill(
         Readings above this average power are rejected.
     community
         The name on the statements.
+    addresses
+        A table with the names, addresses and tax numbers of the community and its members.
     parties, seed
         With 3 to 7 parties, the totals are computed on shares by local processes and signed. A
         seed runs them reproducibly in this process instead.
@@ -132,13 +136,19 @@ def bill(
     series = _member_series(table, terms, notes)
     if not series:
         raise InputError([Finding(table.file, "has no readings of any member in the period")])
+    details = {}
+    if addresses is not None:
+        names = [member.name for member in roster]
+        details = read_addresses(File(*_content(addresses, "addresses")), names, notes)
     remarks = list(dict.fromkeys(told_once(notes.remarks)))
     if not parties:
-        return make_bill(terms, compute_totals(terms, series, meter), remarks=remarks)
+        totals = compute_totals(terms, series, meter)
+        return with_addresses(make_bill(terms, totals, remarks=remarks), details)
     from veilgrid.billing.run_local import run_on_shares
 
     run = run_on_shares(terms, series, meter, parties, seed)
-    return make_bill(run.terms, run.result.totals, run.result.proofs, remarks)
+    result = make_bill(run.terms, run.result.totals, run.result.proofs, remarks)
+    return with_addresses(result, details)
 
 
 def read_own_readings(

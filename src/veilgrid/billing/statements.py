@@ -37,6 +37,15 @@ class Line(msgspec.Struct, frozen=True):
     cents: int
 
 
+class Address(msgspec.Struct, frozen=True, kw_only=True):
+    """The details of a statement's issuer or recipient; each may be empty."""
+
+    name: str = ""
+    lines: tuple[str, ...] = ()
+    tax_number: str = ""
+    bank_account: str = ""
+
+
 class Statement(msgspec.Struct, frozen=True, kw_only=True):
     """One member's statement. Amounts are in cents, and credits are negative.
 
@@ -52,6 +61,8 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
         The number and the total of the statement that this one corrects.
     proof
         The parties' signed result, if the totals were computed on shares.
+    issuer, recipient
+        The addresses, if the operator has stated them. The parties do not sign them.
     """
 
     format: str = STATEMENT_FORMAT
@@ -67,6 +78,8 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     corrects: str = ""
     previous_cents: int = 0
     proof: Proof | None = None
+    issuer: Address | None = None
+    recipient: Address | None = None
 
     @property
     def net_cents(self) -> int:

@@ -45,7 +45,7 @@ EVENTS = "events.jsonl"
 @click.option(
     "--deployment",
     type=click.Path(path_type=Path),
-    help="Deployment folder whose processes are also monitored.",
+    help="Deployment folder; adds the pages of its members, its operator and its processes.",
 )
 @click.option(
     "--name",

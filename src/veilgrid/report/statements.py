@@ -56,12 +56,20 @@ def render_files(bill: Bill) -> dict[str, bytes]:
     return {name: text.encode() for name, text in files.items()}
 
 
-def period_text(horizon: Horizon, first: int = 0, end: int | None = None) -> str:
-    """Return a span of intervals in words, for example ``1 June 2026 to 30 June 2026``."""
+def period_text(
+    horizon: Horizon, first: int = 0, end: int | None = None, *, is_short: bool = False
+) -> str:
+    """Return a span of intervals in words, for example ``1 June 2026 to 30 June 2026``.
+
+    With ``is_short``, a whole calendar month is written as ``June 2026``.
+    """
     times = [horizon.local_time(at) for at in (first, end or horizon.interval_count)]
     if any(f"{time:%H%M}" != "0000" for time in times):
         return " to ".join(f"{time.day} {time:%B %Y, %H:%M}" for time in times)
-    days = dict.fromkeys([times[0].date(), times[1].date() - timedelta(days=1)])
+    start, last = times[0].date(), times[1].date() - timedelta(days=1)
+    if is_short and times[1].day == 1 and start == last.replace(day=1):
+        return f"{start:%B %Y}"
+    days = dict.fromkeys([start, last])
     return " to ".join(f"{day.day} {day:%B %Y}" for day in days)
 
 

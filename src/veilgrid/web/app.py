@@ -10,6 +10,7 @@ renders the same structure. ``feed.publish(event)`` shows an event to everybody 
 
 import asyncio
 import hmac
+import time
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -36,14 +37,19 @@ from veilgrid.report.file_names import file_names
 from veilgrid.report.page import asset, embedded
 from veilgrid.report.plots.style import fixed
 from veilgrid.report.schedules import spreadsheet_csv
+from veilgrid.web.bill_files import MEDIA_TYPES, bill_file
 from veilgrid.web.catalogue import Catalogue, Missing
 from veilgrid.web.committee import committee_view
 from veilgrid.web.events import HEARTBEAT_S, EventFeed, follow
+from veilgrid.web.host import HostFiles
 from veilgrid.web.jobs import Command, Job, Jobs, QueueFull, order_of
+from veilgrid.web.member import member_view
 from veilgrid.web.middleware import HEADERS, REPORT_POLICY, UPLOAD, Bounds, Guard, Token, bearer
-from veilgrid.web.model import Chart, Health, Scenarios, Version
+from veilgrid.web.model import Chart, Health, Process, Scenarios, Version
+from veilgrid.web.operator import operator_view
 from veilgrid.web.processes import LOOK_INTERVAL_S, ProcessWatch
 from veilgrid.web.upload import FILE_COUNT_MAX, files_of, keep
+from veilgrid.web.wording import FILTERS
 
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
 SESSION = "veilgrid"
@@ -73,6 +79,7 @@ class AppState:
     jobs: Jobs | None
     heartbeat_s: float = HEARTBEAT_S
     watch: ProcessWatch | None = None
+    clock: Callable[[], float] = time.time
     stream_count: int = 0
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
 
@@ -88,6 +95,7 @@ def create_app(
     reader: Token | None = None,
     heartbeat_s: float = HEARTBEAT_S,
     watch: ProcessWatch | None = None,
+    clock: Callable[[], float] = time.time,
 ) -> Starlette:
     """Build the dashboard of one folder.
 
@@ -110,12 +118,14 @@ def create_app(
     heartbeat_s : > 0
         A silent stream says that it is there so often.
     watch
-        Of a deployment whose processes are shown.
+        The deployment whose processes, plans and bills are shown.
+    clock
+        Returns the current time in seconds since 1970.
     """
     limits, live = bounds or Bounds(), feed or EventFeed()
     catalogue = Catalogue(Path(folder))
     jobs = None if planning is None else Jobs(catalogue.folder, live, limits, planning.command)
-    state = AppState(catalogue, live, limits, planning, jobs, heartbeat_s, watch)
+    state = AppState(catalogue, live, limits, planning, jobs, heartbeat_s, watch, clock)
 
     app = Starlette(
         routes=_routes(),
@@ -165,7 +175,11 @@ async def _look_again(watch: ProcessWatch) -> None:
 
 def _routes() -> list[Route]:
     return [
-        Route("/", _overview),
+        Route("/", _home),
+        Route("/plans", _overview),
+        Route("/member", _member),
+        Route("/operator", _operator),
+        Route("/bills/{name:path}", _bill_file),
         Route("/runs/{id:path}", _run),
         Route("/sites/{number:int}/{id:path}", _site),
         Route("/rounds/{id:path}", _round),
@@ -198,6 +212,8 @@ def _routes() -> list[Route]:
         Route("/api/live", _live),
         Route("/api/processes", _processes),
         Route("/api/figures", _figures),
+        Route("/api/member", _member),
+        Route("/api/operator", _operator),
         Route("/api/events", _events),
     ]
 
@@ -239,6 +255,8 @@ def _page(request: Request, template: str, value: Any, status: int = 200, **more
             can_start=_of(request).planning is not None,
             has_processes=_of(request).watch is not None,
             has_figures=_committee_folder(request) is not None,
+            roles=_local_roles(request),
+            template=template,
             path=request.url.path,
             **{
                 "form_key": _form_key(request),
@@ -313,6 +331,52 @@ async def _on_bug(request: Request, error: Exception) -> Response:
 
 
 # -- reading ---------------------------------------------------------------------------
+
+
+def _home(request: Request) -> Response:
+    """Show the saved results if there are any, and otherwise the page of this host's role."""
+    overview, roles = _of(request).catalogue.overview(), _local_roles(request)
+    if not (overview.runs or overview.rounds or overview.comparisons or overview.by_processes):
+        if "operator" in roles:
+            return _operator(request)
+        if "site" in roles:
+            return _member(request)
+    return _page(request, "runs.html.j2", overview)
+
+
+def _local_roles(request: Request) -> Collection[str]:
+    watch = _of(request).watch
+    return () if watch is None else watch.local_roles
+
+
+def _host(request: Request, *roles: str) -> tuple[HostFiles, list[Process]]:
+    """Return this host's files and the status of all processes, if it runs one of the roles."""
+    state = _of(request)
+    if state.watch is None or state.watch.local_roles.isdisjoint(roles):
+        problem = f"no {' or '.join(roles)} process of a deployment is on this host"
+        raise HTTPException(404, f"{problem}; use `veilgrid serve --deployment DIR` where it runs")
+    return state.watch.host_files(state.clock()), state.watch.processes().processes
+
+
+def _member(request: Request) -> Response:
+    query = request.query_params
+    view = member_view(*_host(request, "site"), query.get("site", ""), query.get("day", ""))
+    return _answer(request, view, "member.html.j2")
+
+
+def _operator(request: Request) -> Response:
+    view = operator_view(*_host(request, "operator"), request.query_params.get("day", ""))
+    return _answer(request, view, "operator.html.j2")
+
+
+def _bill_file(request: Request) -> Response:
+    name = request.path_params["name"]
+    content = bill_file(_host(request, "site", "operator")[0], f"/bills/{name}")
+    extension, headers = name.rpartition(".")[2], {}
+    if extension != "html":
+        file = quote(name.rpartition("/")[2])
+        headers["content-disposition"] = f"attachment; filename*=UTF-8''{file}"
+    return Response(content, headers=headers, media_type=MEDIA_TYPES[extension])
 
 
 def _overview(request: Request) -> Response:
@@ -662,6 +726,7 @@ def _environment() -> Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
+    environment.filters.update(FILTERS)
     environment.filters["fixed"] = fixed
     environment.filters["place"] = lambda text: quote(str(text), safe="/")
     environment.globals["size"] = words.size

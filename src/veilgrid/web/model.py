@@ -45,6 +45,8 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
         ``starting``, ``waiting``, ``planning``, ``ended`` or ``failed``.
     missed_by
         Processes that wait for it.
+    warnings
+        Its warnings about the latest planning run.
     """
 
     node: str
@@ -61,6 +63,7 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
     missed_by: list[str]
     days_planned: int
     days_failed: int
+    warnings: list[str] = []
 
 
 class Processes(msgspec.Struct, frozen=True):

@@ -21,11 +21,13 @@ from veilgrid.deploy.settings import (
     COMMITTEE,
     DEPLOYMENT,
     ProcessEntry,
+    Settings,
     node_files,
     read_deployment,
     read_settings,
 )
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.web.host import HostFiles
 from veilgrid.web.middleware import is_loopback
 from veilgrid.web.model import Process, Processes, Waiting
 
@@ -42,6 +44,7 @@ class _Status(msgspec.Struct, frozen=True):
     missing: dict[str, str]
     days_ended: int
     days_failed: int
+    warnings: list[str] = []
 
 
 @dataclass(slots=True)
@@ -111,7 +114,10 @@ class ProcessWatch:
         self._name, self._zone = deployment.name, ZoneInfo(deployment.zone)
         self.committee_folder = folder if deployment.scheme == COMMITTEE else None
         organisations = _organisations(folder)
-        addresses, local_nodes = _addresses(folder)
+        addresses, local = _addresses(folder)
+        self._folder, self._local_files = folder, [settings.path for settings in local]
+        self.local_roles = frozenset(settings.me.role for settings in local)
+        local_nodes = {settings.me.node for settings in local}
         self._watched = [
             _Watched(
                 entry,
@@ -129,6 +135,10 @@ class ProcessWatch:
         polled = [watched for watched in self._watched if watched.address]
         with ThreadPoolExecutor(ASKED_AT_ONCE, "veilgrid-health") as pool:
             list(pool.map(_Watched.look, polled))
+
+    def host_files(self, now_s: float) -> HostFiles:
+        """Return the files of the local processes, with the membership as it is now."""
+        return HostFiles(self._folder, [read_settings(path) for path in self._local_files], now_s)
 
     def processes(self) -> Processes:
         """Return how all are, as of the last look."""
@@ -160,6 +170,7 @@ class ProcessWatch:
             ),
             days_planned=status.days_ended if status else 0,
             days_failed=status.days_failed if status else 0,
+            warnings=status.warnings if status else [],
         )
 
     def _waits_for(self, watched: _Watched) -> list[Waiting]:
@@ -187,18 +198,19 @@ def _organisations(folder: Path) -> dict[str, str]:
     }
 
 
-def _addresses(folder: Path) -> tuple[dict[str, str], set[str]]:
-    """Return where processes are asked, and whose keys are here.
+def _addresses(folder: Path) -> tuple[dict[str, str], list[Settings]]:
+    """Return the status address of each process, and the processes whose keys are here.
 
     Whoever set a deployment up also has the files of the others' processes, whose loopback
     addresses mean their own hosts.
     """
-    addresses, local_nodes = {}, set()
+    addresses, local = {}, []
     for path in node_files(folder):
         settings = read_settings(path)
         node, address = settings.me.node, settings.file.status
-        if (settings.keys_folder / f"{node}.seed").is_file():
-            local_nodes.add(node)
-        if address and (node in local_nodes or not is_loopback(split(address)[0])):
+        is_local = (settings.keys_folder / f"{node}.seed").is_file()
+        if is_local:
+            local.append(settings)
+        if address and (is_local or not is_loopback(split(address)[0])):
             addresses[node] = address
-    return addresses, local_nodes
+    return addresses, local

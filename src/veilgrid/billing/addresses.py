@@ -1,0 +1,75 @@
+"""Read the names, addresses and tax numbers that statements carry.
+
+They are not part of the billing terms, which every member receives. A statement holds only the
+details of its issuer and of its own member.
+"""
+
+from dataclasses import replace
+from typing import Final
+
+import msgspec
+
+from veilgrid.billing.readings import raise_errors
+from veilgrid.billing.statements import Address, Bill
+from veilgrid.errors import InputError
+from veilgrid.scenario.discovery import File
+from veilgrid.tables.reader import Notes, Wanted, check_strangers, meant, read_table, several
+
+ISSUER: Final = "issuer"
+"""The value of the column ``member`` in the row of the community itself."""
+_COLUMNS: Final = {
+    "member": ("site", "bus", "participant", "mitglied"),
+    "name": ("full name", "legal name"),
+    "address": ("postal address", "adresse", "anschrift"),
+    "tax_number": ("tax id", "vat id", "vat number", "steuernummer"),
+    "bank_account": ("iban",),
+}
+
+
+def read_addresses(file: File, members: list[str], notes: Notes) -> dict[str, Address]:
+    """Return the addresses by member, with that of the community under `ISSUER`.
+
+    Raises
+    ------
+    InputError
+        With all errors in the table.
+    """
+    wanted = Wanted(required=("member",), optional=tuple(_COLUMNS)[1:], also=_COLUMNS)
+    table = read_table(file.name, file.data, wanted, notes)
+    if table is None:
+        raise InputError(notes.findings)
+    check_strangers(table, tuple(_COLUMNS), notes)
+    if ISSUER in members:
+        problem = f"cannot tell the member called {ISSUER} from the community"
+        notes.fault(file.name, problem, "rename that member")
+    addresses: dict[str, Address] = {}
+    for row in table.rows:
+        member, where = row.cells["member"], table.at(row.line, "member")
+        if not member or member in addresses:
+            problem = f"repeats {member}" if member else "is empty"
+            notes.fault(where, problem, f"give each member one row, and the community {ISSUER}")
+        elif member != ISSUER and member not in members:
+            problem = f"{member} is not a member in this period, so the row is not used"
+            notes.remark(where, problem, meant(member, [*members, ISSUER]))
+        lines = [line.strip() for line in row.cells.get("address", "").split(";")]
+        addresses[member] = Address(
+            name=row.cells.get("name", ""),
+            lines=tuple(line for line in lines if line),
+            tax_number=row.cells.get("tax_number", ""),
+            bank_account=row.cells.get("bank_account", ""),
+        )
+    raise_errors(notes)
+    if absent := [name for name in (ISSUER, *members) if name not in addresses]:
+        notes.remark(file.name, f"has no row for {several(absent)}, whose address is left out")
+    return addresses
+
+
+def with_addresses(bill: Bill, addresses: dict[str, Address]) -> Bill:
+    """Return the bill with the issuer's and the member's address on each statement."""
+    statements = tuple(
+        msgspec.structs.replace(
+            statement, issuer=addresses.get(ISSUER), recipient=addresses.get(statement.member)
+        )
+        for statement in bill.statements
+    )
+    return replace(bill, statements=statements)

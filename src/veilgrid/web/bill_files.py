@@ -1,0 +1,53 @@
+"""Serve the statements and accounts of closed periods under the paths of the archive.
+
+A requested name is only compared with the names that a stored bill has. It never becomes a path.
+"""
+
+from typing import Final
+
+from veilgrid.billing.archive import TERMS_FILE, encode
+from veilgrid.billing.statements import Bill
+from veilgrid.report.statements import accounts_csv, accounts_html, statement_csv, statement_html
+from veilgrid.web.catalogue import Missing
+from veilgrid.web.host import HostFiles
+
+MEDIA_TYPES: Final = {
+    "html": "text/html; charset=utf-8",
+    "csv": "text/csv; charset=utf-8",
+    "json": "application/json",
+}
+
+
+def bill_file(host: HostFiles, url: str) -> str | bytes:
+    """Return the content of a file below ``/bills``.
+
+    Raises
+    ------
+    Missing
+        This host holds no such file.
+    """
+    for bills in host.periods():
+        for closed in bills:
+            name = url.removeprefix(f"{host.bill_url(closed)}/")
+            if (content := _render(closed.bill, name)) is not None:
+                return content
+    raise Missing(url)
+
+
+def _render(bill: Bill, name: str) -> str | bytes | None:
+    if name == TERMS_FILE:
+        return encode(bill.terms)
+    # A member's host holds only its own statement, which does not make a table of accounts.
+    if name in ("accounts.html", "accounts.csv") and len(bill.statements) == len(
+        bill.terms.members
+    ):
+        return accounts_html(bill) if name.endswith("html") else accounts_csv(bill)
+    for statement in bill.statements:
+        match name.removeprefix(f"statements/{statement.file_stem}"):
+            case ".html":
+                return statement_html(statement, bill.terms)
+            case ".csv":
+                return statement_csv(statement, bill.terms)
+            case ".json":
+                return encode(statement)
+    return None

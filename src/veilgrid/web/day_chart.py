@@ -1,0 +1,71 @@
+"""The geometry of small step charts over one day, which pages draw as SVG without any script."""
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from veilgrid.grid.horizon import Horizon
+
+_TICK_COUNT: Final = 4
+
+
+class TimeAxis(msgspec.Struct, frozen=True):
+    """The time axis of a plan.
+
+    Attributes
+    ----------
+    starts
+        The start of each interval, ISO 8601 in local time.
+    ticks
+        Pairs of a position in percent of the width, and a label.
+    now_percent
+        The position of the current time, or None if the plan does not cover it.
+    """
+
+    starts: list[str]
+    ticks: list[tuple[float, str]]
+    now_percent: float | None
+
+
+class Steps(msgspec.Struct, frozen=True):
+    """SVG paths in a box of 100 by 100: the outline, the areas above and below zero, and zero."""
+
+    line: str
+    above: str
+    below: str
+    zero: float
+
+
+def time_axis(horizon: Horizon, position: float | None) -> TimeAxis:
+    """Return the axis of a horizon; ``position`` is the current time in intervals."""
+    times, count = horizon.local_times(), horizon.interval_count
+    indices = [index for index, time in enumerate(times) if time.hour % 6 == time.minute == 0]
+    if len(indices) != _TICK_COUNT:
+        indices = sorted({count * step // _TICK_COUNT for step in range(_TICK_COUNT)})
+    return TimeAxis(
+        starts=[time.isoformat() for time in times],
+        ticks=[(round(100 * index / count, 2), f"{times[index]:%H:%M}") for index in indices],
+        now_percent=None if position is None else round(100 * position / count, 2),
+    )
+
+
+def steps(values: Sequence[float], *scale: Sequence[float]) -> Steps:
+    """Return the paths of a series, on a scale that includes zero and any further series."""
+    everything = [0.0, *values, *(value for series in scale for value in series)]
+    high, span = max(everything), max(everything) - min(everything)
+
+    def height(value: float) -> float:
+        return round(2 + 96 * (high - value) / span, 1) if span > 1e-3 else 98.0
+
+    def outline(series: Sequence[float]) -> str:
+        width = 100 / len(series)
+        return "".join(f"V{height(v)}H{(i + 1) * width:.2f}" for i, v in enumerate(series))
+
+    zero = height(0.0)
+    return Steps(
+        line=f"M0 {height(values[0])}{outline(values)}",
+        above=f"M0 {zero}{outline([max(value, 0.0) for value in values])}V{zero}Z",
+        below=f"M0 {zero}{outline([min(value, 0.0) for value in values])}V{zero}Z",
+        zero=zero,
+    )

@@ -1,0 +1,170 @@
+"""Read the plans, prices and bills that the processes of this host have written.
+
+Nothing is requested from another host. A damaged file is reported in `HostFiles.problems` and is
+otherwise treated as absent, so that the rest of a page still appears.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from datetime import date, datetime
+from pathlib import Path
+from typing import Any, Final, TypeVar
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+from veilgrid.billing.archive import ClosedBill, load_revisions
+from veilgrid.deploy.gate_closure import following, present
+from veilgrid.deploy.settings import Settings
+from veilgrid.errors import VeilgridError
+from veilgrid.grid.horizon import Horizon
+
+BILLS: Final = "bills"
+_DAY_PATTERN: Final = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]*"
+T = TypeVar("T")
+
+
+class StoredDevice(msgspec.Struct, frozen=True):
+    """One device in a plan file; feed-in is positive."""
+
+    device: str
+    kind: str
+    p_mw: list[float]
+    energy_mwh: list[float] = []
+
+
+class StoredSite(msgspec.Struct, frozen=True):
+    """One site in a plan file. The operator's file has only its name and its payment."""
+
+    site: str
+    payment: float | None = None
+    cost: float | None = None
+    cost_alone: float | None = None
+    devices: list[StoredDevice] = []
+    price: list[float] = []
+    fallback: bool = False
+    kept: dict[str, Any] = {}
+
+    @property
+    def saving(self) -> float | None:
+        """The planned saving against planning alone, or None if the site had no payment."""
+        if self.payment is None or self.cost is None or self.cost_alone is None:
+            return None
+        return self.cost_alone - self.cost - self.payment
+
+
+class StoredResult(msgspec.Struct, frozen=True):
+    """The result of one planning run, as a process writes it into the plans folder."""
+
+    status: str
+    reason: str = ""
+    sites: list[StoredSite] = []
+    payments: dict[str, float] = {}
+    cost: float | None = None
+    ac_check: dict[str, Any] = {}
+    warnings: list[str] = []
+    left_out: dict[str, str] = {}
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the run ended with a plan that no recorded check has rejected."""
+        return self.status in ("converged", "closed") and self.ac_check.get("passed", True)
+
+
+@dataclass(slots=True)
+class HostFiles:
+    """The deployment folder as one request sees it.
+
+    Attributes
+    ----------
+    processes
+        The settings of the processes whose keys are on this host.
+    now_s : seconds since 1970
+    problems
+        The files that could not be read so far, each with the reason.
+    """
+
+    folder: Path
+    processes: Sequence[Settings]
+    now_s: float
+    problems: list[str] = field(default_factory=list)
+
+    @property
+    def now(self) -> datetime:
+        """The current time in the deployment's time zone."""
+        return datetime.fromtimestamp(self.now_s, ZoneInfo(self.processes[0].deployment.zone))
+
+    def with_role(self, role: str) -> list[Settings]:
+        """Return the local processes that have a role."""
+        return [process for process in self.processes if process.me.role == role]
+
+    def attempt(self, path: Path, read: Callable[[Path], T]) -> T | None:
+        """Read a file or folder, or record why that failed."""
+        try:
+            return read(path)
+        except VeilgridError as error:
+            problem = str(error)
+        except (OSError, ValueError) as error:
+            problem = f"{path} cannot be read: {getattr(error, 'strerror', error)}"
+        for prefix in (self.folder.resolve(), self.folder):
+            problem = problem.replace(f"{prefix}/", "")
+        if problem not in self.problems:
+            self.problems.append(problem)
+        return None
+
+    def decode(self, path: Path, kind: type[T]) -> T | None:
+        """Read a JSON file of a known type."""
+        return self.attempt(path, lambda _: msgspec.json.decode(path.read_bytes(), type=kind))
+
+    def result_files(self, process: Settings) -> dict[str, list[Path]]:
+        """Return a process's result files by day, oldest first.
+
+        A deployment without a gate closure plans once, and its result is listed under "".
+        """
+        plans, name = self.folder / "plans", f"{process.me.node}.json"
+        if not process.deployment.closes:
+            return {"": [plans / name]} if (plans / name).is_file() else {}
+        by_day: dict[str, list[Path]] = {}
+        for path in sorted(plans.glob(f"{_DAY_PATTERN}/{name}"), key=lambda p: p.parent.name):
+            by_day.setdefault(path.parent.name[:10], []).append(path)
+        return by_day
+
+    def periods(self) -> list[list[ClosedBill]]:
+        """Return the closed billing periods, newest first, each with its bills in order."""
+        folders = sorted((self.folder / "plans" / BILLS).glob("[0-9]*/"), reverse=True)
+        return [bills for folder in folders if (bills := self.attempt(folder, load_revisions))]
+
+    def bill_url(self, closed: ClosedBill) -> str:
+        """Return the path below which the dashboard serves the files of a bill."""
+        return "/" + closed.folder.relative_to(self.folder / "plans").as_posix()
+
+    def next_run(self) -> str:
+        """Describe the next planning run, or return an empty string if there is none."""
+        deployment = self.processes[0].deployment
+        if not deployment.closes:
+            return ""
+        turn = following(deployment, present(deployment, self.now_s))
+        start = datetime.fromtimestamp(turn.begins_s, self.now.tzinfo)
+        when = f"{'today' if start.date() == self.now.date() else 'tomorrow'} at {start:%H:%M}"
+        subject = "the rest of that day" if turn.since else day_text(turn.day)
+        return f"The next planning run is {when} {start:%Z}, for {subject}."
+
+
+def day_text(day: str) -> str:
+    """Return an ISO date in words, for example ``Monday, 1 June``."""
+    parsed = date.fromisoformat(day)
+    return f"{parsed:%A}, {parsed.day} {parsed:%B}"
+
+
+def position_in(horizon: Horizon, now_s: float) -> float | None:
+    """Return the number of intervals that have passed, or None outside the horizon."""
+    passed = (now_s - horizon.local_time(0).timestamp()) / (60 * horizon.interval_minutes)
+    return passed if 0 <= passed < horizon.interval_count else None
+
+
+def neighbours(days: Sequence[str], day: str) -> tuple[str, str]:
+    """Return the nearest day before and after one, or empty strings."""
+    return (
+        max((other for other in days if other < day), default=""),
+        min((other for other in days if other > day), default=""),
+    )

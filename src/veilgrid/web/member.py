@@ -1,0 +1,362 @@
+"""The member's page: a site's devices, savings, statements and privacy."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from veilgrid.billing.archive import ClosedBill
+from veilgrid.billing.statements import Statement
+from veilgrid.billing.terms import BillingTerms
+from veilgrid.deploy.day_files import plan_files, reports_folder
+from veilgrid.deploy.member_data import open_member_data
+from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.telemetry import DeviceState, read_reports
+from veilgrid.grid.horizon import Horizon
+from veilgrid.report.statements import period_text
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.web.catalogue import Missing
+from veilgrid.web.day_chart import TimeAxis, time_axis
+from veilgrid.web.host import (
+    HostFiles,
+    StoredDevice,
+    StoredResult,
+    StoredSite,
+    neighbours,
+    position_in,
+)
+from veilgrid.web.model import Process
+from veilgrid.web.visibility import Visibility, visibility
+
+IDLE_KW: Final = 0.05
+"""A smaller power is described as idle."""
+
+
+class Flow(msgspec.Struct, frozen=True, kw_only=True):
+    """The planned power of a device or of the grid connection.
+
+    Attributes
+    ----------
+    power_kw, stored_kwh : (interval,)
+        Feed-in is positive. The stored energy is that at the end of the interval, or empty.
+    fed_in_kwh, drawn_kwh
+        The sums of both directions over the plan.
+    now_kw
+        The power in the current interval, or None if the plan does not cover it.
+    until, next_kw
+        The local time at which the device next starts, stops or reverses, and its power then.
+    reported_kwh, reported_at
+        The stored energy that the device last reported, and the time of that report.
+    """
+
+    name: str
+    kind: str
+    power_kw: list[float]
+    stored_kwh: list[float]
+    capacity_kwh: float
+    fed_in_kwh: float
+    drawn_kwh: float
+    now_kw: float | None
+    until: str
+    next_kw: float
+    reported_kwh: float | None
+    reported_at: str
+
+
+class SiteDay(msgspec.Struct, frozen=True, kw_only=True):
+    """The plan of one site for one day.
+
+    Attributes
+    ----------
+    interval
+        The index of the current interval, or None if the plan does not cover it.
+    price_per_kwh : (interval,)
+        The community's marginal price at the site, or empty if the plan has none.
+    cost, saving
+        The planned payment plus the devices' own costs, and the saving against planning alone.
+    is_fallback
+        Whether the devices follow the site's own rules instead of an agreed plan.
+    """
+
+    axis: TimeAxis
+    interval: int | None
+    grid: Flow
+    devices: list[Flow]
+    price_per_kwh: list[float]
+    cost: float | None
+    saving: float | None
+    is_fallback: bool
+
+
+class MonthSaving(msgspec.Struct, frozen=True):
+    """The planned saving of each day of a month up to today; days without a payment are absent."""
+
+    month: str
+    total: float
+    by_day: dict[str, float]
+    days_elapsed: int
+
+
+class StatementEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """A statement in a list; ``url`` lacks the extension ``.html``, ``.csv`` or ``.json``."""
+
+    number: str
+    period: str
+    currency: str
+    total: float
+    due: float
+    saving: float
+    corrects: str
+    is_superseded: bool
+    is_estimated: bool
+    url: str
+    terms_url: str
+
+
+class MemberView(msgspec.Struct, frozen=True, kw_only=True):
+    """Everything on the page of one site.
+
+    Attributes
+    ----------
+    sites
+        All metered sites of this host.
+    day, previous_day, next_day
+        The day that is shown and the nearest days with a result, as ISO dates or empty.
+    status, reason
+        The outcome of the day's last planning run, and why the site was left out of it.
+    is_responding
+        Whether the site's process responds, or None if that is unknown.
+    problems
+        Files that could not be read.
+    """
+
+    community: str
+    site: str
+    sites: list[str]
+    currency: str
+    now: str
+    today: str
+    day: str
+    previous_day: str
+    next_day: str
+    status: str
+    reason: str
+    plan: SiteDay | None
+    month: MonthSaving | None
+    statements: list[StatementEntry]
+    visibility: Visibility
+    next_run: str
+    is_responding: bool | None
+    warnings: list[str]
+    problems: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    scenario: Scenario
+    site: StoredSite
+
+
+def member_view(
+    host: HostFiles, processes: Sequence[Process], site: str = "", day: str = ""
+) -> MemberView:
+    """Return the page of a site; the defaults are the host's first site and today.
+
+    Raises
+    ------
+    Missing
+        This host does not run the site, or has no result for the day.
+    """
+    owners, scenario = _local_sites(host)
+    site = site or next(iter(owners), "")
+    if site not in owners:
+        raise Missing(site)
+    process = owners[site]
+    stored, results = plan_files(process), host.result_files(process)
+    zone = host.now.tzinfo if scenario is None else scenario.horizon.zone
+    now, days = host.now.astimezone(zone), sorted(stored.keys() | results.keys())
+    today = _current_day(host, stored, now.date().isoformat()) if process.deployment.closes else ""
+    day = day or today
+    if day not in (today, *days):
+        raise Missing(day)
+    result = host.decode(results[day][-1], StoredResult) if day in results else None
+    plan = _read_plan(host, stored[day], site) if day in stored else None
+    if not day and result is not None and result.is_usable and scenario is not None:
+        plan = next((_Plan(scenario, entry) for entry in result.sites if entry.site == site), None)
+    reports = host.attempt(reports_folder(process), read_reports)
+    entries, billed = _statements(host, {site, f"{site} ({process.me.node})"})
+    status = next((entry for entry in processes if entry.node == process.me.node), None)
+    previous_day, next_day = neighbours([*days, today], day)
+    return MemberView(
+        community=process.deployment.name,
+        site=site,
+        sites=list(owners),
+        currency="" if scenario is None else scenario.currency,
+        now=now.isoformat(timespec="seconds"),
+        today=today,
+        day=day,
+        previous_day=previous_day,
+        next_day=next_day,
+        status=result.status if result else "",
+        reason=(result.reason or result.left_out.get(site, "")) if result else "",
+        plan=_site_day(plan, host.now_s, reports.states if reports else {}) if plan else None,
+        month=_month_saving(host, stored, site, today) if today else None,
+        statements=entries,
+        visibility=visibility(
+            process.deployment, billed, is_operator_host=bool(host.with_role("operator"))
+        ),
+        next_run=host.next_run(),
+        is_responding=status.answers if status and (status.seen or status.problem) else None,
+        warnings=result.warnings if result else [],
+        problems=host.problems,
+    )
+
+
+def own_scenario(host: HostFiles, process: Settings) -> Scenario | None:
+    """Return the typical day of a site process, or None if its files are invalid."""
+    folder = process.own_folder if process.file.data else Path(process.scenario)
+    return host.attempt(folder, open_member_data)
+
+
+def unmetered_buses(scenario: Scenario) -> set[str]:
+    """Return the substation and the junctions that have neither a load nor a device."""
+    buses, used = scenario.network.buses, {str(device.bus) for device in scenario.devices}
+    return {
+        str(bus.name)
+        for bus, load in zip(buses, scenario.load_p_mw, strict=True)
+        if bus.kind == "slack" or not (bus.kind == "customer" or bus.name in used or load.any())
+    }
+
+
+def _local_sites(host: HostFiles) -> tuple[dict[str, Settings], Scenario | None]:
+    """Return the process of each metered site on this host, and one of their scenarios."""
+    owners: dict[str, Settings] = {}
+    scenario = None
+    for process in host.with_role("site"):
+        own = own_scenario(host, process)
+        hidden = set() if own is None else unmetered_buses(own)
+        owners |= {bus: process for bus in process.me.buses if bus not in hidden}
+        scenario = scenario or own
+    return owners, scenario
+
+
+def _current_day(host: HostFiles, stored: Mapping[str, tuple[Path, Path]], date: str) -> str:
+    """Return today's date, or yesterday's while its plan is still running after midnight."""
+    earlier = neighbours(list(stored), date)[0]
+    scenario = host.attempt(stored[earlier][1], open_scenario) if earlier else None
+    is_running = scenario is not None and position_in(scenario.horizon, host.now_s) is not None
+    return earlier if is_running else date
+
+
+def _stored_site(host: HostFiles, path: Path, site: str) -> StoredSite | None:
+    return next((s for s in host.decode(path, list[StoredSite]) or () if s.site == site), None)
+
+
+def _read_plan(host: HostFiles, paths: tuple[Path, Path], site: str) -> _Plan | None:
+    """Read the plan that the devices follow, with the data from which it was made."""
+    entry = _stored_site(host, paths[0], site)
+    scenario = entry and host.attempt(paths[1], open_scenario)
+    return _Plan(scenario, entry) if entry and scenario else None
+
+
+def _site_day(plan: _Plan, now_s: float, states: Mapping[str, DeviceState]) -> SiteDay:
+    scenario, site, horizon = plan.scenario, plan.site, plan.scenario.horizon
+    position = position_in(horizon, now_s)
+    interval = None if position is None else int(position)
+    if "load_p" in site.kept:
+        load_mw = np.multiply(site.kept["load_p"], scenario.network.base_mva)
+    else:
+        names = [str(bus.name) for bus in scenario.network.buses]
+        load_mw = scenario.load_p_mw[names.index(site.site)]
+    export_mw = sum((np.array(device.p_mw) for device in site.devices), -load_mw)
+    capacities = {d.name: getattr(d, "energy_max_mwh", 0.0) for d in scenario.devices}
+    return SiteDay(
+        axis=time_axis(horizon, position),
+        interval=interval,
+        grid=_flow(StoredDevice(site.site, "grid", export_mw.tolist()), horizon, interval),
+        devices=[
+            _flow(d, horizon, interval, capacities.get(d.device, 0.0), states.get(d.device))
+            for d in site.devices
+        ],
+        price_per_kwh=[round(price / 1000, 6) for price in site.price],
+        cost=None if site.payment is None or site.cost is None else site.payment + site.cost,
+        saving=site.saving,
+        is_fallback=site.fallback,
+    )
+
+
+def _flow(
+    device: StoredDevice,
+    horizon: Horizon,
+    interval: int | None,
+    capacity_mwh: float = 0.0,
+    state: DeviceState | None = None,
+) -> Flow:
+    power_kw = 1000 * np.array(device.p_mw)
+    direction = np.sign(power_kw) * (np.abs(power_kw) >= IDLE_KW)
+    change = None
+    if interval is not None:
+        later = range(interval, len(direction))
+        change = next((index for index in later if direction[index] != direction[interval]), None)
+    return Flow(
+        name=device.device,
+        kind=device.kind,
+        power_kw=(power_kw.round(4) + 0.0).tolist(),
+        stored_kwh=[round(1000 * energy, 4) for energy in device.energy_mwh],
+        capacity_kwh=1000 * capacity_mwh if np.isfinite(capacity_mwh) else 0.0,
+        fed_in_kwh=round(float(power_kw.clip(min=0).sum()) * horizon.hours, 4),
+        drawn_kwh=round(float((-power_kw).clip(min=0).sum()) * horizon.hours, 4),
+        now_kw=None if interval is None else round(float(power_kw[interval]), 4),
+        until="" if change is None else f"{horizon.local_time(change):%H:%M}",
+        next_kw=0.0 if change is None else round(float(power_kw[change]), 4),
+        reported_kwh=None if state is None else 1000 * state.energy_mwh,
+        reported_at="" if state is None else state.time,
+    )
+
+
+def _month_saving(
+    host: HostFiles, stored: Mapping[str, tuple[Path, Path]], site: str, today: str
+) -> MonthSaving:
+    by_day = {}
+    for day, (path, _) in stored.items():
+        entry = _stored_site(host, path, site) if today[:8] < day <= today else None
+        if entry is not None and entry.saving is not None:
+            by_day[day] = round(entry.saving, 6)
+    return MonthSaving(today[:7], round(sum(by_day.values()), 6), by_day, int(today[8:]))
+
+
+def _statements(
+    host: HostFiles, names: set[str]
+) -> tuple[list[StatementEntry], list[BillingTerms]]:
+    """Return the statements issued to one of the names, newest first, and their terms."""
+    entries, terms = [], []
+    for bills in host.periods():
+        for closed in reversed(bills):
+            own = [statement for statement in closed.bill.statements if statement.member in names]
+            url, is_superseded = host.bill_url(closed), closed is not bills[-1]
+            entries += [_entry(one, closed, url, is_superseded=is_superseded) for one in own]
+            terms += [closed.bill.terms] if own else []
+    return entries, terms
+
+
+def _entry(
+    statement: Statement, closed: ClosedBill, url: str, *, is_superseded: bool
+) -> StatementEntry:
+    terms = closed.bill.terms
+    return StatementEntry(
+        number=statement.number,
+        period=period_text(terms.horizon, is_short=True),
+        currency=terms.currency,
+        total=statement.total_cents / 100,
+        due=statement.due_cents / 100,
+        saving=(statement.alone_cents - statement.total_cents) / 100,
+        corrects=statement.corrects,
+        is_superseded=is_superseded,
+        is_estimated=bool(statement.missing or statement.totals.estimated_intervals),
+        url=f"{url}/statements/{statement.file_stem}",
+        terms_url=f"{url}/terms.json",
+    )

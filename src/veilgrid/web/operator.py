@@ -1,0 +1,276 @@
+"""The operator's page: the day's plan, absences, totals and billing."""
+
+import math
+import re
+from collections.abc import Mapping, Sequence
+from datetime import date, timedelta
+from pathlib import Path
+
+import msgspec
+
+from veilgrid.billing.archive import ClosedBill
+from veilgrid.billing.totals import MICRO
+from veilgrid.deploy.daily.bulletin import DayInputs
+from veilgrid.deploy.daily.store import load_record
+from veilgrid.deploy.settings import Settings
+from veilgrid.report.statements import period_text
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.web.catalogue import Missing
+from veilgrid.web.day_chart import TimeAxis, time_axis
+from veilgrid.web.host import HostFiles, StoredResult, neighbours, position_in
+from veilgrid.web.member import own_scenario, unmetered_buses
+from veilgrid.web.model import Process
+
+
+class Absence(msgspec.Struct, frozen=True):
+    """A site that is left out of a plan, or a process that is missing now."""
+
+    name: str
+    reason: str
+    since: str = ""
+
+
+class MemberRow(msgspec.Struct, frozen=True):
+    """A site's planned payments for the day and for the month so far; credits are negative."""
+
+    site: str
+    node: str
+    payment: float | None
+    month_payment: float
+    is_left_out: bool
+
+
+class Prices(msgspec.Struct, frozen=True):
+    """The published prices per kWh, and the lowest limit at the substation if there is one."""
+
+    axis: TimeAxis
+    buy: list[float]
+    sell: list[float]
+    limit_kw: float | None
+
+
+class Period(msgspec.Struct, frozen=True, kw_only=True):
+    """The bill in force for a closed period.
+
+    Attributes
+    ----------
+    estimated
+        The members whose readings were estimated, in whole or in part.
+    substation_difference_kwh
+        The substation's meter minus the sum of the members, or None without such a meter.
+    url
+        The path below which ``accounts.html`` and ``accounts.csv`` are served.
+    """
+
+    period: str
+    title: str
+    currency: str
+    revision: int
+    member_count: int
+    drawn_kwh: float
+    fed_in_kwh: float
+    shared_kwh: float
+    total: float
+    saving: float
+    estimated: list[str]
+    substation_difference_kwh: float | None
+    is_on_shares: bool
+    url: str
+
+
+class OperatorView(msgspec.Struct, frozen=True, kw_only=True):
+    """Everything on the operator's page.
+
+    Attributes
+    ----------
+    day, previous_day, next_day
+        The day that is shown and the nearest days with a result, as ISO dates or empty.
+    status, replanned_at
+        The outcome of the day's last planning run, and its local time if it was a re-plan.
+    is_planned
+        Whether any run of the day gave a plan. The payments are those of the last such run.
+    left_out, missing
+        The sites that the day's last run left out, and the processes that are missing now.
+    days_planned, days_elapsed
+        Days of the current month up to today.
+    unbilled_months
+        Past months with a planned day that no closed period covers.
+    problems
+        Files that could not be read.
+    """
+
+    community: str
+    scheme: str
+    currency: str
+    now: str
+    today: str
+    day: str
+    previous_day: str
+    next_day: str
+    status: str
+    replanned_at: str
+    is_planned: bool
+    members: list[MemberRow]
+    prices: Prices | None
+    left_out: list[Absence]
+    missing: list[Absence]
+    days_planned: int
+    days_elapsed: int
+    periods: list[Period]
+    unbilled_months: list[str]
+    next_run: str
+    warnings: list[str]
+    problems: list[str]
+
+
+def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") -> OperatorView:
+    """Return the operator's page for a day; the default is today.
+
+    Raises
+    ------
+    Missing
+        This host does not run the operator, or has no result for the day.
+    """
+    operator = next(iter(host.with_role("operator")), None)
+    if operator is None:
+        raise Missing("operator")
+    scenario, files = _network(host, operator), host.result_files(operator)
+    now = host.now if scenario is None else host.now.astimezone(scenario.horizon.zone)
+    today = now.date().isoformat() if operator.deployment.closes else ""
+    day = day or today
+    if day not in (today, *files):
+        raise Missing(day)
+    last = host.decode(files[day][-1], StoredResult) if day in files else None
+    turn = files[day][-1].parent.name if day and day in files else day
+    month = {d: _payments(host, paths) for d, paths in files.items() if today[:8] < d <= today}
+    payments, periods = _payments(host, files.get(day, ())), host.periods()
+    left_out = last.left_out if last else {}
+    hidden = set() if scenario is None else unmetered_buses(scenario)
+    live = next((p.warnings for p in processes if p.node == operator.me.node and p.answers), [])
+    owners = {bus: p.node for p in operator.deployment.process for bus in p.buses}
+    previous_day, next_day = neighbours([*files, today], day)
+    return OperatorView(
+        community=operator.deployment.name,
+        scheme=operator.deployment.scheme,
+        currency="" if scenario is None else scenario.currency,
+        now=now.isoformat(timespec="seconds"),
+        today=today,
+        day=day,
+        previous_day=previous_day,
+        next_day=next_day,
+        status=_status(last),
+        replanned_at=f"{turn[11:13]}:{turn[13:]}" if turn[11:] else "",
+        is_planned=bool(payments),
+        members=[
+            MemberRow(
+                site,
+                owners[site],
+                payments.get(site),
+                round(sum(paid.get(site, 0.0) for paid in month.values()), 6),
+                site in left_out,
+            )
+            for site in sorted(owners.keys() - hidden, key=_natural_order)
+        ],
+        prices=_prices(host, operator, turn),
+        left_out=[Absence(site, why) for site, why in left_out.items() if site not in hidden],
+        missing=_missing(processes),
+        days_planned=sum(map(bool, month.values())),
+        days_elapsed=now.day if today else 0,
+        periods=[_period(bills[-1], host.bill_url(bills[-1])) for bills in periods],
+        unbilled_months=_unbilled([d for d in files if d and d < today[:8]], periods),
+        next_run=host.next_run(),
+        warnings=list(dict.fromkeys([*(last.warnings if last else ()), *live * (day == today)])),
+        problems=host.problems,
+    )
+
+
+def _natural_order(name: str) -> str:
+    """Return a sort key that puts home-2 before home-10."""
+    return re.sub(r"\d+", lambda digits: digits[0].zfill(12), name)
+
+
+def _network(host: HostFiles, operator: Settings) -> Scenario | None:
+    """Return a scenario with the community's buses and currency, if this host has one."""
+    if (host.folder / "public").is_dir():
+        return host.attempt(host.folder / "public", open_scenario)
+    holders = host.with_role("site") if operator.deployment.register else [operator]
+    return own_scenario(host, holders[0]) if holders else None
+
+
+def _status(result: StoredResult | None) -> str:
+    if result is None:
+        return ""
+    is_rejected = result.status == "converged" and not result.is_usable
+    return "ac_check_failed" if is_rejected else result.status
+
+
+def _payments(host: HostFiles, paths: Sequence[Path]) -> Mapping[str, float]:
+    """Return the payments of a day's last usable plan; a failed re-plan does not replace it."""
+    for path in reversed(paths):
+        result = host.decode(path, StoredResult)
+        if result is not None and result.is_usable:
+            listed = {site.site: site.payment for site in result.sites if site.payment is not None}
+            return result.payments or listed
+    return {}
+
+
+def _prices(host: HostFiles, operator: Settings, turn: str) -> Prices | None:
+    if not turn:
+        return None
+    inputs = host.attempt(operator.state_folder, lambda _: load_record(operator, turn, DayInputs))
+    if inputs is None:
+        return None
+    limit_mw = min(inputs.limit_mw, default=math.inf)
+    return Prices(
+        time_axis(inputs.horizon, position_in(inputs.horizon, host.now_s)),
+        [round(price / 1000, 6) for price in inputs.buy],
+        [round(price / 1000, 6) for price in inputs.sell],
+        1000 * limit_mw if math.isfinite(limit_mw) else None,
+    )
+
+
+def _missing(processes: Sequence[Process]) -> list[Absence]:
+    """Return each process that does not respond or that another process is waiting for."""
+    missing = {
+        peer.peer: Absence(peer.peer, peer.reason.removeprefix(f"{peer.peer}: "), peer.since)
+        for process in processes
+        for peer in process.waits_for
+    }
+    for process in processes:
+        if process.answers is False and process.problem:
+            reason = "The process does not answer its health check."
+            missing[process.node] = Absence(process.node, reason, process.seen)
+    return sorted(missing.values(), key=lambda absence: absence.name)
+
+
+def _period(closed: ClosedBill, url: str) -> Period:
+    bill, terms, statements = closed.bill, closed.bill.terms, closed.bill.statements
+    meter = bill.reconciliation
+    return Period(
+        period=terms.period(),
+        title=period_text(terms.horizon, is_short=True),
+        currency=terms.currency,
+        revision=bill.revision,
+        member_count=len(statements),
+        drawn_kwh=sum(s.totals.drawn for s in statements) / MICRO,
+        fed_in_kwh=sum(s.totals.fed_in for s in statements) / MICRO,
+        shared_kwh=sum(s.totals.received for s in statements) / MICRO,
+        total=sum(s.total_cents for s in statements) / 100,
+        saving=sum(s.alone_cents - s.total_cents for s in statements) / 100,
+        estimated=[s.member for s in statements if s.missing or s.totals.estimated_intervals],
+        substation_difference_kwh=None if meter is None else meter.difference / MICRO,
+        is_on_shares=bool(terms.party_keys),
+        url=url,
+    )
+
+
+def _unbilled(days: Sequence[str], periods: Sequence[Sequence[ClosedBill]]) -> list[str]:
+    """Return the months of those days that no closed period covers."""
+    billed: set[str] = set()
+    for bills in periods:
+        horizon = bills[-1].bill.terms.horizon
+        first: date = horizon.local_time(0).date()
+        count = (horizon.local_time(horizon.interval_count - 1).date() - first).days + 1
+        billed |= {str(first + timedelta(days=offset)) for offset in range(count)}
+    return sorted({day[:7] for day in days if day not in billed})

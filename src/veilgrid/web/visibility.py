@@ -1,0 +1,90 @@
+"""Tell a member what the others can see of it. This summarises docs/privacy.md."""
+
+from collections import Counter
+from collections.abc import Sequence
+
+import msgspec
+
+from veilgrid.billing.terms import BillingTerms
+from veilgrid.deploy.settings import DeploymentFile
+
+
+class Observer(msgspec.Struct, frozen=True):
+    """A role in the community, with what it can and cannot see of a member."""
+
+    who: str
+    sees: str
+    does_not_see: str = ""
+
+
+class Visibility(msgspec.Struct, frozen=True):
+    """The observers of a member, and the ways in which this deployment weakens its privacy."""
+
+    observers: list[Observer]
+    warnings: list[str]
+
+
+def visibility(
+    deployment: DeploymentFile, billed: Sequence[BillingTerms], *, is_operator_host: bool
+) -> Visibility:
+    """Describe a deployment for a member that has been billed under some terms."""
+    warnings = []
+    if is_operator_host:
+        warnings.append("This site runs on the operator's host, so the operator has all its data.")
+    if not deployment.register:
+        warnings.append(
+            "Every process of this community reads the same scenario folder, so all participants "
+            "have the devices and forecasts that it lists for you."
+        )
+    parties = [process for process in deployment.process if process.role == "party"]
+    keys = {bytes.fromhex(party.verify_key) for party in parties}
+    if any(not terms.party_keys or set(terms.party_keys) != keys for terms in billed):
+        warnings.append(
+            "At least one of your statements was not computed by the community's parties. Whoever "
+            "computed it had your meter readings for that period."
+        )
+    if deployment.scheme != "sealed":
+        return Visibility(_masked_observers(), warnings)
+    hosts = Counter(party.host for party in parties)
+    count = len(parties)
+    degree = (count - 1) // 2 if deployment.degree is None else deployment.degree
+    if (together := max(hosts.values(), default=0)) > degree:
+        warnings.append(
+            f"{together} of the {count} computing parties have the same host address. Whoever "
+            "controls that host can reconstruct your data."
+        )
+    return Visibility(_sealed_observers(count, degree), warnings)
+
+
+def _sealed_observers(party_count: int, degree: int) -> list[Observer]:
+    return [
+        Observer(
+            "Other members",
+            "Whether you take part, your kinds of devices, the rough range of your flexible "
+            "power, and totals of the whole community. A total over only one or two sites can "
+            "reveal their demand.",
+            "Your schedules, forecasts, meter readings and payments.",
+        ),
+        Observer(
+            "The operator",
+            "The same, and your payment for each day, which suggests your daily energy. It also "
+            "sees the totals on your statements, and any data that it used to set up your site.",
+            "When you use energy, and what your devices do.",
+        ),
+        Observer(
+            f"The {party_count} computing parties",
+            "The same as other members, and random-looking shares of your data.",
+            f"The data themselves, unless {degree + 1} or more of the parties collude.",
+        ),
+    ]
+
+
+def _masked_observers() -> list[Observer]:
+    return [
+        Observer("Other members", "Your payment for each day, which the ledger records."),
+        Observer("The operator", "Your planned demand in every interval, your costs and payments."),
+        Observer(
+            "Workers and validators",
+            "Your schedules, forecasts and battery data. Masking is not encryption.",
+        ),
+    ]

@@ -1,0 +1,64 @@
+"""Template filters that put the numbers of the community pages into words."""
+
+from collections.abc import Callable
+from datetime import date
+from typing import Any, Final
+
+from veilgrid.web.day_chart import steps
+from veilgrid.web.host import day_text
+from veilgrid.web.member import IDLE_KW
+
+_TOTALS: Final = {
+    "grid": ("Feed-in", "Draw"),
+    "battery": ("Discharge", "Charge"),
+    "ev_charger": ("Discharge", "Charge"),
+}
+_KINDS: Final = {
+    "grid": ("Grid connection", "Feeding in", "Drawing", "Balanced"),
+    "pv": ("Solar panels", "Producing", "Using", "Not producing"),
+    "wind": ("Wind turbine", "Producing", "Using", "Not producing"),
+    "generator": ("Generator", "Producing", "Using", "Off"),
+    "battery": ("Battery", "Discharging", "Charging", "Idle"),
+    "ev_charger": ("Car charger", "Discharging", "Charging", "Not charging"),
+    "heat_pump": ("Heat pump", "Feeding in", "Running", "Off"),
+    "flexible_load": ("Flexible load", "Feeding in", "Running", "Off"),
+}
+"""For each kind: its name, and its activity at positive, negative and zero power."""
+
+
+def _words(kind: str) -> tuple[str, str, str, str]:
+    return _KINDS.get(kind, (kind.replace("_", " ").capitalize(), "Feeding in", "Drawing", "Idle"))
+
+
+def activity(power_kw: float, kind: str, *, with_power: bool = True) -> str:
+    """Describe a set-point, for example ``Charging 2.4 kW``."""
+    _, positive, negative, idle = _words(kind)
+    if abs(power_kw) < IDLE_KW:
+        return idle
+    verb = positive if power_kw > 0 else negative
+    return f"{verb} {abs(power_kw):,.1f} kW" if with_power else verb
+
+
+def change(next_kw: float, kind: str, time: str) -> str:
+    """Describe the next change of activity, for example ``Charging from 14:00``."""
+    if abs(next_kw) < IDLE_KW and kind != "grid":
+        return f"Stops at {time}"
+    return f"{activity(next_kw, kind, with_power=False)} from {time}"
+
+
+def amount(value: float, unit: str = "", digits: int = 2) -> str:
+    """Write a number with a true minus sign, and keep its unit on the same line."""
+    text = f"{value:z,.{digits}f}".replace("-", "\N{MINUS SIGN}")
+    return f"{text}\N{NO-BREAK SPACE}{unit}" if unit else text
+
+
+FILTERS: Final[dict[str, Callable[..., Any]]] = {
+    "activity": activity,
+    "amount": amount,
+    "change": change,
+    "day_text": day_text,
+    "kind_name": lambda kind: _words(kind)[0],
+    "month_text": lambda month: f"{date.fromisoformat(month[:7] + '-01'):%B %Y}",
+    "steps": steps,
+    "total_names": lambda kind: _TOTALS.get(kind, ("Production", "Consumption")),
+}

@@ -1,0 +1,201 @@
+"""The member's and the operator's page show what their own host has stored."""
+
+import json
+import re
+import shutil
+from copy import copy
+
+import numpy as np
+import pytest
+
+from tests.support.community import veilgrid
+from tests.support.running_community import NOW_S, OFFLINE, TODAY, RunningCommunity
+from tests.support.web_client import TOKEN, application, get, raw_get
+from veilgrid.billing.archive import load_period
+from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.node.health import Board, StatusServer
+from veilgrid.secret import Secret
+from veilgrid.web.middleware import Token
+from veilgrid.web.processes import ProcessWatch
+
+STATEMENT = "/bills/2026-05/statements/2026-05-001_home-1"
+DAY_S = 86_400
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    return RunningCommunity(tmp_path_factory.mktemp("community"))
+
+
+@pytest.fixture
+def community(original, tmp_path):
+    """A copy of the folders that a test may change."""
+    changed = copy(original)
+    changed.dso = shutil.copytree(original.dso, tmp_path / "dso")
+    changed.anna = shutil.copytree(original.anna, tmp_path / "anna")
+    return changed
+
+
+def dashboard(folder, now_s=NOW_S, **options):
+    watch = ProcessWatch(folder)
+    watch.look()
+    return application(folder / "nodes", watch=watch, clock=lambda: now_s, **options)
+
+
+def show(folder, page, now_s=NOW_S):
+    """Return the JSON of a page, and the page's text without markup."""
+    answer, html = get(dashboard(folder, now_s), f"/api/{page}", f"/{page}")
+    assert (answer.status_code, html.status_code) == (200, 200), answer.text
+    return answer.json(), " ".join(re.sub("<[^>]*>", " ", html.text).split())
+
+
+def test_a_member_sees_the_set_points_and_savings_of_its_plan(original):
+    view, text = show(original.anna, "member")
+    account = original.plan.settlement.accounts[2]
+    saving = (account.cost_alone - account.cost) / 1e6
+    assert list(view["month"]["by_day"]) == ["2026-06-16", "2026-06-17", TODAY]
+    assert view["month"]["total"] == pytest.approx(3 * saving, abs=1e-4)
+    assert f"Saved in June {3 * saving:.2f} EUR Estimate from 3 planned days" in text
+    assert "the 15 of this month's 18 days that had no plan" in text
+    plan, base_kw = view["plan"], 1000 * original.scenario.network.base_mva
+    demand_kw = base_kw * original.plan.day.demands(original.plan.outcome.setpoints)[0][2]
+    assert plan["grid"]["power_kw"] == pytest.approx(-demand_kw, abs=1e-3)
+    assert (plan["interval"], plan["devices"][0]["now_kw"]) == (13, pytest.approx(5.36))
+    assert "Solar panels roof-1 Producing 5.4 kW Stops at 20:00" in text
+    assert "The next planning run is today at 13:30 CEST, for Friday, 19 June." in text
+    tomorrow, text = show(original.anna, "member?day=2026-06-19")
+    assert (tomorrow["plan"]["interval"], tomorrow["previous_day"]) == (None, TODAY)
+    assert "Producing 5.4" not in text
+
+
+def test_the_start_page_is_that_of_the_hosts_role_unless_results_are_saved(original, folder):
+    for host, words in ((original.anna, "Now and today"), (original.dso, "Who is missing")):
+        home, plans = get(dashboard(host), "/", "/plans")
+        assert words in home.text
+        assert "No day is planned yet" not in home.text + plans.text
+    (home,) = get(application(folder, watch=ProcessWatch(original.anna)), "/")
+    assert "june/central" in home.text
+    answers = get(application(folder), "/member", "/api/operator", f"{STATEMENT}.html")
+    assert [answer.status_code for answer in answers] == [404] * 3
+
+
+def test_a_host_shows_nothing_of_another_member(original):
+    app = dashboard(original.anna)
+    own = get(app, "/api/member", *(f"{STATEMENT}.{kind}" for kind in ("html", "csv", "json")))
+    assert [answer.status_code for answer in own] == [200] * 4
+    assert not re.search("home-2|Carl", "".join(answer.text for answer in own))
+    stored = original.dso / "plans" / STATEMENT[1:]
+    assert own[1].content == stored.with_suffix(".html").read_bytes()
+    assert own[3].content == stored.with_suffix(".json").read_bytes()
+    others = ["/operator", "/member?site=home-2", "/member?day=../..", "/bills/2026-05/bill.json"]
+    others += ["/bills/2026-05/accounts.csv", "/bills/2026-05/statements/2026-05-002_home-2.html"]
+    assert [answer.status_code for answer in get(app, *others)] == [404] * len(others)
+    assert raw_get(app, "/bills/../../keys/anna-site.seed")[0] == 404
+    view, text = show(original.dso, "member")
+    assert view["sites"] == ["home-2", "home-3", "home-4", "home-5"]
+    assert [entry["number"] for entry in view["statements"]] == ["2026-05-002"]
+    assert "the operator has all its data" in text
+
+
+def test_readers_on_other_machines_need_the_token(original):
+    app = dashboard(original.dso, reader=Token(Secret(TOKEN)))
+    paths = ("/", "/member", "/api/member", "/operator", "/api/operator", f"{STATEMENT}.html")
+    assert {answer.status_code for answer in get(app, *paths)} == {401}
+    assert {answer.status_code for answer in get(app, *paths, auth=("", TOKEN))} == {200}
+
+
+def test_the_operator_sees_payments_absences_totals_and_bills(original):
+    view, text = show(original.dso, "operator")
+    payments = {a.site: a.payment / 1e6 for a in original.plan.settlement.accounts[2:]}
+    assert {row["site"]: row["payment"] for row in view["members"]} == payments | {"home-6": None}
+    days = np.array([3, 3, 3, 3, 3, 2])
+    month = [row["month_payment"] for row in view["members"]]
+    assert month == pytest.approx(days * list(payments.values()))
+    assert "Today is planned for 5 of 6 sites" in text
+    assert f"home-6 Left out of the plan {OFFLINE}" in text
+    expected, (period,) = original.bill.to_dict(), view["periods"]
+    assert all(period[key] == expected[key] for key in ("total", "saving", "shared_kwh"))
+    assert (period["estimated"], view["unbilled_months"]) == (["home-2"], [])
+    view, text = show(original.dso, "operator", NOW_S + 20 * DAY_S)
+    assert "Today has no plan" in text
+    assert "June 2026 Not billed yet" in text
+
+
+def test_the_operator_sees_who_is_missing_now_and_why(community):
+    board = Board("operator", "operator")
+    board.update(missing={"coop2-party": "coop2-party: not reachable"}, warnings=("no prices",))
+    with StatusServer(board, "127.0.0.1:0") as server:
+        with (community.dso / "nodes" / "operator.toml").open("a") as file:
+            file.write(f'status = "{server.address}"\n')
+        view, text = show(community.dso, "operator")
+    assert [(a["name"], a["reason"]) for a in view["missing"]] == [("coop2-party", "not reachable")]
+    assert "No prices." in text
+
+
+def test_a_failed_replan_keeps_the_earlier_plan(community):
+    turn, reason = Turn(0.0, TODAY, "12:00"), "its files are invalid"
+    community.store_result("anna-site", turn, status="left_out", reason=reason)
+    community.store_result("operator", turn, status="infeasible")
+    view, text = show(community.anna, "member")
+    assert view["plan"]["interval"] == 13
+    assert f"({reason}). Your devices keep the plan below." in text
+    view, text = show(community.dso, "operator")
+    assert view["is_planned"]
+    assert "The re-plan at 12:00 failed: no plan keeps all limits" in text
+    view, text = show(community.anna, "member", NOW_S + 3 * DAY_S)
+    assert view["plan"] is None
+    assert "Your devices are under their own control" in text
+
+
+def test_a_correction_is_listed_with_the_statement_that_it_replaces(community):
+    readings = community.readings.copy()
+    readings.iloc[0, 0] += 10
+    community.close(readings)
+    new, old = show(community.anna, "member")[0]["statements"]
+    assert (new["corrects"], old["is_superseded"]) == (old["number"], True)
+    (statement,) = load_period(community.anna / "plans/bills/2026-05").bill.statements
+    assert new["due"] == statement.due_cents / 100 == pytest.approx(3.57, abs=0.02)
+    pages = get(dashboard(community.anna), *(f"{entry['url']}.html" for entry in (new, old)))
+    assert ["Corrected statement" in page.text for page in pages] == [True, False]
+
+
+def test_damaged_files_are_named_and_the_rest_is_shown(community):
+    (community.anna / "state/anna-site/plans/2026-06-17.json").write_text("[{")
+    (community.anna / "plans/bills/2026-05/bill.json").write_text("{}")
+    view, text = show(community.anna, "member")
+    assert len(view["problems"]) == len(view["month"]["by_day"]) == 2
+    assert "state/anna-site/plans/2026-06-17.json cannot be read" in text
+    assert "Producing 5.4 kW" in text
+    assert str(community.anna) not in text
+
+
+def test_the_privacy_notes_follow_from_the_deployment(community):
+    (warning,) = show(community.anna, "member")[0]["visibility"]["warnings"]
+    assert "had your meter readings" in warning
+    shutil.rmtree(community.anna / "plans/bills")
+    assert show(community.anna, "member")[0]["visibility"]["warnings"] == []
+    directory = community.anna / "deployment.toml"
+    moved = directory.read_text().replace('127.0.0.3"\nport = 47000', '127.0.0.4"\nport = 47100')
+    directory.write_text(moved)
+    assert "2 of the 4 computing parties have the same host" in show(community.anna, "member")[1]
+
+
+@pytest.mark.parametrize("scheme", ["masked", "sealed"])
+def test_a_deployment_that_plans_a_single_day(original, tmp_path, scheme):
+    folder = tmp_path / "grid"
+    scenario = original.dso.parent / "street"
+    veilgrid("init", folder, "--scenario", scenario, "--scheme", scheme, "--sites", 1)
+    for file in folder.glob("nodes/*.toml"):
+        file.write_text(re.sub("status = .*", "", file.read_text()))
+    assert "You have no plan yet" in show(folder, "member")[1]
+    (site,) = json.loads((original.anna / f"plans/{TODAY}/anna-site.json").read_text())["sites"]
+    del site["kept"]
+    (folder / "plans").mkdir()
+    (folder / "plans/site-1.json").write_text(json.dumps({"status": "closed", "sites": [site]}))
+    result = {"status": "converged", "payments": {"home-1": 1.5}, "ac_check": {"passed": False}}
+    (folder / "plans/operator.json").write_text(json.dumps(result))
+    view, text = show(folder, "member")
+    expected = show(original.anna, "member")[0]["plan"]["grid"]["power_kw"]
+    assert view["plan"]["grid"]["power_kw"] == pytest.approx(expected)
+    assert ("Masking is not encryption" in text) == (scheme == "masked")
+    assert "failed the AC power flow check" in show(folder, "operator")[1]
