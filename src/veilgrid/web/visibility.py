@@ -24,6 +24,15 @@ class Visibility(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
+_LIVE_OBSERVER = Observer(
+    "During live control",
+    "If you send live readings, the parties and the other contributing members see the group's "
+    "sums every second. When you join or drop out, the change in those sums approximates your "
+    "demand at that moment.",
+    "Your own readings, unless all the other members of the group collude.",
+)
+
+
 def visibility(
     deployment: DeploymentFile, billed: Sequence[BillingTerms], *, is_operator_host: bool
 ) -> Visibility:
@@ -53,7 +62,10 @@ def visibility(
             f"{together} of the {count} computing parties have the same host address. Whoever "
             "controls that host can reconstruct your data."
         )
-    return Visibility(_sealed_observers(count, degree), warnings)
+    observers = _sealed_observers(count, degree)
+    if getattr(deployment, "service_offset", 0):
+        observers.append(_LIVE_OBSERVER)
+    return Visibility(observers, warnings)
 
 
 def _sealed_observers(party_count: int, degree: int) -> list[Observer]:
