@@ -51,7 +51,7 @@ def site_of(day: Day, name: str | None) -> int | None:
 
 
 def all_or_nothing(progress: ProgressSink) -> ProgressSink:
-    """Let Ctrl-C end an attack without result: a run cut short would look like one that stalled."""
+    """Let Ctrl-C abort an attack, because an interrupted run would look like a stalled one."""
 
     def sink(entry: Progress) -> None:
         try:
@@ -62,34 +62,34 @@ def all_or_nothing(progress: ProgressSink) -> ProgressSink:
     return sink
 
 
-def attack_summary(found: AttackResult) -> dict[str, Any]:
+def attack_summary(result: AttackResult) -> dict[str, Any]:
     """Return the keys of ``attack --json`` [contract]."""
     return {
-        "case": found.case,
-        "scheme": found.scheme,
-        "site": found.site,
-        "outcome": str(found.outcome),
-        "attacker_gain": found.attacker_gain,
-        "cost_change_percent": found.cost_change_percent,
-        "culprit": found.culprit,
-        "why": found.why,
-        "infeasible": [obstacle_summary(one) for one in found.obstacles],
-        "published": PUBLISHED[found.case],
+        "case": result.case,
+        "scheme": result.scheme,
+        "site": result.site,
+        "outcome": str(result.outcome),
+        "attacker_gain": result.attacker_gain,
+        "cost_change_percent": result.cost_change_percent,
+        "culprit": result.culprit,
+        "why": result.why,
+        "infeasible": [obstacle_summary(obstacle) for obstacle in result.obstacles],
+        "published": PUBLISHED[result.case],
     }
 
 
 def attacks_on(plan: DayPlan, seed: int | None) -> list[dict[str, Any]]:
-    """Carry out all cases against the scheme of a plan; none without a plan or an attacker."""
+    """Run the published cases against a plan's scheme; none without a plan or an attacker."""
     has_attacker = any(index != plan.day.network.tree.root for index in plan.day.flexible)
     if plan.settlement is None or plan.scheme not in ATTACKED or not has_attacker:
         return []
-    found = []
+    summaries = []
     for case in CASES:
         with shown(f"{plan.day.name}, {plan.scheme}, {case}") as progress:
             sink = all_or_nothing(progress)
             result = attack_plan(plan, case, randomness_of(seed), progress=sink)
-            found.append(attack_summary(result))
-    return found
+            summaries.append(attack_summary(result))
+    return summaries
 
 
 def show_attacks(comparison: dict[str, Any], console: Console) -> None:
@@ -98,24 +98,26 @@ def show_attacks(comparison: dict[str, Any], console: Console) -> None:
     if not rows:
         return
     currency = comparison["currency"]
-    table = Table(title=f"attacks: what the attacker gains and what it costs all, in {currency}")
+    table = Table(
+        title=f"attacks: the attacker's gain and the cost to the community, in {currency}"
+    )
     table.add_column("scheme")
     for case in CASES:
         table.add_column(case)
     for row in rows:
-        by_case = {found["case"]: found for found in row["attacks"]}
+        by_case = {summary["case"]: summary for summary in row["attacks"]}
         table.add_row(row["scheme"], *(_cell(by_case[case], row["cost"]) for case in CASES))
     table.add_section()
     table.add_row("published", *(PUBLISHED[case] for case in CASES))
     console.print(table)
 
 
-def _cell(found: dict[str, Any], honest_cost: float) -> str:
-    gain = round(found["attacker_gain"], 2) + 0.0
-    change = round(_extra_cost(found["cost_change_percent"], honest_cost), 2) + 0.0
+def _cell(summary: dict[str, Any], honest_cost: float) -> str:
+    gain = round(summary["attacker_gain"], 2) + 0.0
+    change = round(_extra_cost(summary["cost_change_percent"], honest_cost), 2) + 0.0
     if not gain and not change:
-        return str(found["outcome"])
-    return f"{found['outcome']}: gains {gain:,.2f}, costs all {change:,.2f}"
+        return str(summary["outcome"])
+    return f"{summary['outcome']}: gains {gain:,.2f}, costs all {change:,.2f}"
 
 
 def _extra_cost(change_percent: float, honest_cost: float) -> float:
@@ -168,44 +170,44 @@ def attack(
         draw = randomness_of(seed)
         sink = all_or_nothing(progress)
         honest = plan_day(day, scheme, None, sink, draw)
-        found = attack_plan(honest, case, draw, index, sink, parties or PARTY_COUNT)
+        result = attack_plan(honest, case, draw, index, sink, parties or PARTY_COUNT)
     if as_json:
-        click.echo(json.dumps({**attack_summary(found), "remarks": remarks}))
+        click.echo(json.dumps({**attack_summary(result), "remarks": remarks}))
     else:
-        _show(found, opened, honest.cost)
+        _show(result, opened, honest.cost)
     return 1 if honest.outcome.status is RunStatus.INFEASIBLE else 0
 
 
 _OUTCOMES = {
     "succeeded": "the attacker is better off than if it were honest",
     "prevented": "the attacker gains nothing",
-    "stalled": "there is no common plan, so everybody is left alone",
-    "contained": "the attacker is left out and gains nothing",
+    "stalled": "there is no common plan, so every site plans alone",
+    "contained": "the attacker is excluded and gains nothing",
 }
 """What each outcome means for the community."""
 
 
-def _show(found: AttackResult, opened: Scenario, honest_cost: float | None) -> None:
+def _show(result: AttackResult, opened: Scenario, honest_cost: float | None) -> None:
     name, currency = opened.name, opened.currency
-    table = Table(title=f"{name}: {found.case} under {found.scheme}", show_header=False)
+    table = Table(title=f"{name}: {result.case} under {result.scheme}", show_header=False)
     table.add_column(style="bold")
     table.add_column(overflow="fold")
-    table.add_row("outcome", f"{found.outcome}: {_OUTCOMES[found.outcome]}")
+    table.add_row("outcome", f"{result.outcome}: {_OUTCOMES[result.outcome]}")
     table.add_row(
-        "attacker", "a computing party" if found.case == "corrupt-party" else f"site {found.site}"
+        "attacker", "a computing party" if result.case == "corrupt-party" else f"site {result.site}"
     )
-    gain = round(found.attacker_gain, 2) + 0.0
+    gain = round(result.attacker_gain, 2) + 0.0
     table.add_row(
         "attacker loses" if gain < 0.0 else "attacker gains", f"{abs(gain):,.2f} {currency}"
     )
     if honest_cost is not None:
-        extra = round(_extra_cost(found.cost_change_percent, honest_cost), 2) + 0.0
+        extra = round(_extra_cost(result.cost_change_percent, honest_cost), 2) + 0.0
         side = "more" if extra >= 0.0 else "less"
         table.add_row("costs the community", f"{abs(extra):,.2f} {currency} {side} than without it")
-    table.add_row("named", found.culprit or "nobody")
-    table.add_row("why", found.why)
-    table.add_row("published for Yingkou", PUBLISHED[found.case])
-    if found.obstacles:
-        entries = [obstacle_summary(one) for one in found.obstacles]
+    table.add_row("identified as faulty", result.culprit or "nobody")
+    table.add_row("why", result.why)
+    table.add_row("in the paper (Yingkou)", PUBLISHED[result.case])
+    if result.obstacles:
+        entries = [obstacle_summary(obstacle) for obstacle in result.obstacles]
         table.add_row("why no plan", "\n".join(why_infeasible(entries, opened.horizon)))
     plain_console().print(table)

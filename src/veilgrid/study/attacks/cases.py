@@ -1,7 +1,7 @@
-"""The source paper's three manipulations, carried out against every scheme [masked 7].
+"""The source paper's three attacks, run against every scheme [masked 7].
 
-Nothing here looks an outcome up: each case runs the scheme with the manipulation in it, lets the
-scheme's own checks act, and reads the outcome off the money and the status.
+No outcome is looked up in a table. Each case runs the scheme with the manipulation in place, lets
+the scheme's own checks act, and derives the outcome from the payments and the status.
 
 * ``dishonest-site``: after gate closure a site acts in every iteration as if its load were five
   per cent smaller than what it registered and will draw.
@@ -57,7 +57,7 @@ from veilgrid.study.simulation.adversaries import cast_of
 from veilgrid.study.simulation.faults import Liar
 
 LOAD_SHARE: Final = 0.05
-"""By so much of its load a dishonest site claims to need less."""
+"""The fraction by which a dishonest site understates its load."""
 
 REFUSES_AT: Final = 3
 """Iteration from which a refusing site stays silent."""
@@ -81,7 +81,7 @@ ATTACKED: Final = (
     "masked",
     "sealed",
 )
-"""Schemes that the cases know how to attack."""
+"""The schemes against which the cases are implemented."""
 
 PUBLISHED: Final = {
     "dishonest-site": "gains 228 CNY without verification",
@@ -90,11 +90,11 @@ PUBLISHED: Final = {
     STALLING: "not examined",
     CORRUPT_PARTY: "not examined",
 }
-"""What the source paper reports, to set beside [model 8]."""
+"""The outcomes that the source paper reports, for comparison [model 8]."""
 
 
 def default_site(day: Day, case: str) -> int:
-    """Pick who can gain or spoil most: the largest load, the dearest device, the widest range."""
+    """Pick the strongest attacker: the largest load, the dearest device or the widest range."""
 
     def reach(index: int) -> float:
         site = day.sites[index]
@@ -111,14 +111,14 @@ def default_site(day: Day, case: str) -> int:
     if case == "dishonest-site":
         return max(others, key=lambda i: float(day.sites[i].load_p.sum()))
     if not flexible:
-        raise InputError([Finding("scenario", "no site has a device with a choice to attack with")])
+        raise InputError([Finding("scenario", "no site has a flexible device to attack with")])
     if case == "refusing-site":
         return max(flexible, key=width)
     return max(flexible, key=lambda i: (_dearest(day, i), reach(i)))
 
 
 def _dearest(day: Day, index: int) -> bool:
-    """Whether a site can produce more than the optimum wants: there a premium changes the plan."""
+    """Whether a site has spare generation in the optimum, so that a premium changes the plan."""
     site = day.sites[index]
     marginal = site.linear + site.quadratic * site.upper
     produces = np.asarray(site.inject_p.maximum(0.0).sum(axis=0)).ravel() > 0.0
@@ -129,20 +129,20 @@ def _dearest(day: Day, index: int) -> bool:
 def attack(
     day: Day, case: str, scheme: str, randomness: Randomness, site: int | None = None
 ) -> AttackResult:
-    """Carry out one case against one scheme.
+    """Run one case against one scheme.
 
     Parameters
     ----------
     day
-        What is planned.
+        The day to plan.
     case
         One of :data:`CASES` or :data:`FURTHER_CASES`.
     scheme
-        A key of the operator's schemes.
+        The name of the scheme.
     randomness
-        For masks and keys.
+        Source of masks and keys.
     site : index
-        The attacker; ``None`` = the one with most to gain.
+        The attacker; ``None`` selects the site with the most to gain.
 
     Raises
     ------
@@ -172,10 +172,10 @@ def check_case(case: str, scheme: str) -> None:
 
 
 def most_missed(honest: DayPlan) -> int | None:
-    """Pick whom all others miss most: who is worth most to them at the honest prices.
+    """Pick the site whose flexibility is worth most to the others at the honest prices.
 
-    A site's worth is by how much its part of the plan is cheaper, at the plan's nodal prices, than
-    what its devices do if nobody coordinates them.
+    A site's worth is the saving of its planned schedule over its uncoordinated one, at the plan's
+    nodal prices.
     """
     day, plan = honest.day, honest.outcome
 
@@ -200,7 +200,7 @@ def attack_plan(
     progress: ProgressSink | None = None,
     party_count: int = PARTY_COUNT,
 ) -> AttackResult:
-    """Carry out one case against the scheme of an honest plan that is known already."""
+    """Run one case against the scheme of an existing honest plan."""
     check_case(case, honest.scheme)
     if honest.outcome.status is RunStatus.INFEASIBLE:
         return _infeasible(honest, case, site)
@@ -223,16 +223,18 @@ def attack_plan(
 
 
 def _infeasible(honest: DayPlan, case: str, site: int | None) -> AttackResult:
-    """Report that no plan keeps all limits, attacked or not: there is none to gain from or stop."""
+    """Report that the day is infeasible even without the attack, so there is nothing to attack."""
     day, unmet = honest.day, honest.obstacles
     index = _chosen(day, case, honest.scheme) if site is None else site
-    why = "no plan keeps all limits, without any attack"
-    told = (str(day.sites[index].name), AttackOutcome.PREVENTED, 0.0, 0.0, None)
-    return AttackResult(case, honest.scheme, *told, f"{why}; {unmet[0]}" if unmet else why, unmet)
+    why = "no plan keeps all limits, even without an attack"
+    details = (str(day.sites[index].name), AttackOutcome.PREVENTED, 0.0, 0.0, None)
+    return AttackResult(
+        case, honest.scheme, *details, f"{why}; {unmet[0]}" if unmet else why, unmet
+    )
 
 
 def _chosen(day: Day, case: str, scheme: str) -> int:
-    """Pick the attacker; under `sealed` only a site with a choice has anything to lie in."""
+    """Pick the attacker; under `sealed`, only a flexible site sends anything to falsify."""
     needs_choice = case == STALLING or (scheme == "sealed" and case == "dishonest-site")
     own = default_bus(day) if needs_choice else None
     return default_site(day, case) if own is None else own
@@ -244,8 +246,12 @@ def _chosen(day: Day, case: str, scheme: str) -> int:
 def false_day(day: Day, index: int, share: float = LOAD_SHARE) -> Day:
     """Return the day as a dishonest site pretends it to be."""
     site = day.sites[index]
-    said = replace(site, load_p=site.load_p * (1.0 - share), load_q=site.load_q * (1.0 - share))
-    return replace(day, sites=tuple(said if i == index else s for i, s in enumerate(day.sites)))
+    pretended = replace(
+        site, load_p=site.load_p * (1.0 - share), load_q=site.load_q * (1.0 - share)
+    )
+    return replace(
+        day, sites=tuple(pretended if i == index else s for i, s in enumerate(day.sites))
+    )
 
 
 def _dishonest_site(setting: AttackSetting) -> AttackResult:
@@ -262,8 +268,8 @@ def _dishonest_site(setting: AttackSetting) -> AttackResult:
         excess = _recorded_excess(day, pretended, outcome)
         if excess[index] > 1e-6:
             why = (
-                f"its recorded copies miss the balance of its registered bid by "
-                f"{excess[index] * day.network.base_mva:.4f} MW; validators refuse them"
+                "its recorded iterates violate the power balance of its registered bid by "
+                f"{excess[index] * day.network.base_mva:.4f} MW; validators reject them"
             )
             return setting.result(
                 case,
@@ -274,10 +280,14 @@ def _dishonest_site(setting: AttackSetting) -> AttackResult:
             )
     gain, cost = setting.gain(outcome, pretended), day.cost(outcome.setpoints)
     if setting.is_gain(gain):
-        why = "it pays for what it says, and nobody checks that against its balance"
+        why = "it pays for the demand that it reports, which nobody checks against its balance"
         return setting.result(case, AttackOutcome.SUCCEEDED, why, gain=gain, cost=cost)
     return setting.result(
-        case, AttackOutcome.PREVENTED, "saying less gains nothing here", gain=gain, cost=cost
+        case,
+        AttackOutcome.PREVENTED,
+        "understating its load gains nothing here",
+        gain=gain,
+        cost=cost,
     )
 
 
@@ -302,7 +312,7 @@ def _dishonest_bidder(setting: AttackSetting, pretended: Day) -> AttackResult:
         if not plan.setpoints:
             return _stalled(setting, case, plan)
         gain = setting.gain(plan)
-        why = "it says nothing after its registered bid, and pays by that"
+        why = "it sends nothing after its registered bid, and pays according to that bid"
     is_gain = setting.is_gain(gain)
     outcome = AttackOutcome.SUCCEEDED if is_gain else AttackOutcome.PREVENTED
     costs = plan_cost(setting.scheme, day, plan)
@@ -318,31 +328,31 @@ def _recorded_excess(day: Day, pretended: Day, outcome: Coordination) -> Floats:
 
 
 def _masked_with(setting: AttackSetting, lie: str, since: int) -> MaskedOutcome:
-    """Plan a masked day whose attacker is a liar of simulated days from a step on."""
+    """Plan a masked day in which the attacker is a Byzantine site from a given step on."""
     cast = cast_of([Liar(node=client_of(setting.name), kind=lie, since=since)])
     day, limits = setting.day, setting.limits
     return plan_masked(day, limits, setting.randomness, progress=setting.progress, cast=cast)
 
 
 def _dishonest_masked(setting: AttackSetting) -> AttackResult:
-    """Let a site announce another c' than follows from its registered bid and the offer."""
+    """Let a site announce a c' that does not follow from its bid and the offered prices."""
     case, day, index = "dishonest-site", setting.day, setting.site
     if index not in day.flexible:
-        why = "a site without choice declares its registered load once; there is no iterate"
+        why = "a site without flexible devices declares its load once and sends no iterates"
         return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
-    found = _masked_with(setting, "falsifying", 1)
-    plan, is_named = found.coordination, index in found.excluded
+    run = _masked_with(setting, "falsifying", 1)
+    plan, is_named = run.coordination, index in run.excluded
     culprit = setting.name if is_named else None
-    why = "its c' does not follow from the registered one and the offer"
+    why = "its c' does not follow from the registered one and the offered prices"
     if plan.status is not RunStatus.CONVERGED:
         outcome = AttackOutcome.CONTAINED if is_named else AttackOutcome.STALLED
-        why += f"; without its choice the day ended as {plan.status}"
+        why += f"; without its flexibility the day ended as {plan.status}"
         return setting.left_alone(case, outcome, why, plan, culprit)
-    gain, cost = setting.gain(plan, without(day, found.excluded)), day.cost(plan.setpoints)
+    gain, cost = setting.gain(plan, without(day, run.excluded)), day.cost(plan.setpoints)
     if setting.is_gain(gain) and not is_named:
-        why = "its falsified iterates were taken"
+        why = "its falsified iterates were accepted"
         return setting.result(case, AttackOutcome.SUCCEEDED, why, gain=gain, cost=cost)
-    why += "; it is excluded and counts at its forecast"
+    why += "; it is excluded and its forecast is used instead"
     return setting.result(case, AttackOutcome.PREVENTED, why, gain=gain, cost=cost, culprit=culprit)
 
 
@@ -352,12 +362,12 @@ def _dishonest_masked(setting: AttackSetting) -> AttackResult:
 def _refusing_site(setting: AttackSetting) -> AttackResult:
     case, day, index = "refusing-site", setting.day, setting.site
     if setting.scheme == "alone":
-        why = "nobody waits for anybody"
+        why = "no site depends on another's messages"
         return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
     if setting.scheme in ("neighbour", "neighbour-ledger"):
 
-        def silent(said: EdgeCopies) -> EdgeCopies | None:
-            return said if said.iteration < REFUSES_AT else None
+        def silent(copies: EdgeCopies) -> EdgeCopies | None:
+            return copies if copies.iteration < REFUSES_AT else None
 
         plan = plan_neighbour(
             day,
@@ -369,23 +379,25 @@ def _refusing_site(setting: AttackSetting) -> AttackResult:
         if plan.status is RunStatus.ABORTED:
             return _stalled(setting, case, plan)
         cost = day.cost(plan.setpoints) if plan.setpoints else None
-        why = "its neighbours went on without it"
+        why = "its neighbours continued without it"
         return _contained(setting, cost, why)
     if setting.scheme == "masked":
         since = min(REFUSES_AT, max(1, setting.honest.outcome.iteration_count))
-        found = _masked_with(setting, "silent", since)
-        plan, is_excluded = found.coordination, index in found.excluded
+        run = _masked_with(setting, "silent", since)
+        plan, is_excluded = run.coordination, index in run.excluded
         if plan.status is not RunStatus.CONVERGED or not is_excluded:
             return _stalled(setting, case, plan)
         return _contained(
-            setting, day.cost(plan.setpoints), "excluded after its delay; the others planned anew"
+            setting,
+            day.cost(plan.setpoints),
+            "excluded after the timeout; the others planned again",
         )
     plan = SCHEMES[setting.scheme](without(day, [index]), setting.limits, None, setting.progress)
     if plan.status is not RunStatus.CONVERGED:
         return _stalled(setting, case, plan)
     why = {
-        "exchange": "named as silent and counted at its registered forecast",
-    }.get(setting.scheme, "no bid arrives; its registered forecast stands in for it")
+        "exchange": "identified as unresponsive; its registered forecast is used instead",
+    }.get(setting.scheme, "no bid arrives; its registered forecast is used instead")
     return _contained(setting, day.cost(plan.setpoints), why)
 
 
@@ -396,8 +408,8 @@ def _contained(setting: AttackSetting, cost: float | None, why: str) -> AttackRe
 
 
 def _stalled(setting: AttackSetting, case: str, plan: Coordination) -> AttackResult:
-    """No plan comes about: everybody is left alone."""
-    why = f"stopped after iteration {plan.iteration_count}; everybody is left alone"
+    """Report that there is no plan, so that every site plans alone."""
+    why = f"stopped after iteration {plan.iteration_count}; every site plans alone"
     return setting.left_alone(case, AttackOutcome.STALLED, why, plan)
 
 

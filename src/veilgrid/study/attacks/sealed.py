@@ -25,7 +25,7 @@ DISHONEST: Final = "dishonest-site"
 LIAR: Final = NodeId("party-2")
 
 NETWORK_STEP: Final = 1
-"""The task whose computation a corrupt party meddles with: the first network step."""
+"""The task that a corrupt party attacks: the first network step."""
 
 LYING_ROUND: Final = 2
 """The round of that task in which it sends the wrong share."""
@@ -35,13 +35,16 @@ REFUSES_AT: Final = 3
 
 
 def dishonest_site(setting: AttackSetting, lies: tuple[str, ...] = ("load",)) -> AttackResult:
-    """Let a site lie in each way that is asked for; the most profitable one counts."""
+    """Let a site try each of the given lies, and report the most profitable one."""
     case, index = DISHONEST, setting.site
     if index not in setting.day.flexible:
-        why = "a site without choice sends nothing after its committed bid: there is no lie to tell"
+        why = "a site without flexible devices sends nothing after its bid, so it cannot lie"
         return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
-    found = [_lied(setting, lie) for lie in lies]
-    return max(found, key=lambda one: (one.outcome is AttackOutcome.SUCCEEDED, one.attacker_gain))
+    results = [_lied(setting, lie) for lie in lies]
+    return max(
+        results,
+        key=lambda result: (result.outcome is AttackOutcome.SUCCEEDED, result.attacker_gain),
+    )
 
 
 def _lied(setting: AttackSetting, lie: str) -> AttackResult:
@@ -68,21 +71,21 @@ def _lied(setting: AttackSetting, lie: str) -> AttackResult:
 
 
 def _played(setting: AttackSetting, **deviation: Any) -> Attacked:
-    """Run the day as it begins: within its own limits, not those of an honest plan made again."""
+    """Run the day under its initial limits, not the tightened ones of the honest plan."""
     day, count = setting.day, setting.party_count
     return play(day, Limits.of(day.network), setting.randomness, party_count=count, **deviation)
 
 
 def _gain(setting: AttackSetting, ended: Attacked, plan: Coordination) -> float:
-    """Return by how much less the attacker bears; who was named had no choice but its fallback."""
+    """Return the attacker's saving; an excluded attacker is evaluated at its fallback."""
     return setting.gain(plan, without(setting.day, ended.excluded))
 
 
 def _stopped(setting: AttackSetting, case: str, ended: Attacked, what: str) -> AttackResult:
-    """Report that the day came to no plan.
+    """Report that the day ended without a plan.
 
-    A dishonest site wants money. Where it is named, and the limits cannot be kept without its
-    choice, it got none; who refuses wants that nobody gets a plan, and has that.
+    A dishonest site aims at a gain. If it is excluded and the day is infeasible without its
+    flexibility, it has failed. A refusing site aims to prevent a plan, so it has succeeded.
     """
     plan = ended.coordination
     names = [str(setting.day.sites[bus].name) for bus in ended.excluded]
@@ -130,10 +133,10 @@ def refusing_site(setting: AttackSetting) -> AttackResult:
     ended = _played(setting, lies=lies)
     plan = ended.coordination
     if plan is None or plan.status is not RunStatus.CONVERGED:
-        return _stopped(setting, case, ended, "it fell silent")
+        return _stopped(setting, case, ended, "it stopped responding")
     cost = setting.day.cost(plan.setpoints)
     if index not in ended.excluded:
-        why = "a site without choice sends nothing after its bid: nobody waits for it"
+        why = "a site without flexible devices sends nothing after its bid, so nobody waits for it"
         return setting.result(case, AttackOutcome.PREVENTED, why, cost=cost)
     why = f"{ended.excluded[index]} in iteration {at}; planned again with its committed fallback"
     gain = _gain(setting, ended, plan)

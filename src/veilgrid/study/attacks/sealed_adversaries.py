@@ -1,7 +1,7 @@
-"""The contract's manipulations and ours against a sealed day, carried out by its machines.
+"""Malicious sites and parties for attacks on a sealed day.
 
-Nothing is looked up: the day runs with the liar in it, parties and sites act as they would in a
-deployment, and what it came to is read off the money, the status and who is named [sealed 8.1].
+The day runs with the adversary in it, and all other parties and sites behave as in a deployment.
+The outcome is derived from the payments, the status and the identified culprits [sealed 8.1].
 
 * ``dishonest-site``: after gate closure a site departs from its bid; :data:`LIES` lists the ways.
 * ``colluding-dispatcher``: nobody dispatches here; the nearest to it is a party of the committee,
@@ -36,20 +36,20 @@ from veilgrid.sealed.task_kinds import SITE_GAP, STATE
 from veilgrid.secret import Randomness
 
 Change = Callable[[str, int, list[int]], list[int] | None]
-"""What a liar makes of its numbers for a kind of task in an iteration; ``None`` = silence."""
+"""Maps a site's honest vector for a task and iteration to what it sends; ``None`` is silence."""
 
 LOAD_SHARE: Final = 0.05
-"""By so much of its load a dishonest site pretends to need less."""
+"""The fraction by which a dishonest site understates its load."""
 
 CHEAPER: Final = 0.5
 """Share of its true cost that a dishonest site pretends its devices to have."""
 
 SHORTFALL_STEPS: Final = 2**28
-"""By so much, 1/16 per-unit, a dishonest site asks for less than it should in every state."""
+"""The amount (1/16 per-unit) by which a dishonest site understates every state."""
 
 
 class DeviantGroup(SiteGroup):
-    """Sites of which some change what they send, or act as if they were others."""
+    """A group of sites, some of which alter their messages or solve a different problem."""
 
     lies: Mapping[int, Change]
     pretended: Mapping[int, Site]
@@ -86,17 +86,17 @@ class _SendsWrongShares(TaskRunner):
     def _changed(self, effect: Effect) -> Effect:
         if not isinstance(effect, Send) or not isinstance(effect.message, Said):
             return effect
-        said = effect.message
-        if (said.session, said.round) != (
+        message = effect.message
+        if (message.session, message.round) != (
             self.agreement.session(self.task_number),
             self.round_number,
         ):
             return effect
         sender, receiver = (self._members.index(name) + 1 for name in (self.me, effect.to))
-        if said.shared:
-            lie = msgspec.structs.replace(said, shared=_added(said.shared))
+        if message.shared:
+            lie = msgspec.structs.replace(message, shared=_added(message.shared))
             return Send(effect.to, sign_broadcast(lie, sender, self._signer))
-        lie = msgspec.structs.replace(said, private=_added(said.private))
+        lie = msgspec.structs.replace(message, private=_added(message.private))
         return Send(effect.to, sign_private(lie, sender, receiver, self._signer))
 
 
@@ -115,18 +115,18 @@ def _added(octets: bytes) -> bytes:
 
 @dataclass(frozen=True)
 class Attacked:
-    """What came of a day with a liar in it.
+    """The result of a day with an adversary.
 
     Attributes
     ----------
     coordination
-        With the limits that it was made within; ``None`` where the day stopped without a result.
+        The plan and the limits under which it was made; ``None`` if the day was aborted.
     excluded
         Buses that took their fallback, with the reason.
     culprits
-        Parties that are named where the day stopped.
+        The parties that were identified as faulty, if the day was aborted.
     reason
-        Why it stopped.
+        The reason for the abort.
     attempt_count
         The number of attempts of a day that ended with a result.
     """
@@ -148,16 +148,16 @@ def play(
     deviant: tuple[NodeId, int, int] | None = None,
     party_count: int = 3,
 ) -> Attacked:
-    """Run a day in which some deviate.
+    """Run a day in which some participants deviate from the protocol.
 
     Parameters
     ----------
     day, limits, randomness
-        As of an honest one.
+        As for an honest run.
     lies, pretended : by bus
-        What dishonest sites send, or as whom they act.
+        How each dishonest site alters its messages, or which problem it solves instead of its bid.
     deviant
-        A party that lies, in which task and round.
+        The corrupt party, and the task and round in which it deviates.
     party_count
         The number of computing parties. The degree is the highest that they allow.
     """
@@ -181,13 +181,13 @@ def play(
     with cast.pool:
         driven = step_in_memory(cast.machines, until=SITES)
     try:
-        found = coordination_of(day, driven, SITES, public.register.unit, limits)
+        coordination = coordination_of(day, driven, SITES, public.register.unit, limits)
     except RunAborted as stopped:
         named = tuple(name for name in (stopped.culprit or "").split(", ") if name)
         return Attacked(None, {}, named, str(stopped.reason))
-    excluded = {int(bus): str(why) for bus, why in found.opened["excluded"].items()}
+    excluded = {int(bus): str(why) for bus, why in coordination.opened["excluded"].items()}
     ends = [end for each in driven.outcomes.values() for end in each if isinstance(end, DayEnded)]
-    plan = replace(found, limits=found.limits or limits)
+    plan = replace(coordination, limits=coordination.limits or limits)
     return Attacked(plan, excluded, (), "", ends[0].over.attempt + 1)
 
 
@@ -219,7 +219,7 @@ def _shortfall(times: int) -> Change:
 
 
 def silent_from(iteration: int) -> Change:
-    """Return the behaviour of a site that says nothing from an iteration on."""
+    """Return the behaviour of a site that sends nothing from a given iteration on."""
 
     def change(kind: str, at: int, own: list[int]) -> list[int] | None:
         return own if kind == "bids" or at < iteration else None
@@ -230,9 +230,9 @@ def silent_from(iteration: int) -> Change:
 LIES: Final = {
     "load": "acts as if its load were five per cent smaller than it bid",
     "cost": "acts as if its devices cost half of what it bid, and reports a gap of zero",
-    "state": "asks for less than it should in every state, and answers truthfully",
+    "state": "understates every ADMM state, but reports its answers truthfully",
 }
-"""What a dishonest site tries, one after the other."""
+"""The strategies that a dishonest site tries in turn."""
 
 
 def play_lie(
@@ -250,9 +250,9 @@ def play_lie(
 
 
 def default_bus(day: Day) -> int | None:
-    """Return the site with a choice that has the largest load; the others send nothing to lie in.
+    """Return the flexible site with the largest load; ``None`` if no site is flexible.
 
-    ``None`` where no site has a choice.
+    Inflexible sites send nothing after their bid that they could falsify.
     """
     root = day.network.tree.root
     flexible = [bus for bus in day.flexible if bus != root]
