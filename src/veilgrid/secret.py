@@ -85,3 +85,8 @@ class SeededRandomness:
     def octets(self, count: int) -> bytes:
         """Return the next ``count`` bytes of the seed's stream."""
         return self._generator.bytes(count)
+
+
+def randomness_of(seed: int | None) -> Randomness:
+    """Return the system's randomness, or a seed's for a run that can be repeated."""
+    return SystemRandomness() if seed is None else SeededRandomness(seed)

@@ -27,7 +27,6 @@ from veilgrid.masked.scheme import Watched, plan_masked
 from veilgrid.masked.task import WorkerSolution
 from veilgrid.masked.variants._worker_pool import Misconduct
 from veilgrid.masked.variants.masked_consensus import EdgeWatched, plan_masked_published
-from veilgrid.plan import schemes
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import RepeatedSolver, SolveSettings, solve
@@ -205,7 +204,7 @@ def test_among_neighbours_who_cheats_is_treated_as_under_a_coordinator() -> None
 
 
 def test_the_operator_runs_each_coordination(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(schemes, "PUBLISHED", SHORT)
+    monkeypatch.setattr("veilgrid.masked.variants.masked_consensus.PUBLISHED", SHORT)
     found = plan_day(SIX.day(), "masked", randomness=SeededRandomness(1), coordination="neighbour")
     assert found.is_as_wanted
     with pytest.raises(InputError, match="not coordinated in this way"):

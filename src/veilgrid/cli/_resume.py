@@ -5,7 +5,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from veilgrid.deploy.local.resume import folder_of
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.report.results import MARKER, SUMMARY, RunRecord, read_run
 from veilgrid.scenario.scenario import Scenario
@@ -16,6 +15,8 @@ def begun_with(targets: Iterable[Path]) -> str | None:
 
     So ``--resume`` goes on as the run began, also one that an earlier default scheme began.
     """
+    from veilgrid.deploy.local.resume import folder_of
+
     schemes = []
     for target in targets:
         if folder_of(target).is_dir():

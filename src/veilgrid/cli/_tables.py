@@ -6,7 +6,6 @@ import click
 from rich.table import Table
 
 from veilgrid.cli._console import plain_console
-from veilgrid.cli.attack import show_attacks
 from veilgrid.report import text
 from veilgrid.report.plots.feeder_layout import common_limits
 from veilgrid.report.summary import Summary
@@ -115,6 +114,8 @@ def tell_done(summary: Summary, number: str, currency: str) -> None:
 
 def show_comparison(comparison: Summary) -> None:
     """Print schemes side by side, then who sees what and how attacks end."""
+    from veilgrid.cli.attack import show_attacks
+
     currency = comparison["currency"]
     table = Table(title=f"{comparison['scenario']}: cost and saving in {currency}")
     for title in ("scheme", "cost", "saved", "above best", "time", "ended"):

@@ -20,7 +20,7 @@ from veilgrid.report.summary import obstacle_summary
 from veilgrid.report.text import why_infeasible
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
-from veilgrid.secret import Randomness, SeededRandomness, SystemRandomness
+from veilgrid.secret import randomness_of
 from veilgrid.study.attacks.cases import (
     ATTACKED,
     CASES,
@@ -32,11 +32,6 @@ from veilgrid.study.attacks.cases import (
 from veilgrid.study.attacks.setting import PARTY_COUNT, AttackResult
 
 DEFAULT_SCHEME = "masked"
-
-
-def randomness_of(seed: int | None) -> Randomness:
-    """Return the system's randomness, or a seed's for a run that can be repeated."""
-    return SystemRandomness() if seed is None else SeededRandomness(seed)
 
 
 def site_of(day: Day, name: str | None) -> int | None:

@@ -10,7 +10,7 @@ from rich.table import Table
 
 from veilgrid.cli._console import plain_console
 from veilgrid.cli._progress import shown
-from veilgrid.cli.attack import DEFAULT_SCHEME, randomness_of, site_of
+from veilgrid.cli.attack import DEFAULT_SCHEME, site_of
 from veilgrid.cli.warnings import tell
 from veilgrid.cli.workers import counted, with_workers
 from veilgrid.coordination.outcome import RunStatus
@@ -22,6 +22,7 @@ from veilgrid.report.summary import finite
 from veilgrid.runtime.pool import Workers, check_workers, each
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY
+from veilgrid.secret import randomness_of
 from veilgrid.study.leakage.audit import AUDITED, Audit
 from veilgrid.study.leakage.audit import audit as audited
 from veilgrid.study.leakage.score import Recovered

@@ -10,7 +10,7 @@ import _thread
 import signal
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 
 @contextmanager
@@ -38,15 +38,13 @@ def on_first_interrupt(callback: Callable[[], None]) -> Iterator[None]:
         was_interrupted = True
         callback()
 
-    if hasattr(signal, "pthread_sigmask"):
-        with _waiting_thread(handle):
-            yield
-        return
-    previous_handler = signal.signal(signal.SIGINT, handle)
-    try:
+    with ExitStack() as stack:
+        # A library that was imported late may have started threads that do not block the signal.
+        if threading.current_thread() is threading.main_thread():
+            stack.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, handle))
+        if hasattr(signal, "pthread_sigmask"):
+            stack.enter_context(_waiting_thread(handle))
         yield
-    finally:
-        signal.signal(signal.SIGINT, previous_handler)
 
 
 @contextmanager

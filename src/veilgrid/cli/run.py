@@ -16,13 +16,9 @@ import click
 from veilgrid.cli._progress import shown
 from veilgrid.cli._resume import begun_with, finished
 from veilgrid.cli._tables import show_comparison, show_day, show_totals, tell_done
-from veilgrid.cli.attack import attacks_on, randomness_of
 from veilgrid.cli.warnings import tell, tell_of_days
 from veilgrid.cli.workers import with_workers
 from veilgrid.coordination.optimality_gap import TURNOVER_MIN
-from veilgrid.deploy.local.resume import check_kept, drop, kept, left_behind
-from veilgrid.deploy.local.sealed import ByProcesses
-from veilgrid.deploy.telemetry import report_files, with_reports
 from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.plan.carry_over import KEEP_OPTION, DayEnd
 from veilgrid.plan.day_plan import DayPlan
@@ -49,8 +45,7 @@ from veilgrid.runtime.pool import Workers, check_workers, each
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 from veilgrid.sealed.size_limits import shortcomings
-from veilgrid.sealed.warm_start import Start
-from veilgrid.secret import Randomness
+from veilgrid.secret import Randomness, randomness_of
 
 _DEFAULT_SCHEME = "exchange"
 _COORDINATIONS = ("neighbour", "exchange", "published")
@@ -155,6 +150,8 @@ def run(
     _check_row_of_days(jobs, cluster)
     days = _open_all(names, is_best_effort=is_best_effort)
     if reported is not None:
+        from veilgrid.deploy.telemetry import report_files, with_reports
+
         days[0] = with_reports(days[0], report_files(reported))
     targets = _targets(out, days)
     options = options_for(begun_with(targets) if is_resumed and scheme is None else scheme)
@@ -233,6 +230,9 @@ def _planned(order: _Order, warm: object, *, as_json: bool) -> tuple[DayPlan, Ru
             _tell(line)
         if is_sealed and options.is_alone_in_network:
             _tell("what the network carries of sites alone is worked out here, from all data")
+        if is_sealed:
+            from veilgrid.deploy.local.resume import drop, kept, left_behind
+            from veilgrid.deploy.local.sealed import ByProcesses
         if is_sealed and target is not None:
             flags = {"is_resumed": order.is_resumed, "is_by_processes": options.seed is None}
             flags["is_alone_in_network"] = options.is_alone_in_network
@@ -270,6 +270,8 @@ def _finished(
     if found is not None and found.summary.get("status") in dropped:
         return None
     if found is not None:
+        from veilgrid.deploy.local.resume import drop
+
         drop(target)
         click.echo(f"{scenario.name} was finished before and is kept: {target}", err=True)
     return found
@@ -288,6 +290,8 @@ def _check_kept(targets: list[Path], scheme: str, *, is_resumed: bool) -> None:
         problem = "goes on from what a run with --out left"
         raise InputError([Finding("--resume", problem, "name its folder with --out")])
     for target in targets if SCHEMES[scheme].uses_mpc else []:
+        from veilgrid.deploy.local.resume import check_kept
+
         check_kept(target)
 
 
@@ -295,6 +299,8 @@ def _tell_cold(scenario: Scenario, scheme: str, warm: object, *, is_first: bool)
     """Explain on stderr why a later sealed day cannot be warm-started."""
     if is_first or scheme != "sealed":
         return
+    from veilgrid.sealed.warm_start import Start
+
     reason = "the last day came to no plan"
     if isinstance(warm, Start):
         reason = warm.misfit(scenario.day()) or ""
@@ -520,6 +526,9 @@ def _compared(trials: list[_Trial], workers: Workers) -> Iterator[tuple[str, _Co
 
 def _tried(trial: _Trial) -> _Compared:
     """Plan a day under one scheme, and attack it if that is asked for."""
+    from veilgrid.cli.attack import attacks_on
+    from veilgrid.deploy.local.sealed import ByProcesses
+
     scheme, scenario = trial.scheme, trial.scenario
     draw = randomness_of(trial.seed)
     is_apart = SCHEMES[scheme].uses_mpc and trial.seed is None

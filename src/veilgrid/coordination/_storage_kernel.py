@@ -10,10 +10,10 @@ neither an iteration nor a tolerance in it.
 from typing import NamedTuple
 
 import numpy as np
-from numba import njit
 from numpy.typing import NDArray
 
 from veilgrid.grid.network import Floats
+from veilgrid.kernels import Kernel
 
 ROUNDING = 1e-12
 """Per-unit; a bound that is missed by less was missed by rounding."""
@@ -66,13 +66,7 @@ class Stores(NamedTuple):
     produce_quadratic: Floats
 
 
-_inner = njit(no_cpython_wrapper=True, no_cfunc_wrapper=True, _nrt=False)
-"""Compiles what only kernels may call, and what makes no array: a way in from Python would take as
-long to compile as the function, and counting references to its arrays longer to run."""
-
-
-@njit(cache=True, nogil=True)  # type: ignore[untyped-decorator]
-def answer_stores(
+def _answer_stores(
     own: Stores, price: Floats, penalty: Floats, target: Floats
 ) -> tuple[Floats, Floats, NDArray[np.bool_]]:
     """Answer prices near targets, (site, interval); penalties are above zero.
@@ -116,7 +110,6 @@ def answer_stores(
     return power, value, is_found
 
 
-@_inner  # type: ignore[untyped-decorator]
 def _supply(
     own: Stores,
     i: int,
@@ -165,7 +158,6 @@ def _supply(
     return 2 * used
 
 
-@_inner  # type: ignore[untyped-decorator]
 def _points(own: Stores, i: int, t: int, supply: Floats, points: Floats) -> int:
     """Write what an interval stores, by the worth of energy; return how many points, 0 = nothing.
 
@@ -194,7 +186,6 @@ def _points(own: Stores, i: int, t: int, supply: Floats, points: Floats) -> int:
     return size
 
 
-@_inner  # type: ignore[untyped-decorator]
 def _between(supply: Floats, k: int, power: float) -> float:
     """Return the worth of power at which the corners before and at k leave it."""
     if k == 0 or supply[k, 1] == supply[k - 1, 1]:
@@ -203,7 +194,6 @@ def _between(supply: Floats, k: int, power: float) -> float:
     return float(supply[k - 1, 0] + min(part, 1.0) * (supply[k, 0] - supply[k - 1, 0]))
 
 
-@_inner  # type: ignore[untyped-decorator]
 def _add(own: Stores, i: int, t: int, power: float, value: float, points: Floats, size: int) -> int:
     """Add the point where power is worth ``value``; two where the store changes its direction."""
     for is_charging in (False, True):
@@ -228,7 +218,6 @@ def _add(own: Stores, i: int, t: int, power: float, value: float, points: Floats
     return size
 
 
-@_inner  # type: ignore[untyped-decorator]
 def _sum(line: Floats, points: Floats, merged: Floats) -> int:
     """Add two functions of the worth of energy, constant beyond their ends."""
     i = j = size = 0
@@ -255,7 +244,6 @@ def _sum(line: Floats, points: Floats, merged: Floats) -> int:
     return size
 
 
-@_inner  # type: ignore[untyped-decorator]
 def _cut(merged: Floats, floor: float, ceiling: float, line: Floats, cuts: Floats) -> int:
     """Cut a function at the bounds of energy, and note the worths where that begins.
 
@@ -285,7 +273,6 @@ def _cut(merged: Floats, floor: float, ceiling: float, line: Floats, cuts: Float
     return size
 
 
-@_inner  # type: ignore[untyped-decorator]
 def _read(points: Floats, worth: float) -> tuple[float, float]:
     """Return net charging power and the worth of power, where energy has this worth."""
     k = 0
@@ -298,3 +285,14 @@ def _read(points: Floats, worth: float) -> tuple[float, float]:
     power = points[k - 1, POWER] + part * (points[k, POWER] - points[k - 1, POWER])
     value = points[k - 1, VALUE] + part * (points[k, VALUE] - points[k - 1, VALUE])
     return float(power), float(value)
+
+
+answer_stores = Kernel(
+    _answer_stores,
+    # The work grows with the square of the intervals; this admits four sites over 24 of them.
+    is_small=lambda _, price, *__: price.size * price.shape[1] <= 2400,
+    interpreted_calls=80,
+    helpers=(_supply, _points, _between, _add, _sum, _cut, _read),
+    helper_options={"_nrt": False},  # They create no arrays, and counting references is slow.
+    nogil=True,
+)

@@ -11,12 +11,12 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
 import numpy as np
-from numba import njit
 from numpy.typing import NDArray
 from scipy import sparse
 
 from veilgrid.grid.lindistflow import Flows, Limits, flows
 from veilgrid.grid.network import Floats
+from veilgrid.kernels import Kernel
 
 Mask = NDArray[np.bool_]
 Matrix: TypeAlias = Floats | sparse.csr_array
@@ -286,12 +286,7 @@ def _gram(matrix: Matrix, weights: Floats) -> Floats:
     return np.asarray(product if isinstance(product, np.ndarray) else product.toarray())
 
 
-_inner = njit(no_cpython_wrapper=True, no_cfunc_wrapper=True)
-"""Compiles what only kernels may call: a way in from Python would take as long as the function."""
-
-
-@njit(cache=True)  # type: ignore[untyped-decorator]
-def box_dual(gram: Floats, push: Floats, low: Floats, high: Floats, start: Floats) -> Floats:
+def _box_dual(gram: Floats, push: Floats, low: Floats, high: Floats, start: Floats) -> Floats:
     """Minimise ``m'Gm/2 - push.m`` over ``low <= m <= high`` by an active-set method.
 
     Bounded-variable least squares on the normal equations [Stark and Parker 1995]: free the
@@ -324,7 +319,6 @@ def box_dual(gram: Floats, push: Floats, low: Floats, high: Floats, start: Float
     return value
 
 
-@_inner  # type: ignore[untyped-decorator]
 def _advance(
     gram: Floats,
     push: Floats,
@@ -364,7 +358,6 @@ def _advance(
     return True
 
 
-@_inner  # type: ignore[untyped-decorator]
 def _solved(matrix: Floats, right: Floats, least: float) -> Floats:
     """Solve a positive definite system by Cholesky, both arguments overwritten.
 
@@ -388,7 +381,6 @@ def _solved(matrix: Floats, right: Floats, least: float) -> Floats:
     return right
 
 
-@_inner  # type: ignore[untyped-decorator]
 def _worst_fixed(
     gram: Floats, push: Floats, low: Floats, high: Floats, value: Floats, is_free: Mask
 ) -> int:
@@ -405,3 +397,11 @@ def _worst_fixed(
         if gain > 1e-12 * size and gain > worst:
             worst, chosen = gain, i
     return chosen
+
+
+box_dual = Kernel(
+    _box_dual,
+    is_small=lambda gram, *_: len(gram) <= 4,
+    interpreted_calls=2000,
+    helpers=(_advance, _solved, _worst_fixed),
+)

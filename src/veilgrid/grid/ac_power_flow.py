@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 import numpy as np
-from numba import njit
 from numpy.typing import NDArray
 
 from veilgrid.errors import Finding, invariant
 from veilgrid.grid.network import Floats, Integers, Network, Tree
+from veilgrid.kernels import Kernel
 from veilgrid.tables.reader import several
 
 Complexes = NDArray[np.complex128]
@@ -158,8 +158,7 @@ def ac_flow(
     return _state(tree, active + 1j * reactive, voltage, current, is_converged, iteration_count)
 
 
-@njit(cache=True, error_model="numpy")  # type: ignore[untyped-decorator]
-def _sweep(
+def _sweep_until_still(
     order: NDArray[np.int64],
     parent: NDArray[np.int64],
     resistance: Floats,
@@ -216,6 +215,14 @@ def _sweep(
         if worst <= tolerance:
             break
     return iteration
+
+
+_sweep = Kernel(
+    _sweep_until_still,
+    is_small=lambda *arguments: arguments[7].size <= 1500,  # Buses times intervals of `active`.
+    interpreted_calls=8,
+    error_model="numpy",
+)
 
 
 def _state(

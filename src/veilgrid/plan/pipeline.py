@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from veilgrid.coordination.baselines import alone, site_findings
 from veilgrid.coordination.optimality_gap import certify, certify_alone
@@ -11,8 +11,6 @@ from veilgrid.errors import InputError, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.loss_margins import with_whole_ratings
-from veilgrid.ledger.day.in_memory import InMemoryLedger
-from veilgrid.masked.in_memory import MaskedDay
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.integer_choices import Choosing, as_bid
 from veilgrid.plan.replanning import Attempt, plan_until_sound
@@ -20,9 +18,13 @@ from veilgrid.plan.schemes import Scheme, Solver, scheme_named
 from veilgrid.plan.settlement import Rule, settle, settle_alone, settle_told
 from veilgrid.plan.standalone import alone_in_network
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.sealed.scheme import Incarnation
 from veilgrid.sealed.size_limits import check_size
 from veilgrid.secret import Randomness
+
+if TYPE_CHECKING:
+    from veilgrid.ledger.day.in_memory import InMemoryLedger
+    from veilgrid.masked.in_memory import MaskedDay
+    from veilgrid.sealed.scheme import Incarnation
 
 
 def plan_day(
@@ -32,7 +34,7 @@ def plan_day(
     progress: ProgressSink | None = None,
     randomness: Randomness | None = None,
     coordination: str | None = None,
-    life: Incarnation | None = None,
+    life: "Incarnation | None" = None,
     settlement: Rule = "make-whole",
     drive: Solver | None = None,
     *,
@@ -124,7 +126,7 @@ def _standalone_in_network(scheme: Scheme, day: Day, limits: Limits) -> Coordina
 def _options(
     scheme: Scheme,
     randomness: Randomness | None,
-    life: Incarnation | None,
+    life: "Incarnation | None",
     baseline: Coordination | None,
 ) -> dict[str, Any]:
     """Return the keyword arguments that a scheme's solver takes."""
@@ -158,8 +160,8 @@ def _certified_and_settled(scheme: Scheme, plan: DayPlan, rule: Rule) -> DayPlan
 
 def _recorded(plan: DayPlan) -> DayPlan:
     """Write the settlement to the scheme's ledger, if it has one, and export the ledger."""
-    chain = plan.outcome.record
-    if plan.settlement is None or not isinstance(chain, InMemoryLedger | MaskedDay):
+    chain = cast("InMemoryLedger | MaskedDay | None", plan.outcome.record)
+    if plan.settlement is None or chain is None:
         return plan
     chain.settle({str(account.site): account.payment for account in plan.settlement.accounts})
     return replace(plan, outcome=replace(plan.outcome, record=None), ledger=chain.export())

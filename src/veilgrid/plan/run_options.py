@@ -3,7 +3,6 @@
 from dataclasses import dataclass
 from typing import Any
 
-from veilgrid.masked.scheme import check_size as check_masked_size
 from veilgrid.plan.best_effort import Shortfall, plan_best_effort
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
@@ -43,6 +42,8 @@ class RunOptions:
         if SCHEMES[self.scheme].uses_mpc:
             check_sealed_size(scenario)
         elif self.scheme == "masked":
+            from veilgrid.masked.scheme import check_size as check_masked_size
+
             check_masked_size(scenario.day())
 
     def plan(self, scenario: Scenario, **more: Any) -> tuple[DayPlan, tuple[Shortfall, ...]]:

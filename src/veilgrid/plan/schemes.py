@@ -1,13 +1,15 @@
-"""One record for each scheme: how it coordinates a day, and who sees what."""
+"""One record for each scheme: how it coordinates a day, and who sees what.
+
+Each solver imports its protocol when it is called, so that a run loads only the scheme it uses.
+"""
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from veilgrid.coordination.baselines import alone, central
 from veilgrid.coordination.loop import plan_exchange
-from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
 from veilgrid.coordination.outcome import (
     Coordination,
     Interrupted,
@@ -17,14 +19,12 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
-from veilgrid.masked.in_memory import MaskedSettings
-from veilgrid.masked.scheme import plan_masked
-from veilgrid.masked.variants.masked_consensus import PUBLISHED, plan_masked_published
-from veilgrid.masked.variants.plain_ledger import LedgerRun, plan_neighbour_ledger
 from veilgrid.plan.integer_choices import Choosing
-from veilgrid.sealed.scheme import Incarnation, plan_sealed
 from veilgrid.secret import Randomness, SystemRandomness
 from veilgrid.tables.reader import meant
+
+if TYPE_CHECKING:
+    from veilgrid.sealed.scheme import Incarnation
 
 Solver = Callable[..., Coordination]
 """Coordinates the convex part of a day. Its arguments are day, limits, start and progress."""
@@ -133,6 +133,8 @@ def _exchange(
 def _neighbour(
     day: Day, limits: Limits, start: object, progress: ProgressSink | None
 ) -> Coordination:
+    from veilgrid.coordination.neighbour.scheme import plan_neighbour
+
     return plan_neighbour(day, limits, start=start, progress=progress)
 
 
@@ -143,6 +145,8 @@ def _ledger(
     progress: ProgressSink | None,
     randomness: Randomness | None = None,
 ) -> Coordination:
+    from veilgrid.masked.variants.plain_ledger import LedgerRun
+
     run = LedgerRun(randomness=randomness or SystemRandomness(), is_recorded=True)
     outcome = run.run(day, limits)
     if progress is not None and outcome.history:
@@ -158,6 +162,8 @@ def _neighbour_ledger(
     progress: ProgressSink | None,
     randomness: Randomness | None = None,
 ) -> Coordination:
+    from veilgrid.masked.variants.plain_ledger import plan_neighbour_ledger
+
     return plan_neighbour_ledger(day, limits, start, progress, randomness or SystemRandomness())
 
 
@@ -168,6 +174,8 @@ def _masked(
     progress: ProgressSink | None,
     randomness: Randomness | None = None,
 ) -> Coordination:
+    from veilgrid.masked.scheme import plan_masked
+
     draw = randomness or SystemRandomness()
     return plan_masked(day, limits, draw, start=start, progress=progress).coordination
 
@@ -179,6 +187,10 @@ def _masked_neighbour(
     progress: ProgressSink | None,
     randomness: Randomness | None = None,
 ) -> Coordination:
+    from veilgrid.coordination.neighbour.scheme import NeighbourSettings
+    from veilgrid.masked.in_memory import MaskedSettings
+    from veilgrid.masked.scheme import plan_masked
+
     draw = randomness or SystemRandomness()
     settings = MaskedSettings(exchange=NeighbourSettings())
     return plan_masked(day, limits, draw, settings, start, progress).coordination
@@ -191,6 +203,8 @@ def _masked_published(
     progress: ProgressSink | None,
     randomness: Randomness | None = None,
 ) -> Coordination:
+    from veilgrid.masked.variants.masked_consensus import PUBLISHED, plan_masked_published
+
     draw = randomness or SystemRandomness()
     return plan_masked_published(day, limits, draw, PUBLISHED, progress=progress).coordination
 
@@ -198,6 +212,9 @@ def _masked_published(
 def _neighbour_published(
     day: Day, limits: Limits, _start: object, progress: ProgressSink | None
 ) -> Coordination:
+    from veilgrid.coordination.neighbour.scheme import plan_neighbour
+    from veilgrid.masked.variants.masked_consensus import PUBLISHED
+
     return plan_neighbour(day, limits, PUBLISHED, progress=progress)
 
 
@@ -207,9 +224,11 @@ def _sealed(
     start: object,
     progress: ProgressSink | None,
     randomness: Randomness | None = None,
-    incarnation: Incarnation | None = None,
+    incarnation: "Incarnation | None" = None,
     alone: Mapping[int, Floats] | None = None,
 ) -> Coordination:
+    from veilgrid.sealed.scheme import plan_sealed
+
     draw = randomness or SystemRandomness()
     return plan_sealed(
         day,

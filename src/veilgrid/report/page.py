@@ -4,11 +4,9 @@ import json
 from collections.abc import Iterable, Mapping
 from functools import cache
 from importlib import resources
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
-from jinja2 import Environment, PackageLoader, StrictUndefined
-from plotly.offline import get_plotlyjs
 
 from veilgrid.plan.tables import Tables
 from veilgrid.report import text as words
@@ -16,6 +14,9 @@ from veilgrid.report.plots import charts
 from veilgrid.report.plots.feeder_layout import common_limits, feeder, voltage_band
 from veilgrid.report.plots.style import Picture, View, axis, fixed, layout, names_axis, plain, safe
 from veilgrid.scenario.scenario import Scenario
+
+if TYPE_CHECKING:
+    from jinja2 import Environment
 
 PICTURES = (
     charts.dispatch,
@@ -214,7 +215,9 @@ def embedded(value: object) -> str:
 
 
 @cache
-def _environment() -> Environment:
+def _environment() -> "Environment":
+    from jinja2 import Environment, PackageLoader, StrictUndefined
+
     environment = Environment(
         loader=PackageLoader("veilgrid.report"),
         autoescape=True,
@@ -229,6 +232,8 @@ def _environment() -> Environment:
 @cache
 def _plotly() -> str:
     """Return the source of plotly.js, which begins with its MIT licence notice."""
+    from plotly.offline import get_plotlyjs
+
     return str(get_plotlyjs())
 
 

@@ -1,0 +1,72 @@
+"""Numerical kernels that are compiled only when the work justifies it.
+
+Compiling a kernel takes seconds, and even loading numba and a cached kernel takes longer than the
+interpreter needs for a small day. A kernel therefore runs as plain Python until a call is large or
+there have been many. Both paths perform the same IEEE operations in the same order, so they return
+the same bits. To keep it so, a kernel uses no ``fastmath``, no BLAS and no floating-point reduction
+from numpy.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, Generic, ParamSpec, TypeVar
+
+import numpy as np
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class Kernel(Generic[P, R]):
+    """A function that is interpreted for its first small calls and compiled by numba afterwards.
+
+    Parameters
+    ----------
+    function
+        A module-level function that does not write to its inputs, so that a call can be repeated.
+    is_small
+        Receives the arguments of a call and returns whether the interpreter is fast enough for it.
+    interpreted_calls
+        The number of small calls after which the function is compiled anyway.
+    helpers, helper_options
+        The plain functions that it calls, and numba's options for them.
+    options
+        Numba's options for the function itself.
+    """
+
+    def __init__(
+        self,
+        function: Callable[P, R],
+        *,
+        is_small: Callable[..., bool],
+        interpreted_calls: int,
+        helpers: Sequence[Callable[..., Any]] = (),
+        helper_options: dict[str, Any] | None = None,
+        **options: Any,
+    ) -> None:
+        self.function = function
+        self._is_small, self._calls_left = is_small, interpreted_calls
+        self._helpers, self._helper_options = helpers, helper_options or {}
+        self._options = options
+
+    @cached_property
+    def compiled(self) -> Callable[P, R]:
+        """The compiled function, which numba caches on disk."""
+        from numba import njit
+        from numba.extending import register_jitable
+
+        for helper in self._helpers:
+            register_jitable(no_cfunc_wrapper=True, **self._helper_options)(helper)
+        function: Callable[P, R] = njit(cache=True, **self._options)(self.function)
+        return function
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run the function on whichever path is faster."""
+        if self._calls_left > 0 and self._is_small(*args, **kwargs):
+            self._calls_left -= 1
+            # Overflow and division by zero are left to the compiled path, which defines them.
+            with suppress(ArithmeticError), np.errstate(all="raise", under="ignore"):
+                return self.function(*args, **kwargs)
+        self._calls_left = 0
+        return self.compiled(*args, **kwargs)

@@ -1,0 +1,77 @@
+"""Interpreted and compiled kernels return the same bits, and a small day loads no compiler."""
+
+import copy
+import json
+import subprocess
+import sys
+from typing import Any
+
+import numpy as np
+import pytest
+
+from veilgrid import open_scenario, plan_day
+from veilgrid.kernels import Kernel
+
+UNNEEDED = (
+    *("numba", "llvmlite", "plotly", "jinja2", "cryptography", "nacl", "asyncio"),
+    *(f"veilgrid.{name}" for name in ("mpc", "masked", "ledger", "deploy", "study", "analytics")),
+)
+
+
+def bits(values: Any) -> list[bytes]:
+    return [np.asarray(value).tobytes() for value in values]
+
+
+@pytest.mark.parametrize("name", ["six-bus", "street"])
+def test_both_paths_return_the_same_bits(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Calls made while a day is planned are run both ways; output arguments are compared too."""
+    counts: dict[str, int] = {}
+
+    def run_both(kernel: Kernel[..., Any], *arguments: Any) -> Any:
+        count = counts[kernel.function.__name__] = counts.get(kernel.function.__name__, 0) + 1
+        if name == "street" and count > 3:  # Its calls are slow to interpret.
+            return kernel.compiled(*arguments)
+        copies = copy.deepcopy(arguments)
+        interpreted, compiled = kernel.function(*copies), kernel.compiled(*arguments)
+        if isinstance(compiled, tuple):
+            assert bits(interpreted) == bits(compiled)
+        else:
+            assert bits([interpreted, *copies]) == bits([compiled, *arguments])
+        return compiled
+
+    monkeypatch.setattr(Kernel, "__call__", run_both)
+    assert plan_day(open_scenario(name)).is_as_wanted
+    assert {"_answer_stores", "_sweep_until_still"} <= set(counts)
+    assert name == "street" or "_box_dual" in counts
+
+
+def reciprocal(values: Any) -> Any:
+    return 1.0 / values[0]
+
+
+@pytest.mark.parametrize(
+    ("inputs", "expected"),
+    [
+        ([[2.0], [4.0], [2.0]], [0.5, 0.25, "compiled"]),
+        ([[2.0, 2.0], [2.0]], ["compiled", "compiled"]),
+        ([[0.0]], ["compiled"]),
+    ],
+    ids=["many calls", "a large call", "division by zero"],
+)
+def test_a_kernel_switches_to_its_compiled_form(inputs: list[Any], expected: list[Any]) -> None:
+    kernel = Kernel(reciprocal, is_small=lambda values: len(values) == 1, interpreted_calls=2)
+    kernel.compiled = lambda _: "compiled"
+    assert [kernel(np.array(values)) for values in inputs] == expected
+
+
+def test_a_small_run_imports_neither_a_compiler_nor_other_schemes() -> None:
+    program = (
+        "import json, sys\nfrom veilgrid.cli import cli\n"
+        "assert cli.main(['run', 'six-bus'], standalone_mode=False) == 0\n"
+        "print(json.dumps(list(sys.modules)))"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=300, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    assert set(json.loads(done.stdout.splitlines()[-1])).isdisjoint(UNNEEDED)
