@@ -72,6 +72,12 @@ def test_links_between_pages_lead_somewhere(page: Path) -> None:
     assert missing == []
 
 
+def test_the_readme_links_to_every_page() -> None:
+    """A page that the README's table omits is not found."""
+    targets = LINK.findall((ROOT / "README.md").read_text(encoding="utf-8"))
+    assert {_name(page) for page in PAGES} - {"README.md", *targets} == set()
+
+
 def _commands() -> Iterator[tuple[str, click.Command]]:
     """Every verb that can be called, with the verbs below it."""
     context = click.Context(cli)
