@@ -23,7 +23,7 @@ def test_half_a_line_from_a_power_cut_does_not_keep_a_process_down(tmp_path: Pat
 
 
 def test_a_long_file_is_not_read_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(results_log, "TAIL_OCTETS", 10_000)
+    monkeypatch.setattr(results_log, "TAIL_BYTES", 10_000)
     path = tmp_path / "party.jsonl"
     path.write_bytes(b"".join(line(number) + b"\n" for number in range(1, 3001)))
     tracemalloc.start()
