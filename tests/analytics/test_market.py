@@ -27,6 +27,7 @@ from veilgrid.analytics.market.zones import zones_of
 from veilgrid.cli.analytics import market as _market
 from veilgrid.cli.analytics.capacity import capacity
 from veilgrid.cli.analytics.market import market
+from veilgrid.mpc.inputs import gateways
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
 HEADER = "participant,side,price,quantity"
@@ -260,6 +261,25 @@ def test_labelled_manipulations_are_flagged_and_honest_neighbours_are_not(tmp_pa
     serious = {"spoof", "wash", "withholding", "out-of-capability"}
     guilty = {name for name, kind in found if kind in serious}
     assert guilty == {"spoofer", "washer", "withholder", "boaster"}
+
+
+@pytest.mark.parametrize("count", [10, 40], ids=["trade reduction", "uniform price"])
+def test_shares_that_are_recomputed_block_by_block_give_the_same_round(
+    count: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Very large rounds do not store their shares; caps and wash trades still find their orders."""
+    lines = [(*line, "") for line in neighbours(count)]
+    lines.insert(3, ("washer", "buy", 26.0, 2.0, ""))
+    lines.insert(9, ("boaster", "sell", 15.0, 5.0, 2.0))
+    lines += [("washer", "sell", 19.0, 2.0, ""), ("boaster", "sell", 14.0, 1.0, 2.0)]
+    path = written(tmp_path, lines, HEADER + ",capability")
+    stored = called(path)
+    monkeypatch.setattr(gateways, "KEPT_MAX", 0)
+    monkeypatch.setattr(gateways, "ELEMENTS_MAX", 1000)
+    recomputed = called(path)
+    assert {("washer", "wash"), ("boaster", "out-of-capability")} <= flagged(recomputed)
+    for key in ("price", "volume", "welfare", "trades", "flags"):
+        assert recomputed[key] == stored[key]
 
 
 def test_a_seller_whose_price_moves_the_market_is_flagged(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
+from veilgrid.analytics.market.order_shares import select_part
 from veilgrid.errors import invariant
 from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.field.fields import Words
@@ -191,12 +192,15 @@ def search(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers) -> Steps
     searches = [_Search((), dict.fromkeys(sides, nothing)) for _ in range(2)]
     active: dict[tuple[int, ...], Shares] = {}
     counts: dict[tuple[int, ...], dict[str, Shares]] = {(): first}
+    digit = batch  # From the second level on, only the shares of the current digit.
     for level in range(digits_of(batch.layout)):
         if level:
             prefixes = sorted({entry.prefix for entry in searches})
-            active |= yield from _select_by_prefix(mpc, batch, weights, prefixes, active)
-            counts = {}
-            counted = [_sum_by_digit(mpc, batch, active[entry], sides, level) for entry in prefixes]
+            active |= yield from _select_by_prefix(mpc, digit, weights, prefixes, active)
+            digit = select_part(batch, f"digit {level}")
+            counted = [
+                _sum_by_digit(mpc, digit.elements, active[entry], sides) for entry in prefixes
+            ]
             counts = dict(zip(prefixes, (yield from together(*counted)), strict=True))
         yield from _descend(mpc, searches, counts, demand)
     low, high = searches
@@ -238,21 +242,20 @@ def apply_weights(x: Shares, weights: Integers) -> Shares:
 
 
 def _sum_by_digit(
-    mpc: Mpc, batch: BulkBatch, active: Shares, sides: dict[str, npt.NDArray[np.intp]], level: int
+    mpc: Mpc, block: Words, active: Shares, sides: dict[str, npt.NDArray[np.intp]]
 ) -> Steps[dict[str, Shares]]:
     """Return for each side the active quantities by the next digit: inner products only."""
-    name = f"digit {level}"
-    start = batch.layout.start(name)
-    block = batch.elements[:, start : start + RADIX]
-    parts = [_sum_side(mpc, block[rows], active[rows]) for rows in sides.values()]
+    parts = [_sum_side(mpc, block, rows, active[rows]) for rows in sides.values()]
     return dict(zip(sides, (yield from together(*parts)), strict=True))
 
 
-def _sum_side(mpc: Mpc, block: Words, quantities: Shares) -> Steps[Shares]:
+def _sum_side(
+    mpc: Mpc, block: Words, rows: npt.NDArray[np.intp], quantities: Shares
+) -> Steps[Shares]:
     if not len(quantities):
         return mpc.constant([0] * RADIX)
     # A one-hot vector adds up to one, so the last digit gets what the others leave.
-    columns = np.ascontiguousarray(block[:, :-1].transpose(1, 0, 2)).reshape(-1, 2)
+    columns = np.ascontiguousarray(block[rows, :-1].transpose(1, 0, 2)).reshape(-1, 2)
     sums = yield from mpc.inner_each(quantities, mpc.wrap(columns, 1))
     rest = (quantities.sum() - sums.sum()).claim(sums.bound)
     return concatenate([sums, rest])

@@ -75,7 +75,6 @@ def trade(
     screens
         Whether flags and caps are worked out; without, quantities count as they are.
     """
-    batch = batch.kept()
     if not screens:
         allocation = yield from start_allocation(mpc, batch, groups.is_buy, weights, rule)
         awards = yield from allocation.rest

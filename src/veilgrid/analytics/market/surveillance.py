@@ -6,13 +6,14 @@ withholding and for being pivotal.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
 import numpy as np
 
 from veilgrid.analytics.market.auction import PLACE, RADIX, Mask, digits_of
+from veilgrid.analytics.market.order_shares import replace_part, select_orders
 from veilgrid.analytics.market.size_classes import (
     CLASSES,
     DEVIATIONS,
@@ -347,12 +348,9 @@ def _apply_caps(
         amounts[chosen],
     )
     counted = counted.claim(amounts.bound)
-    start, first = batch.layout.start(PLACE), batch.layout.start("digit 0")
-    place = np.ascontiguousarray(batch.elements[chosen, start : start + RADIX]).reshape(-1, 2)
-    spikes = yield from mpc.multiply(counted.repeat(RADIX), mpc.wrap(place, 1))
-    data = batch.elements.copy()
-    data[chosen, first : first + RADIX] = spikes.data.reshape(-1, RADIX, 2)
-    return replace(batch, data=data)
+    place = select_orders(batch, chosen).rows(PLACE)
+    spikes = yield from mpc.multiply(counted.repeat(RADIX), place)
+    return replace_part(batch, "digit 0", chosen, spikes.data.reshape(-1, RADIX, 2))
 
 
 # -- who trades with itself ------------------------------------------------------------------------
@@ -366,7 +364,7 @@ def _flag_wash_trades(
     if not len(owners):
         return owners, mpc.constant([])
     rows = np.flatnonzero(np.isin(groups.owners, owners))
-    orders = batch.of(rows)
+    orders = select_orders(batch, rows)
     top = RADIX ** digits_of(batch.layout)
     tick = mpc.constant([0] * len(rows))
     for level in range(digits_of(batch.layout)):
