@@ -101,3 +101,28 @@ def test_a_producer_below_the_price_gives_all_that_it_can() -> None:
         found = StorageStep([form], none, none).answer(price, none, none, none)
         made = found.setpoints[0][form.produce[0] :][:4]
         np.testing.assert_allclose(made, np.where(price[0] > cost, 0.1, 0.04), rtol=1e-7)
+
+
+def test_the_pass_is_exact_where_an_idle_battery_would_see_a_negative_marginal_price() -> None:
+    """A high target makes power worth less than nothing at rest, but not at the optimum."""
+    horizon = Horizon(start="2026-03-01T00:00:00+01:00", interval_minutes=60, interval_count=2)
+    battery = Battery(
+        name="battery",
+        bus=BusId("home"),
+        charge_max_mw=0.2,
+        discharge_max_mw=0.2,
+        energy_max_mwh=0.3,
+        energy_initial_mwh=0.1,
+        charge_efficiency=0.95,
+        discharge_efficiency=0.95,
+        cost_linear=1.0,
+    )
+    load, none = np.array([0.24, 0.3]), np.zeros((1, 2))
+    site = Site.of("home", 0, [battery], horizon, 1.0, load, 0.0 * load)
+    form, penalty = form_of(site), np.full((1, 2), 256.0)
+    assert form is not None
+    question = np.array([[30.0, 35.7]]), none, np.array([[0.41, 0.26]]), none
+    answer = StorageStep([form], penalty, penalty).answer(*question)
+    assert answer.is_found[0]
+    oracle = SiteStep([site], penalty, penalty).answer(*question)
+    np.testing.assert_allclose(answer.demand_p, oracle.demand_p, atol=1e-7)

@@ -210,8 +210,11 @@ def _add(own: Stores, i: int, t: int, power: float, value: float, points: Floats
             cost = own.discharge_quadratic[i, t] * power - own.discharge_linear[i, t]
             factor = own.down[i, t]
         worth = (value + cost) / factor
-        if size:
-            worth = max(worth, points[size - 1, WORTH])
+        # Where power is worth so little that charging and discharging at once would pay, the
+        # charging branch begins below the end of the discharging branch. The latter gives way:
+        # the caller rejects every answer on it, whereas the charging branch has to stay exact.
+        for earlier in range(size):
+            points[earlier, WORTH] = min(points[earlier, WORTH], worth)
         points[size, WORTH], points[size, POWER] = worth, power
         points[size, ENERGY], points[size, VALUE] = factor * power, value
         size += 1
