@@ -66,8 +66,23 @@ def test_missing_and_invalid_members_are_estimated_and_the_substation_is_reconci
     assert totals.missing == {"m1": "missing", "m2": "out of range", "m3": "out of range"}
     np.testing.assert_allclose(as_array(totals), as_array(expected), atol=1.1e-6, rtol=0)
     assert [one.estimated_intervals for one in totals.members] == [0, 12, 12, 12, 2, 0]
-    assert totals.reconciliation == expected.reconciliation
-    assert totals.reconciliation.absolute > abs(totals.reconciliation.difference) > 0
+    assert totals.reconciliation.difference == expected.reconciliation.difference != 0
+
+
+def test_an_operator_cannot_probe_an_interval_with_an_invented_substation_series():
+    """Two series with the same sum, which single out different intervals, give the same output."""
+    net, _ = random_community(2, members=3, intervals=4)
+    terms, readings = community_terms(net, "pro-rata")
+    probes = 500.0 * (1 - 2 * np.eye(4)[:2])
+    first, second = (run_on_shares(terms, readings, probe, 3, seed=2) for probe in probes)
+    assert first.result.totals.reconciliation == second.result.totals.reconciliation
+    assert first.result.totals.reconciliation.absolute is None
+
+
+def test_an_operator_that_calls_too_few_members_gets_no_totals():
+    terms, readings = community_terms(random_community(2, members=6, intervals=4)[0], "pro-rata")
+    with pytest.raises(RunAborted, match="2 members have submitted valid readings; 3 are needed"):
+        run_on_shares(terms, {name: readings[name] for name in ("m0", "m1")}, None, 3, seed=2)
 
 
 def test_an_operator_cannot_change_what_the_parties_signed(troubled):
@@ -105,7 +120,7 @@ def test_readings_submitted_under_other_terms_do_not_count():
     """The operator and the parties use a higher price than the one that the members have seen."""
     _, roles = roles_for(random_community(0, 3, 4)[0])
     roles[MEMBERS] = replace(roles[MEMBERS], terms=replace(roles[MEMBERS].terms, community_price=0))
-    with pytest.raises(RunAborted, match="no member has submitted valid readings"):
+    with pytest.raises(RunAborted, match="0 members have submitted valid readings"):
         run_local.opened_result(run_machines(machines_of(roles)))
 
 

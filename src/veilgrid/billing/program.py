@@ -322,13 +322,6 @@ def shared_totals(
     return SharedTotals(totals, demand - generation, rejected)
 
 
-def reconcile(mpc: Mpc, net: Shares, substation: Shares) -> Steps[Shares]:
-    """Return the sum of the substation's differences from ``net``, and that of their magnitudes."""
-    differences = substation - net
-    negative = yield from mpc.where_negative(differences, differences)
-    return concatenate([differences.sum(), (differences - negative * 2).sum()])
-
-
 def blur(mpc: Mpc, totals: Shares, scale: int) -> Steps[Shares]:
     """Add secret noise of less than a quarter of ``scale`` in either direction.
 

@@ -38,6 +38,8 @@ from veilgrid.signature import Signs, verify
 
 DOMAIN: Final = "billing/1/entry"
 OUT_OF_RANGE: Final = "out of range"
+GROUP_SIZE_MIN: Final = 3
+"""A bill needs valid readings of this many members, or of all members if there are fewer."""
 _PADS: Final = b"billing totals"
 _READINGS, _TOTALS, _SUBSTATION = "readings", "totals", "substation"
 _SEED_BYTES: Final = 16
@@ -202,18 +204,23 @@ def _compute(terms: BillingTerms, mailbox: Mailbox, mpc: Engine) -> Steps[list[E
     readings = {name: inputs[client][:-1] for name, client in clients.items() if client in inputs}
     shared = yield from program.shared_totals(mpc, terms, readings)
     flags |= {clients[name]: OUT_OF_RANGE for name in shared.rejected}
-    if all(client in flags for client in clients.values()):
-        raise RunAborted("no member has submitted valid readings")
+    valid_count = sum(client not in flags for client in clients.values())
+    if valid_count < (needed := min(GROUP_SIZE_MIN, len(clients))):
+        raise RunAborted(
+            f"{valid_count} members have submitted valid readings; {needed} are needed"
+        )
     totals = yield from program.blur(mpc, shared.totals, program.total_scale(terms))
     values = []
     for row, member in enumerate(terms.members):
         client, first = clients[member.name], row * program.TOTAL_COUNT
         count = mpc.constant([member.end - member.first]) if client in flags else inputs[client][-1]
         values.append(concatenate([totals[first : first + program.TOTAL_COUNT], count]).data)
-    differences = yield from program.reconcile(mpc, shared.net, inputs[substation][:-1])
+    # Only the sum is computed. The operator chooses the substation's series, so a sum of
+    # magnitudes would let it read the members' net demand in an interval of its choice.
+    difference = (inputs[substation][:-1] - shared.net).sum()
     has_meter = 1 - (yield from mpc.is_zero(inputs[substation][-1]))
-    differences = yield from mpc.multiply(differences, has_meter)
-    values.append(concatenate([differences, has_meter]).data)
+    difference = yield from mpc.multiply(difference, has_meter)
+    values.append(concatenate([difference, has_meter]).data)
     opened = yield from mpc.open_words(padded(mpc, mailbox, outputs, values, _PADS))
     parts = np.split(opened, np.cumsum([len(part) for part in values])[:-1])
     reasons = [*(flags.get(client, "") for client in clients.values()), ""]
@@ -267,11 +274,11 @@ def open_result(
         )
         for row, entry in enumerate(entries)
     ]
-    *differences, has_meter = seeds[last.client].unpadded(last.padded, _PADS)
+    difference, has_meter = seeds[last.client].unpadded(last.padded, _PADS)
     totals = PeriodTotals(
         tuple(_unpad(terms, entry, seeds[entry.client]) for entry in entries),
         {m.name: e.missing for m, e in zip(terms.members, entries, strict=True) if e.missing},
-        Reconciliation(*differences) if has_meter else None,
+        Reconciliation(difference, None) if has_meter else None,
     )
     return OpenedResult(totals, proofs)
 

@@ -167,7 +167,9 @@ class Bill:
             "substation": meter
             and {
                 "difference_kwh": meter.difference / MICRO,
-                "absolute_difference_kwh": meter.absolute / MICRO,
+                "absolute_difference_kwh": None
+                if meter.absolute is None
+                else meter.absolute / MICRO,
             },
             "remarks": [str(remark) for remark in self.remarks],
         }
@@ -286,11 +288,11 @@ def _warnings(statements: Sequence[Statement], meter: Reconciliation | None) -> 
         elif count:
             problem = f"{count} missing readings are estimated from the member's other readings"
             warnings.append(Finding(where, problem, advice))
-    if meter is not None and meter.absolute >= MICRO // 1000:
-        problem = (
-            f"differs from the sum of the members by {meter.difference / MICRO:+.3f} kWh; the "
-            f"differences by interval add up to {meter.absolute / MICRO:.3f} kWh in magnitude"
-        )
+    if meter is not None and (meter.absolute or abs(meter.difference)) >= MICRO // 1000:
+        problem = f"differs from the sum of the members by {meter.difference / MICRO:+.3f} kWh"
+        if meter.absolute is not None:
+            magnitude = f"{meter.absolute / MICRO:.3f} kWh in magnitude"
+            problem += f"; the differences by interval add up to {magnitude}"
         advice = "causes are network losses, unmetered loads, estimates and wrong readings"
         warnings.append(Finding("substation meter", problem, advice))
     return warnings

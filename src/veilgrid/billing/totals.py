@@ -54,11 +54,11 @@ class Reconciliation(msgspec.Struct, frozen=True):
     """The substation's meter minus the sum of the members, in millionths of a kWh.
 
     ``absolute`` adds up the magnitudes of the differences by interval, so that energy which is
-    reported in the wrong interval does not cancel out.
+    reported in the wrong interval does not cancel out. It is ``None`` for a bill on shares.
     """
 
     difference: int
-    absolute: int
+    absolute: int | None
 
 
 class PeriodTotals(msgspec.Struct, frozen=True):
