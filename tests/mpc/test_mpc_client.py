@@ -128,7 +128,7 @@ def test_client_with_two_stories_is_left_out() -> None:
     assert sent.outcome().result[2] == {"c0": "contradictory"}
 
 
-def test_unreadable_share_is_shown_by_another_member_of_its_set() -> None:
+def test_unreadable_share_is_sent_by_another_member_of_its_set() -> None:
     """A client that sends one party rubbish gains nothing, and neither does a party's lie."""
     sent = Round(3, 1, 2)
     good = sent.submission("c0", sent.bits(5))

@@ -85,9 +85,11 @@ class World:
                     self.set_timer(name, timer, delay_ns)
                 case Compute(job, kernel, arguments):
                     self.post(name, Computed(job, kernel(*arguments)))
-                case Persist(record):
+                case Persist(record, instead_of):
                     assert not isinstance(record, SplittingStates) or name == SITES
-                    self.journals.setdefault(name, []).append(record)
+                    journal = self.journals.setdefault(name, [])
+                    journal[:] = [one for one in journal if not isinstance(one, instead_of)]
+                    journal.append(record)
                 case Decide(outcome):
                     self.outcomes.setdefault(name, []).append(outcome)
 

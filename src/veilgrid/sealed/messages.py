@@ -154,6 +154,8 @@ class Began(msgspec.Struct, frozen=True, tag=True):
         At a party: the nonce of each restart in ``returned``.
     submissions
         At sites that bid to four parties: the bids, which are sent again after a restart.
+    is_given_up
+        At a party: whether the day ended without a result, so that the key of the day is erased.
     """
 
     attempt: int
@@ -163,6 +165,7 @@ class Began(msgspec.Struct, frozen=True, tag=True):
     is_from_bids: bool = False
     nonces: list[bytes] = []
     submissions: list[Submission] = []
+    is_given_up: bool = False
 
 
 class Collecting(msgspec.Struct, frozen=True, tag=True):

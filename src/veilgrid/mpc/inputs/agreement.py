@@ -34,6 +34,9 @@ def agree_on_submissions(
         yield from _forward(mpc, mailbox, entries, names, chosen)
         entries = yield Round(_roster(mailbox, names), label="roster again")
     yield from _seeds(mpc, mailbox, entries, names, chosen, flags)
+    if len(chosen) < len(names):
+        # A program may end here. Parties that were sent different rosters must not end differently.
+        yield from mpc.agree()
     return chosen
 
 
@@ -171,44 +174,43 @@ def _seeds(
     chosen: dict[str, bytes],
     flags: dict[str, str],
 ) -> Steps[None]:
-    """Have a member of a set broadcast each seed that another member could not read.
+    """Have a holder of each seed send it to the holders that could not read it.
 
-    This leaks nothing: either the complaining member is corrupt and knew the seed, or the client is
-    corrupt and has no secret to protect.
+    The seed travels in a private message, and only to parties that are entitled to it. A complaint
+    therefore reveals nothing, even if an honest party makes it because it has lost its key.
     """
     sets, tables = key_sets(mailbox.n, mailbox.degree), _table(entries)
-    shown: list[tuple[str, Members, int]] = []
+    repairs: list[tuple[str, Members, int, list[int]]] = []
     for row, name in enumerate(names):
         if name not in chosen:
             continue
         for place, members in enumerate(sets):
             holders = mailbox.holders(members)
-            bad = [p for p in holders if int(tables[p - 1][row, 4]) >> place & 1]
-            good = [p for p in holders if p not in bad]
-            if bad and not good:
+            lacking = [p for p in holders if int(tables[p - 1][row, 4]) >> place & 1]
+            able = [p for p in holders if p not in lacking]
+            if lacking and not able:
                 flags[name] = "unreadable"
                 del chosen[name]
                 break
-            if bad:
-                shown.append((name, members, good[0]))
-    shown = [one for one in shown if one[0] in chosen]
-    if not shown:
+            if lacking:
+                repairs.append((name, members, able[0], lacking))
+    repairs = [repair for repair in repairs if repair[0] in chosen]
+    if not repairs:
         return
-    own = [EMPTY]
-    lengths = [0] * mpc.n
-    for name, members, holder in shown:
-        lengths[holder - 1] += 2
-        if holder == mpc.me:
-            own.append(words_of(mailbox.received[name].seeds.get(members, bytes(16))))
-    incoming = yield Round(np.concatenate(own), tuple(lengths), label="seeds")
-    at = [0] * mpc.n
-    for name, members, holder in shown:
-        words = incoming[holder - 1].shared[at[holder - 1] : at[holder - 1] + 2]
-        at[holder - 1] += 2
-        seed = words.tobytes()
+    outgoing = np.zeros((mpc.n, len(repairs), 2), np.uint64)
+    for row, (name, members, sender, lacking) in enumerate(repairs):
+        if sender == mpc.me:
+            seed = mailbox.received[name].seeds.get(members, bytes(16))
+            outgoing[[party - 1 for party in lacking], row] = words_of(seed)
+    private = tuple(outgoing.reshape(mpc.n, -1))
+    incoming = yield Round(EMPTY, private=private, private_length=2 * len(repairs), label="seeds")
+    for row, (name, members, sender, lacking) in enumerate(repairs):
+        if mpc.me not in lacking:
+            continue
+        seed = incoming[sender - 1].private[2 * row : 2 * row + 2].tobytes()
         received = mailbox.received[name]
         if not mailbox.is_committed(received.submission, members, seed):
-            raise CheckFailed("a party did not show a seed it claimed", (holder,))
-        if mailbox.party in members:
-            received.seeds[members] = seed
-            mailbox.received[name] = received
+            # Nobody is named, because others cannot verify a private message without seeing it.
+            raise CheckFailed("a party did not send a seed that it claimed to hold")
+        received.seeds[members] = seed
+        mailbox.received[name] = received

@@ -399,7 +399,7 @@ class Mailbox:
         return b""
 
     def shown_seeds(self) -> list[tuple[str, Members, bytes]]:
-        """Return the seeds that this party could not read and that others have broadcast."""
+        """Return the seeds that this party could not read and that others have sent it."""
         shown = []
         for name, one in sorted(self.received.items()):
             readable = self._opened(one.submission)

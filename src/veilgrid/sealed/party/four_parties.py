@@ -46,7 +46,7 @@ from veilgrid.sealed.messages import (
 from veilgrid.sealed.party._finish import told
 from veilgrid.sealed.party.attempt_log import FAILURES_MAX, TIMER_PREFIX, Abort, AttemptLog, Finish
 from veilgrid.sealed.party.attempts import is_present, listeners_of
-from veilgrid.sealed.party.task_runner import TaskRunner, committed_bids
+from veilgrid.sealed.party.task_runner import GIVEN_UP, TaskRunner, committed_bids
 from veilgrid.sealed.restart import is_signed_restart
 from veilgrid.sealed.task_kinds import BIDS
 from veilgrid.secret import Secret
@@ -132,6 +132,8 @@ class EliminationParty(TaskRunner):
         if self._ending.kept is not None:
             self._is_over = True
             return [*effects, Decide(self._ending.kept)]
+        if self._has_given_up:
+            return [*effects, *self._give_up(GIVEN_UP)]
         effects.append(SetTimer(_GATE, self._deadline_ns))
         if not self._is_back:
             effects += [*self._announce_key(), *self._follow_log()]
@@ -291,10 +293,7 @@ class EliminationParty(TaskRunner):
         return self._give_up("two other parties have ended the day without a result")
 
     def _give_up(self, reason: str) -> list[Effect]:
-        self._is_over = True
-        stopped = self._word(reason, [])
-        erased = Persist(Began(self.agreement.attempt), instead_of=(DayKeyKept,))
-        return [*self._to_listeners(stopped), *self._to_parties(stopped), erased, Decide(stopped)]
+        return self._end_without_result(self._word(reason, []), Began(self.agreement.attempt))
 
 
 def _digest(result: AttemptResult) -> bytes:

@@ -37,7 +37,7 @@ from veilgrid.sealed.messages import (
 )
 from veilgrid.sealed.party.abort import at_fault, author_of, disputed, first_of
 from veilgrid.sealed.party.attempts import Attempts, are_bids_open, is_present, listeners_of
-from veilgrid.sealed.party.task_runner import TaskRunner
+from veilgrid.sealed.party.task_runner import GIVEN_UP, TaskRunner
 from veilgrid.sealed.restart import is_signed_restart
 from veilgrid.sealed.task_kinds import BIDS
 from veilgrid.secret import Secret
@@ -118,11 +118,9 @@ class SealedParty(TaskRunner):
     ) -> list[Effect]:
         agreement = self.agreement
         stopped = self._word(reason, culprits, is_lost=is_lost, **more)
-        effects = [*self._to_listeners(stopped), *self._to_parties(stopped)]
         if not is_lost:
-            self._is_over = True
-            began = self._attempts.record(agreement.attempt)
-            return [*effects, Persist(began, instead_of=(DayKeyKept,)), Decide(stopped)]
+            return self._end_without_result(stopped, self._attempts.record(agreement.attempt))
+        effects = [*self._to_listeners(stopped), *self._to_parties(stopped)]
         self._attempts.is_waiting, self._inner, self._former = True, None, None
         self._attempts.stops[self.me] = stopped
         # Who comes back to one party in the last moment does so too late for another.
@@ -135,6 +133,8 @@ class SealedParty(TaskRunner):
         if self._ending.kept is not None:
             self._is_over = True
             return [Decide(self._ending.kept)]
+        if self._has_given_up:
+            return self._stop(GIVEN_UP, [], is_lost=False)
         if not self._attempts.may_follow(self.agreement.attempt):
             return self._stop("a party was lost too often", [str(self.me)], is_lost=False)
         return self._stop("a party restarted", [str(self.me)], is_lost=True)

@@ -57,6 +57,7 @@ from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signs
 
 _DEADLINE: Final = "deadline"
+GIVEN_UP: Final = "the day ended without a result"
 _INNER: Final = "inner "
 _ASKS: Final = 4
 """Retransmission requests before a timeout; with fewer, a blocked party cannot tell who is late."""
@@ -111,13 +112,18 @@ class TaskRunner(ABC):
         self._inner: Party | None = None
         self._former: Party | None = None
         self._is_running = self._is_over = self._is_back = False
+        self._has_given_up = any(isinstance(one, Began) and one.is_given_up for one in records)
         self._early = Early()
         self._opening = copy.deepcopy(schedule)
         self._ending = Ending()
         self._again: Again | None = None
         self._day_key = Secret(randomness.octets(32))
         self.round_count, self._trip_count = 0, 1  # Sites wait for the keys of the day.
-        self._restore(records)
+        # Without its key, a party that has given up can no longer read the bids in its journal.
+        self._restore([record for record in records if not self._is_unreadable(record)])
+
+    def _is_unreadable(self, record: Record) -> bool:
+        return self._has_given_up and isinstance(record, BidsCommitted)
 
     @abstractmethod
     def handle(self, event: Event) -> list[Effect]:
@@ -358,6 +364,12 @@ class TaskRunner(ABC):
         ended = self._ending.keep(over, self.round_count, self._trip_count, spare)
         return [Persist(ended, instead_of=(DayKeyKept,)), Decide(ended)]
 
+    def _end_without_result(self, stopped: Stopped, began: Began) -> list[Effect]:
+        """Tell everybody, and erase the key of the day. A restart does not resume the day."""
+        self._is_over = True
+        erased = Persist(msgspec.structs.replace(began, is_given_up=True), (DayKeyKept,))
+        return [*self._to_listeners(stopped), *self._to_parties(stopped), erased, Decide(stopped)]
+
     def _farewell(self, name: NodeId, reason: str) -> Effect:
         """Tell one process that the day goes on, or went on, without it."""
         return Send(name, self._word(reason, []))
@@ -381,7 +393,7 @@ class TaskRunner(ABC):
             return []
         if is_asking(self.agreement, event):
             if self._ending.kept is None:
-                return [self._farewell(event.sender, "the day ended without a result")]
+                return [self._farewell(event.sender, GIVEN_UP)]
             return [told(self.agreement, event.sender, self._ending.kept.over)]
         # A party that is still in the last task cannot end without this one's messages.
         inner = self._inner
