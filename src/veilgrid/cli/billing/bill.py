@@ -77,6 +77,11 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 )
 @click.option("--name", "community", default="Energy community", help="Name on the statements.")
 @click.option(
+    "--addresses",
+    type=_FILE,
+    help="Table of the addresses and tax numbers of the community and its members.",
+)
+@click.option(
     "--parties",
     type=click.IntRange(3, 7),
     help="Compute on secret shares with this many local MPC parties, which sign the result.",
