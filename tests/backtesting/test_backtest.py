@@ -219,8 +219,8 @@ def test_compensation_is_balanced_and_leaves_nobody_worse_off(seed) -> None:
         (FIRST, "2024-06-01", "the tables cover 2024-05-01 to 2024-05-05"),
         (LAST, FIRST, "swap the two dates"),
         ("4.5.2024", LAST, "not a date"),
-        ("2024-05-03", LAST, "home-2: has no readings on 2024-05-03"),
-        ("2024-05-02", "2024-05-02", "available, column pv-1.*no readings on 2024-05-02"),
+        ("2024-05-03", LAST, "kw.csv, column home-2: .* on 2024-05-03 from 02:00 to 05:00"),
+        ("2024-05-02", "2024-05-02", "available_kw.csv, column pv-1.*no readings on 2024-05-02"),
     ],
 )
 def test_bad_dates_and_gaps_are_named_with_a_remedy(tmp_path, first, last, words) -> None:
@@ -233,6 +233,13 @@ def with_gaps(tmp_path) -> Path:
     tables["load_p_kw"].iloc[50:53, 1] = np.nan
     tables["available_kw"] = tables["available_kw"].drop(tables["available_kw"].index[35])
     return write_community(tmp_path / "in", tables)
+
+
+def test_the_default_first_day_of_short_tables_is_explained(tmp_path) -> None:
+    result = veilgrid.backtest(write_community(tmp_path / "in", community_tables(days=3)))
+    warnings = "\n".join(map(str, result.warnings))
+    assert "cover only 3 days, so their first half is history" in warnings
+    assert "--from:" not in warnings
 
 
 def test_gaps_in_the_history_are_only_a_warning(tmp_path) -> None:

@@ -13,6 +13,7 @@ from veilgrid.cli import cli
 from veilgrid.forecast.export import forecast_day
 from veilgrid.forecast.profiles import Calendar, estimate_prices, forecast_series
 from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.scenario import Scenario
 
 SPRING = Horizon(
     start="2024-03-18T00:00:00+01:00",
@@ -73,3 +74,37 @@ def test_the_command_writes_a_scenario_that_extends_beyond_midnight(tmp_path) ->
     quantiles = pd.read_csv(answer["quantiles"])
     assert (quantiles["p10"] <= quantiles["p90"]).all()
     assert set(quantiles["series"]) == {"load_p_kw", "available_kw"}
+
+
+@pytest.mark.parametrize(
+    ("hours", "expected"), [(24, [(0, 7), (18, 24)]), (None, [(0, 7), (18, 31)])]
+)
+def test_a_daily_window_is_split_and_a_device_left_out_is_named(tmp_path, hours, expected) -> None:
+    tables = community_tables()
+    car = {"bus": "home-1", "kind": "ev_charger", "charge_max_kw": 4, "energy_required_kwh": 9}
+    add_devices(
+        tables,
+        car | {"device": "car", "window_start": "18:00", "window_end": "07:00"},
+        car | {"device": "guest", "window_start": "30", "window_end": "40"},
+    )
+    result = forecast_day(write_community(tmp_path / "in", tables), "2024-05-04", hours=hours)
+    scenario = Scenario.from_files(result.outlook.scenario.files())
+    assert [window[:2] for window in scenario.devices[-1].windows(scenario.horizon)] == expected
+    warnings = "\n".join(map(str, result.warnings))
+    assert "device car: the horizon cuts its daily window" in warnings
+    assert "are left out: guest" in warnings
+
+
+@pytest.mark.parametrize(
+    ("column", "scale", "expected"),
+    [("pv-1", 1.2, []), ("pv-1", 1000, ["far above the highest"]), ("pv1x", 1, ["read as pv-1"])],
+)
+def test_doubtful_external_forecasts_give_a_warning(tmp_path, column, scale, expected) -> None:
+    tables = community_tables(homes=1)
+    (tmp_path / "weather").mkdir()
+    external = scale * tables["available_kw"].set_axis([column], axis=1)[72:96]
+    external.to_csv(tmp_path / "weather" / "available_kw.csv")
+    folder = write_community(tmp_path / "in", tables)
+    result = forecast_day(folder, "2024-05-04", forecasts=tmp_path / "weather")
+    problems = [note.problem for note in result.warnings if note.where.startswith("--forecasts")]
+    assert all(words in problem for words, problem in zip(expected, problems, strict=True))

@@ -6,6 +6,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
+import veilgrid
 from veilgrid.errors import ScenarioError
 from veilgrid.scenario.scenario import Scenario
 
@@ -345,3 +346,51 @@ def test_a_member_may_have_any_name(name: str) -> None:
         Scenario.from_tables(scenario.tables()),
     ):
         np.testing.assert_allclose(load_kw(copy, name), LOAD_KW)
+
+
+@pytest.mark.parametrize(("name", "is_doubtful"), [("flat1", True), ("flat-2", False)])
+def test_a_mapped_member_that_resembles_another_gives_a_warning(name, is_doubtful) -> None:
+    settings = f'[[load]]\nfile = "m.csv"\ncolumns = {{ {name} = "power" }}'
+    text = "time,power [kW]\n" + rows("{t:%Y-%m-%d %H:%M},{v:.4f}", LOAD_KW)
+    scenario = read(settings, m__csv=text, load_p_kw__csv="flat-1\n1\n")
+    assert ("did you mean" in warnings(scenario)) == is_doubtful
+
+
+@pytest.mark.parametrize(("fees", "is_doubtful"), [(15, True), (0.15, False)])
+def test_fees_that_were_meant_as_cents_give_a_warning(fees, is_doubtful) -> None:
+    settings = f'price_unit = "EUR/kWh"\n[tariff]\nbuy = {{ fees = {fees} }}'
+    scenario = read(settings, tariff__csv="buy,sell\n0.1,0.08\n")
+    assert ("unusually high" in warnings(scenario)) == is_doubtful
+
+
+def test_an_error_in_a_guessed_register_names_the_guess() -> None:
+    lines = "".join(f"{DAY} {hour:02}:00,{0.3 + hour / 1000:.3f}\n" for hour in range(24))
+    text = "time,Consumption (kWh)\n" + lines
+    with pytest.raises(ScenarioError, match=r"because it never falls.*cumulative = false"):
+        meter(text)
+    assert load_kw(meter(text, "cumulative = false"))[0] == pytest.approx(0.3)
+
+
+def test_a_gap_is_named_in_local_time_with_the_setting_that_fills_it() -> None:
+    text = "time (UTC),home [kW]\n" + rows("{t:%Y-%m-%d %H:%M},{v:.1f}", LOAD_KW, zone="UTC")
+    text = text.replace(f"{DAY} 05:00,1.1\n", "")
+    with pytest.raises(ScenarioError, match=rf'missing: {DAY} 07:00\+02:00 .*missing = "zero"'):
+        meter(text)
+    assert load_kw(meter(text, 'missing = "zero"'))[7] == 0.0
+
+
+def test_watts_in_a_file_of_kilowatts_get_advice_about_its_name() -> None:
+    with pytest.raises(ScenarioError, match=r"in W, call the file available_w\.csv"):
+        read(devices__csv=ROOF, available_kw__csv="roof\n5000\n")
+
+
+def test_the_advice_on_a_window_tells_times_from_interval_numbers() -> None:
+    head = "device,bus,kind,charge_max_kw,energy_required_kwh,window_start,window_end\n"
+    with pytest.raises(ScenarioError, match="counts intervals, not hours"):
+        read(devices__csv=head + "car,home,ev_charger,7,9,18:30,22:00\n")
+
+
+def test_a_fuse_that_is_too_small_is_named() -> None:
+    scenario = read(load_p_kw__csv="home\n20\n", contracts__csv="bus,fuse_a\nhome,16\n")
+    with pytest.raises(veilgrid.InputError, match="site home, fuse or import limit"):
+        veilgrid.plan_day(scenario)

@@ -17,7 +17,7 @@ from veilgrid.backtesting.result import Backtest, ForecastQuality, NetworkResult
 from veilgrid.billing.terms_input import parse_amount
 from veilgrid.control.sums import MIN_GROUP_SIZE, Aggregator, ClearAggregator
 from veilgrid.errors import Finding, InputError
-from veilgrid.forecast.history import History, dates_of, open_history, parse_date
+from veilgrid.forecast.history import History, describe_gaps, open_history, parse_date
 from veilgrid.forecast.outlook import Outlook, forecast_scenario
 from veilgrid.forecast.profiles import HISTORY_DAYS, Forecast
 from veilgrid.forecast.rolling import (
@@ -116,7 +116,14 @@ def backtest(
     _check_options(options)
     history = open_history(scenario, forecasts)
     first, last = _dates(history, first_day, last_day)
-    warnings = history.check_history(first, 1 if risk is None else RISK_HISTORY_DAYS, "--from")
+    subject = "the first day of the backtest" if first_day is None else "--from"
+    warnings = history.check_history(first, 1 if risk is None else RISK_HISTORY_DAYS, subject)
+    if first_day is None and (first - history.first_day).days < HISTORY_DAYS:
+        problem = (
+            f"cover only {(history.last_day - history.first_day).days + 1} days, so their first "
+            f"half is history and the backtest begins on {first}"
+        )
+        warnings.insert(0, Finding("the tables", problem, "--from chooses another first day"))
     period = _period(history, first, last)
     recorded, start, stop = history.scenario, period.bounds[0], period.bounds[-1]
     price = None
@@ -268,7 +275,9 @@ def _period(history: History, first: date, last: date) -> Period:
     if gaps := history.gaps(start, stop):
         advice = "fill in the readings, or choose --from and --to so that the period has no gap"
         raise InputError(
-            Finding(where, f"has no readings on {dates_of(recorded.horizon, start, mask)}", advice)
+            Finding(
+                where, f"has no readings {describe_gaps(recorded.horizon, start, mask)}", advice
+            )
             for where, mask in gaps.items()
         )
     owners = {device.bus for device in recorded.devices}

@@ -31,7 +31,8 @@ MEMBERS_SHOWN = 20
     "--from",
     "first_day",
     metavar="DATE",
-    help="First day, e.g. 2016-08-15. Earlier days are history. Default: after two weeks.",
+    help="First day, e.g. 2016-08-15. Earlier days are history. Default: after two weeks, "
+    "or after half of the tables if they cover less than four weeks.",
 )
 @click.option("--to", "last_day", metavar="DATE", help="Last day, included. Default: the last one.")
 @click.option(

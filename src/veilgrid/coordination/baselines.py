@@ -402,9 +402,11 @@ def site_findings(sites: list[Site], base_mva: float | None = None) -> list[Find
                     else f"{worst * base_mva:.6g} {unit}"
                 )
                 when = f" in interval {missed.argmax()}" if length == site.interval_count else ""
+                is_fuse = what.startswith("limit of phase")
+                part = "fuse or import limit in contracts.csv" if is_fuse else f"device {device}"
                 findings.append(
                     Finding(
-                        f"site {site.name}, device {device}",
+                        f"site {site.name}, {part}",
                         f"{what} cannot be met: short by {short}{when}",
                         "plan with --best-effort to get as much as is possible",
                     )

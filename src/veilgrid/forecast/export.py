@@ -20,17 +20,18 @@ from veilgrid.forecast.outlook import (
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.forecast.rolling import (
     LOOK_AHEAD_HOURS,
-    SESSION_MARK,
     cut,
-    device_name,
     expand_sessions,
     extend,
+    has_daily_windows,
+    has_window,
     horizon_end,
     relax_unreachable,
 )
 from veilgrid.grid.network import Floats
+from veilgrid.grid.windows import Window, windows_in
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import csv_text
+from veilgrid.tables.reader import csv_text, several
 
 QUANTILES: Final = (0.1, 0.5, 0.9)
 QUANTILE_FILE: Final = "quantiles/forecast.csv"
@@ -100,7 +101,10 @@ def forecast_day(
     sessions = expand_sessions(history.scenario, start, end + round(HOURS_MAX / step))
     stop = horizon_end(sessions, end, LOOK_AHEAD_HOURS)
     stop = stop if hours is None else start + max(round(hours / step), 1)
-    warnings = history.check_history(first, 1, "--day")
+    warnings = history.check_history(first, 1, "the day to forecast" if day is None else "--day")
+    planned = _cut_with_windows(
+        history.scenario, start, stop, (first - history.first_day).days, warnings
+    )
 
     def padded(series: Mapping[SeriesKey, Floats]) -> dict[SeriesKey, Floats]:
         missing = np.full(max(stop - known, 0), np.nan)
@@ -112,7 +116,7 @@ def forecast_day(
         recorded,
         start,
         stop,
-        horizon=cut(extend(sessions, stop), start, stop),
+        horizon=planned,
         external=padded(history.external),
         prices_until=known,
     )
@@ -124,7 +128,7 @@ def forecast_day(
     warnings += [
         Finding(f"device {name}", "cannot reach its target, which was lowered") for name in relaxed
     ]
-    expected = replace(expected, name=f"{expected.name}-{first}", devices=_named_sessions(expected))
+    expected = replace(expected, name=f"{expected.name}-{first}")
     return DayForecast(
         day=first,
         outlook=replace(outlook, scenario=expected),
@@ -132,13 +136,44 @@ def forecast_day(
     )
 
 
-def _named_sessions(scenario: Scenario) -> tuple[Any, ...]:
-    """Give the first session of a device its name, and number any further ones."""
-    counts: dict[str, int] = {}
-    devices: list[Any] = list(scenario.devices)
-    for index, device in enumerate(devices):
-        if SESSION_MARK in device.name:
-            name = device_name(device.name)
-            counts[name] = counts.get(name, 0) + 1
-            devices[index] = replace(device, name=name + f" ({counts[name]})" * (counts[name] > 1))
-    return tuple(devices)
+def _cut_with_windows(
+    recorded: Scenario, start: int, stop: int, day: int, warnings: list[Finding]
+) -> Scenario:
+    """Cut out the horizon that begins ``day`` days after the tables do.
+
+    Daily windows stay daily, so the plan splits those that the horizon cuts. Each such cut and each
+    device that is left out adds a warning.
+    """
+    originals: tuple[Any, ...] = recorded.devices
+    always_open = tuple(
+        replace(device, window_start=start, window_end=stop) if has_window(device) else device
+        for device in originals
+    )
+    scenario = cut(extend(replace(recorded, devices=always_open), stop), start, stop)
+    sliced: tuple[Any, ...] = scenario.devices
+    repeats, devices, left_out = has_daily_windows(recorded), [], []
+    for original, device in zip(originals, sliced, strict=True):
+        if not has_window(device):
+            devices.append(device)
+            continue
+        is_daily = original.window_daily or repeats
+        begin, end = (
+            recorded.horizon.days_later(interval, day if is_daily else 0) - start
+            for interval in (original.window_start, original.window_end)
+        )
+        windows = windows_in(scenario.horizon, begin, end, is_daily=is_daily)
+        if not windows or not (is_daily or 0 <= begin < end <= stop - start):
+            left_out.append(device.name)
+            continue
+        is_daily = windows != (Window(begin, end),)
+        devices.append(replace(device, window_start=begin, window_end=end, window_daily=is_daily))
+        if any(window.before or window.after for window in windows):
+            problem = "the horizon cuts its daily window, so the plan splits its demand at the cut"
+            advice = "a horizon that starts and ends outside the window plans it as a whole"
+            warnings.append(Finding(f"device {device.name}", problem, advice))
+    if left_out:
+        problem = (
+            f"devices whose window is not within the horizon are left out: {several(left_out)}"
+        )
+        warnings.append(Finding("devices.csv", problem, "change --day or --hours to include them"))
+    return replace(scenario, devices=tuple(devices))

@@ -1,7 +1,7 @@
 """Open the recorded days of a scenario, find dates in them, and check that the history suffices."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import date, timedelta
 from pathlib import Path
 
@@ -17,7 +17,7 @@ from veilgrid.scenario.discovery import may_be_input
 from veilgrid.scenario.folders import bundled_scenarios, open_scenario
 from veilgrid.scenario.recording import Recording, read_forecast_tables, read_recording
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import several
+from veilgrid.tables.reader import Notes, several
 
 SHORT_HISTORY_DAYS = 7
 """A history of fewer days gets a warning."""
@@ -33,9 +33,12 @@ class History:
         Its measured series hold NaN in gaps.
     external
         Forecasts from other sources along the same time axis.
+    files
+        The name of the file that holds each measured series, if it was read from one.
     """
 
     scenario: Scenario
+    files: Mapping[SeriesKey, str] = field(default_factory=dict, repr=False)
     external: Mapping[SeriesKey, Floats] = field(default_factory=dict, repr=False)
 
     @property
@@ -76,7 +79,7 @@ class History:
             raise InputError([Finding(option, problem, advice)])
         first, errors, warnings = max(start - HISTORY_DAYS * per_day, 0), [], []
         for where, is_missing in self.gaps(first, start).items():
-            problem = f"has no readings on {dates_of(horizon, first, is_missing)}"
+            problem = f"has no readings {describe_gaps(horizon, first, is_missing)}"
             if (~is_missing).sum() < (least_days - 0.5) * per_day:
                 advice = f"add readings of the {HISTORY_DAYS} days before {day}, or change {option}"
                 errors.append(Finding(where, f"{problem}, which leaves too little history", advice))
@@ -91,6 +94,7 @@ class History:
     def gaps(self, start: int, stop: int) -> dict[str, NDArray[np.bool_]]:
         """Return, for each table with gaps, the intervals in which one of its columns has none."""
         columns: dict[str, list[str]] = {}
+        files: dict[str, dict[str, None]] = {}
         masks: dict[str, NDArray[np.bool_]] = {}
         for (table, column), values in measured_series(self.scenario).items():
             is_missing = np.ones(stop - start, bool)
@@ -98,18 +102,30 @@ class History:
             if is_missing.any():
                 name = table.rpartition("_")[0]
                 columns.setdefault(name, []).append(column)
+                files.setdefault(name, {})[self.files.get((table, column), f"table {name}")] = None
                 masks[name] = masks.get(name, is_missing) | is_missing
         if "load_q" in masks and np.array_equal(masks["load_q"], masks.get("load_p", ())):
             del masks["load_q"]
-        return {f"table {name}, column {several(columns[name])}": masks[name] for name in masks}
+        return {
+            f"{several(files[name])}, column {several(columns[name])}": masks[name]
+            for name in masks
+        }
 
 
-def dates_of(horizon: Horizon, start: int, mask: NDArray[np.bool_]) -> str:
-    """Name the dates of the marked intervals from ``start`` on."""
-    days = sorted({horizon.local_time(start + int(at)).date() for at in np.flatnonzero(mask)})
-    if len(days) > 2 and (days[-1] - days[0]).days == len(days) - 1:
-        return f"{days[0]} to {days[-1]}"
-    return several(map(str, days))
+def describe_gaps(horizon: Horizon, start: int, mask: NDArray[np.bool_]) -> str:
+    """Name the days or hours of the marked intervals from ``start`` on."""
+    edges = start + np.flatnonzero(np.diff(mask, prepend=False, append=False))
+    spans = []
+    for interval, following in edges.reshape(-1, 2).tolist():
+        begin, end = horizon.local_time(interval), horizon.local_time(following)
+        first, last = begin.date(), horizon.local_time(following - 1).date()
+        if f"{begin:%H%M}{end:%H%M}" == "00000000":
+            spans.append(f"on {first}" if first == last else f"from {first} to {last}")
+        elif first == last:
+            spans.append(f"on {first} from {begin:%H:%M} to {end:%H:%M}")
+        else:
+            spans.append(f"from {begin:%Y-%m-%d %H:%M} to {end:%Y-%m-%d %H:%M}")
+    return several(spans)
 
 
 def parse_date(value: str | date, option: str) -> date:
@@ -148,16 +164,18 @@ def open_history(
         if not (files and path and (path.is_dir() or path.suffix.lower() == ".xlsx")):
             open_scenario(source)  # This reports what is wrong with the path.
         recording = read_recording(files, days_ahead)
-    external = {}
+    scenario, external, notes = recording.scenario, {}, Notes()
+    series = measured_series(scenario)
     if forecasts is not None:
-        external = read_forecast_tables(_read_files(Path(forecasts)), recording.scenario)
-    series = measured_series(recording.scenario)
+        external = read_forecast_tables(_read_files(Path(forecasts)), scenario, series, notes)
+        warnings = [replace(note, where=f"--forecasts {note.where}") for note in notes.remarks]
+        scenario = replace(scenario, remarks=(*scenario.remarks, *warnings))
     gaps = {key: mask for key, mask in recording.gaps.items() if key in series}
     for (table, bus), mask in list(gaps.items()):
         if table == "load_p_mw":  # A reactive load may be derived from the active one.
             gaps["load_q_mvar", bus] = mask | gaps.get(("load_q_mvar", bus), mask)
     marked = {key: np.where(mask, np.nan, series[key]) for key, mask in gaps.items()}
-    return History(scenario=with_series(recording.scenario, marked), external=external)
+    return History(scenario=with_series(scenario, marked), files=recording.files, external=external)
 
 
 def _read_files(path: Path) -> dict[str, bytes]:

@@ -5,12 +5,14 @@ the rest of the program treats the scenario like any other. The members are list
 or, without that file, they are the columns of the load table.
 """
 
+import re
 from dataclasses import replace
 from typing import Final
 
 from veilgrid.grid.network import Branch, Bus, BusId
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
+from veilgrid.tables.diagnostics import meant
 
 NETWORK_FILES: Final = ("buses.csv", "branches.csv", "load_q_mvar.csv")
 """Files that a scenario without network data does not need."""
@@ -38,6 +40,24 @@ def infer_members(reading: PartialScenario) -> None:
         reading.buses = [
             Bus(name=BusId(name), kind="slack" if name == slack else "customer") for name in names
         ]
+        _warn_of_misspelt_members(reading, names)
+
+
+def _warn_of_misspelt_members(reading: PartialScenario, names: list[str]) -> None:
+    """Warn if the setting ``columns`` adds a member whose name resembles that of another."""
+
+    def numbering(name: str) -> list[str]:
+        # The members flat-1 and flat-2, or flat-a and flat-b, are neighbours and not misspellings.
+        return re.findall(r"\d+|(?<![^\W_])[^\W_]$", name.casefold())
+
+    mapped = [name for source in reading.sources.get(_LOADS, ()) for name in source.columns]
+    others = [name for name in names if name not in mapped]
+    for name in mapped:
+        similar = [other for other in others if numbering(other) == numbering(name)]
+        if suggestion := meant(name, similar):
+            where = f"{SETTINGS_FILE} section load, key columns"
+            advice = f"{suggestion} Then correct the name and remove that member's other series"
+            reading.notes.remark(where, f"adds {name} as a further member", advice)
 
 
 def connect_members(reading: PartialScenario) -> None:

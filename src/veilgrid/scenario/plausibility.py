@@ -224,13 +224,22 @@ def _check_duration(battery: Battery, where: str, notes: Notes) -> None:
         notes.remark(f"{where} charge_max_mw", problem, "in MW, not kW?")
 
 
+def _unit_advice(file: str, reading: PartialScenario) -> str:
+    """Suggest the next smaller unit for a table whose numbers are too large."""
+    unit = reading.files[file].unit.lower() if file in reading.files else ""
+    if unit not in ("kw", "kwh", "kvar"):
+        return IN_KW
+    smaller, stem = unit[1:], file.rpartition("_")[0]
+    return f"if figures are in {smaller.replace('w', 'W')}, call the file {stem}_{smaller}.csv"
+
+
 def _check_forecast(device: Any, limit: float, reading: PartialScenario) -> None:
     available, high = device.available_mw, device.p_max_mw
     peak, interval = float(available.max(initial=0.0)), int(available.argmax())
     here = reading.at("available_mw.csv", interval, device.name)
     if peak > limit:
         problem = f"is {peak:g} MW, more than any site has at this voltage, {limit:g} MW"
-        reading.notes.fault(here, problem, IN_KW)
+        reading.notes.fault(here, problem, _unit_advice("available_mw.csv", reading))
     elif peak > 1.01 * high:
         problem = f"peaks at {shown_power(peak)}, above p_max_mw, {shown_power(high)}"
         reading.notes.remark(here, problem, "the forecast counts, p_max_mw does not cut it")
@@ -242,7 +251,7 @@ def _check_loads(file: str, values: Floats, network: Network, reading: PartialSc
     total = float(np.median(np.abs(values).sum(axis=0)))
     for bus, own, limit in zip(network.buses, values, limits, strict=True):
         size = np.abs(own)
-        if _counts_up(own):
+        if _counts_up(own) and not _is_declared_per_row(file, str(bus.name), reading):
             problem = "never falls and began long before, as a meter's register does"
             advice = "to use differences, write cumulative = true under [[load]] in scenario.toml"
             reading.notes.fault(reading.at(file, 0, str(bus.name)), problem, advice)
@@ -253,11 +262,21 @@ def _check_loads(file: str, values: Floats, network: Network, reading: PartialSc
         if len(above):
             problem = f"is {own[above[0]]:g} MW, more than any site has at this voltage, {limit:g}"
             here = reading.at(file, int(above[0]), str(bus.name))
-            reading.notes.fault(here, problem + likewise(len(above) - 1), IN_KW)
+            reading.notes.fault(
+                here, problem + likewise(len(above) - 1), _unit_advice(file, reading)
+            )
         elif usual and 0 < len(high) <= 0.1 * len(own):
             problem = f"is {shown_power(own[high[0]])}, the bus has {shown_power(usual)} usually"
             here = reading.at(file, int(high[0]), str(bus.name))
             reading.notes.remark(here, problem, "right, or a slip of the decimal point?")
+
+
+def _is_declared_per_row(file: str, bus: str, reading: PartialScenario) -> bool:
+    """Return whether ``cumulative = false`` applies to the series of a bus."""
+    return any(
+        source.cumulative is False and (not source.columns or bus in source.columns)
+        for source in reading.sources.get(file, ())
+    )
 
 
 def _counts_up(values: Floats) -> bool:
@@ -315,8 +334,7 @@ def _check_voltages(parts: dict[str, Any], reading: PartialScenario) -> None:
     names = [str(each.name) for each in network.buses]
     voltage = float(np.sqrt(max(squared[bus, interval], 0.0)))
     load = shown_power(float(parts["load_p_mw"][culprit, interval]))
-    is_in_kw = reading.files["load_p_mw.csv"].unit.lower() == "kw"
-    unit = "if figures are in W, call the file load_p_w.csv" if is_in_kw else IN_KW
+    unit = _unit_advice("load_p_mw.csv", reading)
     reading.notes.fault(
         reading.at("load_p_mw.csv", int(interval), names[culprit]),
         f"is {load}; the loads of this interval put bus {names[int(bus)]} at {voltage:.2f} pu: no "

@@ -20,10 +20,12 @@ from veilgrid.scenario.downloads.series import Column, PartTable
 from veilgrid.scenario.downloads.sources import TARIFF, Source
 from veilgrid.scenario.load import _begin, _read_tables
 from veilgrid.scenario.partial import PartialScenario
+from veilgrid.scenario.plausibility import OVERSIZE
 from veilgrid.scenario.resample import ROW_COLUMNS
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.timestamps import daily, parse_times
 from veilgrid.tables.reader import Notes, Table, Wanted, told_once
+from veilgrid.tables.units import shown_power
 
 MEASURED_FILES: Final = {
     "load_p_mw.csv": "MW",
@@ -35,6 +37,8 @@ MEASURED_FILES: Final = {
 
 _DAY: Final = 1440
 _INTERVAL_COUNT_MAX: Final = 1_000_000
+_FORECAST_EXCESS: Final = 10.0
+"""An external forecast that exceeds the highest reading by this factor gets a warning."""
 _NO_READING: Final = re.compile(r"|[-–]+|nan|n/?[ae]|null|none|unknown|unavailable", re.IGNORECASE)
 _SUPERSEDED: Final = re.compile(
     "holds only once|cuts the daily window|lie outside the|each holds until"
@@ -51,6 +55,7 @@ class Recording:
 
     scenario: Scenario
     gaps: Gaps = field(default_factory=dict, repr=False)
+    files: Mapping[tuple[str, str], str] = field(default_factory=dict, repr=False)
 
 
 class _Extent(NamedTuple):
@@ -85,6 +90,7 @@ class _GapReader(PartialScenario):
     """A reader that takes missing rows and empty cells of measured series as gaps."""
 
     gaps: Gaps = field(default_factory=dict)
+    series_files: dict[tuple[str, str], str] = field(default_factory=dict)
 
     def _read_source(
         self, file: str, source: Source, own: File, wanted: Wanted, needed: Sequence[str]
@@ -119,13 +125,14 @@ class _GapReader(PartialScenario):
             if file in self.files and self.files[file].name == table.file and not has_own_rule:
                 for name in columns:
                     plain = Column(table, self.places.get(table.file), name)
-                    masks = map(_mark_gaps, self.parts.get((table.file, name), [plain]))
+                    parts = self.parts.get((table.file, name), [plain])
+                    key, masks = (file.removesuffix(".csv"), name), map(_mark_gaps, parts)
+                    self.series_files[key] = parts[0].table.file
                     is_night = any(
                         one.where == table.file and "for the night" in one.problem
                         for one in self.notes.remarks
                     )
                     if (found := [mask for mask in masks if mask.any()]) and not is_night:
-                        key = (file.removesuffix(".csv"), name)
                         self.gaps.setdefault(key, np.logical_or.reduce(found))
         return super().values(table, columns, rule)
 
@@ -151,23 +158,25 @@ def read_recording(files: Mapping[str, bytes], days_ahead: int = 0) -> Recording
         raise ScenarioError(told_once(reader.notes.findings))
     remarks = [one for one in reader.notes.remarks if not _SUPERSEDED.search(one.problem)]
     scenario = Scenario(**parts, remarks=tuple(told_once(remarks)))
-    return Recording(scenario=scenario, gaps=reader.gaps)
+    return Recording(scenario=scenario, gaps=reader.gaps, files=reader.series_files)
 
 
 def read_forecast_tables(
-    files: Mapping[str, bytes], scenario: Scenario
+    files: Mapping[str, bytes],
+    scenario: Scenario,
+    readings: Mapping[tuple[str, str], Floats],
+    notes: Notes,
 ) -> dict[tuple[str, str], Floats]:
     """Read external forecasts, which are named like the measured tables.
 
     The result is by table and column, along the scenario's time axis, with NaN where a table has no
-    value.
+    value. Warnings go to ``notes``, among them values that are far above the ``readings``.
 
     Raises
     ------
     ScenarioError
         If there is no such table, or a table breaks a rule.
     """
-    notes = Notes()
     reader = _GapReader(found_files(files, tuple(MEASURED_FILES), notes), notes)
     reader.horizon = scenario.horizon
     if not reader.files:
@@ -194,9 +203,27 @@ def read_forecast_tables(
         )
         for name, row in zip(present, () if values is None else values, strict=False):
             series[key, name] = np.where(reader.gaps.get((key, name), False), np.nan, row)
+            peak = int(np.abs(row).argmax())
+            if problem := _excess(scenario, (key, name), abs(row[peak]), readings[key, name]):
+                advice = "check the unit in the name of the file or column; the value is used"
+                notes.remark(reader.at(file, peak, name), problem, advice)
     if notes.findings:
         raise ScenarioError(told_once(notes.findings))
+    notes.remarks[:] = [note for note in notes.remarks if not _SUPERSEDED.search(note.problem)]
     return series
+
+
+def _excess(scenario: Scenario, key: tuple[str, str], peak_mw: float, readings: Floats) -> str:
+    """Describe a forecast far above the plant's rating or the readings; empty if it is not."""
+    plants = [device for device in scenario.devices if key == ("available_mw", device.name)]
+    rating = getattr(plants[0], "p_max_mw", math.inf) if plants else math.inf
+    highest = float(np.abs(np.nan_to_num(readings)).max())
+    if 0.0 < rating < math.inf:
+        is_excessive, reference = peak_mw > OVERSIZE * rating, f"rating of {shown_power(rating)}"
+    else:
+        is_excessive = peak_mw > _FORECAST_EXCESS * highest > 0.0
+        reference = f"highest reading of {shown_power(highest)}"
+    return f"is {shown_power(peak_mw)}, far above the {reference}" if is_excessive else ""
 
 
 def _fields(reading: PartialScenario) -> dict[str, Any]:

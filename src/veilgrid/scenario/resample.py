@@ -51,6 +51,8 @@ class Timing:
     is_price, is_solar, is_cumulative
         Prices may have a row only where they change, and a solar forecast may omit the night. The
         rows of a cumulative table are readings of a register.
+    is_register_guessed
+        Whether the table is cumulative only because its values never fall.
     missing
         The user's rule for times without a value; empty for the default.
     zone
@@ -67,6 +69,7 @@ class Timing:
     is_price: bool
     is_solar: bool
     is_cumulative: bool
+    is_register_guessed: bool = False
     missing: str
     zone: tzinfo
     advice: Callable[[str], str]
@@ -326,7 +329,12 @@ class _Placer:
             return uneven
         if where is None and self.timing.is_cumulative:
             problem = "lacks register readings for a part of the horizon, or at its start or end"
-            attempt.fault(self.table.file, problem, "download a longer period")
+            advice = "download a longer period"
+            if self.timing.is_register_guessed:
+                problem = f"is read as a meter register because it never falls, but {problem}"
+                setting = self.timing.advice("write cumulative = false")
+                advice += f"; if each value is the energy of its own row, {setting}"
+            attempt.fault(self.table.file, problem, advice)
         self.notes.findings += attempt.findings
         self.notes.remarks += attempt.remarks
         return where
@@ -405,7 +413,7 @@ class _Placer:
             notes.remark(file, f"{outside} of {len(self.texts)} rows lie outside the horizon")
 
         def named(interval: int) -> str:
-            return horizon.local_time(interval).isoformat(" ", "minutes")
+            return self._clock(interval * horizon.interval_minutes).isoformat(" ", "minutes")
 
         begins = self._begins(inside)
         if (np.diff(begins) < self.length - 1e-6).any():
@@ -415,7 +423,10 @@ class _Placer:
                 "add the missing rows",
             )
             return None
-        found = _covering(file, begins, self.length, horizon, notes, named)
+        gap_advice = "add the missing rows"
+        if not self.timing.is_price:
+            gap_advice += self.timing.advice(', or count them as 0 with missing = "zero"')
+        found = _covering(file, begins, self.length, horizon, notes, named, gap_advice)
         return None if found is None else Placed.of(self.table, inside.at[found], self.length)
 
     def _spans(self, rows: _Rows, *, is_sparse: bool) -> tuple[Floats, Floats]:
@@ -533,10 +544,12 @@ def _covering(
     horizon: Horizon,
     notes: Notes,
     named: Callable[[int], str],
+    gap_advice: str = "",
 ) -> Integers | None:
     """Return the rows of equal length for each interval, (interval, row), as indices of ``begins``.
 
-    ``named`` writes an interval as the file does.
+    ``named`` formats an interval for messages. ``gap_advice`` replaces the usual advice if rows are
+    missing although the table reaches the end of the horizon.
     """
     step, count = horizon.interval_minutes, horizon.interval_count
     each = max(1, round(step / length))
@@ -556,7 +569,7 @@ def _covering(
         absent = several(map(named, np.flatnonzero(~is_there).tolist()))
         problem = f"{is_there.sum()} of {count} intervals are there, missing: {absent}"
         advice = "give every interval one row, or correct interval_count in scenario.toml"
-        notes.fault(file, problem, advice)
+        notes.fault(file, problem, gap_advice if gap_advice and is_there[-1] else advice)
         return None
     if length > step:
         notes.remark(

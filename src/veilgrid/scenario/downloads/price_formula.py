@@ -12,6 +12,11 @@ from veilgrid.tables.units import factor, unit_of
 
 FORMULA_KEYS: Final = ("factor", "markup", "fees", "vat")
 EXAMPLE: Final = 'buy = { markup = "2 ct/kWh", fees = "15 ct/kWh", vat = "19 %" }'
+UNUSUAL_PRICE_PER_KWH: Final = {
+    **dict.fromkeys(("EUR", "USD", "GBP", "CHF", "AUD", "CAD"), 1.0),
+    **dict.fromkeys(("CNY", "DKK", "SEK", "NOK", "PLN"), 8.0),
+}
+"""By currency, the fee or fixed price from which cents were probably meant."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +52,17 @@ def read_formula(
         except ValueError as expected:
             advice = f"for example {EXAMPLE}"
             notes.fault(here, f"is {str(value)[:40]!r}, expected {expected}", advice)
+        if key in ("markup", "fees") and key in values:
+            warn_of_high_price(here, values[key] / 1000, settings.get("currency", "EUR"), notes)
     return PriceFormula(**values)
+
+
+def warn_of_high_price(where: str, per_kwh: float, currency: str, notes: Notes) -> None:
+    """Warn of a fee or fixed price that is far above usual retail prices."""
+    if abs(per_kwh) >= UNUSUAL_PRICE_PER_KWH.get(currency.upper(), math.inf):
+        problem = f"is read as {per_kwh:g} {currency}/kWh, which is unusually high"
+        advice = f'if hundredths are meant, write "{per_kwh / 100:g} {currency}/kWh"'
+        notes.remark(where, problem, advice)
 
 
 def _share(key: str, raw: Any) -> float:

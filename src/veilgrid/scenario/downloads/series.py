@@ -83,6 +83,7 @@ def read_part(
         is_price=is_price,
         is_solar=raw.table == FORECASTS,
         is_cumulative=part.is_cumulative,
+        is_register_guessed=part.is_cumulative and raw.source.cumulative is None,
         missing=raw.source.missing,
         zone=horizon.zone if horizon else UTC,
         advice=raw.advice,

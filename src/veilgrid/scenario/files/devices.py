@@ -164,7 +164,8 @@ def _read(text: str, wanted: object, horizon: Horizon | None, after: int) -> tup
         return bool(answer), "" if answer is not None else f"is {shown(text)}", "1 = yes, 0 = no"
     if wanted is int and ":" in text:
         found = 0 if horizon is None else interval_at(text, horizon, after)
-        return (0, found, "e.g. 18 or 18:00") if isinstance(found, str) else (found, "", "")
+        advice = "write a time such as 18:00; a number without a colon counts intervals, not hours"
+        return (0, found, advice) if isinstance(found, str) else (found, "", "")
     value, problem = number(text)
     if not problem and wanted is int:
         if value != int(value):
