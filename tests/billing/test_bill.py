@@ -187,3 +187,36 @@ def test_a_member_verifies_its_statement(files, tmp_path):
     assert invoke(verify, path, "--json")[1]["problems"] == [
         "the amount total is 0.64, but should be 0.63"
     ]
+
+
+@pytest.mark.parametrize(
+    ("frame", "options", "expected"),
+    [
+        (june(2), {"members": pd.DataFrame({"member": june(1).columns})}, []),
+        (june(2).assign(anna=262.0), {}, ["readings column anna"]),
+        (june(2), {"network_fee": "2 EUR/kWh"}, ["--network-fee"]),
+    ],
+)
+def test_only_doubtful_input_gives_a_warning(frame, options, expected):
+    remarks = bill_of(frame, **options).remarks
+    assert [remark.where for remark in remarks if remark.where != "tariff"] == expected
+
+
+def test_the_unit_in_the_file_name_takes_precedence_with_a_warning(files):
+    result = bill_of(files[0], unit="Wh")
+    assert result.members["supplied_kwh"].sum() == 180
+    assert "--unit" in [remark.where for remark in result.remarks]
+    assert "--unit" not in [remark.where for remark in bill_of(files[0], unit="kwh").remarks]
+
+
+def test_a_correction_changes_the_terms_only_on_request(files, tmp_path):
+    arguments = [*files, "--community-price", PRICE, "--out", tmp_path / "bills", "--json"]
+    (tmp_path / "m.csv").write_text("member,start\nanna,2026-06-16\nben,\ncafe,\nschool,\n")
+    terms = ["--vat", 20, "--members", tmp_path / "m.csv"]
+    invoke(bill_command, *arguments, *terms)
+    with pytest.raises(InputError, match=r"--vat was 20 % and is now 0 %.*differs for anna"):
+        invoke(bill_command, *arguments)
+    assert not list(tmp_path.rglob("correction-*"))
+    june().assign(ben=1.0).to_csv(files[0], index_label="time")
+    assert invoke(bill_command, *arguments, *terms)[1]["revision"] == 1
+    assert invoke(bill_command, *arguments, "--change-terms")[1]["revision"] == 2

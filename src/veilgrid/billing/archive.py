@@ -132,6 +132,52 @@ def close_period(
     return ClosedBill(bill, folder, is_new=True)
 
 
+def check_same_terms(terms: BillingTerms, archive: Path) -> None:
+    """Check that a period, if it is closed, was billed on these terms.
+
+    A correction is permanent, so a forgotten option must not cause one.
+
+    Raises
+    ------
+    InputError
+        With each term that differs from the bill in force.
+    """
+    folder = archive / terms.period()
+    if not folder.exists():
+        return
+    closed = load_period(folder)
+    if changes := _changed_terms(closed.bill.terms, terms):
+        problem = f"was closed on other terms: {'; '.join(changes)}"
+        advice = "repeat the earlier options, or add --change-terms to correct the terms as well"
+        raise InputError([Finding(str(closed.folder), problem, advice)])
+
+
+def _changed_terms(old: BillingTerms, new: BillingTerms) -> list[str]:
+    def options(terms: BillingTerms) -> dict[str, str]:
+        return {
+            "--name": repr(terms.community),
+            "--key": terms.key,
+            "--community-price": f"{terms.community_price:.10g} {terms.currency}/kWh",
+            "--network-fee": f"{terms.network_fee:.10g} {terms.currency}/kWh",
+            "--membership-fee": f"{terms.membership_fee:.10g} {terms.currency}",
+            "--vat": f"{terms.vat_percent:.10g} %",
+            "--zone": terms.horizon.time_zone or "not given",
+            "the interval": f"{terms.horizon.interval_minutes} minutes",
+        }
+
+    before, now = options(old), options(new)
+    changes = [
+        f"{name} was {before[name]} and is now {now[name]}"
+        for name in before
+        if before[name] != now[name]
+    ]
+    if (old.buy, old.sell) != (new.buy, new.sell):
+        changes.append("the prices of --tariff differ")
+    if names := sorted({member.name for member in set(old.members) ^ set(new.members)}):
+        changes.append(f"the membership or share (--members) differs for {several(names)}")
+    return changes
+
+
 def _span(terms: BillingTerms) -> list[datetime]:
     horizon = terms.horizon
     return [horizon.local_time(at).astimezone(UTC) for at in (0, horizon.interval_count)]

@@ -21,7 +21,7 @@ from veilgrid.tables.units import stem_and_unit, unit_of, written
 _GAP: Final = re.compile(r"|-|–|n/?a|#n/a|nan|null", re.IGNORECASE)
 _REGISTER_ROWS_MIN: Final = 20
 _USUAL_KW: Final = (0.005, 50.0)
-"""A community whose median member lies outside this range of average power gets a warning."""
+"""A member whose average power lies outside this range gets a warning."""
 _UNIT_ADVICE: Final = "end the file's name with its unit, as in readings_kwh.csv"
 
 
@@ -44,11 +44,15 @@ def raise_errors(notes: Notes) -> None:
         raise InputError(told_once(notes.findings))
 
 
-def readings_file(name: str, data: bytes, unit: str = "") -> File:
-    """Return a file with the given unit, or else with the unit that its name contains."""
+def readings_file(name: str, data: bytes, unit: str = "", notes: Notes | None = None) -> File:
+    """Return a file with the unit that its name contains, or else with the given unit."""
     words = re.split(r"[\W_]+", name)[1:]
     units = {written(stem_and_unit(f"readings_{word}")[1]) for word in words} - {""}
-    return File(name, data, unit or (units.pop() if len(units) == 1 else ""))
+    stated = units.pop() if len(units) == 1 else ""
+    if stated and unit and unit_of(stated) != unit_of(unit) and notes is not None:
+        problem = f"is {unit}, but is not used because the name of {name} states {stated}"
+        notes.remark("--unit", problem, "rename the file if its name is wrong")
+    return File(name, data, stated or unit)
 
 
 def read_header(file: File) -> Table:
@@ -183,12 +187,26 @@ def check_plausible(
 
 
 def warn_of_unusual_size(readings: Readings, hours: float, notes: Notes) -> None:
-    """Warn if the typical member is a thousand times larger or smaller than a household."""
-    columns = [np.abs(one) for one in readings.net_kwh.values() if np.nan_to_num(one).any()]
-    typical_kw = float(np.median([float(np.nanmean(one)) for one in columns] or [0.0])) / hours
-    if columns and not _USUAL_KW[0] <= typical_kw <= _USUAL_KW[1]:
+    """Warn of members that are far larger or smaller than a household; once if most of them are."""
+    means_kw = {
+        name: float(np.nanmean(np.abs(net_kwh))) / hours
+        for name, net_kwh in readings.net_kwh.items()
+        if np.nan_to_num(net_kwh).any()
+    }
+    low, high = _USUAL_KW
+    typical_kw = float(np.median(list(means_kw.values()) or [low]))
+    if not low <= typical_kw <= high:
         problem = f"gives the median member an average power of {typical_kw:.3g} kW"
         notes.remark(readings.file, problem, "check that the unit is right")
+        return
+    for name, mean_kw in means_kw.items():
+        if not low <= mean_kw <= high:
+            problem = (
+                f"has an average power of {mean_kw:.3g} kW, while the median member has "
+                f"{typical_kw:.3g} kW"
+            )
+            advice = f"if this column has another unit, state it in the header, as in {name} [Wh]"
+            notes.remark(f"{readings.file} column {name}", problem, advice)
 
 
 def _is_register(values: Floats, hours: float) -> bool:

@@ -31,6 +31,7 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import File
+from veilgrid.scenario.downloads.price_formula import warn_of_high_price
 from veilgrid.tables.reader import Notes, meant, told_once
 from veilgrid.tables.units import unit_of
 
@@ -103,7 +104,7 @@ def bill(
     notes = Notes()
     _check_options(key, vat_percent, power_max_kw, parties, unit)
     currency = terms_input.currency_of(community_price, currency)
-    file = readings_file(*_content(readings, "readings"), unit)
+    file = readings_file(*_content(readings, "readings"), unit, notes)
     header = read_header(file)
     days = _day(first_day, "--from"), _day(last_day, "--to")
     horizon = infer_horizon(header, zone, *days, notes)
@@ -130,6 +131,8 @@ def bill(
         vat_percent=float(vat_percent),
         power_max_kw=float(power_max_kw),
     )
+    warn_of_high_price("--community-price", terms.community_price, currency, notes)
+    warn_of_high_price("--network-fee", terms.network_fee, currency, notes)
     warn_of_unusual_size(table, horizon.hours, notes)
     if meter is not None and np.abs(meter).max() > power_max_kw * horizon.hours * len(roster):
         notes.fault(table.file, "has substation readings above the limit of all members together")
@@ -164,7 +167,7 @@ def read_own_readings(
     InputError
         With every error in the table.
     """
-    file = readings_file(*_content(source, "readings"), unit)
+    file = readings_file(*_content(source, "readings"), unit, notes)
     columns = meter_columns(read_header(file), notes)
     names = {name: name for name in members}
     others = {member.name for member in terms.members} | {SUBSTATION}

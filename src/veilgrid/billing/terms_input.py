@@ -27,7 +27,7 @@ _HARD_PRICE_MAX: Final = 10.0
 """No typical price per kWh is higher than this in one of the hard currencies."""
 _PRICE_MAX: Final = 50_000.0
 _MEMBER_COLUMNS: Final = {
-    "name": ("member", "site", "bus", "participant", "mitglied"),
+    "member": ("name", "site", "bus", "participant", "mitglied"),
     "share": ("shares", "weight", "key", "anteil"),
     "start": ("joins", "joined", "from", "first day", "eintritt"),
     "end": ("leaves", "left", "to", "until", "last day", "austritt"),
@@ -121,14 +121,19 @@ def read_members(file: File, horizon: Horizon, notes: Notes) -> list[Member]:
     InputError
         With all errors in the table.
     """
-    wanted = Wanted(required=("name",), optional=("share", "start", "end"), also=_MEMBER_COLUMNS)
+    wanted = Wanted(
+        required=("member",),
+        optional=("share", "start", "end"),
+        texts=("member",),
+        also=_MEMBER_COLUMNS,
+    )
     table = read_table(file.name, file.data, wanted, notes)
     if table is None:
         raise InputError(notes.findings)
     check_strangers(table, tuple(_MEMBER_COLUMNS), notes)
     members: dict[str, Member] = {}
     for row in table.rows:
-        name = row.cells["name"]
+        name = row.cells["member"]
         if not name or name in members:
             problem = f"repeats {name}" if name else "is empty"
             notes.fault(table.at(row.line, "member"), problem, "give each member one row")

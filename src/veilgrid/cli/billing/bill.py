@@ -10,6 +10,7 @@ from rich.table import Table
 from rich.text import Text
 
 from veilgrid.billing import run
+from veilgrid.billing.archive import check_same_terms
 from veilgrid.billing.sharing import KEYS
 from veilgrid.billing.statements import Bill
 from veilgrid.billing.terms import POWER_MAX_KW
@@ -91,9 +92,16 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     type=click.Path(file_okay=False, path_type=Path),
     help="Archive folder. Closes the period and writes statements, or a correction.",
 )
+@click.option(
+    "--change-terms",
+    is_flag=True,
+    help="Allow the correction of a closed period to change its prices, fees, key or members.",
+)
 @click.option("--seed", type=int, help="With --parties: run reproducibly in one process.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def bill(out: Path | None, as_json: bool, parties: int | None, **options: Any) -> int:
+def bill(
+    out: Path | None, as_json: bool, parties: int | None, change_terms: bool, **options: Any
+) -> int:
     """Bill the members of an energy community from their meter readings.
 
     READINGS has a time column and each member's net demand; feed-in is negative. Its name or its
@@ -103,6 +111,8 @@ def bill(out: Path | None, as_json: bool, parties: int | None, **options: Any) -
     tell(result.remarks)
     folder, message = None, "This is a preview. Add --out DIR to close the period."
     if out is not None:
+        if not change_terms:
+            check_same_terms(result.terms, out)
         closed = save_bill(result, out)
         result, folder = closed.bill, closed.folder
         if not closed.is_new:
