@@ -75,3 +75,22 @@ def test_a_small_run_imports_neither_a_compiler_nor_other_schemes() -> None:
     )
     assert done.returncode == 0, done.stderr
     assert set(json.loads(done.stdout.splitlines()[-1])).isdisjoint(UNNEEDED)
+
+
+@pytest.mark.parametrize(
+    ("module", "unneeded"),
+    [
+        ("cli.deploy.up", {"numpy"}),
+        ("deploy.node.main", {"pandas", "pyarrow"}),
+        ("cli.deploy.devices", {"numba", "plotly"}),
+    ],
+    ids=["supervisor", "site", "devices"],
+)
+def test_the_processes_of_a_member_do_not_import_large_libraries_that_they_do_not_use(
+    module: str, unneeded: set[str]
+) -> None:
+    program = f"import sys, veilgrid.{module}; print(*sys.modules)"
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=300, check=True
+    )
+    assert unneeded.isdisjoint(done.stdout.split())

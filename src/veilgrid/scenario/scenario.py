@@ -16,6 +16,7 @@ from veilgrid.grid.contract import charged, charges_of, traded_sell
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Device
 from veilgrid.grid.site_rules import build_site
+from veilgrid.scenario import BUNDLED_DAY as BUNDLED_DAY
 from veilgrid.scenario._save import written
 from veilgrid.scenario.content import Content
 from veilgrid.scenario.discovery import concerns, may_be_input
@@ -24,9 +25,6 @@ from veilgrid.tables.reader import told_once
 
 if TYPE_CHECKING:
     import pandas as pd
-
-BUNDLED_DAY = "simbench-rural-2016-01-18"
-"""Name of the bundled scenario that commands take when none is given."""
 
 
 class ReadableFile(Protocol):

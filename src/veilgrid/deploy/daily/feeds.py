@@ -11,7 +11,6 @@ from typing import Any, Final, NamedTuple
 from xml.etree import ElementTree as ET
 
 import numpy as np
-import pandas as pd
 
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -101,6 +100,8 @@ def timestamp(text: str) -> float:
 
 def duration_s(text: str) -> float:
     """Return the seconds of an ISO 8601 duration; ``P9999Y`` stands for no end."""
+    import pandas as pd  # Too large for a site process, which never reads a feed.
+
     if text.startswith("P9999Y"):
         return math.inf
     short = re.sub(r"^P(0Y)?(0M)?", "P", text)
