@@ -12,6 +12,13 @@ from veilgrid.secret import Randomness
 from veilgrid.signature import Signs
 
 
+class _LowBitLiar(Liar):
+    """Flips the lowest bit. The highest one would give a non-canonical element, which is proof."""
+
+    def _flipped(self, octets: bytes) -> bytes:
+        return bytes([octets[0] ^ 1]) + octets[1:] if octets else octets
+
+
 def tampering(
     me: NodeId,
     arguments: MemberArguments,
@@ -22,7 +29,7 @@ def tampering(
 ) -> Machine:
     """A party that flips a bit of what it says in one round, and signs that."""
     member = build_member(me, arguments, records, randomness, signer, verify_keys)
-    return Liar(member, member, random.Random(1), 5, two_faced=False)
+    return _LowBitLiar(member, member, random.Random(1), 5, two_faced=False)
 
 
 def silent(
