@@ -22,7 +22,7 @@ Command = Callable[..., None]
 
 @click.group(name="import")
 def import_() -> None:
-    """Make a scenario folder from another format."""
+    """Import a scenario from SimBench or pandapower."""
 
 
 def _shared_options(command: Command) -> Command:

@@ -49,9 +49,19 @@ class _Source(NamedTuple):
 
 @click.command(epilog=_EXAMPLES)
 @click.argument("run", metavar="RUN", type=click.Path(path_type=Path))
-@click.option("--mqtt", metavar="HOST[:PORT]", help="Broker. Port 1883, TLS 8883.")
-@click.option("--http", metavar="HOST:PORT", help="Answer devices there; needs --token-file.")
-@click.option("--token-file", type=click.Path(path_type=Path), help="Its first line is the token.")
+@click.option(
+    "--mqtt", metavar="HOST[:PORT]", help="MQTT broker. Default port: 1883, or 8883 with TLS."
+)
+@click.option(
+    "--http",
+    metavar="HOST:PORT",
+    help="Address on which to serve devices over HTTP; needs --token-file.",
+)
+@click.option(
+    "--token-file",
+    type=click.Path(path_type=Path),
+    help="File whose first line is the HTTP access token.",
+)
 @click.option("--site", "sites", multiple=True, help="Serve only this site; may be repeated.")
 @click.option(
     "--reports",
@@ -62,17 +72,22 @@ class _Source(NamedTuple):
 @click.option(
     "--password-file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="With the user's password in its first line.",
+    help="File whose first line is the broker's password.",
 )
 @click.option(
     "--authority",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Certificate authority of the broker; turns TLS on.",
+    help="CA certificate of the broker; enables TLS.",
 )
 @click.option("--prefix", default=PREFIX, show_default=True, help="Prefix of all topics.")
-@click.option("--discovery", default=DISCOVERY, show_default=True, help="Home Assistant's prefix.")
+@click.option(
+    "--discovery",
+    default=DISCOVERY,
+    show_default=True,
+    help="Topic prefix of Home Assistant discovery.",
+)
 @click.option("--once", is_flag=True, help="Publish, wait two seconds for reports, and end.")
-@click.option("--seed", type=int, help="Accepted by every verb; nothing here is random.")
+@click.option("--seed", type=int, help="Ignored: this command uses no randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end.")
 def devices(
     run: Path,
@@ -92,9 +107,9 @@ def devices(
 ) -> None:
     """Serve the set-points, prices and limits of RUN by MQTT or HTTP, and receive device reports.
 
-    RUN is a folder that `veilgrid run --out` wrote: then it ends with the planned day. Or it is
-    the file of a process of sites that plans every day, whose plans it follows until Ctrl-C. Home
-    Assistant finds the devices by itself.
+    If RUN is a folder written by `veilgrid run --out`, the command exits at the end of that day.
+    If it is the configuration file of a site process that plans every day, the command follows
+    its plans until Ctrl-C. Home Assistant discovers the devices automatically.
     """
     if mqtt is None and http is None:
         raise InputError([Finding("--mqtt, --http", "one of them is needed")])

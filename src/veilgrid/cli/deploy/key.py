@@ -15,24 +15,30 @@ from veilgrid.deploy.settings import ROLES, ProcessEntry, Role, read_settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import VALID_DAYS, check_name, write_public
 
-_SEED_HELP = "Accepted by every verb; keys are never repeatable."
+_SEED_HELP = "Ignored: keys always come from system randomness."
 _FOLDER = click.Path(exists=True, file_okay=False, path_type=Path)
 _SIGNAL = "send SIGHUP to the processes that run, so that they take them up"
 
 
 @click.group()
 def key() -> None:
-    """Make keys of a deployment, replace them while processes run, look at them."""
+    """Create and inspect the keys of a deployment, and rotate them while it runs."""
 
 
 @key.command()
 @click.argument("folder", metavar="DIR", type=_FOLDER)
 @click.argument("node")
-@click.option("--role", type=click.Choice(ROLES), required=True, help="Of the new process.")
-@click.option("--host", default="127.0.0.1", help="Where it listens. Default: 127.0.0.1.")
-@click.option("--port", type=int, help="Where it listens; without, it only dials.")
-@click.option("--bus", "buses", multiple=True, help="A site that it runs; may be repeated.")
-@click.option("--valid-days", default=float(VALID_DAYS), help="Of the certificate. Default: 30.")
+@click.option("--role", type=click.Choice(ROLES), required=True, help="Role of the new process.")
+@click.option("--host", default="127.0.0.1", help="Address to listen on. Default: 127.0.0.1.")
+@click.option("--port", type=int, help="Port to listen on; without one, it only connects out.")
+@click.option(
+    "--bus", "buses", multiple=True, help="Bus of a site that the process runs; may be repeated."
+)
+@click.option(
+    "--valid-days",
+    default=float(VALID_DAYS),
+    help="Validity of the certificate in days. Default: 30.",
+)
 @click.option("--seed", type=int, help=_SEED_HELP)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def new(
@@ -46,7 +52,7 @@ def new(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Add the process NODE to the deployment in DIR: keys, its file, its entry."""
+    """Add the process NODE to the deployment in DIR, with its keys and configuration file."""
     _check_days(valid_days)
     check_name("node", node)
     entry = ProcessEntry(node=node, role=role, verify_key="", host=host, port=port, buses=buses)
@@ -64,8 +70,12 @@ def new(
 @key.command()
 @click.argument("folder", metavar="DIR", type=_FOLDER)
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
-@click.option("--signature", is_flag=True, help="Also a new signature key; name the processes.")
-@click.option("--valid-days", default=float(VALID_DAYS), help="Of the certificates. Default: 30.")
+@click.option("--signature", is_flag=True, help="Also replace the signing key; needs NODE.")
+@click.option(
+    "--valid-days",
+    default=float(VALID_DAYS),
+    help="Validity of the certificates in days. Default: 30.",
+)
 @click.option("--seed", type=int, help=_SEED_HELP)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def rotate(
@@ -76,7 +86,7 @@ def rotate(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Give processes new TLS keys and certificates: all, or each NODE."""
+    """Issue new TLS keys and certificates to each NODE, or to all processes."""
     _check_days(valid_days)
     if signature and not nodes:
         advice = "a new signature key is a new identity: do it for one process at a time"
@@ -100,7 +110,7 @@ def rotate(
     "--step",
     type=click.Choice(["introduce", "switch", "retire"]),
     required=True,
-    help="One of three; processes take up their files between two of them.",
+    help="Step of the replacement; all processes must reload their files between steps.",
 )
 @click.option("--seed", type=int, help=_SEED_HELP)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -110,7 +120,7 @@ def authority(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Replace the authority of the deployment in DIR while its processes run."""
+    """Replace the certificate authority of the deployment in DIR while its processes run."""
     keys = KeyFolder.open(folder)
     changed = keys.replace_authority(step)
     if requests_in(folder):
@@ -135,7 +145,7 @@ def show(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Look at keys and certificates of the deployment in DIR; nothing secret is shown."""
+    """List the keys and certificates of the deployment in DIR, without showing any secret."""
     states = KeyFolder(folder).states(time.time(), nodes)
     has_problem = any(state.problems for state in states)
     if as_json:
@@ -148,7 +158,9 @@ def show(
 @key.command()
 @click.argument("folder", metavar="DIR", type=_FOLDER)
 @click.argument("node")
-@click.option("--nonce", required=True, help="Drawn by who asks: 32 hexadecimal digits or more.")
+@click.option(
+    "--nonce", required=True, help="The verifier's challenge, at least 32 hexadecimal digits."
+)
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for NODE.evidence.json.")
 @click.option("--pccs", metavar="URL", help="First download SGX or TDX collateral from this PCCS.")
 @click.option("--seed", type=int, help=_SEED_HELP)

@@ -15,7 +15,9 @@ from veilgrid.errors import Finding, InputError
 _FOLDER = click.argument(
     "folder", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path)
 )
-_SEED = click.option("--seed", type=int, expose_value=False, help="Accepted by every command.")
+_SEED = click.option(
+    "--seed", type=int, expose_value=False, help="Ignored: this command uses no randomness."
+)
 _JSON = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 
 

@@ -19,14 +19,28 @@ _log = logging.getLogger("veilgrid.node")
 
 @click.command()
 @click.argument("config", metavar="CONFIG.toml", type=click.Path(path_type=Path))
-@click.option("--wait", "wait_s", default=300.0, help="Seconds to wait for others. Default: 300.")
-@click.option("--once", is_flag=True, help="End when the day has ended, as --json does.")
-@click.option("--linger", "linger_s", default=10.0, help="Serve others so long then. Default: 10.")
+@click.option(
+    "--wait", "wait_s", default=300.0, help="Seconds to wait for the other processes. Default: 300."
+)
+@click.option("--once", is_flag=True, help="Exit when the day is planned; implied by --json.")
+@click.option(
+    "--linger",
+    "linger_s",
+    default=10.0,
+    help="Seconds to keep serving the other processes before exiting. Default: 10.",
+)
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for NODE.json, the result.")
-@click.option("--rehearse", default=0, help="Where gates close daily: plan so many days at once.")
-@click.option("--health", is_flag=True, help="Ask the process that runs how it is, and end.")
-@click.option("--seed", type=int, help="Accepted by every verb; real processes are not repeatable.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object when the day ended.")
+@click.option(
+    "--rehearse",
+    default=0,
+    help="For a deployment that plans daily: plan this many days now, without waiting for gate "
+    "closure.",
+)
+@click.option("--health", is_flag=True, help="Query the health of the running process and exit.")
+@click.option("--seed", type=int, help="Ignored: runs of real processes are not reproducible.")
+@click.option(
+    "--json", "as_json", is_flag=True, help="Print one JSON object when the day is planned."
+)
 def node(
     config: Path,
     wait_s: float,
@@ -38,12 +52,12 @@ def node(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Run one process of a deployment that `veilgrid init` has scaffolded.
+    """Run one process of a deployment that `veilgrid init` has created.
 
-    CONFIG.toml is its file, DIR/nodes/NODE.toml. It waits for the others, plans the day with them
-    and goes on serving them; if the directory says when gates close, it plans every day. Killed and
-    started again, it goes on from its journal. SIGTERM ends it in order; SIGHUP makes it take up
-    new keys.
+    CONFIG.toml is its file, DIR/nodes/NODE.toml. The process waits for the others, plans the day
+    with them and keeps serving them. If deployment.toml sets a gate closure, it plans every day.
+    After a crash it resumes from its journal. SIGTERM shuts it down cleanly, and SIGHUP makes it
+    reload its keys.
 
     Examples:
       veilgrid node my-grid/nodes/validator-1.toml
