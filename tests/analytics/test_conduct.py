@@ -18,14 +18,14 @@ from veilgrid.analytics.market.auction import (
     rations_of,
 )
 from veilgrid.analytics.market.orders import Orders, quantise_orders
-from veilgrid.analytics.market.program import RoundOutput, trade
-from veilgrid.analytics.market.size_classes import (
+from veilgrid.analytics.market.outliers import (
     SAMPLE,
     cap_of,
     compute_profile,
     influence_max,
     sample_participants,
 )
+from veilgrid.analytics.market.program import RoundOutput, trade
 from veilgrid.analytics.market.surveillance import CAPS_FROM, screen_orders
 from veilgrid.analytics.market.surveillance_cleartext import (
     ON_SHARES,

@@ -18,13 +18,12 @@ from veilgrid.coordination.coordinator import (
     ExchangeState,
     KnownDay,
     Metric,
-    Retry,
-    StopRule,
 )
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.optimality_gap import certify, turnover
 from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
 from veilgrid.coordination.site_step import SiteAnswer
+from veilgrid.coordination.stopping_rule import Retry, StopRule
 from veilgrid.grid.devices import Battery, Wind
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import Limits

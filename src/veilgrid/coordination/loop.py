@@ -21,8 +21,6 @@ from veilgrid.coordination.coordinator import (
     ExchangeState,
     KnownDay,
     Metric,
-    Retry,
-    StopRule,
 )
 from veilgrid.coordination.network_step import NetworkTarget
 from veilgrid.coordination.outcome import (
@@ -33,6 +31,7 @@ from veilgrid.coordination.outcome import (
     RunStatus,
 )
 from veilgrid.coordination.site_step import SiteAnswer, SiteSteps
+from veilgrid.coordination.stopping_rule import Retry, StopRule
 from veilgrid.errors import InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits

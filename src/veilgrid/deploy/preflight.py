@@ -1,4 +1,4 @@
-"""What a process lacks, found before anybody waits for it."""
+"""Check the keys and configuration files of a process before it starts."""
 
 from collections.abc import Iterator
 
@@ -11,12 +11,12 @@ _HARMLESS = ("can be read by others", "certificate ends in")
 
 
 def check_files(settings: Settings, now_s: float) -> list[str]:
-    """Look at all files of a process; return what its owner should know but can wait.
+    """Check all files of a process, and return the warnings that do not prevent its start.
 
     Raises
     ------
     SetupError
-        Everything that is missing, damaged, of another process or out of date, at once.
+        Lists every file that is missing, damaged, expired or meant for another process.
     """
     folder = KeyFolder(settings.deployment_path.parent, keys=settings.keys_folder)
     (state,) = folder.states(now_s, [settings.me.node])

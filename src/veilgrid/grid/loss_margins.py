@@ -1,9 +1,9 @@
-"""Tighten limits by the error of LinDistFlow at a rejected plan [model 7].
+"""Tighten limits by the error of LinDistFlow at a plan that failed the AC check [model 7].
 
-At a refused plan, LinDistFlow and the AC power flow are both known at every bus and in every
-interval. Their difference comes from losses, which grow with the square of what flows; so it is
-carried over to the limit by the square of the voltage drop. Planning again within limits narrowed
-by just that much lands on the true limits where these bind, and gives nothing away elsewhere.
+For such a plan, both LinDistFlow and the AC power flow are known at every bus and in every
+interval. They differ by the losses, which grow with the square of the flow, so the difference is
+extrapolated to the limit by the square of the voltage drop. Limits that are tightened by exactly
+this amount meet the true limits where these bind, and cost nothing elsewhere.
 """
 
 from dataclasses import replace
@@ -15,11 +15,11 @@ from veilgrid.grid.lindistflow import INNER_RADIUS, POLYGON_SIDES, Correction, F
 from veilgrid.grid.network import Floats, Network
 
 STEP_PU = 2e-6
-"""Kept beyond each difference, so that the next plan does not end just outside again."""
+"""An extra margin, so that the next plan does not violate the limit by a rounding error."""
 
 SHARE_MIN = 0.5
-"""A difference is carried over to at least this share of a bus's present drop, and at most to all
-of it: buses that keep their limit keep the difference that they have."""
+"""The error is extrapolated to at least this share of a bus's present voltage drop, and to at most
+the whole drop, so that a bus within its limit keeps its present error."""
 
 
 def with_whole_ratings(limits: Limits) -> Limits:
@@ -39,21 +39,21 @@ def with_whole_ratings(limits: Limits) -> Limits:
 
 
 def corrected(network: Network, limits: Limits, demand_p: Floats, demand_q: Floats) -> Limits:
-    """Narrow limits by what the AC power flow of a plan differs from LinDistFlow.
+    """Tighten limits by the difference between a plan's AC power flow and LinDistFlow.
 
     Parameters
     ----------
     network
-        Whose limits the AC power flow has to meet.
+        The network whose limits the AC power flow has to meet.
     limits
-        What the plan was made within; nothing in the result is wider.
+        The limits under which the plan was made; none of them is relaxed.
     demand_p, demand_q : (bus, interval), per-unit
         The plan's net demands.
 
     Returns
     -------
     Limits
-        Where no power flow exists, limits stay as they are.
+        Intervals in which the power flow does not converge keep their limits.
     """
     tree = network.tree
     exact, linear = ac_flow(tree, demand_p, demand_q), flows(tree, demand_p, demand_q)
@@ -92,16 +92,16 @@ def _difference(exact: AcState, linear: Flows, limit: Floats, slack: float) -> F
 
 
 def carried_over(found: Floats, drop: Floats, whole: Floats | float) -> Floats:
-    """Return what a difference at one drop is where the drop reaches the limit.
+    """Extrapolate the linearisation error from the present voltage drop to the drop at the limit.
 
     Parameters
     ----------
     found : any axes, per-unit squared
-        By how much AC lies below LinDistFlow.
+        The amount by which the AC voltage lies below that of LinDistFlow.
     drop : the same axes, per-unit squared
-        How far LinDistFlow lies below the substation.
+        The voltage drop from the substation in LinDistFlow.
     whole : per-unit squared, one for all or by bus
-        How far the limit does.
+        The voltage drop from the substation to the limit.
     """
     with np.errstate(all="ignore"):  # A bus without a drop keeps the difference it has.
         curvature = found / drop**2
@@ -112,10 +112,9 @@ def carried_over(found: Floats, drop: Floats, whole: Floats | float) -> Floats:
 
 
 def _overload(exact: AcState, linear: Flows, rating: Floats) -> Floats:
-    """Return what to take off ratings so that a branch is at its limit in AC, (branch, interval).
+    """Return the reduction of each rating that keeps the AC flow at it, (branch, interval).
 
-    Per-unit, for flows in the direction of the plan's: the sides of the polygon are as far from its
-    centre as what LinDistFlow may carry there.
+    The result is per-unit and holds for flows in the direction of the plan's.
     """
     is_rated = np.isfinite(rating)[:, np.newaxis]
     whole = np.where(np.isfinite(rating), rating, 0.0)[:, np.newaxis]

@@ -14,13 +14,13 @@ from veilgrid.coordination.coordinator import (
     ExchangeState,
     KnownDay,
     Metric,
-    StopRule,
 )
 from veilgrid.coordination.loop import Ask, Loop
 from veilgrid.coordination.outcome import Progress, RunStatus
 from veilgrid.coordination.public.float_bytes import floats_of, octets_of
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.site_step import SiteAnswer
+from veilgrid.coordination.stopping_rule import StopRule
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats
 from veilgrid.ledger.day.client import LedgerAgreement, bus_of

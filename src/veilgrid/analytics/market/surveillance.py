@@ -14,7 +14,7 @@ import numpy as np
 
 from veilgrid.analytics.market.auction import PLACE, RADIX, Mask, digits_of
 from veilgrid.analytics.market.order_shares import replace_part, select_orders
-from veilgrid.analytics.market.size_classes import (
+from veilgrid.analytics.market.outliers import (
     CLASSES,
     DEVIATIONS,
     SCALE_BITS,

@@ -13,7 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.analytics.market.auction import Mask
-from veilgrid.analytics.market.size_classes import (
+from veilgrid.analytics.market.outliers import (
     SIDE_MIN,
     SizeProfile,
     compute_profile,

@@ -1,4 +1,4 @@
-"""What others say before a party is as far as they are [sealed 4.1]."""
+"""A buffer for messages from parties and sites that are one step ahead [sealed 4.1]."""
 
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -9,14 +9,14 @@ from veilgrid.sealed.iteration.inputs import AGENT, bus_of
 from veilgrid.sealed.messages import Agreement, Stopped
 
 _EARLY_MAX: Final = 256
-"""Words of one party that are kept for a task or an attempt."""
+"""The number of messages from one party that are buffered for a task or an attempt."""
 
 
 @dataclass
 class Early:
-    """Messages that wait for the next task or attempt: others may be ahead by one.
+    """Messages that wait for the next task or attempt.
 
-    Nobody takes up another's room: of each bus one message is kept, from its own process.
+    Each sender has its own quota. One submission is kept for each bus, from that bus's process.
     """
 
     _tasks: dict[int, list[Received]] = field(default_factory=dict)
@@ -24,7 +24,7 @@ class Early:
     _taken: dict[tuple[bytes, object], int] = field(default_factory=dict)
 
     def keep(self, event: Event, session: bytes, agreement: Agreement, task: int) -> None:
-        """Keep what belongs to the task after this one, or to the first ones of another attempt."""
+        """Keep a message of the next task, or of the first two tasks of the next attempt."""
         if not isinstance(event, Received):
             return
         following = replace(agreement, attempt=agreement.attempt + 1)
@@ -35,7 +35,7 @@ class Early:
             self._tasks.setdefault(task + 1, []).append(event)
 
     def _has_room(self, event: Received, session: bytes, agreement: Agreement) -> bool:
-        """Whether its sender may have a message kept, and has room for it."""
+        """Count a message against its sender's quota, and return whether it fits."""
         whose, most = _room_of(event, agreement)
         taken = self._taken.get((session, whose), 0)
         if taken >= most:
@@ -44,19 +44,19 @@ class Early:
         return True
 
     def keep_stop(self, author: NodeId, stopped: Stopped) -> None:
-        """Keep that a party stopped in the next attempt: else it would be missed in it."""
+        """Keep a stop notice of the next attempt, so that nobody waits for its author."""
         known = [one.message for one in self._ahead if one.sender == author]
         if not any(isinstance(one, Stopped) for one in known):
             self._ahead.append(Received(author, stopped))
 
     def of_task(self, task: int) -> list[Received]:
-        """Return what waited for a task that begins."""
+        """Return the buffered messages of a task that begins."""
         if not self._ahead:
             self._taken.clear()
         return self._tasks.pop(task, [])
 
     def of_attempt(self) -> list[Received]:
-        """Return what waited for an attempt that begins, and forget all else."""
+        """Return the buffered messages of an attempt that begins, and drop all others."""
         ahead, self._ahead = self._ahead, []
         self._tasks.clear()
         self._taken.clear()
@@ -64,7 +64,7 @@ class Early:
 
 
 def _room_of(event: Received, agreement: Agreement) -> tuple[object, int]:
-    """Return whose room a message takes, and how many there fit: none for who may not send it."""
+    """Return the quota that a message counts against, and its size; zero if not allowed."""
     if not isinstance(event.message, Submission):
         return event.sender, _EARLY_MAX
     try:
@@ -76,6 +76,6 @@ def _room_of(event: Received, agreement: Agreement) -> tuple[object, int]:
 
 
 def session_of(message: Any) -> bytes:
-    """Return which computation a message of a party belongs to; empty if to none by itself."""
+    """Return the session of a party's message, or empty bytes if it has none."""
     said = message.said if isinstance(message, Relay) else message
     return getattr(said, "session", b"")

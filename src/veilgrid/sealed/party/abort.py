@@ -1,7 +1,7 @@
-"""What a party's word that it stopped says: whose it is, for what, and whom to blame [sealed 4.5].
+"""Signed stop notices: their author, their original cause and the party at fault [sealed 4.5].
 
-Such words are signed, so that who stops because another did can show why: whoever hears of both
-judges the first one's reason by what it heard itself.
+A party that stops because another one did attaches that party's notice. The receiver then judges
+the original reason by its own observations.
 """
 
 from collections.abc import Mapping
@@ -22,7 +22,7 @@ def _payload(stopped: Stopped) -> bytes:
 
 
 def signed(stopped: Stopped, signer: Signs) -> Stopped:
-    """Return a party's own word, signed."""
+    """Sign a party's own stop notice."""
     signature = signer.sign(_DOMAIN, _payload(stopped))
     return msgspec.structs.replace(stopped, signature=signature)
 
@@ -30,7 +30,7 @@ def signed(stopped: Stopped, signer: Signs) -> Stopped:
 def author_of(
     stopped: Stopped, parties: tuple[NodeId, ...], keys: Mapping[NodeId, bytes]
 ) -> NodeId | None:
-    """Return which party signed this, or None."""
+    """Return the party that signed a stop notice, or ``None``."""
     payload = _payload(stopped)
     return next((p for p in parties if verify(keys[p], _DOMAIN, payload, stopped.signature)), None)
 
@@ -38,7 +38,7 @@ def author_of(
 def first_of(
     author: NodeId, stopped: Stopped, agreement: Agreement, keys: Mapping[NodeId, bytes]
 ) -> tuple[NodeId, Stopped]:
-    """Return the word that came first, and whose it is: who stopped for it shows it."""
+    """Return the notice that caused this one, with its author; by default the notice itself."""
     try:
         cause = msgspec.msgpack.decode(stopped.cause, type=Stopped)
     except msgspec.DecodeError:
@@ -50,9 +50,9 @@ def first_of(
 
 
 def at_fault(author: NodeId, stopped: Stopped, inner: Party | None) -> list[str]:
-    """Return whom to blame for what somebody stopped for; nobody if that cannot be told.
+    """Return the parties at fault for a stop, or an empty list if that cannot be decided.
 
-    ``inner`` is the computation in which it stopped, as this party knows it.
+    ``inner`` is this party's view of the computation in which the author stopped.
     """
     if stopped.culprits == [str(author)]:
         return [str(author)]
@@ -60,6 +60,6 @@ def at_fault(author: NodeId, stopped: Stopped, inner: Party | None) -> list[str]
 
 
 def disputed(author: NodeId, stopped: Stopped) -> str:
-    """Say that two parties accuse each other."""
+    """Describe a stop in which two parties accuse each other."""
     others = " or ".join(stopped.culprits)
     return f"{stopped.reason}: whether {author} or {others} is to blame could not be told"

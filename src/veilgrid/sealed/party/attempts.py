@@ -1,4 +1,4 @@
-"""How often a sealed day may begin again, and who has to know before it does [sealed 4.6]."""
+"""The limit on attempts of a sealed day, and the stop notices that precede a new one [sealed 4.6]."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -14,20 +14,20 @@ ATTEMPTS_MAX: Final = 3
 
 @dataclass
 class Attempts:
-    """What one party knows of losses.
+    """One party's record of failures and restarts.
 
     Attributes
     ----------
     returned, nonces
-        The process of sites and the nonce of each restart that began a new attempt.
+        The site process and the nonce of each restart that began a new attempt.
     stops
-        Who knows that the present attempt is over, and from where on.
+        By party, the notice that the present attempt is over.
     ended
-        Who says that the whole day is: a corrupt party may say both.
+        By party, the notice that the whole day is over. A corrupt party may send both kinds.
     is_waiting
-        Whether this party does.
+        Whether this party has stopped and waits for the next attempt.
     is_closing
-        Whether it is too late for who was lost to tell only this party.
+        Whether the time has passed in which a restarted party could still reach all others.
     """
 
     returned: list[str] = field(default_factory=list)
@@ -47,24 +47,24 @@ class Attempts:
         return attempt + 1 < ATTEMPTS_MAX + len(self.returned)
 
     def may_return(self, group: str) -> bool:
-        """Whether a process of sites may have the day begin again."""
+        """Return whether a site process may cause another attempt by restarting."""
         return self.returned.count(group) < RETURNS_MAX
 
     def away(self, agreement: Agreement) -> list[str]:
-        """Return the parties that do not know yet: they are lost, or still compute."""
+        """Return the parties that have sent no stop notice, because they are down or still compute."""
         known = {*self.stops, *self.ended}
         return [str(party) for party in agreement.parties if party not in known]
 
     def note(self, author: NodeId, stopped: Stopped) -> None:
-        """Remember the first word of each kind that a party said."""
+        """Record a party's first stop notice of each kind."""
         (self.stops if stopped.is_lost else self.ended).setdefault(author, stopped)
 
     def unexcused(
         self, culprits: list[str], me: NodeId
     ) -> tuple[list[str], tuple[NodeId, Stopped] | None]:
-        """Return who was silent without having said why, and else whose word explains it.
+        """Return the silent parties that gave no reason, or else the notice that excuses one of them.
 
-        Who accused this party is not excused by that.
+        A party is not excused by accusing this party.
         """
         said = {
             str(name): (name, one)
@@ -76,9 +76,10 @@ class Attempts:
         return names, excused[0] if excused and not names else None
 
     def verdict(self, agreement: Agreement, me: NodeId) -> tuple[str, list[str]]:
-        """Return why the day ends, and who is to blame: whom more than may be corrupt do.
+        """Return the reason for ending the day, and the parties at fault.
 
-        Where no such number does, whom this party blamed already, or else who is away.
+        An accusation counts if more than ``degree`` parties make it. Otherwise this party keeps its own
+        accusation, or names the parties that did not come back.
         """
         said = [one.culprits for one in self.ended.values()]
         for one in self.ended.values():
@@ -98,21 +99,21 @@ class Attempts:
 
 
 def are_bids_open(stops: list[Stopped]) -> bool:
-    """Return whether it is not sure, of all who stopped, that everybody has the bids.
+    """Return whether some party may lack the agreed bids, judging by the stop notices.
 
-    Who got two tasks further knows that all have them; so do all together who got one.
+    All parties have the bids if one of them has reached task 2, or all have reached task 1.
     """
     tasks = [one.task for one in stops]
     return max(tasks) < 2 and min(tasks) < 1
 
 
 def listeners_of(agreement: Agreement) -> set[NodeId]:
-    """Return who hears how attempts begin and end: processes of sites, the settlement agent."""
+    """Return the site processes and the settlement agent, which are notified of attempts."""
     agents = set() if agreement.agent is None else {agreement.agent}
     return {*agreement.groups.values(), *agents}
 
 
 def is_present(agreement: Agreement, group: str, absent: Iterable[int]) -> bool:
-    """Whether a process has a site whose bid counts."""
+    """Return whether a site process has a site whose bid counts."""
     missing = set(absent)
     return any(str(home) == group and bus not in missing for bus, home in agreement.groups.items())

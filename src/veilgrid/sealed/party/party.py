@@ -97,7 +97,7 @@ class SealedParty(TaskRunner):
     # -- losses [sealed 4.6] ---------------------------------------------------------------------
 
     def _on_aborted(self, aborted: Aborted) -> list[Effect]:
-        """End the day, or wait for who was lost to come back."""
+        """End the day, or wait for a silent party to come back."""
         if aborted.kind != "silent":
             return self._stop(aborted.reason, aborted.culprits, is_lost=False)
         names, first = self._attempts.unexcused(aborted.culprits, self.me)
@@ -106,7 +106,7 @@ class SealedParty(TaskRunner):
     def _stop_by(
         self, culprits: list[str], reason: str, first: tuple[NodeId, Stopped] | None
     ) -> list[Effect]:
-        """Stop for somebody's silence, or because another party did: then show its word."""
+        """Stop because a party is silent, or because another one stopped; attach that one's notice."""
         may_follow = self._attempts.may_follow(self.agreement.attempt)
         shown = b"" if first is None else msgspec.msgpack.encode(first[1])
         if first is not None and not culprits:
@@ -129,7 +129,7 @@ class SealedParty(TaskRunner):
         return [*effects, *self._once_all_know()]
 
     def _back(self) -> list[Effect]:
-        """Tell the others of a restart: what was said before it cannot be gone on with."""
+        """Tell the other parties of a restart, after which the attempt cannot continue."""
         if self._ending.kept is not None:
             self._is_over = True
             return [Decide(self._ending.kept)]
@@ -140,7 +140,7 @@ class SealedParty(TaskRunner):
         return self._stop("a party restarted", [str(self.me)], is_lost=True)
 
     def _on_rejoined(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
-        """Begin another attempt for sites that no longer know what they said."""
+        """Begin another attempt for a site process that has restarted and lost its state."""
         if rejoined.is_new:
             return self._on_new(group, rejoined)
         if group == self.agreement.agent:
@@ -160,7 +160,7 @@ class SealedParty(TaskRunner):
         return not is_counted and is_signed_restart(restart, self.agreement)
 
     def _on_new(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
-        """Tell who has bid nothing yet this party's key of the day, or that it comes too late."""
+        """Send this party's key of the day to a new site process, unless the gate is closed."""
         if rejoined.day != self.agreement.day or self._attempts.is_waiting:
             return []  # All hear the keys when the next attempt begins.
         if self.schedule.task.kind == BIDS and not self._is_running:
@@ -183,7 +183,7 @@ class SealedParty(TaskRunner):
         return self._stop(reason, [restart.group], is_lost=True, restart=restart)
 
     def _on_over(self, sender: NodeId, over: DayOver) -> list[Effect]:
-        """Believe how a day ended if more parties say so than may be corrupt."""
+        """Accept the outcome of the day once more than ``degree`` parties report it."""
         if not self._attempts.is_waiting or over.day != self.agreement.day:
             return []
         is_believed = self._ending.is_believed(self.agreement, sender, over)
@@ -207,7 +207,7 @@ class SealedParty(TaskRunner):
         return self._given_up() if are_gone else self._once_all_know()
 
     def _on_first_stop(self, author: NodeId, stopped: Stopped) -> list[Effect]:
-        """Stop as well: without all parties nothing goes on. What was proved, all find out."""
+        """Stop after another party has timed out or restarted; failed checks arrive as alarms."""
         if not (stopped.is_lost or stopped.is_silence):
             return []
         author, first = first_of(author, stopped, self.agreement, self._keys)
@@ -223,7 +223,7 @@ class SealedParty(TaskRunner):
         return self._stop_by(at_fault(author, first, inner), first.reason, (author, first))
 
     def _once_all_know(self) -> list[Effect]:
-        """Begin again when every party is there and knows; where, follows from who got furthest."""
+        """Begin the next attempt once all parties have stopped, from the bids if all have them."""
         stops = list(self._attempts.stops.values())
         if not self._attempts.is_waiting or len(stops) < len(self.agreement.parties):
             return []
@@ -262,7 +262,7 @@ class SealedParty(TaskRunner):
         return self._given_up() if kind == _RETURN else []
 
     def _given_up(self) -> list[Effect]:
-        """End the day: who was lost did not come back, or the others ended it."""
+        """End the day, because a party did not come back or the others have ended it."""
         if not self._attempts.is_waiting:
             return []
         reason, culprits = self._attempts.verdict(self.agreement, self.me)
