@@ -42,7 +42,7 @@ test: $(READY)  ## set up, check, run every test, JOBS=3 files at a time
 kernels: $(READY)
 	@$(BIN)/python -m compileall -q src tests
 	@$(BIN)/python -c 'from veilgrid.analytics.market.workload import warm_up_rounds as warm; warm()'
-	@$(BIN)/veilgrid run six-bus --json > /dev/null 2>&1
+	@$(BIN)/veilgrid run --json > /dev/null 2>&1
 
 check: $(READY)  ## check formatting, lint, types and import rules
 	$(BIN)/ruff format --check --quiet .

@@ -107,9 +107,11 @@ def test_a_second_ctrl_c_drops_the_run_and_leaves_nothing(tmp_path: Path) -> Non
         out, err = process.communicate(timeout=TIMEOUT_S)
     assert "Traceback" not in err
     assert process.returncode == 1
-    if out:  # The iteration ended between the two.
-        assert json.loads(out)["status"] == "aborted"
+    result = json.loads(out)
+    if "status" in result:  # The iteration ended between the two.
+        assert result["status"] == "aborted"
     else:
+        assert result["error"] == "interrupted; nothing was written"
         assert not target.exists()
     assert [p for p in tmp_path.iterdir() if p != target] == []
 

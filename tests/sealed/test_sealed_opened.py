@@ -134,7 +134,7 @@ def test_a_verdict_says_leak_where_something_was_read_that_should_not() -> None:
     row = Recovered("load", "party 1", 0.0, 1.0, "MW", "test", baseline_error=1.0)
     assert audit_summary(Audit("sealed", "c", (row,)))["verdict"].startswith("LEAK: party 1")
     allowed = row._replace(is_in_table=True)
-    assert audit_summary(Audit("sealed", "c", (allowed,)))["verdict"].startswith("Nobody")
+    assert audit_summary(Audit("sealed", "c", (allowed,)))["verdict"].startswith("No private value")
 
 
 def test_a_constant_is_not_called_recovered_because_half_of_it_is_known() -> None:

@@ -1,4 +1,4 @@
-"""The limit on attempts of a sealed day, and the stop notices that precede a new one [sealed 4.6]."""
+"""The limit on attempts of a sealed day, and the stop notices between them [sealed 4.6]."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -51,7 +51,7 @@ class Attempts:
         return self.returned.count(group) < RETURNS_MAX
 
     def away(self, agreement: Agreement) -> list[str]:
-        """Return the parties that have sent no stop notice, because they are down or still compute."""
+        """Return the parties without a stop notice, which are down or still compute."""
         known = {*self.stops, *self.ended}
         return [str(party) for party in agreement.parties if party not in known]
 
@@ -62,7 +62,7 @@ class Attempts:
     def unexcused(
         self, culprits: list[str], me: NodeId
     ) -> tuple[list[str], tuple[NodeId, Stopped] | None]:
-        """Return the silent parties that gave no reason, or else the notice that excuses one of them.
+        """Return the silent parties that gave no reason, or else a notice that excuses one.
 
         A party is not excused by accusing this party.
         """
@@ -78,8 +78,8 @@ class Attempts:
     def verdict(self, agreement: Agreement, me: NodeId) -> tuple[str, list[str]]:
         """Return the reason for ending the day, and the parties at fault.
 
-        An accusation counts if more than ``degree`` parties make it. Otherwise this party keeps its own
-        accusation, or names the parties that did not come back.
+        An accusation counts if more than ``degree`` parties make it. Otherwise this party keeps
+        its own accusation, or names the parties that did not come back.
         """
         said = [one.culprits for one in self.ended.values()]
         for one in self.ended.values():

@@ -106,7 +106,7 @@ class SealedParty(TaskRunner):
     def _stop_by(
         self, culprits: list[str], reason: str, first: tuple[NodeId, Stopped] | None
     ) -> list[Effect]:
-        """Stop because a party is silent, or because another one stopped; attach that one's notice."""
+        """Stop because a party is silent, or because another stopped; attach its notice."""
         may_follow = self._attempts.may_follow(self.agreement.attempt)
         shown = b"" if first is None else msgspec.msgpack.encode(first[1])
         if first is not None and not culprits:
