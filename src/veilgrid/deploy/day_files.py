@@ -33,6 +33,7 @@ from veilgrid.deploy.telemetry import (
 )
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
 from veilgrid.plan.carry_over import begun_with
 from veilgrid.scenario.for_date import tables_among
 from veilgrid.scenario.scenario import Scenario
@@ -41,6 +42,7 @@ from veilgrid.tables.reader import Notes
 ENERGY: Final = "energy.csv"
 _PLANS, _DATA, _MEASURED = "plans", "data", "measured.json"
 _STAMP: Final = ".inputs"
+_ERRORS: Final = ".forecast-errors"
 _DAY_MINUTES: Final = 1440
 _RECENT_S: Final = 3600.0
 """What a device reported longer before a gate closes is not what it holds then."""
@@ -69,7 +71,7 @@ def at_gate_closure(settings: Settings, turn: Turn, inputs: DayInputs | None = N
         shutil.rmtree(target)  # The operator failed before the register was closed.
     if not target.is_dir():
         base = settings.data_folder if is_sealed else Path(settings.scenario)
-        scenario, measured = _bid(settings, base, turn, inputs)
+        scenario, measured, errors = _bid(settings, base, turn, inputs)
         for remark in scenario.remarks:
             _log.info("%s: %s", turn.name, remark)
         try:
@@ -78,6 +80,9 @@ def at_gate_closure(settings: Settings, turn: Turn, inputs: DayInputs | None = N
             try:
                 scenario.write(part)
                 (part / _MEASURED).write_text(json.dumps(measured), encoding="utf-8")
+                if errors:
+                    samples = {bus: values.tolist() for bus, values in errors.items()}
+                    (part / _ERRORS).write_text(json.dumps(samples), encoding="utf-8")
                 if stamp:
                     (part / _STAMP).write_bytes(stamp)
                 part.replace(target)
@@ -136,8 +141,8 @@ def _held(settings: Settings, turn: Turn) -> dict[str, float]:
 
 def _bid(
     settings: Settings, base: Path, turn: Turn, inputs: DayInputs | None
-) -> tuple[Scenario, dict[str, float]]:
-    """Return the day as its owner's files and devices have it, and what was measured, MWh."""
+) -> tuple[Scenario, dict[str, float], dict[str, Floats]]:
+    """Return the day to bid, the measured energies in MWh, and each bus's forecast errors."""
     own = base / turn.day
     files = {path.name: path.read_bytes() for path in own.glob("[!.~]*") if path.is_file()}
     typical = open_member_data(base)
@@ -146,6 +151,13 @@ def _bid(
         if inputs is None
         else _under(inputs, typical, files)
     )
+    errors: dict[str, Floats] = {}
+    if inputs is not None and (settings.deployment.service_offset or (base / "history").is_dir()):
+        from veilgrid.deploy.service.forecasts import forecast_bid
+
+        scenario, errors, warnings = forecast_bid(settings, scenario, tables_among(files))
+        for warning in warnings:
+            _log.warning("%s: %s", turn.name, warning)
     reports, notes = read_reports(reports_folder(settings), scenario.horizon), Notes()
     written = read_states(table_in(own, ENERGY, notes), notes, scenario.horizon)
     if notes.findings:
@@ -159,7 +171,7 @@ def _bid(
     ahead = {name: one for name, one in recent.items() if name not in held} | written
     scenario = begun_with(scenario, held, "the last plan leaves")
     scenario = laid_over(scenario, replace(reports, states={} if turn.since else ahead))
-    return scenario, {name: one.energy_mwh for name, one in (written | recent).items()}
+    return scenario, {name: one.energy_mwh for name, one in (written | recent).items()}, errors
 
 
 def _on_day(settings: Settings, typical: Scenario, turn: Turn, files: dict[str, bytes]) -> Scenario:
@@ -221,6 +233,13 @@ def _is_recent(state: DeviceState, turn: Turn) -> bool:
 def reports_folder(settings: Settings) -> Path:
     """Return where the agent of a process's sites keeps what devices report."""
     return settings.state_folder / "reports"
+
+
+def forecast_errors_in(folder: Path) -> dict[str, Floats]:
+    """Return the error samples of the buses whose bid was a forecast, from a turn's folder."""
+    path = folder / _ERRORS
+    samples = json.loads(path.read_bytes()) if path.exists() else {}
+    return {bus: np.array(values) for bus, values in samples.items()}
 
 
 def measured_in(folder: Path) -> dict[str, float]:

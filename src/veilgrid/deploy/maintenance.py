@@ -14,6 +14,8 @@ from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.pki import Authority, has_same_key, validity_of, write_mounted
 
 JOURNAL_DAYS: Final = 14
+BILLING_DAYS: Final = 100
+"""Bulletins hold the prices and members of a billing period, also for its corrections."""
 HISTORY_DAYS: Final = 400
 """Plans and their data are needed to settle meter readings, which may come months later."""
 _DAY_S: Final = 86_400.0
@@ -88,7 +90,9 @@ def prune(settings: Settings, now_s: float) -> list[Path]:
     if not settings.deployment.closes:
         return []
     ages = {"*.journal": JOURNAL_DAYS, "bulletins/*": JOURNAL_DAYS}
-    ages |= dict.fromkeys(("plans/*", "data/*"), HISTORY_DAYS)
+    ages |= dict.fromkeys(("plans/*", "data/*", "meters/*", "sums/*"), HISTORY_DAYS)
+    if settings.deployment.service_offset:
+        ages["bulletins/*"] = BILLING_DAYS
     old = [
         path
         for pattern, days in ages.items()

@@ -7,7 +7,7 @@ import shutil
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from importlib.metadata import version
 from itertools import pairwise
 from pathlib import Path
@@ -28,6 +28,7 @@ from veilgrid.deploy.settings import (
     DEPLOYMENT,
     FORMAT,
     POLICY,
+    SERVICE_OFFSET,
     Ledger,
     NodeFile,
     ProcessEntry,
@@ -76,6 +77,8 @@ class DeploymentPlan:
         Of organisations that made keys of their own; their processes come on top of ``counts``.
     inputs
         Text of ``inputs.toml``; empty if every day is planned with the same register.
+    services
+        The keys of ``deployment.toml`` that turn live sums and billing on, with their values.
     closes, zone, ledger
         See :class:`~veilgrid.deploy.settings.DeploymentFile`.
     """
@@ -95,6 +98,7 @@ class DeploymentPlan:
     data_of: Callable[[tuple[str, ...]], Mapping[str, bytes]] | None = None
     requests: tuple[Path, ...] = ()
     inputs: str = ""
+    services: Mapping[str, object] = field(default_factory=dict)
     closes: str = ""
     zone: str = "UTC"
     ledger: Ledger = "embedded"
@@ -225,6 +229,7 @@ def _check(plan: DeploymentPlan, requests: Sequence[SigningRequest]) -> None:
         findings.append(Finding("processes", "neither parties nor validators", "take 3 parties"))
     listening = sum(count for role, count in plan.counts.items() if role != "site")
     listening = max(listening, BULLETIN_PORT if plan.inputs else 0)
+    listening += SERVICE_OFFSET if plan.services else 0
     if not 1024 <= plan.base_port <= PORT_MAX - listening:
         allowed = f"1024 … {PORT_MAX - listening}"
         findings.append(Finding("--base-port", f"is {plan.base_port}, must be in {allowed}"))
@@ -351,6 +356,7 @@ def _deployment_text(plan: DeploymentPlan, processes: Sequence[ProcessEntry]) ->
         lines.append(f"zone = {_text(plan.zone)}")
     if plan.inputs:
         lines.append(f"bulletin_port = {plan.base_port + BULLETIN_PORT}  # daily inputs, renewals")
+    lines += [f"{key} = {json.dumps(v, ensure_ascii=False)}" for key, v in plan.services.items()]
     if parties:
         lines.append(f"degree = {(parties - 1) // 2}  # so many parties together learn nothing")
     return "\n".join(lines) + "\n\n" + "\n".join(entry_text(one) for one in processes)

@@ -46,6 +46,9 @@ ENGINE_PORT: Final = 500
 """So far above the port of a validator is that of its CometBFT."""
 BULLETIN_PORT: Final = 250
 """Default offset of the bulletin port from the operator's own port."""
+SERVICE_OFFSET: Final = 750
+"""Default offset of a process's port for live sums and billing from its port for planning."""
+GROUP_SIZE_MIN: Final = 3
 FORMAT: Final = 1
 DEPLOYMENT: Final = "deployment.toml"
 INPUTS: Final = "inputs.toml"
@@ -123,6 +126,17 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     patience_s
         Parties of a sealed day wait so long for sites and for each other, and three times as long
         for a party that is lost: longer than a process takes to start again.
+    service_offset
+        The operator and the parties serve live sums and billing this far above their own ports; 0
+        turns both off.
+    min_group_size
+        No sum over fewer site processes is revealed.
+    community_price, network_fee, membership_fee, vat_percent, sharing_key, currency
+        The billing rules, written as the options of ``veilgrid bill``.
+    billing_period, billing_wait_hours
+        What one bill covers, and how long after its end it waits for missing readings.
+    hosted_members
+        The buses of the operator's own site processes that are billed.
     """
 
     format: int
@@ -142,11 +156,22 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     register: str = ""
     register_sha256: str = ""
     bulletin_port: int = 0
+    service_offset: int = 0
+    min_group_size: int = GROUP_SIZE_MIN
+    community_price: str = ""
+    network_fee: str = ""
+    membership_fee: str = ""
+    vat_percent: float = 0.0
+    sharing_key: Literal["pro-rata", "static", "hybrid", "repeated"] = "pro-rata"
+    currency: str = ""
+    billing_period: Literal["month", "week", "day"] = "month"
+    billing_wait_hours: float = 48.0
+    hosted_members: tuple[str, ...] = ()
     process: tuple[ProcessEntry, ...]
 
 
 class MqttFile(msgspec.Struct, frozen=True, kw_only=True):
-    """Of a committee: the broker on which a process publishes the figures.
+    """The broker for a committee's results, or for the devices of a site process.
 
     Attributes
     ----------
@@ -191,7 +216,7 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
     hardware
         The interface through which this node obtains hardware evidence [attestation 9].
     mqtt
-        Of a committee: where it publishes the figures, too.
+        The broker for a committee's results, or for the devices of a site process.
     """
 
     format: int
@@ -452,9 +477,11 @@ def read_settings(path: Path) -> Settings:
     if not mine:
         problem = f"is {file.node!r}, which {where} does not list"
         raise ConfigError([Finding(f"{path}, key node", problem, "add it with `veilgrid key new`")])
-    if file.mqtt is not None and deployment.scheme != COMMITTEE:
+    has_devices = mine[0].role == "site" and bool(deployment.closes)
+    if file.mqtt is not None and deployment.scheme != COMMITTEE and not has_devices:
         advice = "`veilgrid devices` publishes plans"
-        raise ConfigError([Finding(f"{path}, key mqtt", "is for a committee", advice)])
+        problem = "is for a committee, or for a site process that plans every day"
+        raise ConfigError([Finding(f"{path}, key mqtt", problem, advice)])
     return Settings(path=path, me=mine[0], deployment=deployment, deployment_path=where, file=file)
 
 
@@ -538,6 +565,31 @@ def _broken(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
         problem = f"is {deployment.patience_s:g}"
         yield Finding(f"{where}, key patience_s", problem, "1 … 3600 seconds")
     yield from _broken_degree(deployment, counts.get("party", 0), where)
+    if deployment.service_offset:
+        yield from _broken_services(deployment, counts.get("party", 0), where)
+
+
+def _broken_services(deployment: DeploymentFile, parties: int, where: str) -> Iterator[Finding]:
+    here, offset = f"{where}, key service_offset", deployment.service_offset
+    if not (deployment.bulletin_port and deployment.community_price):
+        yield Finding(here, "needs bulletin_port and community_price")
+    if (deployment.degree or 0) > (parties - 1) // 2:
+        yield Finding(here, "needs a degree below half of the number of parties")
+    taken = {(one.host, one.port) for one in deployment.process}
+    for one in deployment.process:
+        port = (one.port or 0) + offset
+        is_free = 0 < port < 65_536 and (one.host, port) not in taken
+        if one.role in ("operator", "party") and not (one.port and is_free):
+            yield Finding(here, f"gives {one.node} no free port", "choose another offset")
+    if deployment.min_group_size < GROUP_SIZE_MIN:
+        advice = f"give {GROUP_SIZE_MIN} or more: of two, each would learn the other's input"
+        yield Finding(f"{where}, key min_group_size", f"is {deployment.min_group_size}", advice)
+    if not (deployment.vat_percent == 0 or 1 <= deployment.vat_percent <= 100):
+        advice = "give a percentage from 1 to 100, or 0"
+        yield Finding(f"{where}, key vat_percent", f"is {deployment.vat_percent:g}", advice)
+    if not 0 <= deployment.billing_wait_hours <= 720:
+        problem = f"is {deployment.billing_wait_hours:g}"
+        yield Finding(f"{where}, key billing_wait_hours", problem, "give 0 to 720")
 
 
 def _broken_degree(deployment: DeploymentFile, parties: int, where: str) -> Iterator[Finding]:

@@ -1,18 +1,15 @@
-"""A usual day on a date: its clock, the tables of that date, and what meters read on it."""
+"""Move a typical day to a date, and apply the tables that were written for that date."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import date, datetime
 from typing import Final
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.grid.horizon import Horizon
-from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import concerns, found_files
 from veilgrid.scenario.load import FILES
-from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Notes, told_once
+from veilgrid.tables.reader import Notes
 
 READINGS: Final = "readings_mw.csv"
 
@@ -73,26 +70,3 @@ def _concerning(files: Mapping[str, bytes]) -> dict[str, bytes]:
 def are_readings(name: str) -> bool:
     """Whether a file of this name is meant to hold meter readings."""
     return concerns(name, (READINGS,))
-
-
-def read_meters(
-    files: Mapping[str, bytes], buses: Sequence[str], horizon: Horizon
-) -> tuple[dict[str, Floats], list[Finding]]:
-    """Return the net demand of each bus, (interval,) in MW, and remarks.
-
-    Raises
-    ------
-    InputError
-        All that is wrong with the table.
-    """
-    notes = Notes()
-    found = found_files(files, (READINGS,), notes)
-    reading = PartialScenario(found, notes, settings={"power_unit": "MW"}, horizon=horizon)
-    table, values = reading.by_interval(READINGS, buses, "MW"), None
-    if table is not None:
-        for bus in [bus for bus in buses if bus not in table.header]:
-            notes.fault(table.file, f"has no column {bus}", "its net demand")
-        values = reading.values(table, [bus for bus in buses if bus in table.header])
-    if values is None or notes.findings:
-        raise InputError(told_once(notes.findings) or [Finding(READINGS, "is missing")])
-    return dict(zip(buses, values, strict=True)), list(told_once(notes.remarks))

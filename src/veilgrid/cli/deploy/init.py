@@ -22,6 +22,7 @@ from veilgrid.deploy.settings import (
     ENGINE_PORT,
     LEDGERS,
     SCHEMES,
+    SERVICE_OFFSET,
     Ledger,
     ProcessEntry,
     Role,
@@ -73,6 +74,12 @@ _MASKED_WARNING = (
 @click.option("--closes", default="", help="Daily gate closure, e.g. 12:00; plans every day.")
 @click.option("--zone", default="UTC", help="Time zone, e.g. Europe/Berlin. Default: UTC.")
 @click.option("--prices", default="", help="File or URL with each day's prices; needs --closes.")
+@click.option(
+    "--community-price",
+    default="",
+    metavar="PRICE",
+    help='Price of shared energy, such as "0.12 EUR/kWh"; turns on live control and billing.',
+)
 @click.option("--next-day", is_flag=True, help="Write another day into the existing DIR.")
 @click.option("--seed", type=int, help="Accepted by every verb; keys are never repeatable.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -98,6 +105,7 @@ def init(
     closes: str,
     zone: str,
     prices: str,
+    community_price: str,
     next_day: bool,
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
@@ -117,7 +125,8 @@ def init(
     """
     if next_day:
         return _next_day(context, folder, scenario, prices, as_json)
-    scheme = scheme or _default_scheme(needs_sealed=bool(validators == 0 or requests or prices))
+    needs_sealed = bool(validators == 0 or requests or prices or community_price)
+    scheme = scheme or _default_scheme(needs_sealed=needs_sealed)
     asked = [one.entry for path in requests for one in read_request(path).processes]
     if seal and software_root is None and production:
         problem = "a root beside the keys that it seals protects nothing"
@@ -137,9 +146,9 @@ def init(
     for role in ("operator", "party", "validator", "worker"):
         counts[role] = max(counts[role] - len([one for one in asked if one.role == role]), 0)
     has_bulletin = bool(closes and scheme == "sealed" and counts["operator"])
-    if prices and not has_bulletin:
+    if (prices or community_price) and not has_bulletin:
         problem = "needs --closes, the scheme sealed, and the operator on this host"
-        raise InputError([Finding("--prices", problem)])
+        raise InputError([Finding("--prices" if prices else "--community-price", problem)])
     plan = scaffold.DeploymentPlan(
         name=name or folder.absolute().name,
         scenario=_reference(scenario, folder),
@@ -156,6 +165,7 @@ def init(
         data_of=lambda buses: found.own_part(buses).files(),
         requests=requests,
         inputs=inputs_text(prices) if has_bulletin else "",
+        services=_services(found, community_price, is_hosted=not requests),
         closes=closes,
         zone=zone,
         ledger=ledger,
@@ -222,6 +232,23 @@ def _next_day(
     if not after.closes:
         click.echo("then end the processes and start them again")
     return 0
+
+
+def _services(scenario: Scenario, price: str, *, is_hosted: bool) -> dict[str, object]:
+    """Return the keys of ``deployment.toml`` that turn live sums and billing on."""
+    if not price:
+        return {}
+    from veilgrid.billing.terms_input import parse_amount
+
+    parse_amount(price, "--community-price", scenario.currency, per_kwh=True)
+    customers = [str(bus.name) for bus in scenario.network.buses if bus.kind == "customer"]
+    return {
+        "service_offset": SERVICE_OFFSET,
+        "community_price": price,
+        "currency": scenario.currency,
+        "billing_period": "month",
+        "hosted_members": customers if is_hosted else [],
+    }
 
 
 def _default_scheme(*, needs_sealed: bool) -> str:
@@ -306,6 +333,10 @@ def _show(folder: Path, plan: scaffold.DeploymentPlan, processes: list[ProcessEn
             f"{_PARTIES} parties, each run by another organisation, are recommended: with "
             f"{roles['party']}, one failed party stops the day"
         )
+    if plan.services:
+        click.echo(f"live sums and billing use the port {SERVICE_OFFSET} above each listed port")
+    elif plan.inputs:
+        click.echo("live control and billing are off; --community-price turns them on")
     if plan.ledger == "cometbft":
         click.echo(f"each validator starts a CometBFT, which listens {ENGINE_PORT} above its port")
     for request in plan.requests:

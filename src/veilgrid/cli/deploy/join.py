@@ -7,8 +7,9 @@ import click
 
 from veilgrid.deploy.enrolment import make_request, take_in, told
 from veilgrid.deploy.member_data import kept_notices
+from veilgrid.deploy.mqtt import broker_at
 from veilgrid.deploy.service_files import write_services
-from veilgrid.deploy.settings import ROLES, Role
+from veilgrid.deploy.settings import ROLES, Role, read_settings
 from veilgrid.errors import Finding, InputError
 
 _ASKED = tuple(role for role in ROLES if role not in ("coordinator", "site"))
@@ -22,6 +23,7 @@ _ASKED = tuple(role for role in ROLES if role not in ("coordinator", "site"))
 @click.option("--name", help="Organisation name. Default: the folder's name.")
 @click.option("--host", default="127.0.0.1", help="Where others reach it. Default: 127.0.0.1.")
 @click.option("--base-port", default=47_000, help="First port; others follow. Default: 47000.")
+@click.option("--mqtt", metavar="HOST[:PORT]", help="With BUNDLE: the broker of your devices.")
 @click.option("--up", "starts", is_flag=True, help="Start the processes at once, as `up DIR` does.")
 @click.option("--seed", type=int, help="Accepted by every verb; keys are never repeatable.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -33,6 +35,7 @@ def join(
     name: str | None,
     host: str,
     base_port: int,
+    mqtt: str | None,
     starts: bool,
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
@@ -47,8 +50,9 @@ def join(
       veilgrid join coop coop.bundle --up
     """
     if bundle is None:
-        if starts:
-            raise InputError([Finding("--up", "needs BUNDLE", "first send the request")])
+        if starts or mqtt:
+            option = "--up" if starts else "--mqtt"
+            raise InputError([Finding(option, "needs BUNDLE", "first send the request")])
         organisation = name or folder.absolute().name
         path = make_request(folder, organisation, roles, buses, host, base_port)
         if as_json:
@@ -60,6 +64,8 @@ def join(
     if roles or buses:
         raise InputError([Finding("--role, --bus", "are for the request", "leave them out")])
     entries = take_in(folder, bundle)
+    if mqtt:
+        _connect_devices(folder, [one.node for one in entries if one.role == "site"], mqtt)
     for notice in kept_notices(folder):
         click.echo(notice, err=True)
     write_services(folder, [one.node for one in entries], folder.absolute())
@@ -73,3 +79,18 @@ def join(
     from veilgrid.deploy.node.supervise import run_host
 
     return run_host(folder, (), lambda text: click.echo(text, err=True))
+
+
+def _connect_devices(folder: Path, nodes: list[str], address: str) -> None:
+    """Add the broker to the file of each site process; an existing entry is never replaced."""
+    broker_at(address, None, None, None)
+    paths = [folder / "nodes" / f"{node}.toml" for node in nodes]
+    if not paths or not read_settings(paths[0]).deployment.closes:
+        raise InputError([Finding("--mqtt", "is for a site process that plans every day")])
+    for path in paths:
+        present = read_settings(path).file.mqtt
+        if present is None:
+            with path.open("a", encoding="utf-8") as file:
+                file.write(f"\n[mqtt]\nbroker = {json.dumps(address)}\n")
+        elif present.broker != address:
+            raise InputError([Finding(str(path), f"names the broker {present.broker}", "edit it")])

@@ -91,6 +91,12 @@ def node(
                 held.enter_context(StatusServer(board, settings.file.status))
             except SetupError as error:
                 _log.error("%s; the day is planned all the same", error)
+        if settings.deployment.service_offset or settings.file.mqtt is not None:
+            from veilgrid.deploy.service.runner import running_services
+            from veilgrid.report.statements import render_files
+
+            plans = out or settings.deployment_path.parent / "plans"
+            held.enter_context(running_services(settings, plans, render_files))
         if settings.deployment.closes:
             days = EveryDay(
                 lambda: read_settings(config), options, board, rehearse or (1 if ends else 0)

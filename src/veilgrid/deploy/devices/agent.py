@@ -3,14 +3,16 @@
 import json
 import threading
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Protocol
 
 import numpy as np
 import pandas as pd
 
 from veilgrid.deploy.day_files import plan_files
-from veilgrid.deploy.devices.mqtt_topics import Schedule, schedules, taken
+from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint, Schedule, schedules, taken
 from veilgrid.deploy.devices.site_signals import SiteSignals, Slot, site_signals
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.telemetry import read_reports, write_reports
@@ -18,6 +20,18 @@ from veilgrid.scenario.folders import open_scenario
 
 Plans = Callable[[datetime], Sequence[Schedule]]
 """Return the schedules that hold at a moment, or next."""
+
+
+class LiveControl(Protocol):
+    """A real-time controller, as the agent sees it."""
+
+    def setpoints(self) -> dict[str, LiveSetpoint]:
+        """Return the valid live set-points by device."""
+        ...
+
+    def take_reading(self, label: str, payload: bytes) -> str:
+        """Take a site's meter reading; return why it is rejected, or nothing."""
+        ...
 
 
 class DeviceAgent:
@@ -31,6 +45,8 @@ class DeviceAgent:
         Gets a line for people about each report.
     signals
         Returns the prices and envelope of each site.
+    control
+        Receives meter readings; its set-points replace the planned ones.
     """
 
     def __init__(
@@ -39,15 +55,18 @@ class DeviceAgent:
         reports: Path,
         tell: Callable[[str], None],
         signals: Callable[[], Sequence[SiteSignals]] = tuple,
+        control: LiveControl | None = None,
     ) -> None:
-        self._signals = signals
+        self._signals, self.control = signals, control
         self._plans, self._folder, self.tell = plans, reports, tell
         self._reports, self._lock = read_reports(reports), threading.RLock()
 
     def schedules(self) -> Sequence[Schedule]:
         """Return what devices do at present."""
         with self._lock:
-            return self._plans(datetime.now(UTC))
+            planned = self._plans(datetime.now(UTC))
+        live = self.control.setpoints() if self.control else {}
+        return [replace(one, live=live.get(one.device)) for one in planned] if live else planned
 
     def signals(self) -> Sequence[SiteSignals]:
         """Return the prices and envelope of each site."""

@@ -142,6 +142,7 @@ class DeviceLink:
         self._shared_status = f"{broker.prefix}/status"
         self._known: dict[str, Schedule] = {}
         self._foreign: deque[str] = deque(maxlen=1000)
+        self._verdicts: dict[str, str] = {}
         self._has_served = False
 
     def run(self, until: Callable[[], bool], *, withdraws: bool = True) -> None:
@@ -188,9 +189,12 @@ class DeviceLink:
         prefix, where = self._broker.prefix, self._broker.address
         for topic in (f"{prefix}/+/energy/set", f"{prefix}/+/forecast/set", self._shared_status):
             link.subscribe(topic)
-        published = None
+        if self._agent.control is not None:
+            link.subscribe(f"{prefix}/sites/+/meter/set")
+        published, published_live = None, None
         while published is None or not until():
             now, devices = datetime.now(UTC), self._agent.schedules()
+            live = [schedule.live for schedule in devices]
             sites = {site.label: signal_payloads(site, now) for site in self._agent.signals()}
             present = devices, [schedule.interval(now) for schedule in devices], sites
             if present != published:
@@ -201,6 +205,9 @@ class DeviceLink:
                 )
                 self._confirm(link, len(devices), is_first=published is None)
                 published = present
+            elif live != published_live:
+                self._publish_setpoints(link, with_aliases(devices), now)
+            published_live = live
             if not (link.poll(_POLL_S) and shared.poll(0.0)):
                 raise TransportError(f"the connection to the broker at {where} was lost")
             while link.received:
@@ -236,8 +243,14 @@ class DeviceLink:
         self._known = current
         for schedule in devices:
             link.publish(announced(schedule, prefix, discovery, self._status))
-        for schedule in current.values():
-            link.publish([planned_day(schedule, prefix)])
+        link.publish(planned_day(schedule, prefix) for schedule in current.values())
+        self._publish_setpoints(link, current.values(), now)
+
+    def _publish_setpoints(
+        self, link: _Connection, devices: Iterable[Schedule], now: datetime
+    ) -> None:
+        prefix = self._broker.prefix
+        for schedule in devices:
             if (end := schedule.valid_until(now)) is None:
                 link.publish(withdrawn(schedule, prefix))
             else:
@@ -251,6 +264,21 @@ class DeviceLink:
             messages = [Message(f"{home}/{name}", payloads.get(name, "")) for name in SIGNALS]
             link.publish(messages, (end - now).total_seconds())
 
+    def _on_reading(self, link: _Connection, label: str, message: Any) -> None:
+        """Pass a meter reading on. Readings are frequent, so only a new verdict is published."""
+        control = self._agent.control
+        if control is None or all(site.label != label for site in self._agent.signals()):
+            return  # The site belongs to another agent, or has never been planned.
+        if message.retain:
+            problem = "a retained reading is ignored because its age is unknown"
+        else:
+            problem = control.take_reading(label, bytes(message.payload))
+        if self._verdicts.get(label) != problem:
+            self._verdicts[label] = problem
+            self._agent.tell(f"{label}: meter reading {problem or 'taken'}")
+            topic = f"{self._broker.prefix}/sites/{label}/meter/taken"
+            link.publish([Message(topic, problem or "yes")])
+
     def _on_message(self, link: _Connection, message: Any) -> None:
         prefix = self._broker.prefix
         if message.topic == self._shared_status:
@@ -258,6 +286,9 @@ class DeviceLink:
                 link.publish([Message(self._shared_status, "online")])
             return
         path = message.topic.removeprefix(prefix)
+        if path.startswith("/sites/") and path.endswith("/meter/set"):
+            self._on_reading(link, path.split("/")[2], message)
+            return
         label = path.split("/")[1]
         if label not in self._known and label not in self._foreign:
             self._foreign.append(label)

@@ -37,6 +37,17 @@ class Message(NamedTuple):
     payload: str
 
 
+class LiveSetpoint(NamedTuple):
+    """The real-time controller's instruction, which replaces the planned power until it expires.
+
+    ``mode`` is ``live``, ``self-consumption``, or ``local`` for a device that controls itself.
+    """
+
+    mode: str
+    kw: float
+    until: datetime
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Schedule:
     """What one device does, by interval.
@@ -64,6 +75,7 @@ class Schedule:
     capacity_kwh: float
     has_forecast: bool
     alias: str = ""
+    live: LiveSetpoint | None = field(default=None, compare=False)
 
     def interval(self, now: datetime) -> int | None:
         """Return the interval at a moment; ``None`` before the first and after the last."""
@@ -71,8 +83,10 @@ class Schedule:
         return passed if 0 <= passed < len(self.starts) else None
 
     def valid_until(self, now: datetime) -> datetime | None:
-        """Return the end of the interval at a moment; ``None`` if no plan holds."""
+        """Return when the present set-point expires; ``None`` if there is none."""
         index = self.interval(now)
+        if index is not None and self.live is not None:
+            return None if self.live.mode == "local" else self.live.until
         return None if index is None else self.starts[index] + timedelta(minutes=self.minutes)
 
 
@@ -207,7 +221,8 @@ def setpoints(schedule: Schedule, now: datetime, prefix: str) -> Iterator[Messag
     if interval is None:
         return
     own = f"{prefix}/{schedule.label}"
-    yield Message(f"{own}/power", f"{schedule.power_kw[interval]:.4f}")
+    power = schedule.power_kw[interval] if schedule.live is None else schedule.live.kw
+    yield Message(f"{own}/power", f"{power:.4f}")
     if schedule.stored_kwh:
         yield Message(f"{own}/energy", f"{schedule.stored_kwh[interval]:.4f}")
 
@@ -217,8 +232,8 @@ def instruction(schedule: Schedule, now: datetime, prefix: str) -> Message:
     index, end = schedule.interval(now), schedule.valid_until(now)
     payload = _LOCAL
     if index is not None and end is not None:
-        power = round(schedule.power_kw[index], 4)
-        payload = json.dumps({"mode": "plan", "kw": power, "valid_until": end.isoformat()})
+        mode, power, _ = schedule.live or ("plan", round(schedule.power_kw[index], 4), end)
+        payload = json.dumps({"mode": mode, "kw": power, "valid_until": end.isoformat()})
     return Message(f"{prefix}/{schedule.label}/setpoint", payload)
 
 

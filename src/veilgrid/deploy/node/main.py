@@ -83,6 +83,7 @@ class OneDay:
     until_s: float = math.inf
     left_out: dict[str, str] = field(default_factory=dict)
     found: dict[str, Any] = field(default_factory=dict)
+    stop: threading.Event = field(default_factory=threading.Event)
     is_stopped: bool = False
     _last: Any = None
     _written: bytes = b""
@@ -111,6 +112,7 @@ class OneDay:
                 tell=lambda text, is_bad: _log.log(30 if is_bad else 20, "%s", text),
                 on_outcome=lambda outcome: self._on_outcome(work, outcome),
                 board=self.board,
+                is_stopped=self.stop.is_set,
             )
             ended[0], self.is_stopped = await serve(self.settings, work.part, manners)
             return 0
@@ -302,7 +304,9 @@ class EveryDay:
             stays=not self._rehearsals,
             out=out,
         )
-        day = OneDay(settings, options, self._board, until_s=end_s, left_out=left_out)
+        day = OneDay(
+            settings, options, self._board, until_s=end_s, left_out=left_out, stop=self._stopped
+        )
         code = day.run()
         self.found = day.found
         if day.is_stopped:

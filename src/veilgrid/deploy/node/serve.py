@@ -107,6 +107,8 @@ class Manners:
         Called with each outcome.
     board
         Where operators read how it is.
+    is_stopped
+        Returns whether a stop signal has arrived while the day was being prepared.
     """
 
     wait_s: float
@@ -118,6 +120,7 @@ class Manners:
     until_s: float = math.inf
     grace_s: float = math.inf
     left_out: frozenset[str] = frozenset()
+    is_stopped: Callable[[], bool] = bool
 
 
 @dataclass(slots=True)
@@ -126,7 +129,7 @@ class _Progress:
 
     machine: Machine | None = None
     is_ended: bool = False
-    stay_s: float = 0.0
+    leave_s: float = 0.0
     leaving: asyncio.Event = field(default_factory=asyncio.Event)
     stopped: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -164,7 +167,7 @@ async def serve(settings: Settings, part: Part, manners: Manners) -> tuple[bool,
         if is_end or is_stop:
             progress.is_ended = True
             stays = manners.stays and not is_stop
-            progress.stay_s = manners.until_s - time.time() if stays else manners.linger_s
+            progress.leave_s = manners.until_s if stays else time.time() + manners.linger_s
             manners.board.ended(is_planned=is_end)
             progress.leaving.set()
 
@@ -186,6 +189,8 @@ async def serve(settings: Settings, part: Part, manners: Manners) -> tuple[bool,
     watch = loop.create_task(PeerWatch(settings, manners, member, progress).run())
     try:
         with _signals(progress.stopped):
+            if manners.is_stopped():
+                return False, True
             meeting = _meet(settings, part, manners, member, is_over=is_over)
             if not await _before(progress.stopped, meeting):
                 return False, True
@@ -290,9 +295,10 @@ async def _first(run: "asyncio.Task[None]", *others: "asyncio.Task[None]") -> No
 async def _leave(member: NodeProcess, progress: _Progress) -> None:
     """End the machine when it is told to, or so long after the day as it stays."""
     if await _before(progress.stopped, _awaited(progress.leaving)):
-        stay_s = None if math.isinf(progress.stay_s) else progress.stay_s
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(progress.stopped.wait(), stay_s)
+        # The clock is read again and again, because it may be set or the host suspended.
+        while (left_s := progress.leave_s - time.time()) > 0 and not progress.stopped.is_set():
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(progress.stopped.wait(), min(left_s, 1.0))
     await member.stop()
 
 

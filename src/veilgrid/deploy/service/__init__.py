@@ -1,0 +1,1 @@
+"""The continuous services beside day-ahead planning: forecasts, live control and billing."""

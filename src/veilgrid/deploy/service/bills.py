@@ -1,0 +1,191 @@
+"""The files of billing in a deployment: fixed terms, a member's readings, and the archive."""
+
+import tempfile
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from datetime import date
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from veilgrid.billing.archive import close_period, encode, load
+from veilgrid.billing.readings import (
+    check_plausible,
+    fill_gaps,
+    raise_errors,
+    read_readings,
+    readings_file,
+)
+from veilgrid.billing.statements import STATEMENT_FORMAT, Bill, Statement
+from veilgrid.billing.terms import BillingTerms
+from veilgrid.billing.totals import MeterSeries
+from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.service.directory import Directory
+from veilgrid.deploy.service.messages import BillJob, Delivery
+from veilgrid.deploy.service.meters import GRID, METERS, MeterHistory
+from veilgrid.deploy.service.periods import Period, interval_at, period_of_terms
+from veilgrid.deploy.settings import Settings
+from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.pki import write_private
+from veilgrid.scenario.for_date import are_readings
+from veilgrid.tables.reader import Notes
+
+BILLS: Final = "bills"
+Render = Callable[[Bill], Mapping[str, bytes]]
+"""Returns the printable files of a bill by relative path."""
+_COVERAGE: Final = 0.9
+
+
+class PeriodRecord(msgspec.Struct, frozen=True):
+    """What a process remembers of a period. Its terms are fixed by the first billing run.
+
+    Attributes
+    ----------
+    billed
+        On the operator's host, the version of each site process's readings in the last run; None
+        before the first.
+    stored
+        On a member's host, the number of bills and corrections that it has received.
+    """
+
+    job: BillJob
+    billed: dict[str, float] | None = None
+    stored: int = 0
+
+
+class PeriodRecords:
+    """The records of all periods, in ``state/NODE/billing/``."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._folder = settings.state_folder / "billing"
+        self.by_label: dict[str, PeriodRecord] = {}
+        for path in self._folder.glob("[0-9]*.json"):
+            try:
+                self.by_label[path.stem] = msgspec.json.decode(path.read_bytes(), type=PeriodRecord)
+            except (OSError, msgspec.DecodeError) as error:
+                raise SetupError(f"{path} cannot be read ({error}); restore it") from None
+
+    def save(self, label: str, record: PeriodRecord) -> None:
+        """Store the record of a period."""
+        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        write_private(self._folder / f"{label}.json", encode(record))
+        self.by_label[label] = record
+
+
+@dataclass(frozen=True)
+class Archive:
+    """The folder ``bills`` among a host's plans, in the format of `veilgrid.billing.archive`."""
+
+    folder: Path
+    render: Render
+
+    def close(self, bill: Bill) -> tuple[Path, bool]:
+        """Store the operator's bill; return its folder, and whether it differs from the last."""
+        closed = close_period(bill, self.folder, self.render)
+        return closed.folder, closed.is_new
+
+    def delivery(self, job: BillJob, node: str, revision: int) -> Delivery | None:
+        """Return a site process's statements from one revision of a bill, if that exists."""
+        folder = self._folder_of(job.terms, revision)
+        if not folder.is_dir():
+            return None
+        paths = sorted(folder.glob("statements/*.json"))
+        statements = [load(path, Statement, STATEMENT_FORMAT) for path in paths]
+        own = tuple(one for one in statements if job.accounts[one.member].node == node)
+        return Delivery(job, own, revision)
+
+    def store(self, delivery: Delivery) -> Path:
+        """Store a member's statements as the operator has numbered them; replace nothing."""
+        target = self._folder_of(delivery.job.terms, delivery.revision)
+        if target.exists():
+            return target
+        bill = Bill(
+            terms=delivery.job.terms, statements=delivery.statements, revision=delivery.revision
+        )
+        files = {name: data for name, data in self.render(bill).items() if "/" in name}
+        target.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=".part-", dir=self.folder) as scratch:
+            close_period(bill, Path(scratch), lambda _: files).folder.rename(target)
+        return target
+
+    def _folder_of(self, terms: BillingTerms, revision: int) -> Path:
+        first = self.folder / terms.period()
+        return first / f"correction-{revision}" if revision else first
+
+
+def readings_version(settings: Settings, period: Period) -> float:
+    """Return when a site process's readings of a period last changed; 0 if it has none."""
+    days = period.days()
+    written = [path.stat().st_mtime for day in days for path in _files(settings, day)]
+    is_recorded = any((settings.state_folder / METERS / f"{day}.json").exists() for day in days)
+    return max(written, default=float(is_recorded))
+
+
+def is_complete(settings: Settings, period: Period) -> bool:
+    """Return whether the readings of a period's last day are there, in the member's usual form."""
+    *earlier, last = period.days()
+    if _files(settings, last):
+        return True
+    writes_files = any(_files(settings, day) for day in earlier)
+    return not writes_files and (settings.state_folder / METERS / f"{last}.json").exists()
+
+
+def own_readings(directory: Directory, job: BillJob, notes: Notes) -> dict[str, MeterSeries]:
+    """Return the checked readings of this process's members, without those that have none.
+
+    A day's file takes precedence over the recorded live readings. An invalid file is left out, and
+    its errors are added to ``notes``.
+    """
+    settings, terms = directory.settings, job.terms
+    buses = {name: one.bus for name, one in job.accounts.items() if one.node == settings.node}
+    recorded = MeterHistory(settings).means(terms.horizon, _COVERAGE)
+    unknown = np.full(terms.horizon.interval_count, np.nan)
+    net_kwh = {
+        bus: recorded.get((GRID, bus), unknown) * 1e3 * terms.horizon.hours
+        for bus in buses.values()
+    }
+    period = period_of_terms(settings.deployment, terms)
+    per_day = 1440 // terms.horizon.interval_minutes
+    typical = replace(terms.horizon, interval_count=per_day, time_zone="")
+    for day in period.days():
+        horizon = horizon_on(typical, day.isoformat(), terms.horizon.time_zone)
+        start = interval_at(terms.horizon, horizon)
+        if not 0 <= start <= len(unknown) - horizon.interval_count:
+            continue
+        try:
+            columns = _read_day(_files(settings, day), list(net_kwh), horizon, terms.power_max_kw)
+        except InputError as error:
+            for finding in error.findings:
+                notes.fault(f"{day}/{finding.where}", finding.problem, finding.advice)
+            continue
+        for bus, values in columns.items():
+            part = net_kwh[bus][start : start + len(values)]
+            part[:] = np.where(np.isnan(values), part, values)
+    presence = dict(zip([one.name for one in terms.members], terms.presence(), strict=True))
+    filled = {
+        name: fill_gaps(net_kwh[bus], presence[name], terms.horizon) for name, bus in buses.items()
+    }
+    return {name: series for name, series in filled.items() if series is not None}
+
+
+def _files(settings: Settings, day: date) -> list[Path]:
+    paths = (settings.own_folder / day.isoformat()).glob("[!.~]*")
+    return sorted(path for path in paths if are_readings(path.name))
+
+
+def _read_day(
+    paths: list[Path], buses: list[str], horizon: Horizon, power_max_kw: float
+) -> dict[str, Floats]:
+    if not paths:
+        return {}
+    if len(paths) > 1:
+        raise InputError([Finding(paths[1].name, "is a second file of readings", "keep one")])
+    notes, file = Notes(), readings_file(paths[0].name, paths[0].read_bytes())
+    readings = read_readings(file, buses, horizon, notes)
+    check_plausible(readings, list(readings.net_kwh), horizon.hours, power_max_kw, notes)
+    raise_errors(notes)
+    return readings.net_kwh

@@ -1,0 +1,118 @@
+"""Replace the typical day in a member's bid by forecasts from its own meter history."""
+
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from veilgrid.deploy.service.meters import MeterHistory
+from veilgrid.deploy.settings import Settings
+from veilgrid.errors import Finding, InputError
+from veilgrid.forecast.history import open_history
+from veilgrid.forecast.outlook import (
+    LOAD_SERIES,
+    SeriesKey,
+    forecast_scenario,
+    measured_series,
+    with_series,
+)
+from veilgrid.forecast.profiles import HISTORY_DAYS, MINUTES_PER_DAY
+from veilgrid.forecast.rolling import extend, relax_unreachable
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.tables.reader import several
+
+HISTORY: Final = "history"
+"""The scenario folder, inside a member's own, whose tables hold earlier days."""
+_COVERAGE: Final = 0.5
+
+
+class BidForecast(NamedTuple):
+    """The day to bid, the error samples of each bus (sample, interval; per-unit), and warnings."""
+
+    scenario: Scenario
+    errors: dict[str, Floats]
+    warnings: list[str]
+
+
+def forecast_bid(settings: Settings, scenario: Scenario, dated: Collection[str]) -> BidForecast:
+    """Forecast every series of the process's sites that has a day of readings in two weeks.
+
+    The other series keep their values, and so do the ``dated`` tables, which the member has
+    written for this date.
+
+    Raises
+    ------
+    InputError
+        The history folder is invalid.
+    """
+    buses, horizon = settings.me.buses, scenario.horizon
+    per_day = MINUTES_PER_DAY // horizon.interval_minutes
+    start, count = HISTORY_DAYS * per_day, horizon.interval_count
+    past = replace(horizon, start=horizon.local_time(-start).isoformat(), interval_count=start)
+    readings, typical = _readings(settings, past), measured_series(scenario)
+    devices = {device.name for device in scenario.devices if device.bus in buses}
+    own = [
+        (table, name)
+        for table, name in typical
+        if name in (buses if table in LOAD_SERIES else devices) and f"{table}.csv" not in dated
+    ]
+    known = [key for key in own if np.isfinite(readings.get(key, [])).sum() >= per_day]
+    warnings = []
+    lacking = [key for key in own if key not in known and key[0] != "load_q_mvar"]
+    if names := [name for table, name in lacking if typical[table, name].any()]:
+        warnings.append(
+            f"{several(names)}: the meter history of the last {HISTORY_DAYS} days is shorter than "
+            "one day, so the bid uses the typical day instead of a forecast (see docs/member.md)"
+        )
+    if not known:
+        return BidForecast(scenario, {}, warnings)
+    unknown = np.full(start + count, np.nan)
+    series = dict.fromkeys(typical, unknown)
+    series |= {key: np.append(readings[key], unknown[start:]) for key in known}
+    kept = {key: np.append(unknown[:start], typical[key]) for key in typical if key not in known}
+    recorded = replace(
+        extend(scenario, start + count), horizon=replace(past, interval_count=start + count)
+    )
+    outlook = forecast_scenario(
+        with_series(recorded, series), start, start + count, horizon=scenario, external=kept
+    )
+    reactive = {
+        ("load_q_mvar", bus): outlook.series["load_p_mw", bus].mean * _reactive_share(typical, bus)
+        for table, bus in known
+        if table == "load_p_mw" and ("load_q_mvar", bus) in set(own) - set(known)
+    }
+    expected, relaxed = relax_unreachable(with_series(outlook.scenario, reactive))
+    warnings += [f"{name} cannot reach its target, which was lowered" for name in relaxed]
+    names = [str(bus.name) for bus in scenario.network.buses]
+    errors = {bus: outlook.net_errors[names.index(bus)] for bus in buses}
+    return BidForecast(expected, errors, warnings)
+
+
+def _reactive_share(typical: dict[SeriesKey, Floats], bus: str) -> float:
+    """Return the typical day's ratio of reactive to active load."""
+    active = float(typical["load_p_mw", bus].sum())
+    return float(typical["load_q_mvar", bus].sum()) / active if active > 0.0 else 0.0
+
+
+def _readings(settings: Settings, past: Horizon) -> dict[SeriesKey, Floats]:
+    """Return the recorded readings; those in the member's history folder take precedence."""
+    readings = MeterHistory(settings).means(past, _COVERAGE)
+    folder = settings.own_folder / HISTORY
+    if not folder.is_dir():
+        return readings
+    history = open_history(folder).scenario
+    shift_s = past.local_time(0).timestamp() - history.horizon.local_time(0).timestamp()
+    shift, rest = divmod(round(shift_s), 60 * past.interval_minutes)
+    if rest or history.horizon.interval_minutes != past.interval_minutes:
+        advice = f"set interval_minutes = {past.interval_minutes} in its scenario.toml"
+        raise InputError([Finding(str(folder), "has other intervals than the plan", advice)])
+    index = shift + np.arange(past.interval_count)
+    index[(index < 0) | (index >= history.horizon.interval_count)] = -1
+    for key, values in measured_series(history).items():
+        if np.nan_to_num(values).any():  # A column that the folder lacks is read as zeros.
+            given = np.append(values, np.nan)[index]
+            readings[key] = np.where(np.isnan(given), readings.get(key, np.nan), given)
+    return readings

@@ -1,0 +1,172 @@
+"""Run the machines of several secure computations over one set of links."""
+
+from collections import deque
+from collections.abc import Callable, Collection
+from dataclasses import replace
+from typing import Any, Final
+
+from veilgrid.billing.machines import Roster
+from veilgrid.deploy.node.sealed_roles import box_of
+from veilgrid.deploy.service.directory import Directory
+from veilgrid.deploy.service.messages import BillJob, Job, JobMessage, SumJob, job_id
+from veilgrid.machine import (
+    START,
+    Compute,
+    Computed,
+    Decide,
+    Effect,
+    Event,
+    Machine,
+    NodeId,
+    Received,
+    Send,
+    SetTimer,
+    TimerFired,
+)
+from veilgrid.mpc.session.messages import Terms
+
+SUM_TIMEOUT_S: Final = 3.0
+"""A live sum that takes longer is given up, and the next one is asked of other parties."""
+_TICK: Final = "tick"
+_TICK_NS: Final = 200_000_000
+_EARLY_MAX: Final = 256
+_CLOCK_SKEW_S: Final = 30.0
+_LENGTH_MAX: Final = 100_000
+
+
+class JobHost:
+    """The base of the three roles. At most one job of each kind runs at a time.
+
+    Jobs have no journal. Instead a process accepts only jobs that were issued after it started and
+    after the last one of their kind, so it never enters a session twice.
+
+    Parameters
+    ----------
+    connected
+        Returns the peers that can be reached now.
+    clock
+        Returns the seconds since 1970.
+    """
+
+    def __init__(
+        self,
+        directory: Directory,
+        connected: Callable[[], Collection[NodeId]],
+        clock: Callable[[], float],
+    ) -> None:
+        self.directory, self.settings = directory, directory.settings
+        self.connected, self.clock, self.signer = connected, clock, self.settings.signer()
+        self.jobs: dict[bytes, tuple[Job, Machine]] = {}
+        self._started_s, self._issued_s = clock(), dict[str, float]()
+        self._early: dict[NodeId, deque[JobMessage]] = {}
+
+    def on_tick(self) -> list[Effect]:
+        """Do what is due; this is called five times a second."""
+        return []
+
+    def on_message(self, sender: NodeId, message: Any) -> list[Effect]:  # noqa: ARG002
+        """Handle a message that belongs to no running computation."""
+        return []
+
+    def on_outcome(self, job: Job, outcome: Any) -> list[Effect]:  # noqa: ARG002
+        """Handle what the machine of a job has decided."""
+        return []
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event. Messages to absent peers are dropped, as they would be stale."""
+        effects = self._dispatch(event)
+        present = self.connected() if effects else ()
+        return [one for one in effects if not isinstance(one, Send) or one.to in present]
+
+    def _dispatch(self, event: Event) -> list[Effect]:
+        match event:
+            case TimerFired(name) if name in (START, _TICK):
+                return [*self.on_tick(), SetTimer(_TICK, _TICK_NS)]
+            case TimerFired(name):
+                key, _, inner = name.partition(" ")
+                return self._step(bytes.fromhex(key), TimerFired(inner))
+            case Computed(tuple() as job, value):
+                return self._step(job[0], Computed(job[1], value))
+            case Received(sender, JobMessage(key, message)) if key in self.jobs:
+                return self._step(key, Received(sender, message))
+            case Received(sender, JobMessage() as early):  # Its job may be announced later.
+                self._early.setdefault(sender, deque(maxlen=_EARLY_MAX)).append(early)
+            case Received(sender, message):
+                return self.on_message(sender, message)
+        return []
+
+    def accepts(self, sender: NodeId, job: Job) -> bool:
+        """Return whether a job is the operator's, is new, and keeps the agreed threshold."""
+        directory, last_s = self.directory, self._issued_s.get(kind_of(job), self._started_s)
+        if sender != directory.operator or not last_s < job.issued_s < self.clock() + _CLOCK_SKEW_S:
+            return False
+        if isinstance(job, BillJob):
+            names = [member.name for member in job.terms.members]
+            keys = tuple(map(directory.key, directory.parties))
+            return job.terms.party_keys == keys and sorted(names) == sorted(job.accounts)
+        return (
+            len(set(job.parties) & set(directory.parties)) == len(job.parties)
+            and len(job.parties) == 2 * directory.degree + 1
+            and len(set(job.sites)) == len(job.sites) >= self.settings.deployment.min_group_size
+            and 0 < job.length <= _LENGTH_MAX
+        )
+
+    def start(self, job: Job, machine: Machine) -> list[Effect]:
+        """Start the machine of a job, in place of the previous one of its kind."""
+        key, kind = job_id(job), kind_of(job)
+        self._issued_s[kind] = job.issued_s
+        self.jobs = {old: pair for old, pair in self.jobs.items() if kind_of(pair[0]) != kind}
+        self.jobs[key] = job, machine
+        effects = self._step(key, TimerFired(START))
+        for sender, queue in self._early.items():
+            for early in [one for one in queue if one.job == key]:
+                queue.remove(early)
+                effects += self._step(key, Received(sender, early.message))
+        return effects
+
+    def _step(self, key: bytes, event: Event) -> list[Effect]:
+        if key not in self.jobs:
+            return []
+        (job, machine), effects = self.jobs[key], list[Effect]()
+        for effect in machine.handle(event):
+            match effect:
+                case Send(to, message):
+                    effects.append(Send(to, JobMessage(key, message)))
+                case SetTimer(name, delay_ns):
+                    effects.append(SetTimer(f"{key.hex()} {name}", delay_ns))
+                case Compute():
+                    effects.append(replace(effect, job=(key, effect.job)))
+                case Decide(outcome):
+                    effects += self.on_outcome(job, outcome)
+        return effects
+
+    def sum_terms(self, job: SumJob) -> Terms:
+        """Return the terms of the committee that computes a sum."""
+        return Terms(b"sum " + job_id(job), tuple(map(NodeId, job.parties)), self.directory.degree)
+
+    def verify_keys(self) -> dict[NodeId, bytes]:
+        """Return the verification keys of the operator and the parties."""
+        directory = self.directory
+        return {node: directory.key(node) for node in (directory.operator, *directory.parties)}
+
+    def roster(self, job: BillJob) -> Roster:
+        """Return who takes part in a billing run."""
+        directory, patience_s = self.directory, round(self.settings.deployment.patience_s)
+        return Roster(
+            run=job_id(job),
+            operator=directory.operator,
+            operator_key=directory.key(directory.operator),
+            parties=directory.parties,
+            box_keys=tuple(box_of(directory.key(party)) for party in directory.parties),
+            member_nodes=tuple(dict.fromkeys(NodeId(one.node) for one in job.accounts.values())),
+            member_keys={name: directory.key(one.node) for name, one in job.accounts.items()},
+            intake_s=patience_s,
+            timeout_s=patience_s,
+        )
+
+
+def kind_of(job: Job) -> str:
+    """Return ``bill``, ``day`` or ``live``."""
+    if isinstance(job, BillJob):
+        return "bill"
+    return "day" if job.plan else "live"

@@ -1,0 +1,95 @@
+"""Messages on the service links, which carry the live sums and the billing runs [deploy 9]."""
+
+import hashlib
+
+import msgspec
+
+from veilgrid.billing import machines
+from veilgrid.billing.statements import Statement
+from veilgrid.billing.terms import BillingTerms
+
+
+class SumJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The operator asks some parties for the sum of one vector from each of some site processes.
+
+    ``plan`` is the slug of the planning run whose day-ahead sums are wanted, or empty for the live
+    offers.
+    """
+
+    issued_s: float
+    plan: str
+    length: int
+    parties: tuple[str, ...]
+    sites: tuple[str, ...]
+
+
+class Account(msgspec.Struct, frozen=True):
+    """The site process and the bus of a billed member."""
+
+    node: str
+    bus: str
+
+
+class BillJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The operator starts a billing run; ``accounts`` are by the members' names in the terms."""
+
+    issued_s: float
+    terms: BillingTerms
+    accounts: dict[str, Account]
+
+
+Job = SumJob | BillJob
+
+
+class JobMessage(msgspec.Struct, frozen=True, tag=True):
+    """A message of the secure computation of one job."""
+
+    job: bytes
+    message: machines.Message
+
+
+class SumResult(msgspec.Struct, frozen=True, tag=True):
+    """A party's result of a job in fixed point, which it sends to the sites."""
+
+    job: bytes
+    values: tuple[float, ...]
+
+
+class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """What a site process can take part in. It is sent to the operator every second.
+
+    Attributes
+    ----------
+    is_live
+        Whether it has a plan and fresh meter readings.
+    plans
+        The length of its summand for each planning run that still lacks the day-ahead sums.
+    readings
+        For each ended billing period, when its readings last changed.
+    complete
+        The periods whose readings reach their last day.
+    statements
+        For each billing period, how many bills and corrections it has stored.
+    """
+
+    is_live: bool = False
+    plans: dict[str, int] = {}
+    readings: dict[str, float] = {}
+    complete: tuple[str, ...] = ()
+    statements: dict[str, int] = {}
+
+
+class Delivery(msgspec.Struct, frozen=True, tag=True):
+    """The statements of one site process from one revision of a bill."""
+
+    job: BillJob
+    statements: tuple[Statement, ...]
+    revision: int
+
+
+Message = SumJob | BillJob | JobMessage | SumResult | SiteStatus | Delivery
+
+
+def job_id(job: Job) -> bytes:
+    """Return the digest of a job. It is part of every session, so all must have the same job."""
+    return hashlib.sha256(msgspec.msgpack.encode(job)).digest()[:16]

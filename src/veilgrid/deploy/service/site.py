@@ -1,0 +1,202 @@
+"""A site process's part in the services: it submits shares and receives sums and statements."""
+
+import logging
+import math
+import re
+from collections import Counter
+from collections.abc import Callable, Collection
+from typing import Any, Final
+
+import numpy as np
+from msgspec.structs import replace
+
+from veilgrid.billing.machines import member_machine
+from veilgrid.billing.verification import verify_statement
+from veilgrid.control.secure_sums import INPUT_SCALE, encode_input
+from veilgrid.deploy.node.sealed_roles import box_of
+from veilgrid.deploy.service.bills import (
+    Archive,
+    PeriodRecord,
+    PeriodRecords,
+    is_complete,
+    own_readings,
+    readings_version,
+)
+from veilgrid.deploy.service.controller import Controller, Summand
+from veilgrid.deploy.service.directory import Directory
+from veilgrid.deploy.service.jobs import JobHost
+from veilgrid.deploy.service.messages import (
+    BillJob,
+    Delivery,
+    SiteStatus,
+    SumJob,
+    SumResult,
+    job_id,
+)
+from veilgrid.deploy.service.periods import ended_periods, objection, period_of_terms
+from veilgrid.errors import SetupError, VeilgridError
+from veilgrid.machine import Effect, NodeId, Send
+from veilgrid.mpc import Submission
+from veilgrid.mpc.inputs.client import submit
+from veilgrid.mpc.session.coordinator import Gateway
+from veilgrid.mpc.session.messages import Call
+from veilgrid.secret import SystemRandomness
+from veilgrid.tables.reader import Notes
+
+_STATUS_S: Final = 1.0
+_SCAN_S: Final = 5.0
+_NUMBER: Final = re.compile(r"[0-9A-Z_-]{1,64}")
+"""A statement's number becomes part of a file name."""
+_log = logging.getLogger("veilgrid.node")
+
+
+class SiteService(JobHost):
+    """Connects the controller and the meter readings of a site process with the parties."""
+
+    def __init__(
+        self,
+        directory: Directory,
+        connected: Callable[[], Collection[NodeId]],
+        clock: Callable[[], float],
+        archive: Archive,
+        controller: Controller,
+    ) -> None:
+        super().__init__(directory, connected, clock)
+        self._archive, self._controller = archive, controller
+        self._records = PeriodRecords(self.settings)
+        self._pending: dict[bytes, tuple[Summand, dict[NodeId, tuple[float, ...]]]] = {}
+        self._versions: dict[str, float] = {}
+        self._status_s = self._scan_s = -math.inf
+        self._complete: tuple[str, ...] = ()
+        self._complaint = ""
+
+    def on_tick(self) -> list[Effect]:
+        """Tell the operator what this process can take part in."""
+        now_s = self.clock()
+        if abs(now_s - self._scan_s) >= _SCAN_S:
+            self._scan_s = now_s
+            periods = ended_periods(self.directory, now_s)
+            self._versions = {one.label: readings_version(self.settings, one) for one in periods}
+            self._complete = tuple(one.label for one in periods if is_complete(self.settings, one))
+        if abs(now_s - self._status_s) < _STATUS_S:
+            return []
+        self._status_s, records = now_s, self._records.by_label
+        status = SiteStatus(
+            is_live=self._controller.live_summand() is not None,
+            plans=self._controller.unsummed_plans(),
+            readings=self._versions,
+            complete=self._complete,
+            statements={
+                label: records[label].stored if label in records else 0 for label in self._versions
+            },
+        )
+        return [Send(self.directory.operator, status)]
+
+    def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
+        """Handle a job, a sum or a statement. A problem with one of them stops nothing else."""
+        try:
+            if isinstance(message, SumResult):
+                self._on_result(sender, message)
+            elif isinstance(message, Delivery) and sender == self.directory.operator:
+                self._on_delivery(message)
+            elif isinstance(message, SumJob) and self.accepts(sender, message):
+                return self._on_sum(message)
+            elif isinstance(message, BillJob) and self.accepts(sender, message):
+                return self._on_bill(message)
+        except (VeilgridError, OSError) as error:
+            self._complain(str(error))
+        return []
+
+    def _complain(self, problem: str) -> None:
+        if problem != self._complaint:
+            self._complaint = problem
+            _log.error("%s", problem)
+
+    def _on_sum(self, job: SumJob) -> list[Effect]:
+        controller, terms = self._controller, self.sum_terms(job)
+        summand = controller.take_day_summand(job.plan) if job.plan else controller.live_summand()
+        if summand is None or summand.values.size != job.length:
+            return []
+        inputs = [encode_input(summand.values)]
+
+        def submissions(call: Call, session: bytes) -> list[Submission]:
+            """Answer only the first call: sums of one input in two groups could reveal it."""
+            if not inputs:
+                return []
+            keys = [box_of(self.directory.key(party)) for party in terms.names(call.members)]
+            own: dict[str, Any] = {"signer": self.signer, "randomness": SystemRandomness()}
+            node, values = self.settings.node, inputs.pop()
+            return [submit(session, node, values, degree=call.degree, box_keys=keys, **own)]
+
+        gateway = Gateway(terms, self.directory.operator, submissions, self.verify_keys())
+        effects = self.start(job, gateway)
+        self._pending = {key: one for key, one in self._pending.items() if key in self.jobs}
+        self._pending[job_id(job)] = summand, {}
+        return effects
+
+    def _on_result(self, sender: NodeId, result: SumResult) -> None:
+        """Accept a sum once more parties report it than may be corrupt."""
+        if result.job not in self._pending or sender not in self.directory.parties:
+            return
+        summand, reports = self._pending[result.job]
+        reports[sender] = result.values
+        values, count = Counter(reports.values()).most_common(1)[0]
+        if count > self.directory.degree and len(values) == summand.values.size:
+            del self._pending[result.job]
+            summand.on_sum(np.reshape(values, summand.values.shape) / INPUT_SCALE)
+
+    def _agreed(self, job: BillJob) -> tuple[str, PeriodRecord]:
+        """Return the label and the record of a period, whose first valid terms are final.
+
+        Raises
+        ------
+        SetupError
+            The terms are not acceptable.
+        """
+        label = period_of_terms(self.settings.deployment, job.terms).label
+        record, fixed = self._records.by_label.get(label), replace(job, issued_s=0.0)
+        problem = objection(self.directory, job, self.clock()) if record is None else ""
+        if record is not None and record.job != fixed:
+            problem = "they differ from those of the first run"
+        if problem:
+            raise SetupError(
+                f"the billing terms of the period from {label} are rejected: {problem}"
+            )
+        if record is None:
+            self._records.save(label, PeriodRecord(fixed))
+        return label, self._records.by_label[label]
+
+    def _on_bill(self, job: BillJob) -> list[Effect]:
+        self._agreed(job)
+        self._controller.history.save()
+        notes = Notes()
+        readings = own_readings(self.directory, job, notes)
+        for finding in notes.findings:
+            _log.error("readings are left out of the bill: %s", finding)
+        machine = member_machine(
+            job.terms, self.roster(job), readings, signer=self.signer, randomness=SystemRandomness()
+        )
+        return self.start(job, machine)
+
+    def _on_delivery(self, delivery: Delivery) -> None:
+        """Store the next revision of the statements if the parties have signed their totals."""
+        terms, (label, record) = delivery.job.terms, self._agreed(delivery.job)
+        if delivery.revision != record.stored:
+            return
+        own = [name for name, one in record.job.accounts.items() if one.node == self.settings.node]
+        problems = [
+            problem
+            for statement in delivery.statements
+            for problem in verify_statement(statement, record.job.terms).problems
+        ]
+        members = sorted(statement.member for statement in delivery.statements)
+        if members != sorted(own):
+            problems.append("it is for other members")
+        if not all(_NUMBER.fullmatch(statement.number) for statement in delivery.statements):
+            problems.append("its number is malformed")
+        if problems:
+            self._complain(f"the statement of {terms.period()} is rejected: {problems[0]}")
+            return
+        folder = self._archive.store(delivery)
+        self._records.save(label, replace(record, stored=record.stored + 1))
+        _log.info("the statement of %s is in %s", terms.period(), folder)

@@ -1,0 +1,233 @@
+"""Forecasts from the meter history, live readings, and the checks of billing terms and jobs."""
+
+import json
+from dataclasses import replace as replaced
+from datetime import date, timedelta
+from pathlib import Path
+
+import numpy as np
+import pytest
+from msgspec.structs import replace
+
+from tests.support.community import veilgrid
+from veilgrid.deploy.daily.bulletin import Bulletin, DayInputs
+from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.daily.store import save_record
+from veilgrid.deploy.day_files import at_gate_closure, forecast_errors_in, keep_plan
+from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.node.role import planned
+from veilgrid.deploy.service.bills import own_readings
+from veilgrid.deploy.service.controller import Controller
+from veilgrid.deploy.service.directory import Directory
+from veilgrid.deploy.service.messages import SumJob
+from veilgrid.deploy.service.meters import DeviceReading, MeterHistory, MeterReading
+from veilgrid.deploy.service.party import PartyService
+from veilgrid.deploy.service.periods import ended_periods, make_job, objection, period_of
+from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.errors import InputError
+from veilgrid.forecast.export import forecast_day
+from veilgrid.forecast.rolling import extend
+from veilgrid.scenario.folders import open_scenario, save_scenario
+from veilgrid.tables.reader import Notes
+
+DAY = date(2026, 10, 25)
+"""It has 25 hours in Berlin."""
+LATER_S = 2e9
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    home = tmp_path_factory.mktemp("services")
+    veilgrid("new", "street", home / "street", "--time-zone", "Europe/Berlin")
+    options = ("--closes", "13:30", "--zone", "Europe/Berlin", "--community-price", "15 ct/kWh")
+    veilgrid("init", home / "dso", "--scenario", home / "street", "--sites", 1, *options)
+    return home / "dso"
+
+
+@pytest.fixture
+def site(folder: Path, tmp_path: Path) -> Settings:
+    """Return the settings of the site process, with a state and data of its own."""
+    settings = read_settings(folder / "nodes" / "site-1.toml")
+    data = save_scenario(open_scenario(settings.own_folder), tmp_path / "data")
+    file = replace(settings.file, state=str(tmp_path / "state"), data=str(data))
+    return replaced(settings, file=file)
+
+
+def inputs_of(site: Settings, day: date) -> DayInputs:
+    typical = open_scenario(site.own_folder)
+    horizon = horizon_on(typical.horizon, str(day), "Europe/Berlin")
+    count = horizon.interval_count
+    return DayInputs(
+        turn=str(day),
+        name=typical.name,
+        directory=site.deployment_path.read_text(),
+        horizon=horizon,
+        buy=(300.0 + day.day,) * count,
+        sell=(80.0,) * count,
+        limit_mw=(np.inf,) * count,
+        estimated={},
+        warnings=(),
+    )
+
+
+def bid(site: Settings, day: date = DAY) -> Settings:
+    return at_gate_closure(site, Turn(0.0, str(day)), inputs_of(site, day))
+
+
+def record(site: Settings, day: date, reading: MeterReading) -> None:
+    horizon, history = inputs_of(site, day).horizon, MeterHistory(site)
+    start_s = horizon.local_time(0).timestamp()
+    for second in range(0, 60 * horizon.minutes + 1, 120):
+        history.add("home-1", reading, start_s + second)
+    history.save()
+
+
+def test_without_history_the_typical_day_is_bid_with_a_warning(
+    site: Settings, caplog: pytest.LogCaptureFixture
+) -> None:
+    closed = bid(site, DAY + timedelta(1))
+    typical = open_scenario(site.own_folder)
+    assert open_scenario(closed.data_folder).load_p_mw == pytest.approx(typical.load_p_mw)
+    assert "uses the typical day instead of a forecast" in caplog.text
+
+
+def test_the_bid_is_the_forecast_that_the_history_folder_gives(site: Settings) -> None:
+    typical = open_scenario(site.own_folder)
+    days = extend(typical, 72)
+    loads = np.tile(typical.load_p_mw, 3) * np.repeat([0.5, 2.0, 1.2], 24)
+    start = horizon_on(typical.horizon, "2026-10-22", "Europe/Berlin").start
+    days = replaced(
+        days, horizon=replaced(days.horizon, start=start), load_p_mw=loads, load_q_mvar=0.3 * loads
+    )
+    history = save_scenario(days, site.own_folder / "history")
+    closed, expected = bid(site), forecast_day(history, DAY, hours=25).outlook
+    loads = open_scenario(closed.data_folder).load_p_mw
+    assert loads == pytest.approx(expected.scenario.load_p_mw)
+    row = [bus.name for bus in typical.network.buses].index("home-2")
+    errors = forecast_errors_in(closed.data_folder)["home-2"]
+    assert errors.any()
+    assert errors == pytest.approx(expected.net_errors[row])
+
+
+def test_recorded_readings_become_the_forecast_and_the_billed_energy(site: Settings) -> None:
+    devices = {"roof-1": DeviceReading(1.0, None, 1.5), "battery-1": DeviceReading(-0.5, 3.0)}
+    record(site, DAY, MeterReading(2.0, devices))
+    scenario = open_scenario(bid(site, DAY + timedelta(2)).data_folder)
+    row = [bus.name for bus in scenario.network.buses].index("home-1")
+    assert scenario.load_p_mw[row] == pytest.approx(0.0025)
+    assert scenario.devices[0].available_mw == pytest.approx(0.0015)
+
+    directory, notes = with_bulletins(site, [DAY, DAY + timedelta(1)]), Notes()
+    job = make_job(directory, period_of(site.deployment, DAY))
+    rows = "".join(f"{hour:02}:00,0.25\n" for hour in range(24))
+    dated = site.own_folder / str(DAY + timedelta(1))
+    dated.mkdir()
+    (dated / "readings_kwh.csv").write_text(f"time,home-1\n{rows}")
+    series = own_readings(directory, job, notes)
+    assert (list(series), notes.findings) == (["home-1"], [])
+    assert series["home-1"].net_kwh == pytest.approx([2.0] * 25 + [0.25] * 24)
+    (dated / "readings_kwh.csv").rename(dated / "readings.csv")
+    assert own_readings(directory, job, notes)["home-1"].estimated_intervals == 24
+    assert "does not state its unit" in str(notes.findings[0])
+
+
+def with_bulletins(site: Settings, days: list[date]) -> Directory:
+    for day in days:
+        bulletin = Bulletin(inputs=inputs_of(site, day), register=b"", left_out={})
+        save_record(site, str(day), bulletin)
+    return Directory(site)
+
+
+def test_a_member_rejects_terms_that_would_single_out_its_readings(site: Settings) -> None:
+    directory = with_bulletins(site, [DAY - timedelta(1), DAY, DAY + timedelta(1)])
+    period = ended_periods(directory, LATER_S)[0]
+    job = make_job(directory, period)
+    terms = job.terms
+    assert (terms.period(), terms.horizon.interval_count) == ("2026-10-24_2026-10-26", 73)
+    assert (terms.community_price, terms.buy[24], len(terms.members)) == (0.15, 0.325, 6)
+    assert not objection(directory, job, LATER_S)
+    assert "has not ended" in objection(directory, job, terms.horizon.local_time(73).timestamp())
+    one_hour = replaced(terms.horizon, interval_count=1)
+    changes = [
+        ({"buy": (1000.0, *terms.buy[1:])}, "prices of 2026-10-24"),
+        ({"horizon": one_hour, "buy": terms.buy[:1], "sell": terms.sell[:1]}, "whole days"),
+        ({"members": tuple(replace(one, end=1) for one in terms.members)}, "leave out"),
+        ({"community_price": 0.2}, "community_price differs"),
+        ({"party_keys": terms.party_keys[::-1]}, "other parties"),
+    ]
+    for change, reason in changes:
+        assert reason in objection(directory, replace(job, terms=replace(terms, **change)), LATER_S)
+
+
+def test_a_period_with_a_day_without_prices_is_not_billed(site: Settings) -> None:
+    directory = with_bulletins(site, [DAY - timedelta(1), DAY + timedelta(1)])
+    with pytest.raises(InputError, match="no published prices for 2026-10-25"):
+        make_job(directory, period_of(site.deployment, DAY))
+
+
+def test_a_party_takes_no_job_twice_and_none_for_a_small_group(folder: Path) -> None:
+    directory = Directory(read_settings(folder / "nodes" / "party-1.toml"))
+    party, operator = PartyService(directory, set, lambda: 100.0), directory.operator
+    job = SumJob(issued_s=101.0, plan="", length=8, parties=directory.parties, sites=(*"abc",))
+    for change in (
+        {"sites": (*"ab",)},
+        {"sites": (*"abb",)},
+        {"parties": ("party-1", "party-2", "stranger")},
+        {"issued_s": 99.0},
+    ):
+        assert not party.accepts(operator, replace(job, **change))
+    assert not party.accepts(directory.parties[1], job)
+    assert party.on_message(operator, job) == []
+    assert party.jobs
+    assert not party.accepts(operator, job)
+
+
+def test_the_controller_falls_back_from_sums_to_its_meter_and_then_to_the_plan(
+    site: Settings,
+) -> None:
+    closed = bid(site)
+    scenario = open_scenario(closed.data_folder)
+    home = next(one for one in scenario.day().sites if one.name == "home-1")
+    base_mva = scenario.network.base_mva
+    keep_plan(closed, [planned(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
+    now_s = [scenario.horizon.local_time(3).timestamp()]
+    controller = Controller(site, lambda: now_s[0])
+    controller.step()
+
+    def send(devices: dict) -> str:
+        payload = json.dumps({"grid_kw": 0.4, "devices": devices}).encode()
+        problem = controller.take_reading("home-1", payload)
+        controller.step()
+        return problem
+
+    roof = {"roof-1": {"kw": 0}}
+    assert "battery-1, roof-1" in send(roof)
+    assert "lacks kwh" in send(roof | {"battery-1": {"kw": 0}})
+    assert "holds 10 at most" in send(roof | {"battery-1": {"kw": 0, "kwh": 80}})
+    assert "is not a meter reading" in controller.take_reading("home-1", b"3200 W")
+    assert not controller.setpoints()
+    assert not send(roof | {"battery-1": {"kw": 0.1, "kwh": 9}})
+    assert controller.setpoints()["battery-1"][:2] == ("self-consumption", 0.5)
+    assert controller.setpoints()["roof-1"].mode == "local"
+    summand = controller.live_summand()
+    summand.on_sum(summand.values + 0.25 / (1e3 * base_mva))
+    controller.step()
+    assert controller.setpoints()["battery-1"][:2] == ("live", 0.75)
+    now_s[0] += 10
+    controller.step()
+    assert controller.setpoints()["battery-1"][:2] == ("self-consumption", 0.5)
+    now_s[0] += 10
+    assert not controller.setpoints()
+
+    assert controller.take_day_summand(str(DAY)).values.shape == (15, 25)
+    restarted = Controller(site, lambda: now_s[0])
+    restarted.step()
+    assert restarted.take_day_summand(str(DAY)) is None
+
+
+def test_the_community_price_needs_a_unit_and_a_daily_deployment(tmp_path: Path) -> None:
+    options = ("init", tmp_path / "grid", "--scenario", "six-bus", "--community-price")
+    with pytest.raises(InputError, match="a number with a unit"):
+        veilgrid(*options, "0.12", "--closes", "12:00")
+    with pytest.raises(InputError, match="needs --closes"):
+        veilgrid(*options, "0.12 EUR/kWh")
