@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from datetime import UTC, date, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -310,10 +311,12 @@ def _close_gate(street: Street, day: date, following: int, count: int) -> None:
         del street.members["emil"]
     outages = {"dora-site": (fails, fails + 2), "third-party": (crashes, crashes + 1)}
     street.stop(*(node for node, (first, _) in outages.items() if following == first))
+    returning = [node for node, (_, end) in outages.items() if following == end]
+    for node in returning + ["fay-site"] * (following == joins):
+        (street.home / f"{node}.log").write_text("")
+        street.start(node)
+        street.wait(partial(street.log, node), f"the start of {node}")
     street.set_clock(day, 14)
-    street.start(*(node for node, (_, end) in outages.items() if following == end))
-    if following == joins:
-        street.start("fay-site")
 
 
 def _buy_battery(street: Street, name: str) -> None:
