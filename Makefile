@@ -12,7 +12,7 @@ DAYS ?= 300
 JOBS ?= 3
 COMETBFT ?= v0.38.27
 
-.PHONY: spin model kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
+.PHONY: service-days spin model kernels every-day client cluster committee broker browser help demo test check fast sim fuzz-sealed misreport outage days latency nightly bench docs cometbft scenarios clean
 
 help:  ## list these targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -82,6 +82,9 @@ outage: $(READY)  ## plan OUTAGE_DAY under masked as processes, and kill a valid
 ROW ?= 3
 days: $(READY)  ## ROW days in a row by three organisations, with outages, a wrong clock and a full disk (root)
 	VEILGRID_DAYS=$(ROW) $(BIN)/python -m pytest -q -s tests/e2e/test_three_organisations.py -k days
+
+service-days: $(READY)  ## six homes plan, control and bill for SERVICE_DAYS=30 days on an accelerated clock (needs mosquitto)
+	$(BIN)/python -m tests.support.service_days $(or $(SERVICE_DAYS),30)
 
 committee: $(READY)  ## five organisations and 2,000 sources for ten minutes, a party killed (root); or as LOAD says
 	$(BIN)/python -m tests.support.committee_under_load $(or $(LOAD),--kill)

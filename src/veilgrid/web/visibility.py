@@ -63,7 +63,7 @@ def visibility(
             "controls that host can reconstruct your data."
         )
     observers = _sealed_observers(count, degree)
-    if getattr(deployment, "service_offset", 0):
+    if deployment.service_offset:
         observers.append(_LIVE_OBSERVER)
     return Visibility(observers, warnings)
 

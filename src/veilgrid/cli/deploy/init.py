@@ -41,10 +41,19 @@ _MASKED_WARNING = (
 
 @click.command()
 @click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
-@click.option("--scenario", default=BUNDLED_DAY, help="Folder or bundled day. Default: bundled.")
+@click.option(
+    "--scenario",
+    default=BUNDLED_DAY,
+    help="Scenario folder or bundled day. Default: the bundled day.",
+)
 @click.option("--name", help="Name of the deployment. Default: the folder's name.")
-@click.option("--sites", default=3, help="Processes that share the sites. Default: 3.")
-@click.option("--scheme", type=click.Choice(SCHEMES), help="Default: masked, or as below.")
+@click.option("--sites", default=3, help="Number of processes that run the sites. Default: 3.")
+@click.option(
+    "--scheme",
+    type=click.Choice(SCHEMES),
+    help="Scheme that protects the sites' data. Default: masked, or sealed with --request or "
+    "--validators 0.",
+)
 @click.option("--parties", type=int, help="Number of MPC parties, 3 to 7; 4 are recommended.")
 @click.option("--validators", type=int, help="Number of validators, 3f + 1. Default: 4 if masked.")
 @click.option(
@@ -54,15 +63,23 @@ _MASKED_WARNING = (
     help="Consensus engine of the ledger. Default: embedded.",
 )
 @click.option("--workers", type=int, help="Number of masked solvers. Default: 2 if masked.")
-@click.option("--host", default="127.0.0.1", help="Where processes listen. Default: 127.0.0.1.")
+@click.option(
+    "--host", default="127.0.0.1", help="Address on which the processes listen. Default: 127.0.0.1."
+)
 @click.option("--base-port", default=47_000, help="First port; others follow. Default: 47000.")
-@click.option("--valid-days", default=float(VALID_DAYS), help="Certificate lifetime. Default: 30.")
-@click.option("--production", is_flag=True, help="Policy that refuses software attestation.")
+@click.option(
+    "--valid-days",
+    default=float(VALID_DAYS),
+    help="Validity of the certificates in days. Default: 30.",
+)
+@click.option(
+    "--production", is_flag=True, help="Write a policy that rejects software attestation."
+)
 @click.option("--seal", is_flag=True, help="Seal secret keys under the software root.")
 @click.option(
     "--software-root",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="File of that root; made if it is not there. Default: beside the keys.",
+    help="File of the software root key, created if missing. Default: next to the keys.",
 )
 @click.option(
     "--request",
@@ -81,7 +98,7 @@ _MASKED_WARNING = (
     help='Price of shared energy, such as "0.12 EUR/kWh"; turns on live control and billing.',
 )
 @click.option("--next-day", is_flag=True, help="Write another day into the existing DIR.")
-@click.option("--seed", type=int, help="Accepted by every verb; keys are never repeatable.")
+@click.option("--seed", type=int, help="Ignored: keys always come from system randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @click.pass_context
 def init(
@@ -110,7 +127,7 @@ def init(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Make the folder DIR of a new deployment: who takes part, keys, certificates, policy.
+    """Create the folder DIR of a new deployment: participants, keys, certificates and policy.
 
     Examples:
       veilgrid init my-grid

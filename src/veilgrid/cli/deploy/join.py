@@ -18,14 +18,24 @@ _ASKED = tuple(role for role in ROLES if role not in ("coordinator", "site"))
 @click.command()
 @click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
 @click.argument("bundle", required=False, type=click.Path(path_type=Path))
-@click.option("--role", "roles", multiple=True, type=click.Choice(_ASKED), help="Role to run.")
-@click.option("--bus", "buses", multiple=True, help="Bus of an own site; may be repeated.")
+@click.option(
+    "--role",
+    "roles",
+    multiple=True,
+    type=click.Choice(_ASKED),
+    help="Role of a process to run; may be repeated.",
+)
+@click.option("--bus", "buses", multiple=True, help="Bus of one of your sites; may be repeated.")
 @click.option("--name", help="Organisation name. Default: the folder's name.")
-@click.option("--host", default="127.0.0.1", help="Where others reach it. Default: 127.0.0.1.")
+@click.option(
+    "--host",
+    default="127.0.0.1",
+    help="Address at which others reach your processes. Default: 127.0.0.1.",
+)
 @click.option("--base-port", default=47_000, help="First port; others follow. Default: 47000.")
 @click.option("--mqtt", metavar="HOST[:PORT]", help="With BUNDLE: the broker of your devices.")
 @click.option("--up", "starts", is_flag=True, help="Start the processes at once, as `up DIR` does.")
-@click.option("--seed", type=int, help="Accepted by every verb; keys are never repeatable.")
+@click.option("--seed", type=int, help="Ignored: keys always come from system randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def join(
     folder: Path,
@@ -40,7 +50,7 @@ def join(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Make keys in DIR and a request to join; later take the answer, BUNDLE, in.
+    """Generate keys in DIR and a request to join; later, install the operator's reply BUNDLE.
 
     The request goes to the operator; private keys stay in DIR. A bundle never changes your data.
 
