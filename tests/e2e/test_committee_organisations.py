@@ -255,11 +255,12 @@ def test_a_reading_is_found_in_no_file_but_its_sources(street: Street, tmp_path:
     invitation = street.invitation(0)
     meter, client = tmp_path / "meter.csv", _client_alone(tmp_path)
     meter.write_text(f"time,kw\n12:00,{MARKED}\n")
+    command_line = [*client, str(invitation), "--follow", str(meter), "--rounds", "1", "--json"]
     with ThreadPoolExecutor(1) as pool:
-        others = pool.submit(together, street, range(11, 16), 2, seed=3)
-        arguments = [str(invitation), "--follow", str(meter), "--rounds", "1", "--json"]
-        done = subprocess.run([*client, *arguments], capture_output=True, check=False)
-        others.result()
+        sending = pool.submit(subprocess.run, command_line, capture_output=True, timeout=120)
+        while not sending.done():  # A round with a single source would be withheld.
+            together(street, range(11, 16), 1, seed=3)
+    done = sending.result()
     told = json.loads(done.stdout)
     assert (done.returncode, told["is_counted"]) == (0, True), done.stderr
     steps = round(MARKED * 1e6)
