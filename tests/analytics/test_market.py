@@ -51,7 +51,7 @@ def called(*arguments: object, verb: Any = market) -> dict[str, Any]:
 def refused(*arguments: object, verb: Any = market) -> str:
     done = CliRunner().invoke(verb, [*(str(one) for one in arguments), "--json"])
     assert done.exit_code == 2, done.output
-    assert done.stdout == ""
+    assert json.loads(done.stdout)["exit_code"] == 2
     return done.stderr
 
 

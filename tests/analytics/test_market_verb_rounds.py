@@ -141,7 +141,7 @@ def test_a_history_of_something_else_is_refused_and_damage_is_said(tmp_path: Pat
     bids = written(tmp_path, 1)
     done = CliRunner().invoke(market, [str(bids), "--history", str(broken), "--json"])
     assert done.exit_code == 3
-    assert done.stdout == ""
+    assert json.loads(done.stdout)["exit_code"] == 3
 
 
 def test_a_round_that_ends_twice_counts_once_and_a_failed_one_changes_nothing(

@@ -12,12 +12,12 @@ from click.testing import CliRunner
 from veilgrid.cli.import_ import import_
 from veilgrid.errors import ScenarioError, SetupError
 from veilgrid.grid.ac_power_flow import ac_flow
-from veilgrid.scenario.importers import pandapower
 from veilgrid.scenario.importers._devices import kind_of
 from veilgrid.scenario.importers.pandapower import (
     ImportChoices,
     all_from_pandapower,
     from_pandapower,
+    optional_package,
     read_net,
 )
 from veilgrid.scenario.scenario import Scenario
@@ -528,7 +528,7 @@ def test_what_pandapower_has_not_implemented_is_told_in_its_words() -> None:
 
 def test_a_missing_extra_says_what_to_install() -> None:
     with pytest.raises(SetupError, match=r'pip install "veilgrid\[no_such_package\]"'):
-        pandapower.optional_package("no_such_package")
+        optional_package("no_such_package")
 
 
 def _as_in_1_6(net) -> str:

@@ -10,7 +10,6 @@ from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, SealedBox
 
 from tests.support.sealed_days import SITES, Change, Ended, cast_for, run_cast, run_day, small
-from veilgrid.coordination.anderson import IntervalBalance
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.public_parameters import POWER_BITS, Register
 from veilgrid.coordination.public.sparsity import Shape
@@ -40,7 +39,8 @@ from veilgrid.sealed.messages import Began, BidsCommitted, DayEnded, DayKey, Not
 from veilgrid.sealed.party.party import SealedParty
 from veilgrid.sealed.proofs.bid import parts_of
 from veilgrid.sealed.schedule import COARSEST, TaskSchedule
-from veilgrid.sealed.task_kinds import ANSWER, STATE
+from veilgrid.sealed.stall_watch import StallWatch
+from veilgrid.sealed.task_kinds import SITE_GAP, STATE
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.leakage.insiders import (
     RecordingGroup,
@@ -92,18 +92,25 @@ def test_a_sites_prices_tell_what_all_others_draw_no_finer_than_they_open(
 
 @pytest.mark.parametrize(("at", "stiffness"), [(12, 4.0), (18, 16.0)])
 def test_a_site_that_has_penalties_raised_reads_the_total_no_finer_for_it(
-    at: int, stiffness: float
+    monkeypatch: pytest.MonkeyPatch, at: int, stiffness: float
 ) -> None:
-    """Prices then move more with every megawatt: in the same steps they told 16 times as much."""
+    """Prices then move more with every megawatt: in the same steps they told 16 times as much.
+
+    The parties balance the penalties on shares and check sites that stall. The test grants the
+    attacker the best case anyway: every balancing raises the penalties, and it is never checked.
+    """
+    rebalance = TaskSchedule._rebalance
+    monkeypatch.setattr(
+        TaskSchedule, "_rebalance", lambda self, *_: rebalance(self, list(range(6)), [])
+    )
+    monkeypatch.setattr(StallWatch, "select", lambda *_, **__: None)
     day, me = small(6).day(), 4
     limits, first, times = Limits.of(day.network), register_of(day), day.interval_count
     last: list[int] = []
 
     def lie(kind: str, iteration: int, own: list[int]) -> list[int]:
-        if kind == STATE and iteration in IntervalBalance.JUDGED:
-            return [*own[: -2 * times], *[2**60] * times, *[-(2**60)] * times]
-        if kind == ANSWER:  # Its gap keeps the day from ending.
-            return [*own[: 2 * times + 1], own[2 * times + 1] - 2**45, *own[2 * times + 2 :]]
+        if kind == SITE_GAP:  # Its gap keeps the day from ending.
+            return [own[0] + 2**45]
         return [*last, *own[len(last) :]] if kind == STATE and iteration == at else own
 
     def played() -> tuple[RecordingGroup, np.ndarray]:

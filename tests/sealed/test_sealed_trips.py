@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-import veilgrid.sealed.party.party
 from tests.support.sealed_days import cast_for, run_day, small
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -16,6 +15,7 @@ from veilgrid.machine import START, Compute, Computed, Decide, Received, Send, T
 from veilgrid.mpc import Party
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 from veilgrid.sealed.messages import DayEnded, Stopped
+from veilgrid.sealed.party import task_runner
 
 DAYS = {
     "converged": small(2).day(),
@@ -78,7 +78,7 @@ def test_what_was_heard_in_a_task_is_gone_with_it(monkeypatch: pytest.MonkeyPatc
             alive.add(self)
             most = max(most, len(alive))
 
-    monkeypatch.setattr(veilgrid.sealed.party.party, "Party", Counted)
+    monkeypatch.setattr(task_runner, "Party", Counted)
     scenario = small(1)
     gc.collect()
     gc.disable()

@@ -155,6 +155,6 @@ def test_nights_are_long_enough() -> None:
     assert seeds is not None
     assert int(seeds[1]) * len(SIMULATIONS) >= 10_000
     nightly = recipe[recipe.index("nightly:") :].split("\n\n")[0]
-    assert "ledger_sweep.py --seeds $(SEEDS) --first-seed" in nightly
+    assert "ledger_sweep --seeds $(SEEDS) --first-seed" in nightly
     assert "--twins-steps" not in nightly
     assert ledger_sweep.TWINS_STEPS >= 1_000_000

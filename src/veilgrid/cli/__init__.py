@@ -1,18 +1,16 @@
 """Entry point of ``veilgrid``: the list of commands, error reporting and exit codes."""
 
 import importlib
-import json
 import os
 import sys
-from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import asdict
-from typing import Any, NoReturn
+from typing import Any
 
 import click
 
+from veilgrid.cli.failure import fail, fail_with
 from veilgrid.cli.interrupt import block_interrupts
-from veilgrid.errors import Finding, InputError, InvariantError, SetupError, VeilgridError
+from veilgrid.errors import InputError, InvariantError, SetupError, VeilgridError
 from veilgrid.runtime.gc_tuning import tune
 from veilgrid.runtime.posix import require_posix
 
@@ -124,25 +122,23 @@ def main(arguments: list[str] | None = None) -> None:
         result: Any = cli.main(args=arguments, standalone_mode=False)
     except click.exceptions.Abort:
         click.echo("interrupted; nothing was written", err=True)
-        _fail("interrupted; nothing was written", 1, as_json=as_json)
+        fail("interrupted; nothing was written", 1, as_json=as_json)
     except click.ClickException as error:
         error.show()
-        _fail(error.format_message(), 2, as_json=as_json)
+        fail(error.format_message(), 2, as_json=as_json)
     except VeilgridError as error:
-        click.echo(f"error: {error}", err=True)
-        findings = error.findings if isinstance(error, InputError) else ()
-        _fail(str(error), error.exit_code, findings, as_json=as_json)
+        fail_with(error, as_json=as_json)
     except InvariantError as error:
         click.echo(f"bug in veilgrid: {error}; please report it with the command", err=True)
-        _fail(f"bug in veilgrid: {error}", 70, as_json=as_json)
+        fail(f"bug in veilgrid: {error}", 70, as_json=as_json)
     except RecursionError as error:
         if not any(word in str(error) for word in ("JSON", "deserializing")):
             raise
         click.echo("error: the input is JSON that is nested too deeply", err=True)
-        _fail("the input is JSON that is nested too deeply", InputError.exit_code, as_json=as_json)
+        fail("the input is JSON that is nested too deeply", InputError.exit_code, as_json=as_json)
     except MemoryError:
         click.echo("error: there is not enough memory for this input", err=True)
-        _fail("there is not enough memory for this input", SetupError.exit_code, as_json=as_json)
+        fail("there is not enough memory for this input", SetupError.exit_code, as_json=as_json)
     except BrokenPipeError:
         _drop_output()
         sys.exit(1)
@@ -150,19 +146,10 @@ def main(arguments: list[str] | None = None) -> None:
         message = f"{f'{error.filename}: ' if error.filename else ''}{error.strerror or error}"
         click.echo(f"error: {message}", err=True)
         try:
-            _fail(message, SetupError.exit_code, as_json=as_json)
+            fail(message, SetupError.exit_code, as_json=as_json)
         finally:
             _drop_output()
     sys.exit(result if isinstance(result, int) else 0)
-
-
-def _fail(message: str, code: int, findings: Sequence[Finding] = (), *, as_json: bool) -> NoReturn:
-    """Exit with ``code``, after printing the error as one JSON object if that was requested."""
-    if as_json:
-        details = [asdict(finding) for finding in findings]
-        with suppress(OSError):
-            click.echo(json.dumps({"error": message, "exit_code": code, "findings": details}))
-    sys.exit(code)
 
 
 def _drop_output() -> None:

@@ -16,6 +16,7 @@ from veilgrid.cli.analytics._output import (
     print_rows,
     terminal_observer,
 )
+from veilgrid.cli.failure import fail_with
 from veilgrid.errors import VeilgridError
 from veilgrid.report.round_text import describe_noise, format_value, with_unit
 
@@ -144,8 +145,7 @@ def aggregate(readings: Path, out: Path | None, as_json: bool, **options: Any) -
             result = api.aggregate(readings, observer=observer, **options)
         page = None if out is None else _write_page(result, out)
     except VeilgridError as error:
-        click.echo(f"error: {error}", err=True)
-        sys.exit(error.exit_code)
+        fail_with(error, as_json=as_json)
     if as_json:
         click.echo(json.dumps(result.to_dict() | {"out": str(page) if page else None}))
     else:

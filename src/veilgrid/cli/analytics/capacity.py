@@ -1,7 +1,6 @@
 """``veilgrid capacity``: the firm capacity of a fleet whose devices may fail."""
 
 import json
-import sys
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,6 +15,7 @@ from veilgrid.cli.analytics._output import (
     print_rows,
     terminal_observer,
 )
+from veilgrid.cli.failure import fail_with
 from veilgrid.errors import VeilgridError
 from veilgrid.report.round_text import promise
 
@@ -64,8 +64,7 @@ def capacity(fleet: Path, out: Path | None, as_json: bool, **options: Any) -> No
             result = api.capacity(fleet, observer=observer, **options)
         page = _write_page(result, fleet.stem, out) if out else None
     except VeilgridError as error:
-        click.echo(f"error: {error}", err=True)
-        sys.exit(error.exit_code)
+        fail_with(error, as_json=as_json)
     if as_json:
         click.echo(json.dumps(result.to_dict()))
     else:

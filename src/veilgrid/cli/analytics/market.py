@@ -1,7 +1,6 @@
 """``veilgrid market``: clear rounds of a peer-to-peer market."""
 
 import json
-import sys
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
@@ -14,6 +13,7 @@ from veilgrid.analytics.api.results import MarketResult
 from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders, quantise_orders
 from veilgrid.analytics.market.surveillance_cleartext import cap_quantities
 from veilgrid.cli.analytics._output import SEED_HELP, print_rows, terminal_observer
+from veilgrid.cli.failure import fail_with
 from veilgrid.errors import VeilgridError
 from veilgrid.report.round_text import (
     describe_network,
@@ -77,8 +77,7 @@ def market(bids: tuple[Path, ...], out: Path | None, as_json: bool, **options: A
         orders = result.plot_data
         page = _write_page(result, orders, bids[-1].stem, out) if out and orders else None
     except VeilgridError as error:
-        click.echo(f"error: {error}", err=True)
-        sys.exit(error.exit_code)
+        fail_with(error, as_json=as_json)
     if as_json:
         click.echo(json.dumps(result.to_dict()))
         return

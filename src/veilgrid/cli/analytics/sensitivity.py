@@ -2,7 +2,6 @@
 
 import csv
 import json
-import sys
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
@@ -37,6 +36,7 @@ from veilgrid.analytics.inputs.history import read_events, read_rounds
 from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.reputation.weights import influence_cap
 from veilgrid.cli.analytics._output import escape_controls
+from veilgrid.cli.failure import fail_with
 from veilgrid.cli.warnings import tell
 from veilgrid.cli.workers import counted, with_workers
 from veilgrid.errors import Finding, InputError, RunAborted, SetupError, VeilgridError
@@ -279,8 +279,7 @@ def sensitivity(
         if out is not None:
             _write(out, report, source_influences)
     except VeilgridError as error:
-        click.echo(f"error: {error}", err=True)
-        sys.exit(error.exit_code)
+        fail_with(error, as_json=as_json)
     if as_json:
         click.echo(json.dumps(report))
         return
