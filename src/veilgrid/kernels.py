@@ -7,8 +7,8 @@ the same bits. To keep it so, a kernel uses no ``fastmath``, no BLAS and no floa
 from numpy.
 """
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Any, Generic, ParamSpec, TypeVar
 
@@ -34,6 +34,8 @@ class Kernel(Generic[P, R]):
     options
         Numba's options for the function itself.
     """
+
+    may_interpret = True
 
     def __init__(
         self,
@@ -63,10 +65,20 @@ class Kernel(Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the function on whichever path is faster."""
-        if self._calls_left > 0 and self._is_small(*args, **kwargs):
+        if self.may_interpret and self._calls_left > 0 and self._is_small(*args, **kwargs):
             self._calls_left -= 1
             # Overflow and division by zero are left to the compiled path, which defines them.
             with suppress(ArithmeticError), np.errstate(all="raise", under="ignore"):
                 return self.function(*args, **kwargs)
         self._calls_left = 0
         return self.compiled(*args, **kwargs)
+
+
+@contextmanager
+def compiling() -> Iterator[None]:
+    """Compile every kernel that is called, however small the call, to warm up a benchmark."""
+    Kernel.may_interpret = False
+    try:
+        yield
+    finally:
+        Kernel.may_interpret = True

@@ -8,7 +8,9 @@ from click.testing import CliRunner
 from veilgrid.cli import cli
 
 
-@pytest.mark.parametrize(("price", "buyer", "seller"), [(5, "pays", "gets"), (-5, "gets", "pays")])
+@pytest.mark.parametrize(
+    ("price", "buyer", "seller"), [(5, "pays", "receives"), (-5, "receives", "pays")]
+)
 def test_below_zero_the_seller_pays(tmp_path: Path, price: int, buyer: str, seller: str) -> None:
     path = tmp_path / "orders.csv"
     path.write_text(f"participant,side,price,quantity\na,buy,{price + 1},2\nb,sell,{price - 1},2\n")

@@ -78,11 +78,13 @@ def measured(scenario: str, scheme: str, count: int) -> Row:
     """Plan one day in this process; return seconds, peak memory, iterations and cost."""
     import resource
 
+    from veilgrid.kernels import compiling
     from veilgrid.plan.day_plan import plan_cost
     from veilgrid.plan.schemes import SCHEMES
 
     warm = open_scenario("six-bus").day()
-    SCHEMES[scheme](warm, Limits.of(warm.network), None, None)
+    with compiling():
+        SCHEMES[scheme](warm, Limits.of(warm.network), None, None)
     day = copies(open_scenario(scenario), count).day()
     limits = Limits.of(day.network)
     begin = time.perf_counter()
