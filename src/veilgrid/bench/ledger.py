@@ -21,8 +21,8 @@ def _specs(validators: int, loads: list[Load]) -> list[ProcessSpec]:
         ProcessSpec(
             node=NodeId(f"{VALIDATOR}-{index}"),
             factory=f"{_MODULE}.workload:build_quiet",
-            messages=f"{_MODULE}.message:MESSAGES",
-            records=f"{_MODULE}.journalled:RECORDS",
+            messages=f"{_MODULE}.pbft.messages:MESSAGES",
+            records=f"{_MODULE}.pbft.wal_records:RECORDS",
             role="validator",
             outcome_count=0,
             compute_threads=0,
@@ -33,8 +33,8 @@ def _specs(validators: int, loads: list[Load]) -> list[ProcessSpec]:
         ProcessSpec(
             node=NodeId(f"client-{index}"),
             factory=f"{_MODULE}.workload:build_client",
-            messages=f"{_MODULE}.message:MESSAGES",
-            records=f"{_MODULE}.journalled:RECORDS",
+            messages=f"{_MODULE}.pbft.messages:MESSAGES",
+            records=f"{_MODULE}.pbft.wal_records:RECORDS",
             arguments=load,
             role="site",
             outcome_count=load.request_count,
