@@ -114,7 +114,7 @@ def verify(
 
     FILE is the JSON file of a member's statement, or a ledger export.
     """
-    from veilgrid.cli import _verify_attestation
+    from veilgrid.cli.deploy import verify_attestation
 
     is_proving = prove_record is not None or prove_prefix is not None or out is not None
     if export is not None and (readings or terms or _is_statement(export)):
@@ -127,7 +127,7 @@ def verify(
         raise click.UsageError("a proof needs --out and either --prove-record or --prove-prefix")
     attestations = []
     if evidence:
-        attestations = _verify_attestation.verify_evidence_files(
+        attestations = verify_attestation.verify_evidence_files(
             evidence, policy, public_key, nonce, report_data, now
         )
     if export is None:
@@ -138,7 +138,7 @@ def verify(
         if as_json:
             click.echo(json.dumps({"accepted": accepted, "attestations": attestations}))
         else:
-            _verify_attestation.show(attestations)
+            verify_attestation.show(attestations)
         return 0 if accepted else 1
     checked = check_export(export.read_bytes(), str(export), _digest(ledger))
     if out is not None and not checked.problems:
@@ -165,7 +165,7 @@ def verify(
         click.echo(json.dumps(found))
     else:
         _print(found, ledger is None)
-        _verify_attestation.show(attestations)
+        verify_attestation.show(attestations)
     return 0 if accepted else 1
 
 
