@@ -1,0 +1,147 @@
+"""Atomic writing of files and folders.
+
+The content is written under a temporary name beside the target and renamed at the end, so a reader
+sees the old content or the new one, and a failure leaves nothing behind. Temporary names begin with
+a dot, which readers of data sets and of folders ignore. Every function raises ``OSError``; the
+caller turns it into its own message.
+"""
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from errno import EEXIST
+from pathlib import Path
+
+PRIVATE_FILE = 0o600
+"""Permissions of a file that holds a secret."""
+
+PRIVATE_FOLDER = 0o700
+"""Permissions of a folder that holds secrets."""
+
+
+def write_file(
+    path: Path,
+    content: bytes | str,
+    *,
+    mode: int = 0o666,
+    overwrite: bool = True,
+    durable: bool = False,
+) -> None:
+    """Write a file atomically, with the options of :func:`atomic_file`. Text is stored as UTF-8."""
+    with atomic_file(path, mode=mode, overwrite=overwrite, durable=durable) as temporary:
+        temporary.write_bytes(content.encode() if isinstance(content, str) else content)
+
+
+@contextmanager
+def atomic_file(
+    path: Path, *, mode: int = 0o666, overwrite: bool = True, durable: bool = False
+) -> Iterator[Path]:
+    """Yield an empty temporary file that becomes ``path`` if the block succeeds.
+
+    Parameters
+    ----------
+    path
+        The target. Its folder must exist.
+    mode
+        Permissions, less the umask. They apply before the first byte is written.
+    overwrite
+        If False, an existing target is left as it is and ``FileExistsError`` is raised.
+    durable
+        If True, the content and the new name are flushed to the disk.
+    """
+    temporary = _temporary_sibling(path)
+    _create_empty(temporary, mode)
+    try:
+        yield temporary
+        if durable:
+            _flush(temporary, os.O_RDWR)
+        if overwrite:
+            temporary.replace(path)
+        else:
+            _rename_exclusively(temporary, path)
+    finally:
+        temporary.unlink(missing_ok=True)
+    if durable:
+        sync_folder(path.parent)
+
+
+@contextmanager
+def atomic_folder(path: Path, *, mode: int = 0o777, overwrite: bool = False) -> Iterator[Path]:
+    """Yield an empty temporary folder that becomes ``path`` if the block succeeds.
+
+    Parameters
+    ----------
+    path
+        The target. Missing parents are created.
+    mode
+        Permissions, less the umask.
+    overwrite
+        If False, the target must be absent or an empty folder, or ``FileExistsError`` is raised.
+        If True, an existing target is deleted once the new folder has taken its place. That takes
+        two renames, between which the target does not exist.
+    """
+    path = path.absolute()
+    temporary = _temporary_sibling(path)
+    temporary.mkdir(mode, parents=True)
+    try:
+        yield temporary
+        if not path.exists():
+            temporary.rename(path)
+        elif path.is_dir() and (overwrite or not any(path.iterdir())):
+            _swap_folder(temporary, path, delete_content=overwrite)
+        else:
+            raise FileExistsError(EEXIST, os.strerror(EEXIST), str(path))
+    finally:
+        shutil.rmtree(temporary, ignore_errors=True)
+
+
+def sync_folder(folder: Path) -> None:
+    """Flush the names in a folder to the disk, except on Windows, which cannot open a folder."""
+    if hasattr(os, "O_DIRECTORY"):
+        _flush(folder, os.O_RDONLY)
+
+
+def _temporary_sibling(path: Path) -> Path:
+    # The target's name is left out, because it may already have the greatest length allowed.
+    return path.with_name(f".part-{os.urandom(8).hex()}")
+
+
+def _create_empty(path: Path, mode: int) -> None:
+    os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode))
+
+
+def _flush(path: Path, flags: int) -> None:
+    descriptor = os.open(path, flags)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _rename_exclusively(source: Path, target: Path) -> None:
+    """Give ``source`` the name ``target``, unless that name is taken."""
+    try:
+        os.link(source, target)
+    except FileExistsError:
+        raise
+    except OSError:  # The file system has no hard links, so reserve the name first.
+        _create_empty(target, PRIVATE_FILE)
+        source.replace(target)
+
+
+def _swap_folder(source: Path, target: Path, *, delete_content: bool) -> None:
+    """Put ``source`` in the place of an existing folder, which is restored on failure."""
+    if not delete_content:
+        target.rmdir()  # This fails if another process has written into it meanwhile.
+        source.rename(target)
+        return
+    previous = _temporary_sibling(target)
+    target.rename(previous)
+    try:
+        source.rename(target)
+    except OSError:
+        with suppress(OSError):
+            previous.rename(target)
+        raise
+    shutil.rmtree(previous, ignore_errors=True)
