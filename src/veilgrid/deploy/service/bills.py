@@ -22,8 +22,8 @@ from veilgrid.billing.statements import STATEMENT_FORMAT, Bill, Statement
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.service.bill_messages import BillJob, Delivery
 from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.messages import BillJob, Delivery
 from veilgrid.deploy.service.meters import GRID, METERS, MeterHistory
 from veilgrid.deploy.service.periods import Period, interval_at, period_of_terms
 from veilgrid.deploy.settings import Settings

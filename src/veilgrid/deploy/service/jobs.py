@@ -7,8 +7,9 @@ from typing import Any, Final
 
 from veilgrid.billing.machines import Roster
 from veilgrid.deploy.node.sealed_roles import box_of
+from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.messages import BillJob, Job, JobMessage, SumJob, job_id
+from veilgrid.deploy.service.messages import Job, JobMessage, SumJob, job_id
 from veilgrid.machine import (
     START,
     Compute,

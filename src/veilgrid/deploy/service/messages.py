@@ -5,8 +5,7 @@ import hashlib
 import msgspec
 
 from veilgrid.billing import machines
-from veilgrid.billing.statements import Statement
-from veilgrid.billing.terms import BillingTerms
+from veilgrid.deploy.service.bill_messages import BillJob, Delivery
 
 
 class SumJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -21,21 +20,6 @@ class SumJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     length: int
     parties: tuple[str, ...]
     sites: tuple[str, ...]
-
-
-class Account(msgspec.Struct, frozen=True):
-    """The site process and the bus of a billed member."""
-
-    node: str
-    bus: str
-
-
-class BillJob(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The operator starts a billing run; ``accounts`` are by the members' names in the terms."""
-
-    issued_s: float
-    terms: BillingTerms
-    accounts: dict[str, Account]
 
 
 Job = SumJob | BillJob
@@ -77,14 +61,6 @@ class SiteStatus(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     readings: dict[str, float] = {}
     complete: tuple[str, ...] = ()
     statements: dict[str, int] = {}
-
-
-class Delivery(msgspec.Struct, frozen=True, tag=True):
-    """The statements of one site process from one revision of a bill."""
-
-    job: BillJob
-    statements: tuple[Statement, ...]
-    revision: int
 
 
 Message = SumJob | BillJob | JobMessage | SumResult | SiteStatus | Delivery

@@ -6,8 +6,9 @@ from typing import Any, Final
 from veilgrid.billing.machines import PartyMachine
 from veilgrid.control.secure_sums import SumQuery, program_of
 from veilgrid.deploy.node.sealed_roles import box_key_of
+from veilgrid.deploy.service.bill_messages import BillJob
 from veilgrid.deploy.service.jobs import JobHost
-from veilgrid.deploy.service.messages import BillJob, Job, SumJob, SumResult, job_id
+from veilgrid.deploy.service.messages import Job, SumJob, SumResult, job_id
 from veilgrid.machine import Effect, Machine, NodeId, Send
 from veilgrid.mpc import Enrolled
 from veilgrid.mpc.session.member import CommitteeMember

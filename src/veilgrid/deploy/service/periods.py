@@ -9,8 +9,8 @@ import numpy as np
 from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.billing.terms_input import currency_of, parse_amount
 from veilgrid.deploy.maintenance import BILLING_DAYS
+from veilgrid.deploy.service.bill_messages import Account, BillJob
 from veilgrid.deploy.service.directory import Directory, RecordedDay
-from veilgrid.deploy.service.messages import Account, BillJob
 from veilgrid.deploy.settings import DeploymentFile
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon

@@ -14,6 +14,7 @@ from veilgrid.billing.machines import member_machine
 from veilgrid.billing.verification import verify_statement
 from veilgrid.control.secure_sums import INPUT_SCALE, encode_input
 from veilgrid.deploy.node.sealed_roles import box_of
+from veilgrid.deploy.service.bill_messages import BillJob, Delivery
 from veilgrid.deploy.service.bills import (
     Archive,
     PeriodRecord,
@@ -25,14 +26,7 @@ from veilgrid.deploy.service.bills import (
 from veilgrid.deploy.service.controller import Controller, Summand
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.jobs import JobHost
-from veilgrid.deploy.service.messages import (
-    BillJob,
-    Delivery,
-    SiteStatus,
-    SumJob,
-    SumResult,
-    job_id,
-)
+from veilgrid.deploy.service.messages import SiteStatus, SumJob, SumResult, job_id
 from veilgrid.deploy.service.periods import ended_periods, objection, period_of_terms
 from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.machine import Effect, NodeId, Send
