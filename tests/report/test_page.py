@@ -12,10 +12,11 @@ import plotly.graph_objects as go
 import pytest
 from plotly.offline import get_plotlyjs
 
+from veilgrid.plan.schemes import SCHEMES
 from veilgrid.report.page import PICTURES, render, render_compare
 from veilgrid.report.plots.charts import _peak
 from veilgrid.report.plots.style import View, packed
-from veilgrid.report.text import EXPOSED, SCHEMES, certificate, saving_percent
+from veilgrid.report.text import certificate, saving_percent
 
 NAMES = {"feeder", "voltage", "dispatch", "prices", "convergence", "savings", "batteries",
          "loading"}  # fmt: skip
@@ -290,13 +291,15 @@ def test_times_have_an_end(record) -> None:
 
 
 def test_texts_are_honest_about_who_sees_what() -> None:
-    assert set(SCHEMES) == set(EXPOSED) == set(SCHEME_NAMES)
-    assert "Masking is not encryption" in EXPOSED["masked"]
-    assert "net demand" in EXPOSED["exchange"]
-    assert "coordinator" in EXPOSED["exchange"]
-    assert "sums over what hangs below" in EXPOSED["neighbour"]
-    assert "everything" in EXPOSED["central"]
-    assert EXPOSED["alone"].startswith("Nothing")
+    exposed = {name: scheme.exposure_details for name, scheme in SCHEMES.items()}
+    assert set(exposed) == set(SCHEME_NAMES)
+    assert all(scheme.description for scheme in SCHEMES.values())
+    assert "Masking is not encryption" in exposed["masked"]
+    assert "net demand" in exposed["exchange"]
+    assert "coordinator" in exposed["exchange"]
+    assert "sums over its subtree" in exposed["neighbour"]
+    assert "everything" in exposed["central"]
+    assert exposed["alone"].startswith("Nothing")
 
 
 def test_schemes_stand_side_by_side(record) -> None:

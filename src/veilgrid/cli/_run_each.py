@@ -13,6 +13,7 @@ from veilgrid.cli.workers import counted
 from veilgrid.deploy.telemetry import report_files
 from veilgrid.errors import Finding, InputError, Unreachable
 from veilgrid.plan.run_options import RunOptions
+from veilgrid.plan.schemes import is_joint
 from veilgrid.report.feeders_page import render_feeders, summary_of_feeders
 from veilgrid.report.parquet import PAGE, SUMMARY, DataSet
 from veilgrid.report.results import write_page
@@ -59,7 +60,7 @@ def run_each(
         click.echo(json.dumps(summary))
     else:
         _show(summary, out)
-    is_sound = every["is_sound"].eq(True) | (options.scheme == "alone")
+    is_sound = every["is_sound"].eq(True) | (not is_joint(options.scheme))
     is_wanted = every["status"].eq("converged") & every["is_certified"].eq(True) & is_sound
     return outcome.exit_code or (0 if bool(is_wanted.all()) and not outcome.failed else 1)
 

@@ -6,6 +6,7 @@ import click
 from rich.table import Table
 
 from veilgrid.cli._console import plain_console
+from veilgrid.plan.schemes import is_joint, uses_mpc
 from veilgrid.report import text
 from veilgrid.report.plots.feeder_layout import common_limits
 from veilgrid.report.summary import Summary
@@ -53,7 +54,7 @@ def _facts(scenario: Scenario, summary: Summary) -> list[text.Fact]:
         detail += f"{summary['margin_pu']:.5f} pu from their limits"
         found.append(text.Fact(label="Planned again", value=value, detail=detail))
     found.append(text.Fact(label="Who sees what", value=summary["exposed"]))
-    if summary["scheme"] == "sealed":
+    if uses_mpc(summary["scheme"]):
         by = _APART if summary.get("apart") else _TOGETHER
         found.append(text.Fact(label="Played by", value=by))
     return found
@@ -80,9 +81,9 @@ def _next_lines(summary: Summary, where: Path | None) -> list[str]:
         lines.append("next: add --out runs/today for schedules, tables and a report with pictures")
     else:
         lines.append(f"next: veilgrid serve {where.parent} shows what each site does, hour by hour")
-    if scheme == "sealed":
+    if uses_mpc(scheme):
         lines.append("next: --scheme exchange plans in seconds, by a coordinator who sees more")
-    elif scheme == "alone":
+    elif not is_joint(scheme):
         lines.append("next: --scheme exchange shows what planning together saves, and for whom")
     else:
         lines.append("next: --scheme sealed plans so that nobody sees a site's data, more slowly")

@@ -16,6 +16,7 @@ from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.grid.day import Day
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.schemes import MPC_SCHEME, SCHEMES
 from veilgrid.report.summary import obstacle_summary
 from veilgrid.report.text import why_infeasible
 from veilgrid.scenario.folders import open_scenario
@@ -152,8 +153,8 @@ def attack(
     """Run an attack on SCENARIO under a scheme and report its outcome."""
     source = click.get_current_context().get_parameter_source("scheme")
     if (case in FURTHER_CASES or parties) and source is ParameterSource.DEFAULT:
-        scheme = "sealed"
-    if parties and scheme != "sealed":
+        scheme = MPC_SCHEME
+    if parties and not SCHEMES[scheme].uses_mpc:
         problem = f"the scheme {scheme} has no computing parties"
         raise InputError([Finding("--parties", problem, "leave it out, or use --scheme sealed")])
     check_case(case, scheme)

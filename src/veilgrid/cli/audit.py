@@ -18,6 +18,7 @@ from veilgrid.errors import RunAborted
 from veilgrid.grid.day import Day
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.schemes import SCHEMES
 from veilgrid.report.summary import finite
 from veilgrid.runtime.pool import Workers, check_workers, each
 from veilgrid.scenario.folders import open_scenario
@@ -26,40 +27,6 @@ from veilgrid.secret import randomness_of
 from veilgrid.study.leakage.audit import AUDITED, Audit
 from veilgrid.study.leakage.audit import audit as audited
 from veilgrid.study.leakage.score import Recovered
-
-VERDICTS = {
-    "alone": "No data is sent, so none is revealed. The sites are not coordinated either.",
-    "central": "The operator holds everything. The scheme hides nothing from it.",
-    "ledger": "Everything is on the ledger in plain text. The scheme hides nothing from anybody.",
-    "neighbour": (
-        "Devices and costs stay at the site. Its neighbours together know its net demand in every "
-        "interval. At the end of a feeder, the upstream neighbour alone knows it."
-    ),
-    "neighbour-ledger": (
-        "Bids and iterates are recorded in plain text. The scheme hides nothing from anybody."
-    ),
-    "exchange": (
-        "Devices stay at the site. The coordinator knows its net demand in every interval and what "
-        "its devices cost."
-    ),
-    "masked": (
-        "Masking is not encryption. It hides off-ledger data from outsiders, who still infer a "
-        "site's devices from message sizes and its approximate energy from payments. It does not "
-        "hide schedules, forecasts, batteries or quadratic costs from workers and validators: "
-        "each row of a masked problem publishes its slack. With row scaling, permutation and "
-        "decoys they still see every device's use as a share of its range, only not the kW. A "
-        "site can be recognised from day to day. The coordinator sees net demand; together with a "
-        "worker it has the load as well."
-    ),
-    "sealed": (
-        "No private value of the site was recovered by a single party, another site, the ledger or "
-        "the operator. The public outputs, which include the prices when no limit binds, are "
-        "listed in docs/protocols/sealed.md 4.3. The control experiments show that the same "
-        "attacks recover everything when more parties than the threshold combine their shares, "
-        "and that all other sites together learn the site's total cost, because sums are public."
-    ),
-}
-"""What each scheme hides and what it does not, in plain words."""
 
 _LABELS = {
     "who got the exact amounts, which stay shut": "an observer of the exact, secret violations",
@@ -97,8 +64,8 @@ def audit_summary(result: Audit) -> dict[str, Any]:
 
 def _verdict(result: Audit) -> str:
     """Describe what the scheme hides, or list the leaks that the audit found."""
-    plain = VERDICTS.get(result.scheme, "")
-    if result.scheme != "sealed":
+    plain = SCHEMES[result.scheme].audit_verdict
+    if not SCHEMES[result.scheme].uses_mpc:
         return plain
     leaked = [row for row in result.recovered if row.share_recovered > 0.0 and not row.is_in_table]
     failed = [test for test in result.tests if not test.is_passed]
@@ -184,9 +151,11 @@ def audit(
     later = None if another is None else another.day()
     remarks = tell((*loaded.remarks, *(another.remarks if another else ())))
     with shown(f"{loaded.name}, audit of {scheme}") as progress:
-        planning_scheme = "exchange" if scheme in ("masked", "sealed") else scheme
+        # The audits of these two schemes run their protocol themselves, so a fast plan is enough.
+        record = SCHEMES[scheme]
+        planning_scheme = "exchange" if record.uses_masking or record.uses_mpc else scheme
         plan = plan_day(day, planning_scheme, None, progress)
-        is_seen = scheme == "sealed" and plan.outcome.status is RunStatus.INFEASIBLE
+        is_seen = record.uses_mpc and plan.outcome.status is RunStatus.INFEASIBLE
         if not plan.outcome.setpoints and not is_seen:
             raise RunAborted(f"the day is {plan.outcome.status}: there is nothing to audit")
         index = largest(day) if chosen is None else chosen

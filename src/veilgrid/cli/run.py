@@ -23,7 +23,7 @@ from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.plan.carry_over import KEEP_OPTION, DayEnd
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.run_options import RunOptions
-from veilgrid.plan.schemes import SCHEMES
+from veilgrid.plan.schemes import SCHEMES, is_joint
 from veilgrid.report.page import render_compare
 from veilgrid.report.results import (
     LEDGER,
@@ -77,11 +77,6 @@ _EACH_HELP = (
 )
 _REPORT_SEED_HELP = "Accepted by every command; it has no effect here."
 
-_SLOW = {
-    "neighbour-ledger": "plans as neighbour does and records it: the same table a minute later",
-    "sealed": "some minutes, and more for its attacks",
-}
-"""What `compare` leaves out by itself on a large day, and why."""
 
 _SETPOINTS_MAX = 10_000
 """Set-points up to which a day is small enough for `compare` to run all schemes."""
@@ -279,7 +274,7 @@ def _finished(
 
 def _is_wanted(summary: Summary) -> bool:
     """Return whether a day converged and passed its checks, which gives exit code 0."""
-    is_sound = summary["ac_check"]["passed"] or summary["scheme"] == "alone"
+    is_sound = summary["ac_check"]["passed"] or not is_joint(summary["scheme"])
     is_close = summary["certificate"]["accepted"]
     return bool(summary["status"] == "converged" and is_close and is_sound)
 
@@ -297,7 +292,7 @@ def _check_kept(targets: list[Path], scheme: str, *, is_resumed: bool) -> None:
 
 def _tell_cold(scenario: Scenario, scheme: str, warm: object, *, is_first: bool) -> None:
     """Explain on stderr why a later sealed day cannot be warm-started."""
-    if is_first or scheme != "sealed":
+    if is_first or not SCHEMES[scheme].uses_mpc:
         return
     from veilgrid.sealed.warm_start import Start
 
@@ -346,7 +341,7 @@ def _scheme(scheme: str | None, coordination: str | None) -> tuple[str, str | No
     if coordination is None:
         return scheme or _DEFAULT_SCHEME, None
     chosen = scheme or ("exchange" if coordination == "exchange" else "neighbour")
-    if coordination == ("exchange" if chosen == "masked" else chosen):
+    if coordination == (SCHEMES[chosen].coordination if SCHEMES[chosen].variants else chosen):
         return chosen, None
     if coordination not in SCHEMES[chosen].variants:
         known = list(SCHEMES[chosen].variants)
@@ -577,10 +572,10 @@ def _schemes(text: str) -> list[str]:
 
 
 def _affordable(scenario: Scenario) -> list[str]:
-    """Return all schemes, on a large day without :data:`_SLOW`."""
+    """Return all schemes, on a large day without the slow ones."""
     day = scenario.day()
     count = sum(len(day.sites[index].linear) for index in day.flexible)
-    return [name for name in SCHEMES if count <= _SETPOINTS_MAX or name not in _SLOW]
+    return [name for name in SCHEMES if count <= _SETPOINTS_MAX or not SCHEMES[name].slow_because]
 
 
 def _tell_left_out(names: list[str]) -> None:
@@ -588,7 +583,7 @@ def _tell_left_out(names: list[str]) -> None:
     if names:
         click.echo("left out on a day of this size; --schemes all runs them too:", err=True)
     for name in names:
-        click.echo(f"  {name}: {_SLOW[name]}", err=True)
+        click.echo(f"  {name}: {SCHEMES[name].slow_because}", err=True)
 
 
 @click.command()

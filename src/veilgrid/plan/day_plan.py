@@ -14,6 +14,7 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.loss_margins import margin_pu
 from veilgrid.plan.infeasibility import Obstacle, obstacles
+from veilgrid.plan.schemes import is_joint
 from veilgrid.plan.settlement import Settlement
 
 if TYPE_CHECKING:
@@ -112,7 +113,7 @@ class DayPlan:
             and self.certificate is not None
             and self.certificate.is_accepted
             and self.ac_check is not None
-            and (self.ac_check.passed or self.scheme == "alone")
+            and (self.ac_check.passed or not is_joint(self.scheme))
         )
 
     def tables(self) -> "dict[str, pd.DataFrame]":
@@ -155,7 +156,7 @@ def plan_cost(scheme: str, day: Day, outcome: Coordination) -> float:
 
     Alone, each site pays for its own exchange at the substation's tariff; nothing is netted.
     """
-    if scheme != "alone":
+    if is_joint(scheme):
         return day.cost(outcome.setpoints)
     return sum(
         site.cost(x) + day.exchange_cost(site.demand_p(x))

@@ -8,7 +8,6 @@ from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.sealed.size_limits import check_size as check_sealed_size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,12 +38,7 @@ class RunOptions:
 
     def check_size(self, scenario: Scenario) -> None:
         """Raise :class:`~veilgrid.errors.InputError` if the day is too large for the scheme."""
-        if SCHEMES[self.scheme].uses_mpc:
-            check_sealed_size(scenario)
-        elif self.scheme == "masked":
-            from veilgrid.masked.scheme import check_size as check_masked_size
-
-            check_masked_size(scenario.day())
+        SCHEMES[self.scheme].check_size(scenario)
 
     def plan(self, scenario: Scenario, **more: Any) -> tuple[DayPlan, tuple[Shortfall, ...]]:
         """Plan one day and return it with its shortfalls; ``more`` is passed to ``plan_day``."""

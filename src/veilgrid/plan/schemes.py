@@ -24,6 +24,7 @@ from veilgrid.secret import Randomness, SystemRandomness
 from veilgrid.tables.reader import meant
 
 if TYPE_CHECKING:
+    from veilgrid.scenario.scenario import Scenario
     from veilgrid.sealed.scheme import Incarnation
 
 Solver = Callable[..., Coordination]
@@ -43,32 +44,61 @@ class Scheme:
 
     Attributes
     ----------
-    exposed
-        Who sees what [model 4].
+    description
+        One phrase that says how the scheme plans.
+    exposed, exposure_details
+        The data that each role sees [model 4]: one line for the terminal and the JSON summary, and
+        a paragraph for the report.
+    seen_by
+        The role that sees a site's data, in one word.
+    audit_verdict
+        The conclusion of ``veilgrid audit`` if it finds no unexpected leak.
+    slow_because
+        The reason why ``veilgrid compare`` skips the scheme on a large day; empty if it does not.
+    check_size
+        Raises :class:`~veilgrid.errors.InputError` if a scenario is too large for the scheme.
     coordination
-        The iteration that it runs; ``None`` if it solves one problem for all.
+        The ADMM variant that the scheme runs; ``None`` if it solves a single problem.
     variants
         Other coordinations, by name; ``published`` is consensus ADMM [coordination 11.2].
     choosing
-        When sites make their integer decisions.
+        The stage at which sites make their integer decisions.
     is_randomised
         Whether it draws keys, masks or shares; its solver then also takes ``randomness``.
     is_joint
         Whether sites plan together. Otherwise the network's limits play no part.
+    uses_masking
+        Whether workers solve masked subproblems and validators verify the solutions on a ledger.
     uses_mpc
-        Whether a committee runs it on secret shares. Its solver then checks the balanced power flow
-        and narrows limits itself, can resume a run, and takes the sites' stand-alone plans.
+        Whether a committee of computing parties runs it on secret shares. Its solver then checks
+        the balanced power flow and narrows limits itself, can resume a run, and takes the sites'
+        stand-alone plans. In a deployment only a site reads its own data; all other processes
+        read the public parameters.
     """
 
     name: str
     solve: Solver
+    description: str
     exposed: str
+    exposure_details: str
+    seen_by: str
+    audit_verdict: str
+    slow_because: str = ""
+    check_size: Callable[["Scenario"], None] = lambda _scenario: None
     coordination: str | None = None
     variants: Mapping[str, Variant] = field(default_factory=dict)
     choosing: Choosing = Choosing.AFTERWARDS
     is_randomised: bool = False
     is_joint: bool = True
+    uses_masking: bool = False
     uses_mpc: bool = False
+
+    @property
+    def required_roles(self) -> tuple[str, ...]:
+        """The roles that a deployment needs besides sites; empty if the scheme is not deployed."""
+        if self.uses_mpc:
+            return ("party",)
+        return ("validator", "worker") if self.uses_masking else ()
 
     @property
     def is_replanned(self) -> bool:
@@ -102,10 +132,26 @@ def scheme_named(name: str, coordination: str | None = None) -> Scheme:
     return replace(scheme, coordination=coordination, **scheme.variants[coordination]._asdict())
 
 
-def exposed(scheme: str, coordination: str | None = None) -> str:
-    """Return who sees what under a scheme or one of its variants."""
-    own = SCHEMES[scheme]
-    return own.variants.get(coordination or "", own).exposed
+def uses_mpc(name: object) -> bool:
+    """Return whether a name, which may come from a file, is that of a scheme on secret shares."""
+    return isinstance(name, str) and name in SCHEMES and SCHEMES[name].uses_mpc
+
+
+def is_joint(name: object) -> bool:
+    """Return whether sites plan together under the named scheme; true if the name is unknown."""
+    return not isinstance(name, str) or name not in SCHEMES or SCHEMES[name].is_joint
+
+
+def _check_masked_size(scenario: "Scenario") -> None:
+    from veilgrid.masked.scheme import check_size
+
+    check_size(scenario.day())
+
+
+def _check_sealed_size(scenario: "Scenario") -> None:
+    from veilgrid.sealed.size_limits import check_size
+
+    check_size(scenario)
 
 
 def _central(
@@ -253,12 +299,25 @@ SCHEMES: dict[str, Scheme] = {
             exposed="nothing: nobody plans together",
             choosing=Choosing.ALONE,
             is_joint=False,
+            description="every site on its own contract at the substation's tariff",
+            seen_by="nobody",
+            exposure_details="Nothing: sites send no data and no plans.",
+            audit_verdict=(
+                "No data is sent, so none is revealed. The sites are not coordinated either."
+            ),
         ),
         Scheme(
             name="central",
             solve=_central,
             exposed="the operator sees every bid, device and load",
             choosing=Choosing.TOGETHER,
+            description="one trusted operator plans for everybody",
+            seen_by="operator",
+            exposure_details=(
+                "The operator sees everything: every device, its limits and costs, every load, "
+                "forecast and schedule."
+            ),
+            audit_verdict="The operator holds everything. The scheme hides nothing from it.",
         ),
         Scheme(
             name="ledger",
@@ -266,6 +325,17 @@ SCHEMES: dict[str, Scheme] = {
             exposed="everybody who reads the ledger sees every bid, device, load and schedule",
             choosing=Choosing.BEFORE,
             is_randomised=True,
+            description=(
+                "the plain problem on a ledger, solved by workers and verified by validators"
+            ),
+            seen_by="everybody",
+            exposure_details=(
+                "Everybody who reads the ledger sees everything: devices, costs, loads, forecasts "
+                "and schedules, in plain text."
+            ),
+            audit_verdict=(
+                "Everything is on the ledger in plain text. The scheme hides nothing from anybody."
+            ),
         ),
         Scheme(
             name="neighbour",
@@ -280,6 +350,19 @@ SCHEMES: dict[str, Scheme] = {
                     "iteration",
                 )
             },
+            description="sites plan for themselves and agree with their neighbours",
+            seen_by="neighbours",
+            exposure_details=(
+                "In every iteration a parent bus sees sums over its subtree: net demand, ADMM "
+                "states, costs and payments. At the end of a feeder these are one site's values, "
+                "and its responses to many prices reveal much about its devices. Children see "
+                "their parent's voltage; everybody sees all prices and which limits bind. Device "
+                "data and set-points are not sent."
+            ),
+            audit_verdict=(
+                "Devices and costs stay at the site. Its neighbours together know its net demand "
+                "in every interval. At the end of a feeder, the upstream neighbour alone knows it."
+            ),
         ),
         Scheme(
             name="neighbour-ledger",
@@ -288,12 +371,35 @@ SCHEMES: dict[str, Scheme] = {
             coordination="neighbour",
             choosing=Choosing.BEFORE,
             is_randomised=True,
+            description="agreement between neighbours, recorded in plain text on a ledger",
+            seen_by="everybody",
+            exposure_details=(
+                "Everybody who reads the ledger sees all coupling variables and subproblems in "
+                "plain text."
+            ),
+            audit_verdict=(
+                "Bids and iterates are recorded in plain text. The scheme hides nothing from "
+                "anybody."
+            ),
+            slow_because="gives the same plan as neighbour, and takes a minute to record it",
         ),
         Scheme(
             name="exchange",
             solve=_exchange,
             exposed="the coordinator sees each site's net demand and cost in every iteration",
             coordination="exchange",
+            description="sites plan for themselves and agree on prices through a coordinator",
+            seen_by="coordinator",
+            exposure_details=(
+                "The coordinator sees each site's net demand, active and reactive, in every "
+                "interval and iteration, and the total cost of its devices. Device data and "
+                "set-points stay at the site, but the coordinator can infer much about them, "
+                "because no cryptography is used."
+            ),
+            audit_verdict=(
+                "Devices stay at the site. The coordinator knows its net demand in every interval "
+                "and what its devices cost."
+            ),
         ),
         Scheme(
             name="masked",
@@ -314,6 +420,26 @@ SCHEMES: dict[str, Scheme] = {
                 ),
             },
             is_randomised=True,
+            description=(
+                "masked subproblems, solved by third-party workers and verified by validators"
+            ),
+            seen_by="workers",
+            exposure_details=(
+                "Workers see masked subproblems. Masking is not encryption: a worker can recover "
+                "schedules, device sizes and forecasts from them; `veilgrid audit` shows how "
+                "exactly."
+            ),
+            audit_verdict=(
+                "Masking is not encryption. It hides off-ledger data from outsiders, who still "
+                "infer a site's devices from message sizes and its approximate energy from "
+                "payments. It does not hide schedules, forecasts, batteries or quadratic costs "
+                "from workers and validators: each row of a masked problem publishes its slack. "
+                "With row scaling, permutation and decoys they still see every device's use as a "
+                "share of its range, only not the kW. A site can be recognised from day to day. "
+                "The coordinator sees net demand; together with a worker it has the load as well."
+            ),
+            check_size=_check_masked_size,
+            uses_masking=True,
         ),
         Scheme(
             name="sealed",
@@ -325,6 +451,36 @@ SCHEMES: dict[str, Scheme] = {
             choosing=Choosing.BIDDING,
             is_randomised=True,
             uses_mpc=True,
+            description="agreement on prices computed by a committee on secret shares",
+            seen_by="nobody",
+            exposure_details=(
+                "A site sees its own prices and payment. In every iteration everybody sees which "
+                "limits bind, whether the community imports or exports, and the total cost; where "
+                "no limit binds, the import or export tariff is everybody's price. The committee "
+                "sees nothing of a site's loads, devices, costs and schedule as long as no more of "
+                "its parties collude than its corruption bound allows; the settlement agent sees "
+                "payments. This report can plot the schedules only because all sites ran on one "
+                "host."
+            ),
+            audit_verdict=(
+                "No private value of the site was recovered by a single party, another site, the "
+                "ledger or the operator. The public outputs, which include the prices when no "
+                "limit binds, are listed in docs/protocols/sealed.md 4.3. The control experiments "
+                "show that the same attacks recover everything when more parties than the "
+                "threshold combine their shares, and that all other sites together learn the "
+                "site's total cost, because sums are public."
+            ),
+            slow_because="takes some minutes, and more for its attacks",
+            check_size=_check_sealed_size,
         ),
     )
 }
+
+RECOMMENDED_SCHEMES = ("exchange", "sealed", "central", "alone")
+"""The schemes for communities, the default first; the others exist for comparison."""
+
+DEPLOYED_SCHEMES = tuple(name for name, scheme in SCHEMES.items() if scheme.required_roles)
+"""The schemes that can run as a deployment of separate processes."""
+
+MPC_SCHEME = next(name for name, scheme in SCHEMES.items() if scheme.uses_mpc)
+"""The scheme to use where an option needs computing parties."""

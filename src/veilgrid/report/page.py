@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from veilgrid.plan.schemes import SCHEMES, is_joint
 from veilgrid.plan.tables import Tables
 from veilgrid.report import text as words
 from veilgrid.report.plots import charts
@@ -69,7 +70,7 @@ def run_words(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) ->
         ),
         "headline": words.headline(summary, currency, period),
         "scheme": scheme,
-        "scheme_words": words.SCHEMES.get(scheme, ""),
+        "scheme_words": _scheme_text(summary, "description"),
         "description": scenario.description.rstrip("."),
         "currency": currency,
         "facts": words.facts(summary, currency, period),
@@ -77,7 +78,7 @@ def run_words(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) ->
         "obstacles": words.obstacles(summary, horizon),
         "is_without_plan": not has_plan,
         "remarks": words.remarks(summary),
-        "exposed": words.EXPOSED.get(scheme, ""),
+        "exposed": _scheme_text(summary, "exposure_details"),
         "checks": words.settlement_checks(summary, tables.settlement, currency)
         if len(settlement)
         else [],
@@ -89,7 +90,7 @@ def run_words(summary: Mapping[str, Any], scenario: Scenario, tables: Tables) ->
 
 def run_pictures(view: View) -> list[Picture]:
     """Return all charts of a run for which there is data."""
-    chosen = [draw for draw in PICTURES if view.scheme != "alone" or draw is not charts.savings]
+    chosen = [draw for draw in PICTURES if is_joint(view.scheme) or draw is not charts.savings]
     return [picture for draw in chosen if (picture := draw(view)) is not None]
 
 
@@ -116,7 +117,7 @@ def compare_rows(comparison: Mapping[str, Any]) -> list[dict[str, Any]]:
     return [
         {
             "scheme": str(run.get("scheme")),
-            "how": words.SCHEMES.get(str(run.get("scheme")), ""),
+            "how": _scheme_text(run, "description"),
             "status": words.STATUSES.get(str(run.get("status")), str(run.get("status"))),
             "cost": words.number(run.get("cost")),
             "saving": words.number(run.get("saving_percent")),
@@ -125,7 +126,7 @@ def compare_rows(comparison: Mapping[str, Any]) -> list[dict[str, Any]]:
             "seconds": words.number(run.get("seconds")),
             "bytes": words.number(run.get("bytes")),
             "ac": words.part(run, "ac_check").get("passed"),
-            "seen_by": words.SEEN_BY.get(str(run.get("scheme")), "not stated"),
+            "seen_by": _scheme_text(run, "seen_by") or "not stated",
             "exposed": _exposed(run),
             "attacks": [dict(attack) for attack in run.get("attacks") or []],
         }
@@ -138,6 +139,12 @@ def compare_pictures(rows: list[dict[str, Any]]) -> list[Picture]:
     return [picture for bars in BARS if (picture := _bars(rows, *bars)) is not None]
 
 
+def _scheme_text(run: Mapping[str, Any], attribute: str) -> str:
+    """Return a text of the run's scheme; empty if a stored run names an unknown scheme."""
+    scheme = SCHEMES.get(str(run.get("scheme")))
+    return "" if scheme is None else str(getattr(scheme, attribute))
+
+
 def _exposed(run: Mapping[str, Any]) -> str:
     """Describe which role saw which data, from the run's own record or else from its scheme."""
     exposure = run.get("exposed")
@@ -145,7 +152,7 @@ def _exposed(run: Mapping[str, Any]) -> str:
         return exposure
     if isinstance(exposure, Iterable) and not isinstance(exposure, str | Mapping) and exposure:
         return "; ".join(str(entry) for entry in exposure)
-    return words.EXPOSED.get(str(run.get("scheme")), "")
+    return _scheme_text(run, "exposure_details")
 
 
 def _bars(rows: list[dict[str, Any]], key: str, title: str, factor: float) -> Picture | None:

@@ -9,7 +9,7 @@ from veilgrid.plan.best_effort import Shortfall
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.infeasibility import Obstacle
 from veilgrid.plan.losses import losses
-from veilgrid.plan.schemes import SCHEMES, exposed
+from veilgrid.plan.schemes import SCHEMES
 from veilgrid.plan.settlement import MICRO
 from veilgrid.plan.tables import Tables, bare_substation
 from veilgrid.report.results import RunRecord
@@ -32,7 +32,7 @@ def summary_of(
     lacking: Sequence[Shortfall] = (),
 ) -> Summary:
     """Return the keys of ``run --json`` [contract]."""
-    outcome = plan.outcome
+    outcome, scheme = plan.outcome, SCHEMES[plan.scheme]
     last = outcome.history[-1] if outcome.history else None
     has_plan = plan.settlement is not None
     certificate = _certificate(plan)
@@ -40,7 +40,7 @@ def summary_of(
     costs_alone = [account.cost_alone / MICRO for account in accounts]
     return {
         "scheme": plan.scheme,
-        "coordination": coordination or SCHEMES[plan.scheme].coordination,
+        "coordination": coordination or scheme.coordination,
         "scenario": scenario.name,
         "status": str(outcome.status),
         "cost": finite(plan.cost),
@@ -59,7 +59,7 @@ def summary_of(
         "settlement": _settlement(plan) if has_plan else _no_settlement(),
         "messages": outcome.message_count,
         "bytes": outcome.byte_count,
-        "exposed": exposed(plan.scheme, coordination),
+        "exposed": scheme.variants.get(coordination or "", scheme).exposed,
         "margin_pu": plan.margin_pu,
         "replans": [
             {

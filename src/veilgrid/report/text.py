@@ -8,76 +8,14 @@ from typing import Any
 import pandas as pd
 
 from veilgrid.grid.horizon import Horizon
+from veilgrid.plan import schemes
+from veilgrid.plan.schemes import is_joint
 from veilgrid.plan.tables import pays_more
 from veilgrid.report.time_format import clock
 
-SCHEMES = {
-    "alone": "every site on its own contract at the substation's tariff",
-    "central": "one trusted operator plans for everybody",
-    "ledger": "the plain problem on a ledger, solved by workers and verified by validators",
-    "neighbour": "sites plan for themselves and agree with their neighbours",
-    "neighbour-ledger": "agreement between neighbours, recorded in plain text on a ledger",
-    "exchange": "sites plan for themselves and agree on prices through a coordinator",
-    "masked": "masked subproblems, solved by third-party workers and verified by validators",
-    "sealed": "agreement on prices computed by a committee on secret shares",
-}
-"""A description of how each scheme plans."""
-
-USUAL_SCHEMES = ("exchange", "sealed", "central", "alone")
-"""The schemes for communities, the default first; the others exist for comparison."""
-
-EXPOSED = {
-    "alone": "Nothing: sites tell nobody their data or plans.",
-    "central": (
-        "The operator sees everything: every device, its limits and costs, every load, forecast "
-        "and schedule."
-    ),
-    "ledger": (
-        "Everybody who reads the ledger sees everything: devices, costs, loads, forecasts and "
-        "schedules, in plain text."
-    ),
-    "neighbour": (
-        "A parent sees, in every iteration, sums over what hangs below it: net demand, states, "
-        "costs and payments. Of a site at the end of a feeder these are the site's own, and its "
-        "answers to many prices tell much about its devices. Children see their parent's voltage; "
-        "everybody sees all prices and which limits bind. Device data and set-points are not sent."
-    ),
-    "neighbour-ledger": (
-        "Everybody who reads the ledger sees all coupling variables and subproblems in plain text."
-    ),
-    "exchange": (
-        "The coordinator sees each site's net demand, active and reactive, in every interval and "
-        "iteration, and what its devices cost in all. Device data and set-points stay at the site, "
-        "but what these let the coordinator infer about them is not hidden: no cryptography is at "
-        "work."
-    ),
-    "masked": (
-        "Workers see masked subproblems. Masking is not encryption: a worker can recover "
-        "schedules, device sizes and forecasts from them; `veilgrid audit` shows how exactly."
-    ),
-    "sealed": (
-        "A site sees its own prices and payment. Everybody sees, iteration by iteration, which "
-        "limits bind, which way the exchange with the grid above goes, and what all together cost; "
-        "where no limit binds, the tariff of that direction is everybody's price. Of a site's "
-        "loads, devices, costs and schedule the committee sees nothing as long as no more of its "
-        "parties collude than its corruption bound allows; the settlement agent sees payments. "
-        "The pictures "
-        "of plans in this report could be drawn because one program played all sites."
-    ),
-}
-"""The data that each scheme discloses to others."""
-
-SEEN_BY = {
-    "alone": "nobody",
-    "central": "operator",
-    "ledger": "everybody",
-    "neighbour": "neighbours",
-    "neighbour-ledger": "everybody",
-    "exchange": "coordinator",
-    "masked": "workers",
-    "sealed": "nobody",
-}
-"""The roles that see a site's data; :data:`EXPOSED` says which data."""
+SCHEMES = {name: scheme.description for name, scheme in schemes.SCHEMES.items()}
+SEEN_BY = {name: scheme.seen_by for name, scheme in schemes.SCHEMES.items()}
+USUAL_SCHEMES = schemes.RECOMMENDED_SCHEMES
 
 STATUSES = {
     "converged": "converged",
@@ -170,7 +108,7 @@ def _costs_alone(summary: Mapping[str, Any]) -> list[float]:
 def against_alone(summary: Mapping[str, Any], currency: str) -> str:
     """Say how the cost compares with everybody planning alone; empty if it is not compared."""
     cost, costs_alone = number(summary.get("cost")), _costs_alone(summary)
-    if cost is None or not costs_alone or summary.get("scheme") == "alone":
+    if cost is None or not costs_alone or not is_joint(summary.get("scheme")):
         return ""
     saved = math.fsum(costs_alone) - cost
     if abs(saved) < HALF_A_CENT:
@@ -235,7 +173,7 @@ def facts(summary: Mapping[str, Any], currency: str, period: str = "day") -> lis
 def _saved(summary: Mapping[str, Any], currency: str) -> Fact | None:
     """Describe the community's saving from coordination."""
     cost, costs_alone = number(summary.get("cost")), _costs_alone(summary)
-    if cost is None or not costs_alone or summary.get("scheme") == "alone":
+    if cost is None or not costs_alone or not is_joint(summary.get("scheme")):
         return None
     alone = math.fsum(costs_alone)
     percent = saving_percent(cost, costs_alone)
@@ -268,7 +206,7 @@ def _gains(summary: Mapping[str, Any], currency: str) -> Fact | None:
         if site["site"] != settlement.get("substation")
         and (abs(site["cost"]) > HALF_A_CENT or abs(site["cost_alone"]) > HALF_A_CENT)
     }
-    if not gains or summary.get("scheme") == "alone":
+    if not gains or not is_joint(summary.get("scheme")):
         return None
     most = max(gains, key=lambda site: gains[site])
     least = min(gains, key=lambda site: gains[site])
@@ -301,7 +239,7 @@ def site_facts(summary: Mapping[str, Any], site: str, currency: str) -> list[Fac
             detail=f"bears {money(float(account['cost']), currency)} in all, its devices included",
         )
     ]
-    if summary.get("scheme") != "alone":
+    if is_joint(summary.get("scheme")):
         alone = money(float(account["cost_alone"]), currency)
         verdict = "good" if saved > -HALF_A_CENT else "bad"
         detail = f"alone it would bear {alone}"
@@ -435,7 +373,7 @@ def settlement_checks(
                 verdict="good" if holds else "bad",
             )
         )
-    if summary.get("scheme") != "alone":
+    if is_joint(summary.get("scheme")):
         checks.append(_made_whole(entry, currency))
     for key, value in entry.items():
         amount = number(value)

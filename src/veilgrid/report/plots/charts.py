@@ -9,6 +9,7 @@ import pandas as pd
 
 from veilgrid.grid.network import Floats
 from veilgrid.plan.carry_over import batteries_of
+from veilgrid.plan.schemes import uses_mpc
 from veilgrid.plan.tables import bare_substation, pays_more
 from veilgrid.report.plots.feeder_layout import reading_order
 from veilgrid.report.plots.style import (
@@ -278,9 +279,9 @@ def convergence(view: View) -> Picture | None:
     if count < 2:
         return None
     currency = safe(view.day.currency)
-    is_sealed = view.scheme == "sealed"
     names = ("primal (pu)", f"dual ({currency}/pu)")
-    if is_sealed:  # No residual of a site opens: a length in the metric does, and the gap.
+    is_sealed = uses_mpc(view.scheme)
+    if is_sealed:  # Residuals stay secret; only the step length and the duality gap are revealed.
         names = ("last movement", f"gap ({currency})")
     figure = layout(
         showlegend=False,
