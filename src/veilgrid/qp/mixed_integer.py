@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from scipy import sparse
 
+from veilgrid.qp.highs import solve_milp
 from veilgrid.qp.problem import Floats, QuadraticProgram
 
 Terms = list[tuple[int, float]]
@@ -20,9 +21,6 @@ Terms = list[tuple[int, float]]
 
 NOTHING: Final = 1e-7
 """Part of the largest power with a choice; what is less is zero."""
-
-NODE_COUNT_MAX: Final = 1_000
-"""Branches searched in one pass; a search that ends there still gives a plan and a bound."""
 
 PASS_COUNT_MAX: Final = 20
 
@@ -160,28 +158,15 @@ class _Relaxation:
 
     def solve(self) -> tuple[Floats, float, float]:
         """Return a solution of the present program, its cost, and what nothing undercuts."""
-        from scipy.optimize import Bounds, LinearConstraint, milp  # a quarter of a party's start
-
         scale, wide = self.choices.scale, len(self.program.linear)
         binaries = len(self.pairs) + len(self.steps) + len(self.conditions)
         linear = self.program.linear * scale
         unit = float(np.abs(linear).max(initial=0.0)) or 1.0
-        free = wide + len(self.curved)
-        matrix, low, high = self._rows(scale, unit)
-        found = milp(
-            np.concatenate([linear / unit, np.ones(len(self.curved)), np.zeros(binaries)]),
-            integrality=np.repeat([0, 1], [free, binaries]),
-            bounds=Bounds(
-                np.repeat([-np.inf, 0.0], [free, binaries]),
-                np.repeat([np.inf, 1.0], [free, binaries]),
-            ),
-            constraints=LinearConstraint(matrix, low, high),
-            options={"mip_rel_gap": 1e-7, "node_limit": NODE_COUNT_MAX},
-        )
-        if found.x is None:
+        cost = np.concatenate([linear / unit, np.ones(len(self.curved)), np.zeros(binaries)])
+        solution = solve_milp(cost, *self._rows(scale, unit), binaries)
+        if solution is None:
             return np.zeros(0), np.inf, np.inf
-        bound = found.mip_dual_bound if binaries else found.fun
-        return found.x[:wide] * scale, float(found.fun) * unit, float(bound) * unit
+        return solution.x[:wide] * scale, solution.cost * unit, solution.bound * unit
 
     def _rows(self, scale: float, unit: float) -> tuple[sparse.csc_matrix, Floats, Floats]:
         """Return all rows; variables are in units of ``scale``, costs in units of ``unit``."""
