@@ -9,7 +9,6 @@ process that is given an ed25519 key for signatures has its public half in a sec
 from __future__ import annotations
 
 import errno
-import os
 import re
 import ssl
 from collections.abc import Mapping
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from veilgrid.errors import HandshakeFailed, SetupError
+from veilgrid.files import PRIVATE_FILE, write_file
 from veilgrid.machine import NodeId
 from veilgrid.secret import Secret
 
@@ -107,19 +107,23 @@ class Credentials:
             ) from None
 
 
-def trusting(authority: str) -> ssl.SSLContext:
-    """Return TLS settings for dialling without a certificate of one's own.
+def trusting(authority: str | None) -> ssl.SSLContext:
+    """Return a TLS context for a client that has no certificate of its own.
 
     Parameters
     ----------
     authority : PEM
-        Who signs certificates; whose it is has to be looked at with :func:`identity_of`.
+        The trusted CA certificates; the caller checks the server's name with :func:`identity_of`.
+        With None, the server is not authenticated, and the caller must verify its messages.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_STRICT
-    context.load_verify_locations(cadata=authority)
+    if authority is None:
+        context.verify_mode = ssl.CERT_NONE
+    else:
+        context.load_verify_locations(cadata=authority)
     return context
 
 
@@ -144,9 +148,14 @@ def identity_of(certificate: Mapping[str, Any] | None) -> Identity:
     return Identity(NodeId(node), role, verify_key)
 
 
+def is_valid_name(name: str) -> bool:
+    """Return whether a name may be used in a certificate and as a file name."""
+    return _NAME.fullmatch(name) is not None
+
+
 def check_name(kind: str, name: str) -> None:
-    """Raise :class:`SetupError` unless ``name`` may stand in a certificate."""
-    if not _NAME.fullmatch(name):
+    """Raise :class:`SetupError` unless ``name`` may be used in a certificate."""
+    if not is_valid_name(name):
         raise SetupError(
             f"{kind} {name!r} must be 1 to 64 letters, digits, '.', '_' or '-', "
             "starting with a letter or digit"
@@ -379,20 +388,12 @@ def write_mounted(path: Path, content: bytes) -> None:
 
 def write_private(path: Path, octets: bytes) -> None:
     """Replace ``path`` by a file that only its owner can read."""
-    _replace(path, octets, 0o600)
+    write_file(path, octets, mode=PRIVATE_FILE)
 
 
 def write_public(path: Path, octets: bytes) -> None:
     """Replace ``path`` in one step by a file that anybody can read."""
-    _replace(path, octets, 0o644)
-
-
-def _replace(path: Path, octets: bytes, mode: int) -> None:
-    fresh = path.with_name(path.name + ".new")
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(octets)
-    fresh.replace(path)
+    write_file(path, octets, mode=0o644)
 
 
 def _subject(name: str) -> x509.Name:

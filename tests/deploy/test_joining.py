@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from veilgrid.cli import cli
-from veilgrid.deploy.enrolment import take_in
+from veilgrid.deploy.enrolment import install_bundle
 from veilgrid.deploy.node.sealed_inputs import known_of
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import read_deployment, read_settings
@@ -146,7 +146,7 @@ def test_a_damaged_bundle_is_said_to_be_none(hosts: dict[str, Path], tmp_path: P
         at = draw.randrange(len(whole))
         bundle.write_bytes(whole[:at] + draw.randbytes(4) + whole[at + 4 :])
         try:
-            take_in(home, bundle)  # Of some octets, a date for example, nothing depends.
+            install_bundle(home, bundle)  # Of some octets, a date for example, nothing depends.
         except SetupError:
             refused += 1
     assert refused > 200

@@ -1,18 +1,20 @@
-"""How an organisation joins: its own keys, a request for their certificates, one bundle back.
+"""Certificate requests and bundles, with which an organisation joins with its own keys.
 
-1. The organisation makes its keys and a request (:func:`make_request`); no key leaves its host.
-2. Whoever sets the deployment up signs the requests and packs one bundle for each organisation
-   (:func:`pack`): the directory, the certificates, and typical data of its own sites.
-3. The organisation takes the bundle in (:func:`take_in`), which fits its own keys only.
+1. The organisation generates its keys and a request (:func:`make_request`). No key leaves its host.
+2. The operator signs the request and packs a bundle (:func:`write_bundles`) with the membership
+   file, the certificates and a template for the data of the organisation's sites.
+3. The organisation installs the bundle (:func:`install_bundle`), which fits only its own keys.
+
+The founders exchange both as files. Later members exchange them over the network, with an
+invitation (:mod:`veilgrid.deploy.invitations`).
 """
 
 import io
-import json
 import lzma
 import re
 import zipfile
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -22,13 +24,7 @@ from veilgrid.deploy.member_data import DATA, offered_folder, write_template
 from veilgrid.deploy.next_day import QUESTION, REGISTER
 from veilgrid.deploy.settings import DEPLOYMENT, POLICY, ProcessEntry, Role, read_deployment
 from veilgrid.errors import ConfigError, Finding, InputError, SetupError
-from veilgrid.pki import (
-    check_name,
-    is_pair,
-    request_for,
-    write_private,
-    write_public,
-)
+from veilgrid.pki import check_name, is_pair, request_for, write_private, write_public
 from veilgrid.runtime.audit_log import fresh_signer, load_signer, save_signer
 from veilgrid.secret import SystemRandomness
 from veilgrid.signature import KEY_LENGTH, verify
@@ -39,30 +35,32 @@ BUNDLE: Final = ".bundle"
 REQUESTS: Final = "requests"
 BUNDLES: Final = "bundles"
 _DOMAIN: Final = "join/1"
-_OCTETS_MAX: Final = 256 << 20
-_DAMAGED: Final = (
+_BUNDLE_BYTES_MAX: Final = 256 << 20
+_ARCHIVE_ERRORS: Final = (
     *(OSError, EOFError, ValueError, RuntimeError),
     *(zipfile.BadZipFile, zlib.error, lzma.LZMAError),
 )
-"""What `zipfile` raises on an archive that was damaged on its way."""
+"""The exceptions that `zipfile` raises for a damaged archive."""
+_SHARED_FILES: Final = (DEPLOYMENT, POLICY, REGISTER, QUESTION)
 _NAME: Final = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
-_ALLOWED: Final = re.compile(
-    rf"{DEPLOYMENT}|{POLICY}|{REGISTER}|{QUESTION}|nodes/{_NAME}\.toml|keys/{_NAME}(\.ca)?\.pem"
+_ALLOWED_PATHS: Final = re.compile(
+    rf"{'|'.join(_SHARED_FILES)}|nodes/{_NAME}\.toml|keys/{_NAME}(\.ca)?\.pem"
     rf"|{DATA}/{_NAME}/{_NAME}"
 )
 
 
 class RequestedProcess(msgspec.Struct, frozen=True, kw_only=True):
-    """One process for which an organisation asks for a certificate.
+    """One process for which an organisation requests a certificate.
 
     Attributes
     ----------
     entry
-        What the directory is to say of it.
+        Its proposed entry in the membership file.
     request
-        For its TLS key, PEM.
+        The certificate signing request for its TLS key, in PEM.
     proof
-        Signature of the request under ``entry.verify_key``, hexadecimal: the asker has both keys.
+        The signature of that request under ``entry.verify_key``, in hexadecimal. It shows that
+        the sender holds both keys.
     """
 
     entry: ProcessEntry
@@ -71,7 +69,7 @@ class RequestedProcess(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SigningRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """What an organisation sends to who sets the deployment up; nothing in it is secret."""
+    """An organisation's request to join. It holds no secret."""
 
     format: int
     organisation: str
@@ -86,23 +84,23 @@ def make_request(
     host: str,
     base_port: int,
 ) -> Path:
-    """Make the keys of an organisation's processes, and the file that asks to certify them.
+    """Generate the keys of an organisation's processes, and return the path of its request.
 
     Parameters
     ----------
     folder
-        Made, or still without a deployment.
+        A new folder, or one that holds no deployment yet.
     organisation
-        Its processes are called after it.
+        The prefix of its processes' names.
     roles, buses
-        One process a role; sites are one process for all ``buses``.
+        There is one process for each role, and one site process for all ``buses``.
     host, base_port
-        Where the others reach it; ports follow each other.
+        The address at which the others reach it. The processes use consecutive ports.
 
     Raises
     ------
     InputError
-        The folder takes part already, or nothing is asked for.
+        The folder already belongs to a deployment, or no process is requested.
     """
     check_name("organisation", organisation)
     findings = []
@@ -110,171 +108,175 @@ def make_request(
         advice = "choose another folder"
         findings.append(Finding(str(folder), "takes part in a deployment already", advice))
     if not roles and not buses:
-        findings.append(Finding("--role", "is missing", "for example --role party, or --bus farm"))
+        advice = "for example --role party, --bus farm, or --invitation"
+        findings.append(Finding("--role", "is missing", advice))
     if len(set(roles)) < len(roles) or "site" in roles:
-        findings.append(Finding("--role", "is there twice, or site", "sites are named by --bus"))
+        findings.append(Finding("--role", "is given twice, or is site", "name sites with --bus"))
     if findings:
         raise InputError(findings)
     keys = folder / "keys"
     keys.mkdir(parents=True, exist_ok=True, mode=0o700)
-    wanted: list[tuple[Role, tuple[str, ...]]] = [(role, ()) for role in roles]
-    wanted += [("site", tuple(buses))] if buses else []
-    asked = []
-    for number, (role, own) in enumerate(wanted):
+    processes = []
+    all_roles: list[Role] = [*roles, "site"] if buses else [*roles]
+    for number, role in enumerate(all_roles):
         node, signer = f"{organisation}-{role}", fresh_signer()
         save_signer(signer, keys / f"{node}.seed")
-        key = SystemRandomness().octets(KEY_LENGTH)
-        write_private(keys / f"{node}.journal-key", key)
-        request = request_for(keys, node)
+        write_private(keys / f"{node}.journal-key", SystemRandomness().octets(KEY_LENGTH))
+        csr = request_for(keys, node)
         entry = ProcessEntry(
             node=node,
             role=role,
             verify_key=signer.verify_key.hex(),
             host=host,
             port=None if role == "site" else base_port + number,
-            buses=own,
+            buses=tuple(buses) if role == "site" else (),
         )
-        proof = signer.sign(_DOMAIN, request).hex()
-        asked.append(RequestedProcess(entry=entry, request=request.decode(), proof=proof))
-    made = SigningRequest(format=FORMAT, organisation=organisation, processes=tuple(asked))
+        proof = signer.sign(_DOMAIN, csr).hex()
+        processes.append(RequestedProcess(entry=entry, request=csr.decode(), proof=proof))
+    request = SigningRequest(format=FORMAT, organisation=organisation, processes=tuple(processes))
     path = folder / f"{organisation}{REQUEST}"
-    write_public(path, msgspec.json.format(msgspec.json.encode(made)) + b"\n")
+    write_public(path, encode_request(request))
     return path
 
 
+def encode_request(request: SigningRequest) -> bytes:
+    """Return the contents of a request file."""
+    return msgspec.json.format(msgspec.json.encode(request)) + b"\n"
+
+
 def read_request(path: Path) -> SigningRequest:
-    """Read a request and check that its sender has the keys.
+    """Read and verify a request file; see :func:`decode_request`."""
+    try:
+        return decode_request(path.read_bytes(), str(path))
+    except OSError as error:
+        raise SetupError(f"{path} cannot be read ({error.strerror})") from None
+
+
+def decode_request(content: bytes, where: str) -> SigningRequest:
+    """Decode a request and verify that its sender holds the keys.
 
     Raises
     ------
     ConfigError
-        It is none, or was changed on the way.
+        The content is not a request, or was changed in transit.
     """
-    advice = "have it made anew with `veilgrid join`"
+    advice = "have it made again with `veilgrid join`"
     try:
-        found = msgspec.json.decode(path.read_bytes(), type=SigningRequest)
-    except OSError as error:
-        raise SetupError(f"{path} cannot be read ({error.strerror})") from None
+        request = msgspec.json.decode(content, type=SigningRequest)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        raise ConfigError([Finding(str(path), "is no request to join", advice)]) from None
+        raise ConfigError([Finding(where, "is not a request to join", advice)]) from None
     findings = []
-    if found.format != FORMAT:
-        findings.append(Finding(str(path), f"has format {found.format}, not {FORMAT}", advice))
-    for one in found.processes:
+    if request.format != FORMAT:
+        findings.append(Finding(where, f"has format {request.format}, not {FORMAT}", advice))
+    for process in request.processes:
         try:
-            key, proof = bytes.fromhex(one.entry.verify_key), bytes.fromhex(one.proof)
+            key, proof = bytes.fromhex(process.entry.verify_key), bytes.fromhex(process.proof)
         except ValueError:
             key, proof = b"", b""
-        if not verify(key, _DOMAIN, one.request.encode(), proof):
-            problem = f"{one.entry.node} does not prove that it has its keys"
-            findings.append(Finding(str(path), problem, advice))
+        if not verify(key, _DOMAIN, process.request.encode(), proof):
+            problem = f"{process.entry.node} does not prove that it has its keys"
+            findings.append(Finding(where, problem, advice))
     if findings:
         raise ConfigError(findings)
-    return found
+    return request
 
 
 def requests_in(folder: Path) -> list[SigningRequest]:
-    """Return the requests that a deployment's folder was made from."""
+    """Return the requests that the operator has approved."""
     return [read_request(path) for path in sorted((folder / REQUESTS).glob(f"*{REQUEST}"))]
 
 
-def pack(folder: Path) -> list[Path]:
-    """Write one bundle for each organisation that has asked; return where they lie."""
-    written = []
+def write_bundles(folder: Path) -> list[Path]:
+    """Write a bundle for each organisation that has its own keys, and return the paths."""
+    paths = []
     (folder / BUNDLES).mkdir(mode=0o700, exist_ok=True)
-    members = {one.node for one in read_deployment(folder / DEPLOYMENT).process}
+    members = {entry.node for entry in read_deployment(folder / DEPLOYMENT).process}
     for request in requests_in(folder):
-        nodes = [one.entry.node for one in request.processes if one.entry.node in members]
-        if not nodes:
-            continue
-        names = [DEPLOYMENT, POLICY, REGISTER, QUESTION]
-        sources: dict[str, Path] = {}
-        for node in nodes:
-            names += [f"nodes/{node}.toml", f"keys/{node}.pem", f"keys/{node}.ca.pem"]
-            own = folder / DATA / node
-            template = offered_folder(own) if offered_folder(own).is_dir() else own
-            sources |= {f"{DATA}/{node}/{path.name}": path for path in template.glob("[!.]*")}
-        sources |= {name: folder / name for name in names}
-        file = io.BytesIO()
-        with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as archive:
-            for name, source in sorted(sources.items()):
-                if source.is_file():
-                    archive.writestr(name, source.read_bytes())
-        path = folder / BUNDLES / f"{request.organisation}{BUNDLE}"
-        write_private(path, file.getvalue())
-        written.append(path)
-    return written
+        files: dict[str, Path] = {}
+        for node in members & {process.entry.node for process in request.processes}:
+            names = [f"nodes/{node}.toml", f"keys/{node}.pem", f"keys/{node}.ca.pem"]
+            files |= {name: folder / name for name in names}
+            data = folder / DATA / node
+            template = offered_folder(data) if offered_folder(data).is_dir() else data
+            files |= {f"{DATA}/{node}/{path.name}": path for path in template.glob("[!.]*")}
+        if files:
+            contents = {name: path.read_bytes() for name, path in files.items() if path.is_file()}
+            paths.append(folder / BUNDLES / f"{request.organisation}{BUNDLE}")
+            write_private(paths[-1], pack_bundle(folder, contents))
+    return paths
 
 
-def take_in(folder: Path, bundle: Path) -> list[ProcessEntry]:
-    """Put a bundle's files beside the keys that were made here; return this host's processes.
+def pack_bundle(folder: Path, member_files: Mapping[str, bytes]) -> bytes:
+    """Return an archive of one organisation's files and the deployment's shared files."""
+    paths = [folder / name for name in _SHARED_FILES]
+    shared = {path.name: path.read_bytes() for path in paths if path.is_file()}
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
+        for name, content in sorted({**member_files, **shared}.items()):
+            archive.writestr(name, content)
+    return buffer.getvalue()
+
+
+def install_bundle(folder: Path, bundle: Path | bytes) -> list[ProcessEntry]:
+    """Install a bundle next to the keys that were generated here; return this host's processes.
 
     The membership file is written last. The member's own data and process files are never replaced.
 
     Raises
     ------
     SetupError
-        It is no bundle, or for keys that are not here.
+        The bundle is damaged, or is for keys that are not here.
     """
-    files = _unpacked(bundle)
-    own = sorted(name.split("/")[1][:-5] for name in files if name.startswith("nodes/"))
-    problems = list(_foreign(folder, files, own))
-    if problems:
-        listed = "".join(f"\n  - {problem}" for problem in problems)
-        raise SetupError(f"{bundle} is not for {folder}:{listed}")
-    for node in own:
-        data = {
-            name.rpartition("/")[2]: octets
-            for name, octets in files.items()
+    where = str(bundle) if isinstance(bundle, Path) else "the operator's response"
+    files = _unpack(bundle if isinstance(bundle, Path) else io.BytesIO(bundle), where)
+    nodes = sorted(Path(name).stem for name in files if name.startswith("nodes/"))
+    if problems := list(_key_mismatches(folder, files, nodes)):
+        bullets = "".join(f"\n  - {problem}" for problem in problems)
+        raise SetupError(f"{where} is not for {folder}:{bullets}")
+    for node in nodes:
+        template = {
+            name.rpartition("/")[2]: content
+            for name, content in files.items()
             if name.startswith(f"{DATA}/{node}/")
         }
-        if data:
-            write_template(folder, node, data)
-    rest = [name for name in files if not name.startswith(f"{DATA}/") and name != DEPLOYMENT]
-    for name in (*rest, DEPLOYMENT):
+        if template:
+            write_template(folder, node, template)
+    others = [name for name in files if not name.startswith(f"{DATA}/") and name != DEPLOYMENT]
+    for name in (*others, DEPLOYMENT):
         if name.startswith("nodes/") and (folder / name).exists():
             continue
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         write_public(folder / name, files[name])
-    return [one for one in read_deployment(folder / DEPLOYMENT).process if one.node in own]
+    return [entry for entry in read_deployment(folder / DEPLOYMENT).process if entry.node in nodes]
 
 
-def _unpacked(bundle: Path) -> dict[str, bytes]:
+def _unpack(bundle: Path | io.BytesIO, where: str) -> dict[str, bytes]:
     try:
         with zipfile.ZipFile(bundle) as archive:
             entries = archive.infolist()
-            if sum(one.file_size for one in entries) > _OCTETS_MAX:
-                raise SetupError(f"{bundle} is larger than any bundle")
-            files = {one.filename: archive.read(one) for one in entries}
-    except _DAMAGED as error:
-        raise SetupError(f"{bundle} is no bundle of a deployment ({error})") from None
-    strange = [name for name in files if not _ALLOWED.fullmatch(name)]
-    if strange or DEPLOYMENT not in files:
-        what = f"holds {strange[0][:80]!r}" if strange else f"holds no {DEPLOYMENT}"
-        raise SetupError(f"{bundle} is no bundle of a deployment: it {what}")
+            if sum(entry.file_size for entry in entries) > _BUNDLE_BYTES_MAX:
+                raise SetupError(f"{where} is too large for a bundle")
+            files = {entry.filename: archive.read(entry) for entry in entries}
+    except _ARCHIVE_ERRORS as error:
+        raise SetupError(f"{where} is not a bundle of a deployment ({error})") from None
+    unexpected = [name for name in files if not _ALLOWED_PATHS.fullmatch(name)]
+    if unexpected or DEPLOYMENT not in files:
+        problem = f"holds {unexpected[0][:80]!r}" if unexpected else f"holds no {DEPLOYMENT}"
+        raise SetupError(f"{where} is not a bundle of a deployment: it {problem}")
     return files
 
 
-def _foreign(folder: Path, files: dict[str, bytes], own: Sequence[str]) -> Iterator[str]:
-    """Yield why a bundle does not go with the keys in a folder."""
-    listed = files[DEPLOYMENT].decode(errors="replace")
-    if not own:
+def _key_mismatches(folder: Path, files: dict[str, bytes], nodes: Sequence[str]) -> Iterator[str]:
+    """Yield the reasons why a bundle does not match the keys in a folder."""
+    membership = files[DEPLOYMENT].decode(errors="replace")
+    if not nodes:
         yield "it names no process"
-    for node in own:
+    for node in nodes:
         seed, key = (folder / "keys" / f"{node}.{kind}" for kind in ("seed", "key"))
         if not seed.is_file() or not key.is_file():
             yield f"the keys of {node} were not made here"
             continue
-        if load_signer(seed).verify_key.hex() not in listed:
-            yield f"its {DEPLOYMENT} names another signature key of {node}"
+        if load_signer(seed).verify_key.hex() not in membership:
+            yield f"its {DEPLOYMENT} names another signing key for {node}"
         if not is_pair(files.get(f"keys/{node}.pem", b""), key):
             yield f"its certificate of {node} is for another key"
-
-
-def told(entries: Sequence[ProcessEntry], folder: Path) -> str:
-    """Return the same as one JSON object."""
-    listed = [
-        {"node": one.node, "role": one.role, "config": str(folder / "nodes" / f"{one.node}.toml")}
-        for one in entries
-    ]
-    return json.dumps({"path": str(folder), "processes": listed})

@@ -109,18 +109,24 @@ class KeyFolder:
 
     def certify(self, requests: "Sequence[SigningRequest]", valid_days: float = VALID_DAYS) -> None:
         """Write certificates for keys that organisations made themselves."""
-        authority = Authority.load(self.folder / _CURRENT)
-        for one in (one for request in requests for one in request.processes):
-            entry = one.entry
-            certificate = authority.sign(
-                one.request.encode(),
+        for request in requests:
+            for name, content in self.certificate_files(request, valid_days).items():
+                write_public(self.keys / Path(name).name, content)
+
+    def certificate_files(self, request: "SigningRequest", valid_days: float) -> dict[str, bytes]:
+        """Return the certificates and trusted authorities for a request, by path in a bundle."""
+        authority, files = Authority.load(self.folder / _CURRENT), {}
+        for process in request.processes:
+            entry = process.entry
+            files[f"keys/{entry.node}.pem"] = authority.sign(
+                process.request.encode(),
                 entry.node,
                 entry.role,
                 verify_key=bytes.fromhex(entry.verify_key),
                 valid_days=valid_days,
             )
-            write_public(self.keys / f"{entry.node}.pem", certificate)
-            write_public(self.keys / f"{entry.node}.ca.pem", self._trusted())
+            files[f"keys/{entry.node}.ca.pem"] = self._trusted()
+        return files
 
     def rotate(self, nodes: Sequence[str] = (), valid_days: float = VALID_DAYS) -> list[str]:
         """Give processes new TLS keys and certificates; signature keys stay.
@@ -249,6 +255,7 @@ class KeyFolder:
                 valid_days=valid_days,
             )
             write_public(self.keys / f"{one.node}.pem", certificate)
+            write_public(self.keys / f"{one.node}.ca.pem", self._trusted())
             return
         authority.issue(
             self.keys,
@@ -293,13 +300,16 @@ class KeyFolder:
 
         problems, days_left, fingerprint = [], None, ""
         found = _certificate(self.keys / f"{one.node}.pem")
-        if found is None:
+        is_remote = one.node in self._asked()
+        if is_remote and self.deployment().bulletin_port:
+            pass  # The member renews its certificate, so a copy here says nothing about it.
+        elif found is None:
             problems.append("certificate is missing or unreadable")
         else:
             days_left = (found.not_valid_after_utc.timestamp() - now_s) / _DAY_S
             fingerprint = _fingerprint(found)
             problems += _certificate_problems(found, one, days_left)
-        kinds = () if one.node in self._asked() else ("key", "seed", "journal-key")
+        kinds = () if is_remote else ("key", "seed", "journal-key")
         for suffix in kinds:
             path = self.keys / f"{one.node}.{suffix}"
             if not path.is_file():

@@ -5,16 +5,33 @@ A bus without a member belongs to the operator's own site process, which the mem
 
 import contextlib
 import fcntl
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
 
-from veilgrid.deploy.enrolment import BUNDLE, BUNDLES, REQUEST, REQUESTS, pack, read_request
+from veilgrid.deploy.enrolment import (
+    BUNDLE,
+    BUNDLES,
+    REQUEST,
+    REQUESTS,
+    SigningRequest,
+    decode_request,
+    encode_request,
+    pack_bundle,
+    read_request,
+    write_bundles,
+)
+from veilgrid.deploy.invitations import (
+    IssuedInvitation,
+    MemberInvitation,
+    load_issued,
+    save_issued,
+)
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import DATA, write_template
 from veilgrid.deploy.next_day import PUBLIC
-from veilgrid.deploy.scaffold import STATUS_PORT, entry_text, node_text
+from veilgrid.deploy.scaffold import PORT_MAX, STATUS_PORT, entry_text, node_text
 from veilgrid.deploy.settings import (
     DEPLOYMENT,
     FORMAT,
@@ -24,12 +41,99 @@ from veilgrid.deploy.settings import (
     read_deployment,
 )
 from veilgrid.errors import Finding, InputError
-from veilgrid.pki import check_name, validity_of, write_mounted, write_public
+from veilgrid.pki import check_name, is_valid_name, validity_of, write_mounted, write_public
+from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.scenario.folders import open_scenario
 
 
+def invite_members(
+    folder: Path, buses_by_name: Mapping[str, tuple[str, ...]], expires_s: float
+) -> list[MemberInvitation]:
+    """Approve new members in advance; an earlier invitation with the same name becomes invalid.
+
+    Raises
+    ------
+    InputError
+        A name is invalid or in use, or a bus is not vacant. No invitation is issued then.
+    """
+    with _lock_membership(folder) as deployment:
+        findings: list[Finding] = []
+        for name, buses in buses_by_name.items():
+            if is_valid_name(f"{name}-site"):
+                findings += _conflicts(folder, deployment, name, f"{name}-site", buses)
+            else:
+                advice = "give --name with at most 59 letters, digits, '.', '_' and '-'"
+                findings.append(Finding(name, "cannot be the name of a member", advice))
+        if findings:
+            raise InputError(findings)
+        return [
+            _issue_invitation(folder, deployment, name, buses, expires_s)
+            for name, buses in buses_by_name.items()
+        ]
+
+
+def _issue_invitation(
+    folder: Path, deployment: DeploymentFile, name: str, buses: tuple[str, ...], expires_s: float
+) -> MemberInvitation:
+    operator = next(entry for entry in deployment.process if entry.role == "operator")
+    signer, status_port = fresh_signer(), _write_member_files(folder, deployment, f"{name}-site")
+    issued = IssuedInvitation(
+        buses=buses,
+        verify_key=signer.verify_key.hex(),
+        expires_s=expires_s,
+        status_port=status_port,
+    )
+    save_issued(folder, name, issued)
+    return MemberInvitation(
+        host=operator.host,
+        port=deployment.bulletin_port,
+        operator=operator.node,
+        operator_key=bytes.fromhex(operator.verify_key),
+        name=name,
+        buses=buses,
+        seed=signer.seed.reveal_to("the invited member"),
+    )
+
+
+def admit_invited(folder: Path, name: str, application: bytes, now_s: float) -> bytes:
+    """Admit a member whose request was signed with its invitation, and return its bundle.
+
+    A member that repeats its request gets a bundle again. This runs in the operator's process, so
+    it writes only the membership file and ``requests/``, which are mounted in a container.
+
+    Raises
+    ------
+    InputError
+        The invitation is used or has expired, or the request asks for something else.
+    """
+    request = decode_request(application, name)
+    entry = _site_entry(request, name)
+    with _lock_membership(folder) as deployment:
+        issued = load_issued(folder, name)
+        invited = None if issued is None else (name, f"{name}-site", issued.buses)
+        if issued is None or (request.organisation, entry.node, entry.buses) != invited:
+            advice = "join with an empty folder"
+            raise InputError([Finding(name, "asks for other buses than its invitation", advice)])
+        is_member = (entry.node, entry.verify_key) in {
+            (member.node, member.verify_key) for member in deployment.process
+        }
+        if not is_member and (issued.used_by or now_s > issued.expires_s):
+            problem = "has been used" if issued.used_by else "has expired"
+            advice = "ask the operator for a new one"
+            raise InputError([Finding(f"the invitation of {name}", problem, advice)])
+        files = KeyFolder(folder).certificate_files(request, _lifetime_days(folder, deployment))
+        files[f"nodes/{entry.node}.toml"] = _node_file(entry.node, issued.status_port)
+        template = open_scenario(folder / PUBLIC).files()
+        files |= {f"{DATA}/{entry.node}/{file}": content for file, content in template.items()}
+        if not is_member:
+            _check_vacancy(folder, deployment, name, entry)
+            _enter_member(folder, deployment, request, entry)
+        save_issued(folder, name, msgspec.structs.replace(issued, used_by=entry.verify_key))
+        return pack_bundle(folder, files)
+
+
 def add_member(folder: Path, request_path: Path) -> tuple[ProcessEntry, Path]:
-    """Approve a request to join with sites; return the new entry and its bundle.
+    """Approve a request file; return the new entry and the path of its bundle.
 
     Raises
     ------
@@ -38,34 +142,14 @@ def add_member(folder: Path, request_path: Path) -> tuple[ProcessEntry, Path]:
     """
     request = read_request(request_path)
     check_name("organisation", request.organisation)
-    with _locked(folder) as deployment:
-        host = _host_entry(folder, deployment)
-        entries = [one.entry for one in request.processes]
-        if [entry.role for entry in entries] != ["site"]:
-            advice = "the parties are fixed; ask again with --bus and without --role"
-            raise InputError([Finding(str(request_path), "is not for one site process", advice)])
-        entry = msgspec.structs.replace(entries[0], port=None, source_port=None)
+    with _lock_membership(folder) as deployment:
+        entry = _site_entry(request, str(request_path))
         check_name("node", entry.node)
-        if findings := list(_conflicts(folder, deployment, host, entry, request.organisation)):
-            raise InputError(findings)
-        lifetime_days = validity_of((folder / "keys" / f"{host.node}.pem").read_bytes())[1]
-        KeyFolder(folder).certify([request], lifetime_days)
-        port = deployment.bulletin_port + STATUS_PORT + len(deployment.process)
-        file = NodeFile(
-            format=FORMAT,
-            node=entry.node,
-            state=f"../state/{entry.node}",
-            data=f"../{DATA}/{entry.node}",
-            status=f"127.0.0.1:{port if port <= 65_535 else 0}",
-        )
-        write_public(folder / "nodes" / f"{entry.node}.toml", node_text(file).encode())
-        write_template(folder, entry.node, open_scenario(folder / PUBLIC).files())
-        (folder / REQUESTS).mkdir(exist_ok=True)
-        stored = folder / REQUESTS / f"{request.organisation}{REQUEST}"
-        write_public(stored, request_path.read_bytes())
-        left = [bus for bus in host.buses if bus not in entry.buses]
-        _write_entries(folder, [*_with_buses(deployment.process, host, left), entry])
-        pack(folder)
+        _check_vacancy(folder, deployment, request.organisation, entry)
+        KeyFolder(folder).certify([request], _lifetime_days(folder, deployment))
+        _write_member_files(folder, deployment, entry.node)
+        _enter_member(folder, deployment, request, entry)
+        write_bundles(folder)
     return entry, folder / BUNDLES / f"{request.organisation}{BUNDLE}"
 
 
@@ -77,9 +161,10 @@ def remove_member(folder: Path, node: str) -> ProcessEntry:
     InputError
         It is not a member's site process.
     """
-    with _locked(folder) as deployment:
+    with _lock_membership(folder) as deployment:
         host = _host_entry(folder, deployment)
-        members = {p.node: p for p in deployment.process if p.role == "site" and p != host}
+        sites = [entry for entry in deployment.process if entry.role == "site"]
+        members = {entry.node: entry for entry in sites if entry != host}
         if node not in members:
             advice = f"members: {', '.join(members) or 'none'}"
             raise InputError([Finding(node, "is not a member's site process", advice)])
@@ -88,23 +173,78 @@ def remove_member(folder: Path, node: str) -> ProcessEntry:
     return members[node]
 
 
-def _conflicts(
-    folder: Path, deployment: DeploymentFile, host: ProcessEntry, entry: ProcessEntry, name: str
-) -> Iterator[Finding]:
-    nodes = {one.node for one in deployment.process}
-    earlier = folder / REQUESTS / f"{name}{REQUEST}"
-    others = (
-        {one.entry.node for one in read_request(earlier).processes} if earlier.exists() else set()
+def _site_entry(request: SigningRequest, where: str) -> ProcessEntry:
+    """Return the only process of a request, which must be a site process."""
+    if [process.entry.role for process in request.processes] != ["site"]:
+        advice = "the parties are fixed; ask again with --bus and without --role"
+        raise InputError([Finding(where, "is not for one site process", advice)])
+    return msgspec.structs.replace(request.processes[0].entry, port=None, source_port=None)
+
+
+def _lifetime_days(folder: Path, deployment: DeploymentFile) -> float:
+    """Return the lifetime of the operator's certificate, which those of the members share."""
+    operator = next(entry for entry in deployment.process if entry.role == "operator")
+    return validity_of((folder / "keys" / f"{operator.node}.pem").read_bytes())[1]
+
+
+def _write_member_files(folder: Path, deployment: DeploymentFile, node: str) -> int:
+    """Write the process file and data template for later bundles; return the status port.
+
+    Files of former members are counted, so that members on one host never share a port.
+    """
+    port = deployment.bulletin_port + STATUS_PORT + len(list(folder.glob("nodes/*.toml")))
+    port = port if port <= PORT_MAX else 0
+    write_public(folder / "nodes" / f"{node}.toml", _node_file(node, port))
+    write_template(folder, node, open_scenario(folder / PUBLIC).files())
+    return port
+
+
+def _node_file(node: str, status_port: int) -> bytes:
+    file = NodeFile(
+        format=FORMAT,
+        node=node,
+        state=f"../state/{node}",
+        data=f"../{DATA}/{node}",
+        status=f"127.0.0.1:{status_port}",
     )
-    if (others | {entry.node}) & nodes:
-        yield Finding(name, "is a member already", "ask again with another --name")
+    return node_text(file).encode()
+
+
+def _enter_member(
+    folder: Path, deployment: DeploymentFile, request: SigningRequest, entry: ProcessEntry
+) -> None:
+    """Store a request, and move its buses from the operator's site process to the member."""
+    (folder / REQUESTS).mkdir(exist_ok=True)
+    write_public(folder / REQUESTS / f"{request.organisation}{REQUEST}", encode_request(request))
+    host = _host_entry(folder, deployment)
+    vacant = [bus for bus in host.buses if bus not in entry.buses]
+    _write_entries(folder, [*_with_buses(deployment.process, host, vacant), entry])
+
+
+def _check_vacancy(
+    folder: Path, deployment: DeploymentFile, name: str, entry: ProcessEntry
+) -> None:
+    if findings := list(_conflicts(folder, deployment, name, entry.node, entry.buses)):
+        raise InputError(findings)
+
+
+def _conflicts(
+    folder: Path, deployment: DeploymentFile, name: str, node: str, buses: Sequence[str]
+) -> Iterator[Finding]:
+    host, nodes = _host_entry(folder, deployment), {node}
+    earlier = folder / REQUESTS / f"{name}{REQUEST}"
+    if earlier.exists():
+        nodes |= {process.entry.node for process in read_request(earlier).processes}
+    if nodes & {entry.node for entry in deployment.process}:
+        yield Finding(name, "is a member already", "choose another --name")
     if deployment.attested:
-        yield Finding(name, "cannot show evidence", "the deployment has attested = true")
-    for bus in (bus for bus in entry.buses if bus not in host.buses):
+        advice = "set attested = false in deployment.toml on all hosts"
+        yield Finding(name, "cannot provide the attestation evidence that is required", advice)
+    for bus in (bus for bus in buses if bus not in host.buses):
         yield Finding(f"bus {bus}", "is not vacant", f"vacant buses: {', '.join(host.buses)}")
-    if not entry.buses or len(set(entry.buses)) < len(entry.buses):
-        yield Finding(name, "names no bus, or one twice")
-    if set(host.buses) <= set(entry.buses):
+    if not buses or len(set(buses)) < len(buses):
+        yield Finding(name, "names no bus, or the same bus twice")
+    if set(host.buses) <= set(buses):
         yield Finding(name, f"would leave {host.node} without a bus")
 
 
@@ -133,10 +273,9 @@ def _write_entries(folder: Path, entries: Sequence[ProcessEntry]) -> None:
 
 
 @contextlib.contextmanager
-def _locked(folder: Path) -> Iterator[DeploymentFile]:
+def _lock_membership(folder: Path) -> Iterator[DeploymentFile]:
     """Keep a command and the running operator from changing the membership at the same time."""
-    deployment = read_deployment(folder / DEPLOYMENT)
-    _host_entry(folder, deployment)
+    _host_entry(folder, read_deployment(folder / DEPLOYMENT))
     with (folder / PUBLIC / "scenario.toml").open("rb") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield read_deployment(folder / DEPLOYMENT)

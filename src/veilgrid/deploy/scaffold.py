@@ -18,7 +18,7 @@ import msgspec
 from veilgrid.attest.policy import POLICY_HEAD, development_policy
 from veilgrid.attest.software import SoftwareProvider
 from veilgrid.deploy.attestation import HERE
-from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, pack, read_request
+from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, read_request, write_bundles
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import DATA, write_template
 from veilgrid.deploy.next_day import REGISTER, write_public_scenario
@@ -305,7 +305,7 @@ def _fill(
     write_new(folder / "README.md", _readme(plan, processes))
     write_services(folder, own, home)
     if requests:
-        pack(folder)
+        write_bundles(folder)
     return processes
 
 

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from veilgrid.deploy.enrolment import REQUESTS
 from veilgrid.deploy.settings import COMMITTEE, DEPLOYMENT, POLICY, Settings, read_settings
 from veilgrid.pki import write_public
 
@@ -126,7 +127,7 @@ def _mounts(folder: Path, settings: Settings) -> list[str]:
     readable += [f"sites/{node}", f"sites/{node}.offered"]
     readable += [] if deployment.register else [deployment.scenario]
     if settings.me.role == "operator" and deployment.bulletin_port:
-        writable.append(DEPLOYMENT)
+        writable += [DEPLOYMENT, REQUESTS]
         readable += ["authority", "public", "inputs.toml", "inputs"]
     else:
         readable.append(DEPLOYMENT)

@@ -11,7 +11,7 @@ from click.core import ParameterSource
 from veilgrid.cli.warnings import tell
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.daily.sources import inputs_text
-from veilgrid.deploy.enrolment import BUNDLE, BUNDLES, pack, read_request, requests_in
+from veilgrid.deploy.enrolment import BUNDLE, BUNDLES, read_request, requests_in, write_bundles
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import DATA, kept_notices
 from veilgrid.deploy.next_day import REGISTER, NextDay, take_up
@@ -230,7 +230,7 @@ def _next_day(
         inputs=inputs_text(prices) if prices else "",
     )
     after = take_up(folder, day)
-    bundles = pack(folder) if requests_in(folder) else []
+    bundles = write_bundles(folder) if requests_in(folder) else []
     if prices:
         write_services(folder, [path.stem for path in nodes_here(folder)], folder.absolute())
     for notice in kept_notices(folder):

@@ -1,28 +1,33 @@
-"""``veilgrid join``: take part in a deployment of several organisations with keys of one's own."""
+"""``veilgrid join``: join a deployment with keys that never leave this host."""
 
 import json
 from pathlib import Path
 
 import click
 
-from veilgrid.deploy.enrolment import make_request, take_in, told
+from veilgrid.deploy.daily.join import join_with_invitation
+from veilgrid.deploy.enrolment import install_bundle, make_request
+from veilgrid.deploy.invitations import decode_invitation
 from veilgrid.deploy.member_data import kept_notices
 from veilgrid.deploy.mqtt import broker_at
 from veilgrid.deploy.service_files import write_services
-from veilgrid.deploy.settings import ROLES, Role, read_settings
+from veilgrid.deploy.settings import ROLES, ProcessEntry, Role, read_settings
 from veilgrid.errors import Finding, InputError
 
-_ASKED = tuple(role for role in ROLES if role not in ("coordinator", "site"))
+_REQUESTABLE_ROLES = tuple(role for role in ROLES if role not in ("coordinator", "site"))
 
 
 @click.command()
 @click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
 @click.argument("bundle", required=False, type=click.Path(path_type=Path))
 @click.option(
+    "--invitation", metavar="TEXT", help="Invitation from the operator's `veilgrid member invite`."
+)
+@click.option(
     "--role",
     "roles",
     multiple=True,
-    type=click.Choice(_ASKED),
+    type=click.Choice(_REQUESTABLE_ROLES),
     help="Role of a process to run; may be repeated.",
 )
 @click.option("--bus", "buses", multiple=True, help="Bus of one of your sites; may be repeated.")
@@ -33,13 +38,14 @@ _ASKED = tuple(role for role in ROLES if role not in ("coordinator", "site"))
     help="Address at which others reach your processes. Default: 127.0.0.1.",
 )
 @click.option("--base-port", default=47_000, help="First port; others follow. Default: 47000.")
-@click.option("--mqtt", metavar="HOST[:PORT]", help="With BUNDLE: the broker of your devices.")
+@click.option("--mqtt", metavar="HOST[:PORT]", help="MQTT broker of your devices.")
 @click.option("--up", "starts", is_flag=True, help="Start the processes at once, as `up DIR` does.")
 @click.option("--seed", type=int, help="Ignored: keys always come from system randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def join(
     folder: Path,
     bundle: Path | None,
+    invitation: str | None,
     roles: tuple[Role, ...],
     buses: tuple[str, ...],
     name: str | None,
@@ -50,19 +56,34 @@ def join(
     seed: int | None,  # noqa: ARG001 - part of the contract
     as_json: bool,
 ) -> int:
-    """Generate keys in DIR and a request to join; later, install the operator's reply BUNDLE.
+    """Join a deployment with keys that are generated in DIR and never leave it.
 
-    The request goes to the operator; private keys stay in DIR. A bundle never changes your data.
+    With an invitation, this one command joins a running community. The founders instead write a
+    request with --role or --bus, send it to the operator, and install the BUNDLE that comes back.
+    Neither way ever changes your own data.
 
     Examples:
+      veilgrid join home-2 --invitation TEXT --up
+
       veilgrid join coop --role party --bus farm --bus mill --host 10.0.0.2
 
       veilgrid join coop coop.bundle --up
     """
-    if bundle is None:
+    if mqtt:
+        broker_at(mqtt, None, None, None)
+    if invitation is not None:
+        if bundle or roles or buses or name:
+            advice = "leave out BUNDLE, --role, --bus and --name"
+            raise InputError([Finding("--invitation", "sets the name and the buses", advice)])
+        entries = join_with_invitation(folder, decode_invitation(invitation))
+    elif bundle is not None:
+        if roles or buses:
+            raise InputError([Finding("--role, --bus", "are for the request", "leave them out")])
+        entries = install_bundle(folder, bundle)
+    else:
         if starts or mqtt:
-            option = "--up" if starts else "--mqtt"
-            raise InputError([Finding(option, "needs BUNDLE", "first send the request")])
+            option, advice = "--up" if starts else "--mqtt", "first send the request"
+            raise InputError([Finding(option, "needs BUNDLE or --invitation", advice)])
         organisation = name or folder.absolute().name
         path = make_request(folder, organisation, roles, buses, host, base_port)
         if as_json:
@@ -71,19 +92,10 @@ def join(
             click.echo(f"wrote {path}: send it to the operator (`init --request` or `member add`)")
             click.echo(f"private keys stay in {folder / 'keys'}; give them to nobody")
         return 0
-    if roles or buses:
-        raise InputError([Finding("--role, --bus", "are for the request", "leave them out")])
-    entries = take_in(folder, bundle)
     if mqtt:
-        _connect_devices(folder, [one.node for one in entries if one.role == "site"], mqtt)
-    for notice in kept_notices(folder):
-        click.echo(notice, err=True)
-    write_services(folder, [one.node for one in entries], folder.absolute())
-    if as_json:
-        click.echo(told(entries, folder))
-    else:
-        listed = ", ".join(one.node for one in entries)
-        click.echo(f"{folder} runs {listed}; `veilgrid up {folder}` starts them")
+        _connect_devices(folder, [entry.node for entry in entries if entry.role == "site"], mqtt)
+    write_services(folder, [entry.node for entry in entries], folder.absolute())
+    _report(folder, entries, as_json=as_json)
     if not starts:
         return 0
     from veilgrid.deploy.node.supervise import run_host
@@ -91,9 +103,23 @@ def join(
     return run_host(folder, (), lambda text: click.echo(text, err=True))
 
 
+def _report(folder: Path, entries: list[ProcessEntry], *, as_json: bool) -> None:
+    for notice in kept_notices(folder):
+        click.echo(notice, err=True)
+    if as_json:
+        nodes = folder / "nodes"
+        processes = [
+            {"node": entry.node, "role": entry.role, "config": str(nodes / f"{entry.node}.toml")}
+            for entry in entries
+        ]
+        click.echo(json.dumps({"path": str(folder), "processes": processes}))
+    else:
+        names = ", ".join(entry.node for entry in entries)
+        click.echo(f"{folder} runs {names}; `veilgrid up {folder}` starts them")
+
+
 def _connect_devices(folder: Path, nodes: list[str], address: str) -> None:
     """Add the broker to the file of each site process; an existing entry is never replaced."""
-    broker_at(address, None, None, None)
     paths = [folder / "nodes" / f"{node}.toml" for node in nodes]
     if not paths or not read_settings(paths[0]).deployment.closes:
         raise InputError([Finding("--mqtt", "is for a site process that plans every day")])

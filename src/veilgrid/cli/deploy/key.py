@@ -9,7 +9,7 @@ import click
 
 from veilgrid.attest.evidence import NONCE_LENGTH_MIN, binding, encode
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.enrolment import pack, requests_in
+from veilgrid.deploy.enrolment import requests_in, write_bundles
 from veilgrid.deploy.keys import KeyFolder, KeyState, Step
 from veilgrid.deploy.settings import ROLES, ProcessEntry, Role, read_settings
 from veilgrid.errors import Finding, InputError
@@ -93,7 +93,7 @@ def rotate(
         raise InputError([Finding("NODE", "is missing for --signature", advice)])
     keys = KeyFolder.open(folder)
     rotated = keys.rotate_signatures(nodes) if signature else keys.rotate(nodes, valid_days)
-    bundles = pack(folder) if requests_in(folder) else []
+    bundles = write_bundles(folder) if requests_in(folder) else []
     if as_json:
         click.echo(json.dumps({"rotated": rotated, "signature": signature}))
     else:
@@ -124,7 +124,7 @@ def authority(
     keys = KeyFolder.open(folder)
     changed = keys.replace_authority(step)
     if requests_in(folder):
-        pack(folder)
+        write_bundles(folder)
     following = {"introduce": "switch", "switch": "retire", "retire": None}[step]
     if as_json:
         click.echo(json.dumps({"step": step, "changed": changed, "next": following}))

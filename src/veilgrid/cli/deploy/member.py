@@ -1,13 +1,15 @@
-"""``veilgrid member``: add a member to a running deployment, remove one, or leave."""
+"""``veilgrid member``: invite, add and remove members of a running deployment, or leave it."""
 
 import json
+import time
 from pathlib import Path
 
 import click
 
 from veilgrid.deploy.daily.bulletin import Request
 from veilgrid.deploy.daily.transport import call_operator
-from veilgrid.deploy.membership import add_member, remove_member
+from veilgrid.deploy.invitations import VALID_DAYS, encode_invitation
+from veilgrid.deploy.membership import add_member, invite_members, remove_member
 from veilgrid.deploy.node.supervise import nodes_here
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import Finding, InputError
@@ -28,6 +30,43 @@ def member() -> None:
 
 @member.command()
 @_FOLDER
+@click.argument("buses", metavar="BUS...", nargs=-1, required=True)
+@click.option("--name", help="Invite one member with this name for all the buses.")
+@click.option(
+    "--valid-days",
+    default=VALID_DAYS,
+    type=click.FloatRange(0, 3650, min_open=True),
+    help="Days for which an invitation can be used. Default: 14.",
+)
+@_SEED
+@_JSON
+def invite(
+    folder: Path, buses: tuple[str, ...], name: str | None, valid_days: float, as_json: bool
+) -> int:
+    """Approve a new member for each BUS, and print the command with which it joins.
+
+    DIR is the operator's folder. An invitation works once, for whoever uses it first, so send it
+    privately. A new invitation with the same name replaces the old one.
+
+    Example:
+      veilgrid member invite dso home-2 home-3
+    """
+    buses_by_name = {name: buses} if name else {bus: (bus,) for bus in buses}
+    invitations = invite_members(folder, buses_by_name, time.time() + 86_400 * valid_days)
+    tokens = {invitation.name: encode_invitation(invitation) for invitation in invitations}
+    if as_json:
+        click.echo(json.dumps({"invitations": tokens}))
+        return 0
+    click.echo(
+        f"Send each member its command privately; it works for {valid_days:g} days.", err=True
+    )
+    for member_name, token in tokens.items():
+        click.echo(f"veilgrid join {member_name} --invitation {token} --up")
+    return 0
+
+
+@member.command()
+@_FOLDER
 @click.argument("request", type=click.Path(path_type=Path))
 @_SEED
 @_JSON
@@ -38,7 +77,7 @@ def add(folder: Path, request: Path, as_json: bool) -> int:
         click.echo(json.dumps({"node": entry.node, "buses": entry.buses, "bundle": str(bundle)}))
     else:
         click.echo(f"{entry.node} runs {', '.join(entry.buses)} from the next gate closure on")
-        click.echo(f"wrote {bundle}: send it back; `veilgrid join DIR FILE --up` takes it in")
+        click.echo(f"wrote {bundle}: send it back; `veilgrid join DIR FILE --up` installs it")
     return 0
 
 
@@ -60,8 +99,12 @@ def remove(folder: Path, node: str, as_json: bool) -> int:
 def leave(folder: Path, as_json: bool) -> int:
     """Tell the operator that the sites of DIR leave the community. Your files stay as they are."""
     processes = [read_settings(path) for path in nodes_here(folder)]
-    sites = [one for one in processes if one.me.role == "site" and one.deployment.bulletin_port]
-    if not sites or any(one.me.role == "operator" for one in processes):
+    sites = [
+        process
+        for process in processes
+        if process.me.role == "site" and process.deployment.bulletin_port
+    ]
+    if not sites or any(process.me.role == "operator" for process in processes):
         problem = "is not a member's folder of a deployment with daily inputs"
         raise InputError([Finding(str(folder), problem, "see docs/member.md")])
     for settings in sites:

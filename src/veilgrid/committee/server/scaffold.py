@@ -18,7 +18,7 @@ from veilgrid.committee.config import (
     questions_of,
 )
 from veilgrid.committee.config_checks import check_committee
-from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, pack, read_request
+from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, read_request, write_bundles
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.next_day import QUESTION
 from veilgrid.deploy.scaffold import (
@@ -194,7 +194,7 @@ def _fill(
     write_private(folder / ".gitignore", _SECRET)
     write_services(folder, [process.node for process in own], home)
     if requests:
-        pack(folder)
+        write_bundles(folder)
     return processes
 
 

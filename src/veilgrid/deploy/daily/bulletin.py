@@ -75,12 +75,19 @@ class Bulletin(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A process asks for a run's bulletin, for a renewed certificate, or to leave."""
+    """A request for a run's bulletin, for a renewed certificate, or to join or leave.
 
-    kind: Literal["day", "renew", "leave"]
+    Attributes
+    ----------
+    application
+        To join: the contents of the member's request file.
+    """
+
+    kind: Literal["day", "renew", "join", "leave"]
     turn: str = ""
     declaration: Declaration | None = None
     certificate: bytes = b""
+    application: bytes = b""
 
 
 class Response(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -89,6 +96,7 @@ class Response(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     inputs: DayInputs | None = None
     bulletin: Bulletin | None = None
     certificate: bytes = b""
+    bundle: bytes = b""
     error: str = ""
 
 
@@ -104,6 +112,14 @@ def sign_message(message: Request | Response, sender: str, signer: Signer) -> by
     """Encode and sign a message."""
     payload = msgspec.msgpack.encode(message)
     return msgspec.msgpack.encode(Signed(sender, payload, signer.sign(_DOMAIN, payload)))
+
+
+def claimed_sender(data: bytes) -> str:
+    """Return the unverified sender of a message, or an empty string if it is malformed."""
+    try:
+        return msgspec.msgpack.decode(data, type=Signed).sender
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return ""
 
 
 def verify_message(data: bytes, kind: type[T], keys: dict[str, str]) -> tuple[str, T]:

@@ -16,6 +16,7 @@ from veilgrid.deploy.daily.bulletin import (
     Declaration,
     Request,
     Response,
+    claimed_sender,
     sign_message,
     verify_message,
 )
@@ -29,11 +30,12 @@ from veilgrid.deploy.daily.store import (
     save_record,
 )
 from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.invitations import SENDER_PREFIX, load_issued
 from veilgrid.deploy.maintenance import renewed_certificate
-from veilgrid.deploy.membership import remove_member
+from veilgrid.deploy.membership import admit_invited, remove_member
 from veilgrid.deploy.next_day import PUBLIC
 from veilgrid.deploy.settings import INPUTS, ProcessEntry, Settings, parties_needed
-from veilgrid.errors import ConfigError, VeilgridError
+from veilgrid.errors import ConfigError, InputError, VeilgridError
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.register_file import Registered
 
@@ -68,10 +70,15 @@ class BulletinService:
         settings = self._read()
         entries = {one.node: one for one in settings.deployment.process}
         try:
-            keys = {node: entry.verify_key for node, entry in entries.items()}
-            sender, request = verify_message(data, Request, keys)
-            with self._lock:
-                response = self._handle(settings, entries[sender], request)
+            if (sender := claimed_sender(data)).startswith(SENDER_PREFIX):
+                response = _admit(settings, sender, data)
+            else:
+                keys = {node: entry.verify_key for node, entry in entries.items()}
+                sender, request = verify_message(data, Request, keys)
+                with self._lock:
+                    response = self._handle(settings, entries[sender], request)
+        except InputError as error:
+            response = Response(error="; ".join(map(str, error.findings)))
         except (ValueError, OSError, VeilgridError) as error:
             response = Response(error=str(error))
         return sign_message(response, settings.me.node, settings.signer())
@@ -137,6 +144,19 @@ class BulletinService:
                 return valid, problems
             absent = dict.fromkeys(sorted(parties - callers.keys()), "it has not called")
             pause(_POLL_S, problems | absent or {"sites": "none has a flexible device"})
+
+
+def _admit(settings: Settings, sender: str, data: bytes) -> Response:
+    """Answer a request that is signed with an invitation, which permits nothing but joining."""
+    folder, name = settings.deployment_path.parent, sender.removeprefix(SENDER_PREFIX)
+    issued = load_issued(folder, name)
+    try:
+        _, request = verify_message(data, Request, {sender: issued.verify_key} if issued else {})
+    except ValueError:
+        return Response(error="it is unknown or has been replaced; ask the operator for a new one")
+    bundle = admit_invited(folder, name, request.application, time.time())
+    _log.info("%s has joined with its invitation", name)
+    return Response(bundle=bundle)
 
 
 def _problem(site: ProcessEntry, declaration: Declaration | None, inputs: DayInputs) -> str:

@@ -8,13 +8,17 @@ import socket
 import socketserver
 import threading
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final
 
 from veilgrid.deploy.daily.bulletin import Request, Response, sign_message, verify_message
 from veilgrid.deploy.http_client import connection_problem
+from veilgrid.deploy.invitations import SENDER_PREFIX, MemberInvitation
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import SetupError, Unreachable, VeilgridError
 from veilgrid.pki import identity_of, trusting
+from veilgrid.secret import Secret
+from veilgrid.signature import Signer
 
 _TIMEOUT_S: Final = 20.0
 _REQUEST_MAX: Final = 16 << 20
@@ -31,19 +35,39 @@ def call_operator(settings: Settings, request: Request) -> Response:
         There is no valid response.
     """
     operator = next(one for one in settings.deployment.process if one.role == "operator")
+    message = sign_message(request, settings.me.node, settings.signer())
     address = operator.host, settings.deployment.bulletin_port
+    keys = {operator.node: operator.verify_key}
+    return _exchange(address, settings.credentials.authority, keys, message)
+
+
+def call_with_invitation(invitation: MemberInvitation, request: Request) -> Response:
+    """Send a request as a new member, and verify the response with the key in the invitation.
+
+    The member has no CA certificate yet, so the server's certificate is not checked. This is safe
+    because both messages are signed and neither holds a secret.
+    """
+    sender, signer = SENDER_PREFIX + invitation.name, Signer(Secret(invitation.seed))
+    address = invitation.host, invitation.port
+    keys = {invitation.operator: invitation.operator_key.hex()}
+    return _exchange(address, None, keys, sign_message(request, sender, signer))
+
+
+def _exchange(
+    address: tuple[str, int], authority: Path | None, operator_key: dict[str, str], message: bytes
+) -> Response:
     where = f"the operator at {address[0]}:{address[1]}"
     try:
-        context = trusting(settings.credentials.authority.read_text(encoding="ascii"))
+        context = trusting(authority.read_text(encoding="ascii") if authority else None)
         with (
             socket.create_connection(address, _TIMEOUT_S) as plain,
             context.wrap_socket(plain) as link,
         ):
-            if identity_of(link.getpeercert()).node != operator.node:
+            if authority and identity_of(link.getpeercert()).node not in operator_key:
                 raise Unreachable(f"{where} has the certificate of another process")
-            _send(link, sign_message(request, settings.me.node, settings.signer()))
+            _send(link, message)
             data = _receive(link, _RESPONSE_MAX)
-        return verify_message(data, Response, {operator.node: operator.verify_key})[1]
+        return verify_message(data, Response, operator_key)[1]
     except (OSError, ValueError) as error:
         raise Unreachable(f"{where} {connection_problem(error)}") from None
 
@@ -66,7 +90,7 @@ def serving(settings: Settings, respond: Callable[[bytes], bytes]) -> Iterator[N
             self.request.settimeout(_TIMEOUT_S)
             with contextlib.suppress(OSError, VeilgridError), contextlib.ExitStack() as stack:
                 stack.callback(slots.release)
-                context = settings.credentials.open_context()  # Read anew: it may be renewed.
+                context = settings.credentials.open_context()  # It may have been renewed.
                 link = stack.enter_context(context.wrap_socket(self.request, server_side=True))
                 _send(link, respond(_receive(link, _REQUEST_MAX)))
 

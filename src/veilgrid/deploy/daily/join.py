@@ -1,0 +1,43 @@
+"""Join a running deployment with an invitation: send a request and install the bundle."""
+
+from pathlib import Path
+
+from veilgrid.deploy.daily.bulletin import Request
+from veilgrid.deploy.daily.transport import call_with_invitation
+from veilgrid.deploy.enrolment import REQUEST, install_bundle, make_request
+from veilgrid.deploy.invitations import MemberInvitation
+from veilgrid.deploy.settings import DEPLOYMENT, ProcessEntry, read_deployment
+from veilgrid.errors import Finding, InputError, Unreachable
+
+
+def join_with_invitation(folder: Path, invitation: MemberInvitation) -> list[ProcessEntry]:
+    """Generate keys in a folder, have the operator admit them, and return the new process.
+
+    The call may be repeated, after a failure or a success; it then uses the same keys.
+
+    Raises
+    ------
+    InputError
+        The folder belongs to another deployment, or the operator rejects the invitation.
+    Unreachable
+        There is no response that is signed with the operator's key from the invitation.
+    """
+    path = folder / f"{invitation.name}{REQUEST}"
+    if not path.is_file() or _has_another_operator(folder, invitation):
+        make_request(folder, invitation.name, (), invitation.buses, "127.0.0.1", 0)
+    request = Request(kind="join", application=path.read_bytes())
+    try:
+        response = call_with_invitation(invitation, request)
+    except Unreachable as error:
+        advice = "run the same command again when the operator's processes are running"
+        raise Unreachable(f"{error}; {advice}") from None
+    if response.error:
+        raise InputError([Finding("--invitation", f"was rejected: {response.error}")])
+    return install_bundle(folder, response.bundle)
+
+
+def _has_another_operator(folder: Path, invitation: MemberInvitation) -> bool:
+    if not (folder / DEPLOYMENT).exists():
+        return False
+    keys = {entry.verify_key for entry in read_deployment(folder / DEPLOYMENT).process}
+    return invitation.operator_key.hex() not in keys

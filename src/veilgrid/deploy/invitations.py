@@ -1,0 +1,109 @@
+"""Single-use invitations, with which a member joins a running deployment [deploy 6].
+
+An invitation is the operator's approval, given in advance for certain buses. It is one line of
+text that holds the operator's address and public key, and a private key with which the member signs
+its request. The operator stores only the public half of that key.
+"""
+
+import base64
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from veilgrid.deploy.enrolment import REQUESTS
+from veilgrid.errors import Finding, InputError
+from veilgrid.pki import is_valid_name, write_public
+from veilgrid.signature import KEY_LENGTH
+
+VALID_DAYS: Final = 14.0
+SENDER_PREFIX: Final = "invitation:"
+"""Precedes the member's name as the sender of a request. No process name contains a colon."""
+_TOKEN_PREFIX: Final = "vg1_"  # noqa: S105 - not a secret
+_SUFFIX: Final = ".invited"
+
+
+class MemberInvitation(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
+    """The contents of an invitation.
+
+    Attributes
+    ----------
+    host, port, operator, operator_key
+        The address, the process name and the public signing key of the operator.
+    name, buses
+        The name of the new member and the buses that it may take.
+    seed
+        The private key that authenticates the member's request.
+    """
+
+    host: str
+    port: int
+    operator: str
+    operator_key: bytes
+    name: str
+    buses: tuple[str, ...]
+    seed: bytes
+
+
+class IssuedInvitation(msgspec.Struct, frozen=True, kw_only=True):
+    """The operator's record of an invitation, which holds no secret.
+
+    Attributes
+    ----------
+    verify_key
+        The public key of the invitation, in hexadecimal.
+    expires_s : seconds since 1970
+    status_port
+        The port on the member's host for its health check and metrics.
+    used_by
+        The public signing key of the process that joined with it; empty while it is unused.
+    """
+
+    buses: tuple[str, ...]
+    verify_key: str
+    expires_s: float
+    status_port: int
+    used_by: str = ""
+
+
+def encode_invitation(invitation: MemberInvitation) -> str:
+    """Return an invitation as one word that needs no quoting in a shell."""
+    encoded = base64.urlsafe_b64encode(msgspec.msgpack.encode(invitation))
+    return _TOKEN_PREFIX + encoded.decode().rstrip("=")
+
+
+def decode_invitation(token: str) -> MemberInvitation:
+    """Read an invitation.
+
+    Raises
+    ------
+    InputError
+        The text is incomplete or not an invitation. The message does not repeat it.
+    """
+    try:
+        encoded = base64.urlsafe_b64decode(token.strip().removeprefix(_TOKEN_PREFIX) + "==")
+        invitation = msgspec.msgpack.decode(encoded, type=MemberInvitation)
+        has_keys = len(invitation.seed) == len(invitation.operator_key) == KEY_LENGTH
+        if has_keys and is_valid_name(invitation.name) and 0 < invitation.port < 65_536:
+            return invitation
+    except (ValueError, msgspec.DecodeError):
+        pass
+    advice = f"paste the whole word that begins with {_TOKEN_PREFIX}"
+    raise InputError([Finding("--invitation", "is incomplete or not an invitation", advice)])
+
+
+def save_issued(folder: Path, name: str, issued: IssuedInvitation) -> None:
+    """Store the record of a member's invitation, in place of any earlier one."""
+    (folder / REQUESTS).mkdir(exist_ok=True)
+    write_public(folder / REQUESTS / f"{name}{_SUFFIX}", msgspec.json.encode(issued) + b"\n")
+
+
+def load_issued(folder: Path, name: str) -> IssuedInvitation | None:
+    """Return the record of a member's invitation, or None if there is no valid one."""
+    path = folder / REQUESTS / f"{name}{_SUFFIX}"
+    if not is_valid_name(name) or not path.is_file():
+        return None
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=IssuedInvitation)
+    except msgspec.DecodeError:
+        return None

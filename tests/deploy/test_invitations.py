@@ -1,0 +1,119 @@
+"""A member joins a running community with one command, after one approval by the operator."""
+
+import json
+import shlex
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from tests.support.community import Community, veilgrid
+from veilgrid.deploy.daily.bulletin import Request
+from veilgrid.deploy.daily.transport import call_with_invitation, serving
+from veilgrid.deploy.enrolment import make_request
+from veilgrid.deploy.gate_closure import Turn
+from veilgrid.deploy.invitations import decode_invitation, encode_invitation
+from veilgrid.deploy.membership import invite_members
+from veilgrid.deploy.preflight import check_files
+from veilgrid.errors import InputError, Unreachable
+from veilgrid.runtime.audit_log import fresh_signer
+
+
+@pytest.fixture(scope="module")
+def founded(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return Community(tmp_path_factory.mktemp("founded")).home
+
+
+@pytest.fixture
+def community(founded: Path, tmp_path: Path) -> Iterator[Community]:
+    community = Community(shutil.copytree(founded, tmp_path / "copy"), is_new=False)
+    with serving(community.settings("operator"), community.service.respond):
+        yield community
+
+
+def invite(community: Community, bus: str, name: str) -> str:
+    output = veilgrid("member", "invite", community.dso, bus, "--name", name, "--json")
+    return json.loads(output)["invitations"][name]
+
+
+def members(community: Community) -> set[str]:
+    return {entry.node for entry in community.settings("operator").deployment.process}
+
+
+def test_the_printed_commands_make_members_who_are_in_the_next_plan(
+    community: Community, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(community.home)
+    commands = veilgrid("member", "invite", "dso", "home-2", "home-3").splitlines()[1:]
+    for command in [*commands, commands[0]]:  # A repeated command changes nothing.
+        veilgrid(*shlex.split(command.removesuffix(" --up"))[1:], "--mqtt", "127.0.0.1")
+    joined = ("home-2-site", "home-3-site")
+    settings = [community.settings(node) for node in joined]
+    assert [check_files(process, time.time()) for process in settings] == [[], []]
+    assert settings[0].file.status != settings[1].file.status
+    assert not list(community.dso.glob("keys/home-*"))
+    assert json.loads(veilgrid("key", "show", "dso", "--json"))["sound"]
+    turn = Turn(1.0, "2026-10-26")
+    bulletin = community.open(turn, ("site-1", "anna-site", "ben-site", *joined))
+    assert bulletin.left_out == {}
+    assert len(community.known("home-3-site", turn, bulletin).sites) == 1
+    veilgrid("key", "rotate", "dso")
+    veilgrid("join", "home-2", "dso/bundles/home-2.bundle")
+
+
+def test_an_invitation_admits_one_member_once(community: Community) -> None:
+    home = community.home
+    replaced, token = invite(community, "home-2", "cleo"), invite(community, "home-2", "cleo")
+    rival = invite(community, "home-2", "dora")
+    with pytest.raises(InputError, match="unknown or has been replaced"):
+        veilgrid("join", home / "cleo", "--invitation", replaced)
+    veilgrid("join", home / "cleo", "--invitation", token)
+    with pytest.raises(InputError, match="has been used"):
+        veilgrid("join", home / "thief", "--invitation", token)
+    with pytest.raises(InputError, match="home-2: is not vacant"):
+        veilgrid("join", home / "dora", "--invitation", rival)
+    veilgrid("member", "remove", community.dso, "cleo-site")
+    with pytest.raises(InputError, match="has been used"):
+        veilgrid("join", home / "cleo", "--invitation", token)
+    veilgrid("join", home / "cleo", "--invitation", invite(community, "home-2", "cleo"))
+    assert {"cleo-site", "dora-site"} & members(community) == {"cleo-site"}
+
+
+def test_an_invitation_permits_nothing_beyond_its_terms(community: Community) -> None:
+    home, before = community.home, members(community)
+    invitation = decode_invitation(invite(community, "home-2", "cleo"))
+    for organisation, roles, buses in (
+        ("cleo", (), ["home-2", "home-3"]),
+        ("cleo", ("party",), ["home-2"]),
+        ("anna", (), ["home-2"]),
+    ):
+        path = make_request(home / "greedy", organisation, roles, buses, "127.0.0.1", 5000)
+        request = Request(kind="join", application=path.read_bytes())
+        assert call_with_invitation(invitation, request).error
+    response = call_with_invitation(invitation, Request(kind="day", turn="2026-10-26"))
+    assert (bool(response.error), response.inputs, response.bundle) == (True, None, b"")
+    (expired,) = invite_members(community.dso, {"late": ("home-3",)}, time.time() - 1)
+    with pytest.raises(InputError, match="has expired"):
+        veilgrid("join", home / "late", "--invitation", encode_invitation(expired))
+    with pytest.raises(InputError, match=r"(?s)home-1: is not vacant.*cannot be the name"):
+        veilgrid("member", "invite", community.dso, "home-1", "../x")
+    assert members(community) == before
+
+
+def test_a_member_installs_nothing_from_another_operator(community: Community) -> None:
+    token = invite(community, "home-2", "cleo")
+    other_key = fresh_signer().verify_key
+    foreign = msgspec.structs.replace(decode_invitation(token), operator_key=other_key)
+    folder = community.home / "cleo"
+    with pytest.raises(Unreachable, match="signature"):
+        veilgrid("join", folder, "--invitation", encode_invitation(foreign))
+    assert not (folder / "deployment.toml").exists()
+    veilgrid("join", folder, "--invitation", token)  # The first response counts as lost.
+    with pytest.raises(InputError, match="takes part in a deployment already"):
+        veilgrid("join", folder, "--invitation", encode_invitation(foreign))
+    for length in range(0, len(token), 7):
+        with pytest.raises(InputError, match="is incomplete"):
+            decode_invitation(token[:length])
