@@ -1,6 +1,5 @@
 """Billing by parties on shares: results, what each role gets to see, and deviating roles."""
 
-import struct
 from dataclasses import replace as replace_field
 
 import msgspec
@@ -13,6 +12,7 @@ from tests.support.billing_oracle import (
     community_terms,
     expected_totals,
     random_community,
+    traces,
 )
 from veilgrid.billing import run_local
 from veilgrid.billing.machines import Message
@@ -145,19 +145,6 @@ class Tapped:
 def marked_community():
     net = np.random.default_rng(9).uniform(100, 240, (4, 6)).round(6) * [[1], [1], [1], [-1]]
     return net, [*net.ravel(), *net.clip(min=0).sum(axis=0), *net.sum(axis=0)]
-
-
-def traces(values_kwh, haystack):
-    """Return the values that occur as integers, floats or text, in any byte order and sign."""
-
-    def forms(value):
-        micro = round(abs(value) * 1e6)
-        yield from (struct.pack(order + "d", sign * value) for order in "<>" for sign in (1, -1))
-        yield from (micro.to_bytes(8, "little"), (2**64 - 1 - micro).to_bytes(8, "little"))
-        yield from (msgspec.msgpack.encode(micro), msgspec.msgpack.encode(-micro))
-        yield from (b"%d" % micro, b"%.5f" % abs(value))
-
-    return [value for value in values_kwh if any(form in haystack for form in forms(value))]
 
 
 def test_marked_readings_are_in_no_message_record_or_result_and_one_party_cannot_forge():

@@ -159,12 +159,6 @@ def test_a_member_rejects_terms_that_would_single_out_its_readings(site: Setting
         assert reason in objection(directory, replace(job, terms=replace(terms, **change)), LATER_S)
 
 
-def test_a_period_with_a_day_without_prices_is_not_billed(site: Settings) -> None:
-    directory = with_bulletins(site, [DAY - timedelta(1), DAY + timedelta(1)])
-    with pytest.raises(InputError, match="no published prices for 2026-10-25"):
-        make_job(directory, period_of(site.deployment, DAY))
-
-
 def test_a_party_takes_no_job_twice_and_none_for_a_small_group(folder: Path) -> None:
     directory = Directory(read_settings(folder / "nodes" / "party-1.toml"))
     party, operator = PartyService(directory, set, lambda: 100.0), directory.operator

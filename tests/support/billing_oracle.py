@@ -1,5 +1,7 @@
 """The sharing keys as their definitions state them, interval by interval, for comparison."""
 
+import struct
+
 import msgspec
 import numpy as np
 
@@ -80,3 +82,16 @@ def expected_totals(terms, net):
 def as_array(totals):
     """Return the eight totals of each member in kWh and currency."""
     return np.array([msgspec.structs.astuple(member)[:8] for member in totals.members]) / 1e6
+
+
+def traces(values_kwh, haystack):
+    """Return the values that occur as integers, floats or text, in any byte order and sign."""
+
+    def forms(value):
+        micro = round(abs(value) * 1e6)
+        yield from (struct.pack(order + "d", sign * value) for order in "<>" for sign in (1, -1))
+        yield from (micro.to_bytes(8, "little"), (2**64 - 1 - micro).to_bytes(8, "little"))
+        yield from (msgspec.msgpack.encode(micro), msgspec.msgpack.encode(-micro))
+        yield from (b"%d" % micro, b"%.5f" % abs(value), (b"%.6f" % abs(value))[:-1])
+
+    return [value for value in values_kwh if any(form in haystack for form in forms(value))]

@@ -274,11 +274,15 @@ def make_bill(
         terms=terms,
         statements=statements,
         reconciliation=totals.reconciliation,
-        remarks=(*remarks, *_warnings(statements, totals.reconciliation)),
+        remarks=(
+            *remarks,
+            *_estimate_warnings(statements),
+            *substation_warnings(totals.reconciliation),
+        ),
     )
 
 
-def _warnings(statements: Sequence[Statement], meter: Reconciliation | None) -> list[Finding]:
+def _estimate_warnings(statements: Sequence[Statement]) -> list[Finding]:
     warnings, advice = [], "bill the period again to issue a correction when the readings arrive"
     for statement in statements:
         where, count = f"member {statement.member}", statement.totals.estimated_intervals
@@ -288,11 +292,16 @@ def _warnings(statements: Sequence[Statement], meter: Reconciliation | None) -> 
         elif count:
             problem = f"{count} missing readings are estimated from the member's other readings"
             warnings.append(Finding(where, problem, advice))
-    if meter is not None and (meter.absolute or abs(meter.difference)) >= MICRO // 1000:
-        problem = f"differs from the sum of the members by {meter.difference / MICRO:+.3f} kWh"
-        if meter.absolute is not None:
-            magnitude = f"{meter.absolute / MICRO:.3f} kWh in magnitude"
-            problem += f"; the differences by interval add up to {magnitude}"
-        advice = "causes are network losses, unmetered loads, estimates and wrong readings"
-        warnings.append(Finding("substation meter", problem, advice))
     return warnings
+
+
+def substation_warnings(meter: Reconciliation | None) -> list[Finding]:
+    """Return a warning if the substation's meter differs from the members by a Wh or more."""
+    if meter is None or (meter.absolute or abs(meter.difference)) < MICRO // 1000:
+        return []
+    problem = f"differs from the sum of the members by {meter.difference / MICRO:+.3f} kWh"
+    if meter.absolute is not None:
+        magnitude = f"{meter.absolute / MICRO:.3f} kWh in magnitude"
+        problem += f"; the differences by interval add up to {magnitude}"
+    advice = "causes are network losses, unmetered loads, estimates and wrong readings"
+    return [Finding("substation meter", problem, advice)]

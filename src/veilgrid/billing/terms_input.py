@@ -2,7 +2,7 @@
 
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from datetime import UTC, date, datetime, timedelta
 from typing import Final
 
@@ -121,26 +121,10 @@ def read_members(file: File, horizon: Horizon, notes: Notes) -> list[Member]:
     InputError
         With all errors in the table.
     """
-    wanted = Wanted(
-        required=("member",),
-        optional=("share", "start", "end"),
-        texts=("member",),
-        also=_MEMBER_COLUMNS,
-    )
-    table = read_table(file.name, file.data, wanted, notes)
-    if table is None:
-        raise InputError(notes.findings)
-    check_strangers(table, tuple(_MEMBER_COLUMNS), notes)
+    table = _member_table(file, ("member",), ("share", "start", "end"), notes)
     members: dict[str, Member] = {}
     for row in table.rows:
-        name = row.cells["member"]
-        if not name or name in members:
-            problem = f"repeats {name}" if name else "is empty"
-            notes.fault(table.at(row.line, "member"), problem, "give each member one row")
-        share, problem = number(row.cells.get("share", "1"))
-        if problem or not 0 <= share <= 1e9:
-            problem = problem or f"is {share:g}, but must be between 0 and 1e9"
-            notes.fault(table.at(row.line, "share"), problem, "write 0 for no share")
+        name, share = _name_and_share(table, row, members, notes)
         first = _boundary(table, row, "start", horizon, notes, default=0)
         end = _boundary(
             table, row, "end", horizon, notes, default=max(horizon.interval_count, first)
@@ -151,6 +135,48 @@ def read_members(file: File, horizon: Horizon, notes: Notes) -> list[Member]:
         members[name] = Member(name, share, first, max(first, end))
     raise_errors(notes)
     return list(members.values())
+
+
+def read_shares(file: File, notes: Notes) -> dict[str, float]:
+    """Read a table that has only the columns ``member`` and ``share``.
+
+    Raises
+    ------
+    InputError
+        With all errors in the table.
+    """
+    table, shares = _member_table(file, ("member", "share"), (), notes), dict[str, float]()
+    for row in table.rows:
+        name, share = _name_and_share(table, row, shares, notes)
+        shares[name] = share
+    raise_errors(notes)
+    return shares
+
+
+def _member_table(
+    file: File, required: tuple[str, ...], optional: tuple[str, ...], notes: Notes
+) -> Table:
+    synonyms = {column: _MEMBER_COLUMNS[column] for column in (*required, *optional)}
+    schema = Wanted(required=required, optional=optional, texts=("member",), also=synonyms)
+    table = read_table(file.name, file.data, schema, notes)
+    if table is None:
+        raise InputError(notes.findings)
+    check_strangers(table, tuple(synonyms), notes)
+    return table
+
+
+def _name_and_share(
+    table: Table, row: Row, earlier_names: Container[str], notes: Notes
+) -> tuple[str, float]:
+    name = row.cells["member"]
+    if not name or name in earlier_names:
+        problem = f"repeats {name}" if name else "is empty"
+        notes.fault(table.at(row.line, "member"), problem, "give each member one row")
+    share, problem = number(row.cells.get("share", "1"))
+    if problem or not 0 <= share <= 1e9:
+        problem = problem or f"is {share:g}, but must be between 0 and 1e9"
+        notes.fault(table.at(row.line, "share"), problem, "write 0 for no share")
+    return name, share
 
 
 def _boundary(

@@ -2,97 +2,160 @@
 
 import logging
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 from msgspec.structs import replace
 
+from veilgrid.billing.addresses import with_addresses
+from veilgrid.billing.archive import encode
 from veilgrid.billing.machines import OperatorMachine
-from veilgrid.billing.protocol import OpenedResult
-from veilgrid.billing.statements import make_bill
+from veilgrid.billing.protocol import GROUP_SIZE_MIN, OpenedResult
+from veilgrid.billing.statements import Address, Bill, make_bill, substation_warnings
+from veilgrid.billing.totals import MICRO
 from veilgrid.deploy.service.bill_messages import BillJob
+from veilgrid.deploy.service.bill_status import RunStatus, State, status_path
+from veilgrid.deploy.service.bill_tables import SubstationMeter, operator_addresses
 from veilgrid.deploy.service.bills import Archive, PeriodRecord, PeriodRecords
 from veilgrid.deploy.service.jobs import JobHost
 from veilgrid.deploy.service.messages import SiteStatus
-from veilgrid.deploy.service.periods import Period, ended_periods, make_job, period_of_terms
+from veilgrid.deploy.service.periods import Period, ended_periods, make_job
 from veilgrid.deploy.settings import parties_needed
-from veilgrid.errors import VeilgridError
+from veilgrid.errors import Finding, VeilgridError
+from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc.session.coordinator import CommitteeReport
 from veilgrid.secret import SystemRandomness
+from veilgrid.tables.reader import Notes, several
 
-_BILLING_POLL_S: Final = 2.0
-_BILLING_RETRY_S: Final = 600.0
+_POLL_S: Final = 2.0
+_RETRY_S: Final = 600.0
+_REPEATED: Final = f"The run is repeated within {_RETRY_S / 60:g} minutes."
 _log = logging.getLogger("veilgrid.node")
+
+
+@dataclass(frozen=True)
+class _Run:
+    """The inputs of the run in progress; ``versions`` are those of each site's readings."""
+
+    period: Period
+    versions: dict[str, float]
+    addresses: dict[str, Address]
+    warnings: list[Finding]
 
 
 class OperatorBilling:
     """Closes the billing periods, with the links and the job table of the operator's service."""
 
     def __init__(self, host: JobHost, archive: Archive) -> None:
-        self._host, self.directory, self.settings = host, host.directory, host.settings
-        self._archive, self._records = archive, PeriodRecords(self.settings)
-        self._statuses: Mapping[NodeId, SiteStatus] = {}
-        self._poll_s = -math.inf
+        self._host, self._directory, self._settings = host, host.directory, host.settings
+        self._archive, self._records = archive, PeriodRecords(self._settings)
+        self._substation = SubstationMeter(self._settings)
+        self._sites: Mapping[NodeId, SiteStatus] = {}
+        self._statuses: dict[str, RunStatus] = {}
+        self._saved_statuses: dict[str, RunStatus] = {}
+        self._reconciled: dict[str, int] = {}
         self._retry_s: dict[str, float] = {}
-        self._versions: dict[str, float] = {}
-        self._first_tick_s = host.clock()
+        self._run: _Run | None = None
+        self._poll_s, self._started_s = -math.inf, host.clock()
 
     def on_tick(self, statuses: Mapping[NodeId, SiteStatus], *, is_running: bool) -> list[Effect]:
         """Deliver statements, and start the run that is due unless one is running."""
-        now_s, self._statuses = self._host.clock(), statuses
-        if abs(now_s - self._poll_s) < _BILLING_POLL_S:
+        now_s, self._sites = self._host.clock(), statuses
+        if abs(now_s - self._poll_s) < _POLL_S:
             return []
         self._poll_s = now_s
-        return [*self._deliveries(), *([] if is_running else self._start_bill(now_s))]
+        effects = [*self._deliveries(), *([] if is_running else self._start_due_run(now_s))]
+        self._reconcile_closed_periods()
+        self._save_statuses()
+        return effects
 
-    def _start_bill(self, now_s: float) -> list[Effect]:
-        deployment = self.settings.deployment
-        parties = set(self.directory.parties) & set(self._host.connected())
-        if len(parties) < parties_needed(deployment):
-            return []
-        overdue = ended_periods(self.directory, now_s - 3600 * deployment.billing_wait_hours)
-        has_listened = now_s - self._first_tick_s > deployment.patience_s
-        for period in ended_periods(self.directory, now_s):
+    def on_outcome(self, job: BillJob, outcome: Any) -> None:
+        """Store the bill of a finished run, or report why the run has failed."""
+        run = self._run
+        if run is None:
+            return
+        if isinstance(outcome, OpenedResult):
+            self._close(job, run, outcome)
+        elif isinstance(outcome, CommitteeReport) and outcome.stopped:
+            reason = outcome.stopped
+            if outcome.rounds and outcome.rounds[-1].kind == "refused":
+                needed = min(GROUP_SIZE_MIN, len(job.accounts))
+                reason = f"fewer than {needed} members have submitted valid readings"
+            self._report(run.period, "failed", f"There is no result: {reason}. {_REPEATED}")
+        self._save_statuses()
+
+    def _start_due_run(self, now_s: float) -> list[Effect]:
+        periods = ended_periods(self._directory, now_s)
+        labels = {period.label for period in periods}
+        self._statuses = {key: status for key, status in self._statuses.items() if key in labels}
+        for period in periods:
             if now_s < self._retry_s.get(period.label, -math.inf):
                 continue
             try:
-                job = self._due_job(period, is_overdue=has_listened and period in overdue)
+                if effects := self._start_if_due(period, now_s):
+                    return effects
             except (VeilgridError, OSError) as error:
-                self._retry_s[period.label] = now_s + 6 * _BILLING_RETRY_S
-                _log.error("%s", error)
-                continue
-            if job is not None:
-                self._retry_s[period.label] = now_s + _BILLING_RETRY_S
-                return self._run_bill(replace(job, issued_s=now_s))
+                self._report(period, "failed", str(error))
         return []
 
-    def _due_job(self, period: Period, *, is_overdue: bool) -> BillJob | None:
-        """Return a period's job if all readings are there, the wait is over, or some have changed.
-
-        A correction waits for every member that has been billed with its readings.
-        """
-        if period.label not in self._records.by_label:
-            self._records.save(period.label, PeriodRecord(make_job(self.directory, period)))
-        record = self._records.by_label[period.label]
-        nodes = {NodeId(account.node) for account in record.job.accounts.values()}
+    def _start_if_due(self, period: Period, now_s: float) -> list[Effect]:
+        """Start a run if all readings are there, the wait is over, or some have changed."""
+        record, notes = self._records.by_label.get(period.label), Notes()
+        if record is None:
+            if max(self._directory.days) < period.days()[-1]:
+                self._report(period, "waiting", "Its last day has no prices until the next plan.")
+                return []
+            record = PeriodRecord(make_job(self._directory, period, notes))
+            record = replace(record, warnings=tuple(notes.remarks))
         versions = {
             str(node): version
-            for node in nodes & self._statuses.keys()
-            if (version := self._statuses[node].readings.get(period.label))
+            for node in record.site_nodes() & self._sites.keys()
+            if (version := self._sites[node].readings.get(period.label))
         }
-        if record.billed is None:
-            complete = {
-                node for node, one in self._statuses.items() if period.label in one.complete
-            }
-            is_due = nodes <= complete or (is_overdue and bool(versions))
-        else:
-            is_due = versions != record.billed and versions.keys() >= record.billed.keys()
-        if is_due:
-            self._versions = versions
-        return record.job if is_due else None
+        if record.billed is not None and versions.items() <= record.billed.items():
+            self._report(period, "closed")
+            return []
+        if obstacle := self._obstacle(period, record, versions, now_s):
+            self._report(period, "waiting", obstacle)
+            return []
+        notes = Notes()
+        addresses = operator_addresses(self._settings, list(record.job.accounts), notes)
+        self._records.save(period.label, record)
+        self._run = _Run(period, versions, addresses, [*record.warnings, *notes.remarks])
+        self._retry_s[period.label] = now_s + _RETRY_S
+        self._report(period, "running")
+        return self._announce(replace(record.job, issued_s=now_s))
 
-    def _run_bill(self, job: BillJob) -> list[Effect]:
+    def _obstacle(
+        self, period: Period, record: PeriodRecord, versions: Mapping[str, float], now_s: float
+    ) -> str:
+        """Return a sentence that says what a run waits for, or nothing if it can start."""
+        deployment = self._settings.deployment
+        if record.billed is not None:
+            if offline := record.billed.keys() - versions.keys():
+                return f"A correction needs the readings of {_names(offline)}, who is offline."
+        else:
+            complete = {node for node, site in self._sites.items() if period.label in site.complete}
+            zone = record.job.terms.horizon.zone
+            end = datetime.combine(period.end, datetime.min.time(), zone)
+            deadline_s = end.timestamp() + 3600 * deployment.billing_wait_hours
+            has_listened = now_s - self._started_s > deployment.patience_s
+            late = record.site_nodes() - complete
+            if late and not (now_s >= deadline_s and has_listened and versions):
+                deadline = datetime.fromtimestamp(deadline_s, zone)
+                return (
+                    f"The readings of {_names(late)} are missing. From {deadline.day} "
+                    f"{deadline:%B, %H:%M}, they are estimated if other members have theirs."
+                )
+        absent = set(self._directory.parties) - set(self._host.connected())
+        if len(self._directory.parties) - len(absent) < parties_needed(deployment):
+            return f"Too few parties are connected; missing: {_names(absent)}."
+        return ""
+
+    def _announce(self, job: BillJob) -> list[Effect]:
         _log.info("billing %s on shares", job.terms.period())
         roster = self._host.roster(job)
         machine = OperatorMachine(
@@ -101,41 +164,98 @@ class OperatorBilling:
         announcements = [Send(node, job) for node in (*roster.parties, *roster.member_nodes)]
         return [*announcements, *self._host.start(job, machine)]
 
-    def on_outcome(self, job: BillJob, outcome: Any) -> None:
-        """Store the bill of a finished run."""
-        name, label = job.terms.period(), self._label(job)
-        if isinstance(outcome, CommitteeReport) and outcome.stopped:
-            _log.error("billing %s has failed and will be repeated: %s", name, outcome.stopped)
-        if not isinstance(outcome, OpenedResult):
-            return
-        bill, billed = make_bill(job.terms, outcome.totals, outcome.proofs), self._versions
-        missed = {job.accounts[member].node for member in outcome.totals.missing} & billed.keys()
+    def _close(self, job: BillJob, run: _Run, result: OpenedResult) -> None:
+        name, label = job.terms.period(), run.period.label
         record = self._records.by_label[label]
+        missed = {job.accounts[member].node for member in result.totals.missing}
+        missed &= run.versions.keys()
         if lost := missed & (record.billed or {}).keys():
-            _log.error("billing %s lacks the readings of %s, and will be repeated", name, min(lost))
+            detail = f"The correction lacks the readings of {_names(lost)}. {_REPEATED}"
+            self._report(run.period, "failed", detail)
             return
+        bill = self._make_bill(job, run, result)
+        billed = {node: version for node, version in run.versions.items() if node not in missed}
         try:
             folder, is_new = self._archive.close(bill)
-            billed = {node: version for node, version in billed.items() if node not in missed}
             self._records.save(label, replace(record, billed=billed))
         except (VeilgridError, OSError) as error:
-            _log.error("the bill of %s cannot be stored: %s", name, error)
+            self._report(run.period, "failed", f"The bill cannot be stored: {error}. {_REPEATED}")
             return
-        if not missed:
+        detail = ""
+        if missed:
+            detail = (
+                f"{_names(missed)} has readings, but submitted none that are valid; its log has "
+                f"the reason. {_REPEATED}"
+            )
+        else:
             self._retry_s.pop(label, None)
-        for remark in bill.remarks:
-            _log.warning("bill of %s: %s", name, remark)
+        self._report(run.period, "closed", detail)
+        self._reconciled.pop(label, None)
+        for warning in bill.remarks:
+            _log.warning("bill of %s: %s", name, warning)
         _log.info("the bill of %s is %s %s", name, "in" if is_new else "unchanged in", folder)
 
-    def _label(self, job: BillJob) -> str:
-        return period_of_terms(self.settings.deployment, job.terms).label
+    def _make_bill(self, job: BillJob, run: _Run, result: OpenedResult) -> Bill:
+        notes = Notes()
+        self._substation.refresh()
+        meter = self._substation.reconcile(make_bill(job.terms, result.totals), notes)
+        totals = replace(result.totals, reconciliation=meter)
+        bill = make_bill(job.terms, totals, result.proofs, [*run.warnings, *notes.remarks])
+        return with_addresses(bill, run.addresses)
+
+    def _reconcile_closed_periods(self) -> None:
+        """Compare bills with substation readings that may have arrived after they were closed."""
+        self._substation.refresh()
+        version = self._substation.version
+        for label, status in self._statuses.items():
+            record = self._records.by_label.get(label)
+            if record is None or record.billed is None or self._reconciled.get(label, 0) == version:
+                continue
+            self._reconciled[label], notes = version, Notes()
+            try:
+                bill = self._archive.bill_in_force(record.job.terms)
+            except VeilgridError as error:
+                _log.error("%s", error)
+                continue
+            meter = self._substation.reconcile(bill, notes)
+            difference_kwh = None if meter is None else meter.difference / MICRO
+            if meter != bill.reconciliation and difference_kwh != status.substation_difference_kwh:
+                for warning in substation_warnings(meter):
+                    _log.warning("bill of %s: %s", bill.terms.period(), warning)
+            self._statuses[label] = replace(
+                status,
+                substation_difference_kwh=difference_kwh,
+                substation_problem="" if meter else "; ".join(map(str, notes.remarks)),
+            )
+
+    def _report(self, period: Period, state: State, detail: str = "") -> None:
+        """Record the state of a period, and log a failure once."""
+        previous = self._statuses.get(period.label)
+        if previous is not None and (previous.state, previous.detail) == (state, detail):
+            return
+        if state == "failed":
+            _log.error("billing the period from %s has failed: %s", period.label, detail)
+        last_day = str(period.end - timedelta(1))
+        previous = previous or RunStatus(first_day=period.label, last_day=last_day, state=state)
+        self._statuses[period.label] = replace(
+            previous, state=state, detail=detail, since_s=self._host.clock()
+        )
+
+    def _save_statuses(self) -> None:
+        if self._statuses == self._saved_statuses:
+            return
+        self._saved_statuses, path = dict(self._statuses), status_path(self._settings)
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
+            write_file(path, encode(self._statuses), mode=PRIVATE_FILE)
+        except OSError as error:
+            _log.error("%s cannot be written (%s)", path, error.strerror)
 
     def _deliveries(self) -> Iterator[Effect]:
         """Send each site process the next revision of its statements that it lacks."""
         for label, record in self._records.by_label.items():
-            nodes = {NodeId(account.node) for account in record.job.accounts.values()}
-            for node in nodes & self._statuses.keys():
-                revision = self._statuses[node].statements.get(label)
+            for node in record.site_nodes() & self._sites.keys():
+                revision = self._sites[node].statements.get(label)
                 if revision is None:
                     continue
                 try:
@@ -143,3 +263,7 @@ class OperatorBilling:
                         yield Send(node, delivery)
                 except VeilgridError as error:
                     _log.error("%s", error)
+
+
+def _names(nodes: Iterable[str]) -> str:
+    return several(sorted(nodes))

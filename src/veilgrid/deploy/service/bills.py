@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from veilgrid.billing.archive import close_period, encode, load
+from veilgrid.billing.archive import close_period, encode, load, load_period
 from veilgrid.billing.readings import (
     check_plausible,
     fill_gaps,
@@ -28,9 +28,10 @@ from veilgrid.deploy.service.meters import GRID, METERS, MeterHistory
 from veilgrid.deploy.service.periods import Period, interval_at, period_of_terms
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, write_file
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.pki import write_private
+from veilgrid.machine import NodeId
 from veilgrid.scenario.for_date import are_readings
 from veilgrid.tables.reader import Notes
 
@@ -41,7 +42,7 @@ _COVERAGE: Final = 0.9
 
 
 class PeriodRecord(msgspec.Struct, frozen=True):
-    """What a process remembers of a period. Its terms are fixed by the first billing run.
+    """The stored state of a period. Its terms are fixed by the first billing run.
 
     Attributes
     ----------
@@ -50,11 +51,18 @@ class PeriodRecord(msgspec.Struct, frozen=True):
         before the first.
     stored
         On a member's host, the number of bills and corrections that it has received.
+    warnings
+        On the operator's host, the assumptions in the terms, such as estimated prices.
     """
 
     job: BillJob
     billed: dict[str, float] | None = None
     stored: int = 0
+    warnings: tuple[Finding, ...] = ()
+
+    def site_nodes(self) -> set[NodeId]:
+        """Return the site processes of the period's members."""
+        return {NodeId(account.node) for account in self.job.accounts.values()}
 
 
 class PeriodRecords:
@@ -71,8 +79,8 @@ class PeriodRecords:
 
     def save(self, label: str, record: PeriodRecord) -> None:
         """Store the record of a period."""
-        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        write_private(self._folder / f"{label}.json", encode(record))
+        self._folder.mkdir(parents=True, exist_ok=True, mode=PRIVATE_FOLDER)
+        write_file(self._folder / f"{label}.json", encode(record), mode=PRIVATE_FILE, durable=True)
         self.by_label[label] = record
 
 
@@ -88,6 +96,10 @@ class Archive:
         closed = close_period(bill, self.folder, self.render)
         return closed.folder, closed.is_new
 
+    def bill_in_force(self, terms: BillingTerms) -> Bill:
+        """Return the latest revision of a closed period's bill."""
+        return load_period(self._folder_of(terms, 0)).bill
+
     def delivery(self, job: BillJob, node: str, revision: int) -> Delivery | None:
         """Return a site process's statements from one revision of a bill, if that exists."""
         folder = self._folder_of(job.terms, revision)
@@ -95,8 +107,8 @@ class Archive:
             return None
         paths = sorted(folder.glob("statements/*.json"))
         statements = [load(path, Statement, STATEMENT_FORMAT) for path in paths]
-        own = tuple(one for one in statements if job.accounts[one.member].node == node)
-        return Delivery(job, own, revision)
+        members = {name for name, account in job.accounts.items() if account.node == node}
+        return Delivery(job, tuple(s for s in statements if s.member in members), revision)
 
     def store(self, delivery: Delivery) -> Path:
         """Store a member's statements as the operator has numbered them; replace nothing."""
@@ -141,7 +153,9 @@ def own_readings(directory: Directory, job: BillJob, notes: Notes) -> dict[str, 
     its errors are added to ``notes``.
     """
     settings, terms = directory.settings, job.terms
-    buses = {name: one.bus for name, one in job.accounts.items() if one.node == settings.node}
+    buses = {
+        name: account.bus for name, account in job.accounts.items() if account.node == settings.node
+    }
     recorded = MeterHistory(settings).means(terms.horizon, _COVERAGE)
     unknown = np.full(terms.horizon.interval_count, np.nan)
     net_kwh = {
@@ -165,7 +179,7 @@ def own_readings(directory: Directory, job: BillJob, notes: Notes) -> dict[str, 
         for bus, values in columns.items():
             part = net_kwh[bus][start : start + len(values)]
             part[:] = np.where(np.isnan(values), part, values)
-    presence = dict(zip([one.name for one in terms.members], terms.presence(), strict=True))
+    presence = dict(zip([member.name for member in terms.members], terms.presence(), strict=True))
     filled = {
         name: fill_gaps(net_kwh[bus], presence[name], terms.horizon) for name, bus in buses.items()
     }

@@ -5,17 +5,25 @@ from datetime import date, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 import numpy as np
+from msgspec.structs import replace
 
 from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.billing.terms_input import currency_of, parse_amount
+from veilgrid.deploy.daily.calendar import horizon_on, source_intervals
 from veilgrid.deploy.maintenance import BILLING_DAYS
 from veilgrid.deploy.service.bill_messages import Account, BillJob
+from veilgrid.deploy.service.bill_tables import SHARES, agreed_shares
 from veilgrid.deploy.service.directory import Directory, RecordedDay
 from veilgrid.deploy.settings import DeploymentFile
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.tables.reader import Notes
 
+MISSED_DAYS_MAX: Final = 7
+"""The prices of a day are used for at most this many missed days after it."""
+_REUSED: Final = "the operator is unreachable"
+"""The start of the warning with which a member marks its own substitute for a bulletin."""
 _BY_HAND: Final = "bill it with `veilgrid bill`"
 
 
@@ -83,20 +91,27 @@ def agreed_rules(deployment: DeploymentFile) -> dict[str, Any]:
     }
 
 
-def make_job(directory: Directory, period: Period) -> BillJob:
+def make_job(directory: Directory, period: Period, notes: Notes | None = None) -> BillJob:
     """Return the terms of a period, with the prices and members that were published each day.
+
+    A day that the operator has missed gets those of an earlier day. ``notes`` receives a warning
+    for it, and the warnings about the table of shares.
 
     Raises
     ------
     InputError
-        Prices are missing between two planned days, or there is no member.
+        Prices are missing for more than a week, there is no member, or the shares are invalid.
     """
-    deployment = directory.settings.deployment
-    days = {day: directory.days[day] for day in period.days() if day in directory.days}
+    deployment, notes = directory.settings.deployment, notes or Notes()
     where = f"billing period from {period.label}"
+    days = [
+        directory.days.get(day) or _substitute_day(directory, day, notes)
+        for day in period.days()
+        if min(directory.days, default=date.max) <= day <= max(directory.days, default=date.min)
+    ]
     if not days:
         raise InputError([Finding(where, "has no published prices", _BY_HAND)])
-    first, last = days[min(days)].inputs.horizon, days[max(days)].inputs.horizon
+    first, last = days[0].inputs.horizon, days[-1].inputs.horizon
     horizon = Horizon(
         start=first.start,
         interval_minutes=first.interval_minutes,
@@ -104,7 +119,7 @@ def make_job(directory: Directory, period: Period) -> BillJob:
         time_zone=first.time_zone,
     )
     prices, spans = np.full((2, horizon.interval_count), np.nan), dict[Account, tuple[int, int]]()
-    for recorded in days.values():
+    for recorded in days:
         start = interval_at(horizon, recorded.inputs.horizon)
         end = start + recorded.inputs.horizon.interval_count
         prices[:, start:end] = _prices(recorded)
@@ -118,17 +133,33 @@ def make_job(directory: Directory, period: Period) -> BillJob:
         raise InputError([Finding(where, "has no members", "see hosted_members")])
     owners = Counter(account.bus for account in spans)
     accounts = {
-        one.bus if owners[one.bus] == 1 else f"{one.bus} ({one.node})": one for one in spans
+        account.bus if owners[account.bus] == 1 else f"{account.bus} ({account.node})": account
+        for account in spans
     }
+    shares = agreed_shares(directory.settings, accounts, notes)
     terms = BillingTerms(
         horizon=horizon,
-        members=tuple(Member(name, 1.0, *spans[one]) for name, one in accounts.items()),
+        members=tuple(Member(name, shares[name], *spans[accounts[name]]) for name in accounts),
         buy=tuple(prices[0].tolist()),
         sell=tuple(prices[1].tolist()),
         party_keys=tuple(map(directory.key, directory.parties)),
         **agreed_rules(deployment),
     )
     return BillJob(issued_s=0.0, terms=terms, accounts=accounts)
+
+
+def _substitute_day(directory: Directory, day: date, notes: Notes) -> RecordedDay:
+    """Return the last published day before a missed one, moved to its date."""
+    earlier = max(published for published in directory.days if published < day)
+    if (day - earlier).days > MISSED_DAYS_MAX:
+        problem = f"has no published prices, and neither have the {MISSED_DAYS_MAX} days before it"
+        raise InputError([Finding(str(day), problem, "bill its period with `veilgrid bill`")])
+    notes.remark(str(day), f"has no published prices, so the prices and members of {earlier} apply")
+    inputs, sites = directory.days[earlier]
+    horizon = horizon_on(inputs.horizon, str(day), directory.settings.deployment.zone)
+    intervals = source_intervals(inputs.horizon, horizon)
+    buy, sell = (tuple(np.take(prices, intervals).tolist()) for prices in (inputs.buy, inputs.sell))
+    return RecordedDay(replace(inputs, horizon=horizon, buy=buy, sell=sell), sites)
 
 
 def objection(directory: Directory, job: BillJob, now_s: float) -> str:
@@ -153,11 +184,14 @@ def objection(directory: Directory, job: BillJob, now_s: float) -> str:
         return "they name other parties"
     if sorted(member.name for member in terms.members) != sorted(job.accounts):
         return "their members and accounts differ"
-    if any(member.share != 1.0 for member in terms.members):
-        return "the shares are not equal"
+    shares = agreed_shares(directory.settings, job.accounts, Notes())
+    if any(member.share != shares[member.name] for member in terms.members):
+        return f"the shares differ from this host's {SHARES}, or are not equal if it has none"
     members = {job.accounts[member.name]: member for member in terms.members}
     for day in [day for day in period.days() if day in directory.days]:
         recorded = directory.days[day]
+        if any(warning.startswith(_REUSED) for warning in recorded.inputs.warnings):
+            continue  # This process does not know what was published, if anything.
         start = interval_at(horizon, recorded.inputs.horizon)
         end = start + recorded.inputs.horizon.interval_count
         stated = [terms.buy[start:end], terms.sell[start:end]]
