@@ -19,6 +19,7 @@ from tests.support.committee_world import (
     Wrap,
     right,
 )
+from veilgrid.billing.protocol import SignedResult
 from veilgrid.machine import (
     START,
     Effect,
@@ -224,6 +225,12 @@ def test_the_next_round_runs_without_a_party_that_was_proved_faulty(
     for result in results(world, honest):
         assert result["opened"] == right(SECRETS)
     assert len(results(world, honest)) >= 2 * (degree_after + 1)
+
+
+def test_a_member_ignores_a_message_of_another_protocol() -> None:
+    """Billing shares its links with the committee, so a site can send such a message."""
+    member = Committees(3, 1, 1).member(P1, [])
+    assert member.handle(Received(NodeId("site"), SignedResult(b"", [], []))) == []
 
 
 def test_a_round_that_cannot_go_on_says_how_many_parties_are_needed() -> None:

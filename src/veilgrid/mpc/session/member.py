@@ -28,6 +28,7 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc.inputs.client import Enrolled, Mailbox
 from veilgrid.mpc.messages import Aborted, Finished, Relay, Said, Submission
+from veilgrid.mpc.messages import Message as Inner
 from veilgrid.mpc.party.party import Party
 from veilgrid.mpc.party.state import Program
 from veilgrid.mpc.session.messages import (
@@ -137,9 +138,7 @@ class CommitteeMember:
                 return self._on_left(verdict)
             case Received(sender, Close(committee)) if sender == self._coordinator:
                 return self._on_close(committee)
-            case Received(_, Present() | Sent() | Call() | Close()):
-                return []
-            case Received(_, message):
+            case Received(_, message) if isinstance(message, Inner):
                 return self._on_inner(event, message)
             case _:
                 return []
