@@ -95,11 +95,14 @@ def test_a_killed_process_goes_on_from_its_journal_and_nothing_is_counted_twice(
         counter, client = NodeId("counter"), NodeId("client")
         lives = 0
         while not deployment.outcomes(client) and lives < 3:
+            # Each life reports its total first, which a kill must not prevent.
+            assert deployment.wait_until(lambda n=lives: len(deployment.outcomes(counter)) > n, 60)
             deployment.wait_until(lambda: bool(deployment.outcomes(client)), 0.02)
             deployment.kill(counter)
             assert not deployment.is_alive(counter)
             deployment.restart(counter)
             lives += 1
+        assert deployment.wait_until(lambda: len(deployment.outcomes(counter)) > lives, 60)
         assert deployment.wait(30)
         results = {result.node: result for result in deployment.stop()}
     assert results[client].outcomes == [SUM_OF_20]
