@@ -73,6 +73,19 @@ class Credentials:
         context.check_hostname = False
         return self._filled(context)
 
+    def public_key(self) -> bytes:
+        """Return the TLS public key that belongs to the key file; see :func:`public_key_of`."""
+        from cryptography.hazmat.primitives import serialization
+
+        password = self.password.reveal_to("key file") if self.password else None
+        content = self.key.read_bytes()
+        key = serialization.load_pem_private_key(
+            content, password if b"ENCRYPTED" in content else None
+        )
+        return key.public_key().public_bytes(
+            serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
+        )
+
     def open_context(self) -> ssl.SSLContext:
         """Return TLS settings for accepting callers without a certificate."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -146,6 +159,15 @@ def identity_of(certificate: Mapping[str, Any] | None) -> Identity:
         )
     verify_key = bytes.fromhex(keys[0]) if keys else b""
     return Identity(NodeId(node), role, verify_key)
+
+
+def public_key_of(certificate: bytes) -> bytes:
+    """Return the public key of a certificate in DER, as a SubjectPublicKeyInfo in DER."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+    key = x509.load_der_x509_certificate(certificate).public_key()
+    return key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
 def is_valid_name(name: str) -> bool:

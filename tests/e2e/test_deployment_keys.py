@@ -43,6 +43,7 @@ class Process:
             Codec(MESSAGES),
             self._take,
             limits=FAST,
+            signer=self.settings.signer(),
         )
         self.endpoint.after_reading = self.endpoint.flush
         self.endpoint.listen()

@@ -21,6 +21,7 @@ from veilgrid.errors import FrameTooLarge, HandshakeFailed, OtherRun, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.pki import Authority, Credentials
 from veilgrid.runtime import codec
+from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.runtime.codec import Codec, pack_header
 from veilgrid.runtime.link import LinkLimits, Run
 from veilgrid.runtime.transport import Endpoint, Peer
@@ -96,7 +97,8 @@ class Node:
         self.is_acknowledging = True
         role = settings.pop("role", "party")
         authority = settings.pop("authority", AUTHORITY)
-        self.credentials = authority.issue(folder, name, role)
+        verify_key = settings.pop("verify_key", b"")
+        self.credentials = authority.issue(folder, name, role, verify_key=verify_key)
         self.endpoint = Endpoint(name, self.credentials, CODEC, self._take, **settings)
         self.endpoint.after_reading = self.endpoint.flush
 
@@ -298,6 +300,32 @@ def test_a_peer_with_another_signature_key_than_announced_is_refused(tmp_path: P
         one.endpoint.update_peers([peer(B, port, verify_key=bytes(32))])
         async with nodes(one, other):
             assert "another signature key" in str(await refusal(one))
+
+    real(main())
+
+
+@pytest.mark.parametrize("proof", ["none", "own key", "replayed"])
+def test_the_certificate_authority_cannot_take_over_a_link(tmp_path: Path, proof: str) -> None:
+    """The attacker issues itself a certificate with the name and the signing key of a party."""
+
+    async def main() -> None:
+        signer = fresh_signer()
+        receiver = Node(B, tmp_path, peers=[peer(A, verify_key=signer.verify_key)])
+        directory = [peer(B, receiver.endpoint.listen())]
+        claim = {"verify_key": signer.verify_key, "peers": directory}
+        honest = Node(A, tmp_path, signer=signer, **claim)
+        await receiver.endpoint.connected(20)
+        own_signer = fresh_signer() if proof == "own key" else None
+        attacker = Node(A, tmp_path / "attacker", signer=own_signer, **claim)
+        if proof == "replayed":
+            attacker.endpoint._key_proof = honest.endpoint._key_proof
+        async with nodes(receiver, honest, attacker):
+            attacker.say(B, 666)
+            await until(lambda: receiver.endpoint.metrics.handshakes_failed >= 2)
+            receiver.say(A, 1)
+            await until(lambda: honest.numbers == [1])
+            assert (attacker.numbers, receiver.numbers) == ([], [])
+            assert honest.endpoint.metrics.connections == 1, "the real link was never displaced"
 
     real(main())
 

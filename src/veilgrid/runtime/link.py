@@ -24,7 +24,7 @@ from veilgrid.runtime import codec as wire
 _RECORD: Final = 16384
 _BATCH: Final = 1 << 20
 """Bytes moved in one direction before the other connections get their turn."""
-_HELLO_LENGTH_MAX: Final = 256
+_HELLO_LENGTH_MAX: Final = 384
 _NOBODY: Final = bytes(16)
 
 
@@ -56,6 +56,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
         The sender's run.
     clock_s : seconds since 1970
         The sender's clock, or 0 if it is not given.
+    key_proof
+        The sender's Ed25519 signature on its own TLS public key, or empty if it has no signing key.
     """
 
     incarnation: bytes
@@ -63,6 +65,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     delivered: int
     run: Run = Run()
     clock_s: float = 0.0
+    key_proof: bytes = b""
 
 
 _hello_decoder = msgspec.msgpack.Decoder(Hello)
@@ -275,6 +278,11 @@ class Connection:
         )
         self._loop.add_reader(self._number, self.read)
         self._loop.call_soon(self.read)  # Frames may wait inside TLS already.
+
+    @property
+    def peer_certificate(self) -> bytes:
+        """The certificate, in DER, whose private key the peer used in the TLS handshake."""
+        return self._socket.getpeercert(binary_form=True) or b""
 
     def read(self) -> None:
         """Read available data and deliver complete frames."""

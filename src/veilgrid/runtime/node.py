@@ -29,6 +29,7 @@ from veilgrid.runtime.driver import Driver
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.link import LinkLimits, Metrics, Run
 from veilgrid.runtime.transport import Endpoint, Peer
+from veilgrid.signature import Signs
 
 _EARLY_MAX: Final = 10_000
 _DRAIN_S: Final = 2.0
@@ -61,7 +62,7 @@ class NodeProcess:
         The open journal, which :meth:`close` closes.
     audit
         Its audit log; closed by :meth:`close`. If a line cannot be written the process ends.
-    limits, guest_roles, run
+    limits, guest_roles, run, signer
         See :class:`~veilgrid.runtime.transport.Endpoint`.
     compute_threads
         See :class:`~veilgrid.runtime.driver.Driver`.
@@ -81,6 +82,7 @@ class NodeProcess:
         guest_roles: frozenset[str] = frozenset(),
         compute_threads: int = 1,
         run: Run | None = None,
+        signer: Signs | None = None,
     ) -> None:
         self.me = me
         self._build = build
@@ -103,6 +105,7 @@ class NodeProcess:
             guest_roles=guest_roles,
             audit=self._write_audit,
             run=run,
+            signer=signer,
         )
 
     # -- before the start ------------------------------------------------------------------------

@@ -33,7 +33,7 @@ from veilgrid.errors import (
     invariant,
 )
 from veilgrid.machine import NodeId
-from veilgrid.pki import Credentials, Identity, identity_of
+from veilgrid.pki import Credentials, Identity, identity_of, public_key_of
 from veilgrid.runtime import codec as wire
 from veilgrid.runtime.link import (
     Bucket,
@@ -46,10 +46,12 @@ from veilgrid.runtime.link import (
     Receipt,
     Run,
 )
+from veilgrid.signature import Signs, verify
 
 _log = logging.getLogger("veilgrid.runtime.transport")
 _jitter = random.SystemRandom()
 _ADDRESSES_MAX: Final = 4096
+_KEY_PROOF_DOMAIN: Final = "runtime/1/tls-key"
 CLOCK_DIFFERENCE_S: Final = 10.0
 """A peer's clock that differs so much is mentioned."""
 
@@ -65,7 +67,8 @@ class Peer:
     port
         None for a process that only dials.
     verify_key : 32 bytes, or empty
-        If given, its certificate must vouch for the same ed25519 key.
+        If given, its certificate must name this Ed25519 key, and the peer must have signed its TLS
+        key with it. The certificate authority alone therefore cannot impersonate the peer.
     """
 
     node: NodeId
@@ -120,6 +123,8 @@ class Endpoint:
         :meth:`veilgrid.runtime.audit_log.AuditLog.write` fits.
     run
         The run that this process takes part in. Peers in another run are rejected.
+    signer
+        This process's signing key. Peers whose directory lists a key for it require this.
     """
 
     def __init__(
@@ -134,8 +139,10 @@ class Endpoint:
         guest_roles: frozenset[str] = frozenset(),
         audit: AuditWriter | None = None,
         run: Run | None = None,
+        signer: Signs | None = None,
     ) -> None:
         self.me = me
+        self._signer = signer
         self._run = run or Run()
         self.codec = codec
         self.deliver = deliver
@@ -163,6 +170,7 @@ class Endpoint:
         self._is_closing = False
         self._server_context = credentials.server_context()
         self._client_context = credentials.client_context()
+        self._key_proof = self._prove_key(credentials)
         self._keeper = self.loop.call_later(self.limits.heartbeat_s, self._keep)
         self.update_peers(peers)
 
@@ -224,9 +232,16 @@ class Endpoint:
     def rotate(self, credentials: Credentials) -> None:
         """Use new keys from now on; every link reconnects, and loses and repeats nothing."""
         server, client = credentials.server_context(), credentials.client_context()
+        self._key_proof = self._prove_key(credentials)
         self._server_context, self._client_context = server, client
         for connection in list(self._connections):
             connection.close("keys are rotated")
+
+    def _prove_key(self, credentials: Credentials) -> bytes:
+        """Sign this process's TLS public key, which binds its connections to its signing key."""
+        if self._signer is None:
+            return b""
+        return self._signer.sign(_KEY_PROOF_DOMAIN, credentials.public_key())
 
     async def connected(self, timeout_s: float, among: Iterable[NodeId] | None = None) -> None:
         """Wait until every peer of the directory, or of it those in ``among``, is connected.
@@ -563,7 +578,12 @@ class Endpoint:
         self._connections.add(connection)
         link = self._links[identity.node]
         hello = Hello(
-            self._incarnation, link.peer_incarnation, link.delivered, self._run, self.clock()
+            self._incarnation,
+            link.peer_incarnation,
+            link.delivered,
+            self._run,
+            self.clock(),
+            self._key_proof,
         )
         connection.post(wire.HELLO, msgspec.msgpack.encode(hello))
         return connection
@@ -574,6 +594,15 @@ class Endpoint:
         link = self._links.get(node)
         if link is None:
             connection.close("no longer in the membership directory")
+            return
+        if not self._has_proved_key(connection, hello):
+            reason = (
+                f"a process with a certificate for {node} did not prove that it holds the "
+                "signing key of that node; it is an impostor, or it runs an older version"
+            )
+            self._audit("refused", reason=reason)
+            _log.warning("connection refused: %s", reason)
+            connection.close(reason, HandshakeFailed(reason))
             return
         ahead_s = hello.clock_s - self.clock() if hello.clock_s else 0.0
         if (problem := self._other_run(node, hello.run)) is not None:
@@ -598,6 +627,14 @@ class Endpoint:
         self._audit("connected", peer=node, role=connection.identity.role)
         self._changed.set()
         connection.write()
+
+    def _has_proved_key(self, connection: Connection, hello: Hello) -> bool:
+        """Check that the signing key in the directory has signed this connection's TLS key."""
+        peer = self._peers.get(connection.identity.node)
+        if peer is None or not peer.verify_key:
+            return True
+        tls_key = public_key_of(connection.peer_certificate)
+        return verify(peer.verify_key, _KEY_PROOF_DOMAIN, tls_key, hello.key_proof)
 
     def _other_run(self, node: NodeId, peer_run: Run) -> str | None:
         """Return why a peer has nothing to do with this process's day; None if it has."""

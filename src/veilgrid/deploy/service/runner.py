@@ -126,6 +126,7 @@ async def _serve(
         settings.node,
         codec=Codec(Message),
         credentials=settings.credentials,
+        signer=settings.signer(),
         build=lambda _: host,
         on_decide=lambda _: None,
         run=Run("live sums and billing", digest),

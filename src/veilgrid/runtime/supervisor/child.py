@@ -137,6 +137,7 @@ class _Process:
                 folder / f"{begin.node}.key",
                 folder / f"{begin.node}.ca.pem",
             ),
+            signer=load_signer(folder / f"{begin.node}.seed"),
             build=self._build,
             on_decide=self._decided,
             journal=journal,
