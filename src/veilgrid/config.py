@@ -22,19 +22,19 @@ def load(text: str, kind: type[T], name: str = "settings") -> T:
         A frozen ``msgspec.Struct``; its fields are the keys that may appear. A field may be
         another such structure (a table) or a tuple of them (a list of tables).
     name
-        Of the file, for findings.
+        The name of the file, for validation errors.
 
     Raises
     ------
     ConfigError
-        Every unknown or missing key and every value that does not fit, in nested tables, too.
+        The error lists every unknown key, missing key and invalid value, also in nested tables.
     """
     try:
         table: dict[str, Any] = tomllib.loads(text)
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         problem = f"is not valid TOML: {error}"
         raise ConfigError([Finding(name, problem, "strings need double quotes")]) from None
-    findings = list(_findings(table, kind, name))
+    findings = list(_validate_table(table, kind, name))
     if findings:
         raise ConfigError(findings)
     try:
@@ -43,38 +43,44 @@ def load(text: str, kind: type[T], name: str = "settings") -> T:
         raise ConfigError([Finding(name, str(error))]) from None
 
 
-def _findings(table: dict[str, Any], kind: type[msgspec.Struct], where: str) -> Iterator[Finding]:
+def _validate_table(
+    table: dict[str, Any], kind: type[msgspec.Struct], where: str
+) -> Iterator[Finding]:
     known = {field.encode_name: field for field in msgspec.structs.fields(kind)}
     for key in table:
         if key not in known:
             advice = f"known keys: {', '.join(sorted(known))}"
             yield Finding(f"{where}, key {key}", "is unknown", advice)
     for key, field in known.items():
-        here = f"{where}, key {key}"
+        location = f"{where}, key {key}"
         if key not in table:
             if field.required:
-                yield Finding(here, "is missing")
+                yield Finding(location, "is missing")
             continue
-        value, inner, many = table[key], _table(field.type), _tables(field.type)
-        if inner is not None and isinstance(value, dict):
-            yield from _findings(value, inner, here)
-        elif many is not None and isinstance(value, list):
+        value, table_type, entry_type = (
+            table[key],
+            _struct_type(field.type),
+            _item_struct_type(field.type),
+        )
+        if table_type is not None and isinstance(value, dict):
+            yield from _validate_table(value, table_type, location)
+        elif entry_type is not None and isinstance(value, list):
             for number, entry in enumerate(value, 1):
                 if isinstance(entry, dict):
-                    yield from _findings(entry, many, f"{here}, entry {number}")
+                    yield from _validate_table(entry, entry_type, f"{location}, entry {number}")
                 else:
-                    yield Finding(f"{here}, entry {number}", "is not a table")
+                    yield Finding(f"{location}, entry {number}", "is not a table")
         else:
             try:
                 msgspec.convert(value, field.type)
             except msgspec.ValidationError as error:
-                yield Finding(here, str(error))
+                yield Finding(location, str(error))
 
 
-def _table(kind: Any) -> type[msgspec.Struct] | None:
+def _struct_type(kind: Any) -> type[msgspec.Struct] | None:
     return kind if isinstance(kind, type) and issubclass(kind, msgspec.Struct) else None
 
 
-def _tables(kind: Any) -> type[msgspec.Struct] | None:
+def _item_struct_type(kind: Any) -> type[msgspec.Struct] | None:
     arguments = get_args(kind)
-    return _table(arguments[0]) if get_origin(kind) in (tuple, list) and arguments else None
+    return _struct_type(arguments[0]) if get_origin(kind) in (tuple, list) and arguments else None

@@ -358,14 +358,14 @@ def test_settings_change_the_way_but_not_the_end(
 
 def test_site_gaps_are_asked_for_again_where_answers_settled_or_prices_closed_the_gap() -> None:
     fresh, failed = Retry(), Retry(residual=0.5, site_gap=3.0)
-    assert fresh.is_worth_it(1e9, 0.0, 1.0)
-    assert failed.is_worth_it(0.3, 10.0, 10.0)  # It has fallen by 40 %.
-    assert failed.is_worth_it(0.5, 6.9, 10.0)
-    assert not failed.is_worth_it(0.5, 7.1, 10.0)
-    assert not failed.is_worth_it(
+    assert fresh.should_retry(1e9, 0.0, 1.0)
+    assert failed.should_retry(0.3, 10.0, 10.0)  # It has fallen by 40 %.
+    assert failed.should_retry(0.5, 6.9, 10.0)
+    assert not failed.should_retry(0.5, 7.1, 10.0)
+    assert not failed.should_retry(
         1.0, 0.0, 10.0
     )  # Four times the optimality gap is to be expected.
-    assert not Retry(residual=0.0, site_gap=3.0).is_worth_it(0.1, 0.0, 10.0)
+    assert not Retry(residual=0.0, site_gap=3.0).should_retry(0.1, 0.0, 10.0)
 
 
 def test_a_certificate_that_failed_narrowly_is_tried_again_soon(

@@ -12,7 +12,7 @@ from tests.support.strategies import networks, scenarios
 from veilgrid.bench.dispatch import copies
 from veilgrid.coordination.baselines import central
 from veilgrid.coordination.network_step import NetworkStep, box_dual
-from veilgrid.coordination.optimality_gap import bound_from_prices, certify, cheapest_answer
+from veilgrid.coordination.optimality_gap import bound_from_prices, certify, solve_best_responses
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.grid.lindistflow import POLYGON_SIDES, Correction, Flows, Limits, flows
 from veilgrid.grid.network import Network
@@ -215,7 +215,7 @@ def test_no_prices_whatever_prove_more_than_the_optimum(
     )
     shape = (count, day.interval_count)
     target = step.project(size * rng.normal(size=shape), size * rng.normal(size=shape))
-    answer = cheapest_answer(day, target.price_p, target.price_q)
+    answer = solve_best_responses(day, target.price_p, target.price_q)
     found = bound_from_prices(day, limits, best.setpoints, answer, target)
     paid = float(np.abs(target.price_p).max() + np.abs(target.price_q).max())
     assert found.bound <= optimum + 1e-6 * max(abs(optimum), paid, 1.0)

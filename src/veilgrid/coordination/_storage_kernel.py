@@ -1,10 +1,11 @@
-"""The exact subproblem solution of a site with at most one store, by dynamic programming.
+"""The exact subproblem solution of a site with at most one storage device.
 
-What a unit of energy is worth in a store stays the same from interval to interval until the store
-is full or empty. So the energy stored by the end of an interval is a non-decreasing, piecewise
-linear function of that worth: the sum of what each interval adds at it, cut at the bounds. One pass
-builds these functions; the way back reads the worths off them, and with them the answer. There is
-neither an iteration nor a tolerance in it.
+The method is dynamic programming. The marginal value of stored energy is constant from interval to
+interval until the storage is full or empty. The energy stored at the end of an interval is
+therefore a non-decreasing, piecewise linear function of that marginal value: the sum of the
+contributions of all intervals so far, clipped to the energy bounds. A forward pass builds these
+functions, and a backward pass recovers the marginal values and the solution. No iteration or
+convergence tolerance is involved.
 """
 
 from typing import NamedTuple
@@ -16,44 +17,46 @@ from veilgrid.grid.network import Floats
 from veilgrid.kernels import Kernel
 
 ROUNDING = 1e-12
-"""Per-unit; a bound that is missed by less was missed by rounding."""
+"""Bound violations below this value, in per-unit, are treated as rounding errors."""
 
-WORTH, POWER, ENERGY, VALUE = 0, 1, 2, 3
-"""Columns of a point: of energy in the store, net charging, energy that it adds, of power."""
+ENERGY_VALUE, POWER, ENERGY, POWER_VALUE = 0, 1, 2, 3
+"""Columns of a breakpoint: marginal value of stored energy, net charging power, energy added, and
+marginal value of power.
+"""
 
 
 class Stores(NamedTuple):
-    """Sites with at most one store each, arrays (site, interval) or (site, producer, interval).
+    """The parameters of sites that have at most one storage device each.
 
-    Powers and energies are per-unit, costs in currency. Energies are counted as if there were
-    neither losses nor inflows.
+    Arrays are (site, interval) or (site, producer, interval). Powers and energies are in per-unit
+    and costs in currency. Energies are rescaled so that self-discharge and inflows drop out.
 
     Attributes
     ----------
     load, low, high
-        Net demand without devices, and its bounds.
-    taken, given
-        What a unit of net demand above and below zero costs beside its price.
-    least, most
-        Of the store's net charging power, which is below zero where it discharges.
-    up, down
-        Energy that a unit of charging adds, and that one of discharging takes.
+        The net demand without devices, and the bounds of the net demand.
+    import_cost, export_cost
+        The contract's cost per unit of import and of export, in addition to the price.
+    power_min, power_max
+        The bounds of the net charging power, which is negative when discharging.
+    charge_gain, discharge_loss
+        The energy added per unit of charging power, and removed per unit of discharging power.
     charge_linear, charge_quadratic, discharge_linear, discharge_quadratic
     floor, ceiling
-        Of the stored energy at the end of each interval.
+        The bounds of the stored energy at the end of each interval.
     produce_low, produce_high, produce_linear, produce_quadratic
-        Of each variable that produces; quadratic costs are above zero.
+        The bounds and costs of each generation variable. Quadratic costs are positive.
     """
 
     load: Floats
     low: Floats
     high: Floats
-    taken: Floats
-    given: Floats
-    least: Floats
-    most: Floats
-    up: Floats
-    down: Floats
+    import_cost: Floats
+    export_cost: Floats
+    power_min: Floats
+    power_max: Floats
+    charge_gain: Floats
+    discharge_loss: Floats
     charge_linear: Floats
     charge_quadratic: Floats
     discharge_linear: Floats
@@ -66,52 +69,59 @@ class Stores(NamedTuple):
     produce_quadratic: Floats
 
 
-def _answer_stores(
-    own: Stores, price: Floats, penalty: Floats, target: Floats
+def _solve_storage(
+    stores: Stores, price: Floats, penalty: Floats, target: Floats
 ) -> tuple[Floats, Floats, NDArray[np.bool_]]:
-    """Answer prices near targets, (site, interval); penalties are above zero.
+    """Solve the proximal subproblems. Arguments are (site, interval), and penalties are positive.
 
     Returns
     -------
     (site, interval)
-        Net charging power of the store, per-unit.
+        The net charging power in per-unit.
     (site, interval)
-        What a unit of power is worth at the meter, currency.
+        The marginal value of power at the meter, in currency.
     (site,)
-        Whether there is an answer that keeps all bounds.
+        True where the site's subproblem is feasible.
     """
-    count, times = price.shape
-    power, value = np.zeros((count, times)), np.zeros((count, times))
-    is_found = np.ones(count) > 0
-    ramps = np.empty((2 + own.produce_low.shape[1], 3))
+    count, interval_count = price.shape
+    power, value = np.zeros((count, interval_count)), np.zeros((count, interval_count))
+    is_feasible = np.ones(count) > 0
+    ramps = np.empty((2 + stores.produce_low.shape[1], 3))
     supply = np.empty((2 * len(ramps), 2))
-    points, sizes = np.empty((times, 2 * len(supply) + 8, 4)), np.zeros(times, np.int64)
-    line = np.empty((times * (points.shape[1] + 2) + 2, 2))
-    merged, cuts = np.empty_like(line), np.empty((times, 2))
+    points, sizes = (
+        np.empty((interval_count, 2 * len(supply) + 8, 4)),
+        np.zeros(interval_count, np.int64),
+    )
+    line = np.empty((interval_count * (points.shape[1] + 2) + 2, 2))
+    merged, cuts = np.empty_like(line), np.empty((interval_count, 2))
     for i in range(count):
         length, line[0, 0], line[0, 1] = 1, 0.0, 0.0
-        for t in range(times):
-            corners = _supply(own, i, t, price[i, t], penalty[i, t], target[i, t], ramps, supply)
-            sizes[t] = _points(own, i, t, supply[:corners], points[t])
+        for t in range(interval_count):
+            corners = _supply_curve(
+                stores, i, t, price[i, t], penalty[i, t], target[i, t], ramps, supply
+            )
+            sizes[t] = _breakpoints(stores, i, t, supply[:corners], points[t])
             if not sizes[t]:
-                is_found[i] = False
+                is_feasible[i] = False
                 break
-            length = _sum(line[:length], points[t, : sizes[t]], merged)
-            length = _cut(merged[:length], own.floor[i, t], own.ceiling[i, t], line, cuts[t])
+            length = _add_functions(line[:length], points[t, : sizes[t]], merged)
+            length = _clip_function(
+                merged[:length], stores.floor[i, t], stores.ceiling[i, t], line, cuts[t]
+            )
             if not length:
-                is_found[i] = False
+                is_feasible[i] = False
                 break
-        if not is_found[i]:
+        if not is_feasible[i]:
             continue
-        worth = 0.0
-        for t in range(times - 1, -1, -1):
-            worth = min(max(worth, cuts[t, 0]), cuts[t, 1])
-            power[i, t], value[i, t] = _read(points[t, : sizes[t]], worth)
-    return power, value, is_found
+        energy_value = 0.0
+        for t in range(interval_count - 1, -1, -1):
+            energy_value = min(max(energy_value, cuts[t, 0]), cuts[t, 1])
+            power[i, t], value[i, t] = _evaluate(points[t, : sizes[t]], energy_value)
+    return power, value, is_feasible
 
 
-def _supply(
-    own: Stores,
+def _supply_curve(
+    stores: Stores,
     i: int,
     t: int,
     price: float,
@@ -120,36 +130,37 @@ def _supply(
     ramps: Floats,
     supply: Floats,
 ) -> int:
-    """Write what meter and producers leave for the store, (worth of power, power) by corner.
+    """Write the supply curve that the meter and the producers offer to the storage.
 
-    Each ramp adds power from a first worth on, by ``1 / slope`` a unit, up to its width.
+    Each corner is (marginal value of power, power). A ramp adds power from its starting value on,
+    at ``1 / slope`` per unit of value, up to its width. Returns the number of corners.
     """
-    low, high, used = own.low[i, t], own.high[i, t], 0
-    base = low - own.load[i, t]
+    low, high, used = stores.low[i, t], stores.high[i, t], 0
+    base = low - stores.load[i, t]
     level = price - penalty * target
     if low < 0.0 or high <= 0.0:
-        start = level - own.given[i, t] + penalty * low
+        start = level - stores.export_cost[i, t] + penalty * low
         ramps[used, 0], ramps[used, 1], ramps[used, 2] = start, penalty, min(high, 0.0) - low
         used += 1
     if high > 0.0:
         begin = max(low, 0.0)
-        start = level + own.taken[i, t] + penalty * begin
+        start = level + stores.import_cost[i, t] + penalty * begin
         ramps[used, 0], ramps[used, 1], ramps[used, 2] = start, penalty, high - begin
         used += 1
-    for j in range(own.produce_low.shape[1]):
-        least, slope = own.produce_low[i, j, t], own.produce_quadratic[i, j, t]
-        base += least
-        if own.produce_high[i, j, t] > least:
-            ramps[used, 0] = own.produce_linear[i, j, t] + slope * least
-            ramps[used, 1], ramps[used, 2] = slope, own.produce_high[i, j, t] - least
+    for j in range(stores.produce_low.shape[1]):
+        power_min, slope = stores.produce_low[i, j, t], stores.produce_quadratic[i, j, t]
+        base += power_min
+        if stores.produce_high[i, j, t] > power_min:
+            ramps[used, 0] = stores.produce_linear[i, j, t] + slope * power_min
+            ramps[used, 1], ramps[used, 2] = slope, stores.produce_high[i, j, t] - power_min
             used += 1
     for k in range(used):
         for end in range(2):  # Insert both ends of the ramp in order.
-            worth, place = ramps[k, 0] + end * ramps[k, 1] * ramps[k, 2], 2 * k + end
-            while place and supply[place - 1, 0] > worth:
-                supply[place, 0] = supply[place - 1, 0]
-                place -= 1
-            supply[place, 0] = worth
+            energy_value, index = ramps[k, 0] + end * ramps[k, 1] * ramps[k, 2], 2 * k + end
+            while index and supply[index - 1, 0] > energy_value:
+                supply[index, 0] = supply[index - 1, 0]
+                index -= 1
+            supply[index, 0] = energy_value
     for k in range(2 * used):
         total = base
         for j in range(used):
@@ -158,99 +169,107 @@ def _supply(
     return 2 * used
 
 
-def _points(own: Stores, i: int, t: int, supply: Floats, points: Floats) -> int:
-    """Write what an interval stores, by the worth of energy; return how many points, 0 = nothing.
+def _breakpoints(stores: Stores, i: int, t: int, supply: Floats, points: Floats) -> int:
+    """Write the breakpoints of an interval's stored energy as a function of its marginal value.
 
-    Between the points, powers and worths are linear.
+    Powers and values are linear between breakpoints. Returns their number, or 0 if the interval is
+    infeasible.
     """
-    least, most, size = own.least[i, t], own.most[i, t], 0
-    if supply[0, 1] > most + ROUNDING or supply[-1, 1] < least - ROUNDING:
+    power_min, power_max, size = stores.power_min[i, t], stores.power_max[i, t], 0
+    if supply[0, 1] > power_max + ROUNDING or supply[-1, 1] < power_min - ROUNDING:
         return 0
-    if least == most:
-        place = 0
-        while place < len(supply) - 1 and supply[place, 1] < most:
-            place += 1
-        value = _between(supply, place, most)
-        factor = own.up[i, t] if most > 0.0 else own.down[i, t]
-        points[0, WORTH], points[0, POWER] = 0.0, most
-        points[0, ENERGY], points[0, VALUE] = factor * most, value
+    if power_min == power_max:
+        index = 0
+        while index < len(supply) - 1 and supply[index, 1] < power_max:
+            index += 1
+        value = _interpolate_value(supply, index, power_max)
+        factor = stores.charge_gain[i, t] if power_max > 0.0 else stores.discharge_loss[i, t]
+        points[0, ENERGY_VALUE], points[0, POWER] = 0.0, power_max
+        points[0, ENERGY], points[0, POWER_VALUE] = factor * power_max, value
         return 1
     for k in range(len(supply)):
         if k:
-            for power in (least, 0.0, most):
-                if supply[k - 1, 1] < power < supply[k, 1] and least <= power <= most:
-                    size = _add(own, i, t, power, _between(supply, k, power), points, size)
-        if least - ROUNDING <= supply[k, 1] <= most + ROUNDING:
-            power = min(max(supply[k, 1], least), most)
-            size = _add(own, i, t, power, supply[k, 0], points, size)
+            for power in (power_min, 0.0, power_max):
+                if supply[k - 1, 1] < power < supply[k, 1] and power_min <= power <= power_max:
+                    size = _append_breakpoint(
+                        stores, i, t, power, _interpolate_value(supply, k, power), points, size
+                    )
+        if power_min - ROUNDING <= supply[k, 1] <= power_max + ROUNDING:
+            power = min(max(supply[k, 1], power_min), power_max)
+            size = _append_breakpoint(stores, i, t, power, supply[k, 0], points, size)
     return size
 
 
-def _between(supply: Floats, k: int, power: float) -> float:
-    """Return the worth of power at which the corners before and at k leave it."""
+def _interpolate_value(supply: Floats, k: int, power: float) -> float:
+    """Interpolate the marginal value of ``power`` between the corners ``k - 1`` and ``k``."""
     if k == 0 or supply[k, 1] == supply[k - 1, 1]:
         return float(supply[k, 0])
-    part = (power - supply[k - 1, 1]) / (supply[k, 1] - supply[k - 1, 1])
-    return float(supply[k - 1, 0] + min(part, 1.0) * (supply[k, 0] - supply[k - 1, 0]))
+    fraction = (power - supply[k - 1, 1]) / (supply[k, 1] - supply[k - 1, 1])
+    return float(supply[k - 1, 0] + min(fraction, 1.0) * (supply[k, 0] - supply[k - 1, 0]))
 
 
-def _add(own: Stores, i: int, t: int, power: float, value: float, points: Floats, size: int) -> int:
-    """Add the point where power is worth ``value``; two where the store changes its direction."""
+def _append_breakpoint(
+    stores: Stores, i: int, t: int, power: float, value: float, points: Floats, size: int
+) -> int:
+    """Append the breakpoint at ``power``, or two where the storage changes direction."""
     for is_charging in (False, True):
         if (power < 0.0 and is_charging) or (power > 0.0 and not is_charging):
             continue
         if is_charging:
-            if own.most[i, t] <= 0.0:
+            if stores.power_max[i, t] <= 0.0:
                 continue
-            cost = own.charge_linear[i, t] + own.charge_quadratic[i, t] * power
-            factor = own.up[i, t]
+            cost = stores.charge_linear[i, t] + stores.charge_quadratic[i, t] * power
+            factor = stores.charge_gain[i, t]
         else:
-            if own.least[i, t] >= 0.0:
+            if stores.power_min[i, t] >= 0.0:
                 continue
-            cost = own.discharge_quadratic[i, t] * power - own.discharge_linear[i, t]
-            factor = own.down[i, t]
-        worth = (value + cost) / factor
-        # Where power is worth so little that charging and discharging at once would pay, the
-        # charging branch begins below the end of the discharging branch. The latter gives way:
-        # the caller rejects every answer on it, whereas the charging branch has to stay exact.
+            cost = stores.discharge_quadratic[i, t] * power - stores.discharge_linear[i, t]
+            factor = stores.discharge_loss[i, t]
+        energy_value = (value + cost) / factor
+        # If the value of power is so low that simultaneous charging and discharging would pay, the
+        # charging branch begins below the end of the discharging branch. The discharging branch is
+        # then lowered, because the caller rejects every solution on it, whereas the charging branch
+        # has to stay exact.
         for earlier in range(size):
-            points[earlier, WORTH] = min(points[earlier, WORTH], worth)
-        points[size, WORTH], points[size, POWER] = worth, power
-        points[size, ENERGY], points[size, VALUE] = factor * power, value
+            points[earlier, ENERGY_VALUE] = min(points[earlier, ENERGY_VALUE], energy_value)
+        points[size, ENERGY_VALUE], points[size, POWER] = energy_value, power
+        points[size, ENERGY], points[size, POWER_VALUE] = factor * power, value
         size += 1
     return size
 
 
-def _sum(line: Floats, points: Floats, merged: Floats) -> int:
-    """Add two functions of the worth of energy, constant beyond their ends."""
+def _add_functions(line: Floats, points: Floats, merged: Floats) -> int:
+    """Add two piecewise linear functions that are constant beyond their end points."""
     i = j = size = 0
     while i < len(line) or j < len(points):
-        if j == len(points) or (i < len(line) and line[i, 0] <= points[j, WORTH]):
-            worth, total = line[i, 0], line[i, 1]
+        if j == len(points) or (i < len(line) and line[i, 0] <= points[j, ENERGY_VALUE]):
+            energy_value, total = line[i, 0], line[i, 1]
             if j == 0 or j == len(points):
                 total += points[max(j - 1, 0), ENERGY]
             else:
-                part = (worth - points[j - 1, WORTH]) / (points[j, WORTH] - points[j - 1, WORTH])
+                fraction = (energy_value - points[j - 1, ENERGY_VALUE]) / (
+                    points[j, ENERGY_VALUE] - points[j - 1, ENERGY_VALUE]
+                )
                 step = points[j, ENERGY] - points[j - 1, ENERGY]
-                total += points[j - 1, ENERGY] + part * step
+                total += points[j - 1, ENERGY] + fraction * step
             i += 1
         else:
-            worth, total = points[j, WORTH], points[j, ENERGY]
+            energy_value, total = points[j, ENERGY_VALUE], points[j, ENERGY]
             if i == 0 or i == len(line):
                 total += line[max(i - 1, 0), 1]
             else:
-                part = (worth - line[i - 1, 0]) / (line[i, 0] - line[i - 1, 0])
-                total += line[i - 1, 1] + part * (line[i, 1] - line[i - 1, 1])
+                fraction = (energy_value - line[i - 1, 0]) / (line[i, 0] - line[i - 1, 0])
+                total += line[i - 1, 1] + fraction * (line[i, 1] - line[i - 1, 1])
             j += 1
-        merged[size, 0], merged[size, 1] = worth, total
+        merged[size, 0], merged[size, 1] = energy_value, total
         size += 1
     return size
 
 
-def _cut(merged: Floats, floor: float, ceiling: float, line: Floats, cuts: Floats) -> int:
-    """Cut a function at the bounds of energy, and note the worths where that begins.
+def _clip_function(merged: Floats, floor: float, ceiling: float, line: Floats, cuts: Floats) -> int:
+    """Clip a function to the energy bounds, and record the marginal values where clipping begins.
 
-    Returns the number of points left, 0 where the bounds are out of reach.
+    Returns the number of remaining breakpoints, or 0 if the bounds cannot be reached.
     """
     last = len(merged) - 1
     if merged[last, 1] < floor - ROUNDING or merged[0, 1] > ceiling + ROUNDING:
@@ -260,14 +279,14 @@ def _cut(merged: Floats, floor: float, ceiling: float, line: Floats, cuts: Float
     for k in range(last + 1):
         energy = merged[k, 1]
         if k:
-            worth, before = merged[k - 1, 0], merged[k - 1, 1]
-            rise = merged[k, 0] - worth
+            energy_value, before = merged[k - 1, 0], merged[k - 1, 1]
+            rise = merged[k, 0] - energy_value
             if before < floor <= energy:
-                cuts[0] = worth + (floor - before) / (energy - before) * rise
+                cuts[0] = energy_value + (floor - before) / (energy - before) * rise
                 line[size, 0], line[size, 1] = cuts[0], floor
                 size += 1
             if before <= ceiling < energy:
-                cuts[1] = worth + (ceiling - before) / (energy - before) * rise
+                cuts[1] = energy_value + (ceiling - before) / (energy - before) * rise
                 line[size, 0], line[size, 1] = cuts[1], ceiling
                 size += 1
         if floor <= energy <= ceiling:
@@ -276,26 +295,38 @@ def _cut(merged: Floats, floor: float, ceiling: float, line: Floats, cuts: Float
     return size
 
 
-def _read(points: Floats, worth: float) -> tuple[float, float]:
-    """Return net charging power and the worth of power, where energy has this worth."""
+def _evaluate(points: Floats, energy_value: float) -> tuple[float, float]:
+    """Return the net charging power and the value of power at a marginal value of energy."""
     k = 0
-    while k < len(points) and points[k, WORTH] < worth:
+    while k < len(points) and points[k, ENERGY_VALUE] < energy_value:
         k += 1
     if k == 0 or k == len(points):
         k = max(k - 1, 0)
-        return float(points[k, POWER]), float(points[k, VALUE])
-    part = (worth - points[k - 1, WORTH]) / (points[k, WORTH] - points[k - 1, WORTH])
-    power = points[k - 1, POWER] + part * (points[k, POWER] - points[k - 1, POWER])
-    value = points[k - 1, VALUE] + part * (points[k, VALUE] - points[k - 1, VALUE])
+        return float(points[k, POWER]), float(points[k, POWER_VALUE])
+    fraction = (energy_value - points[k - 1, ENERGY_VALUE]) / (
+        points[k, ENERGY_VALUE] - points[k - 1, ENERGY_VALUE]
+    )
+    power = points[k - 1, POWER] + fraction * (points[k, POWER] - points[k - 1, POWER])
+    value = points[k - 1, POWER_VALUE] + fraction * (
+        points[k, POWER_VALUE] - points[k - 1, POWER_VALUE]
+    )
     return float(power), float(value)
 
 
-answer_stores = Kernel(
-    _answer_stores,
+solve_storage = Kernel(
+    _solve_storage,
     # The work grows with the square of the intervals; this admits four sites over 24 of them.
     is_small=lambda _, price, *__: price.size * price.shape[1] <= 2400,
     interpreted_calls=80,
-    helpers=(_supply, _points, _between, _add, _sum, _cut, _read),
+    helpers=(
+        _supply_curve,
+        _breakpoints,
+        _interpolate_value,
+        _append_breakpoint,
+        _add_functions,
+        _clip_function,
+        _evaluate,
+    ),
     helper_options={"_nrt": False},  # They create no arrays, and counting references is slow.
     nogil=True,
 )

@@ -1,4 +1,4 @@
-"""A formula for the traffic of scheme ``exchange``; these messages are sized but never sent.
+"""A traffic model of the scheme ``exchange``. Its messages are sized but never sent.
 
 See [coordination 10].
 """
@@ -10,10 +10,10 @@ from veilgrid.grid.day import Day
 
 
 class Offer(msgspec.Struct, frozen=True, tag=True):
-    """What the coordinator sends to a site: (interval,) arrays of float64.
+    """The prices and targets that the coordinator sends to a site, as (interval,) float64 arrays.
 
-    ``powers`` (interval,) are signed octets: to these powers of
-    :data:`veilgrid.coordination.anderson.BALANCE_FACTOR` the site's penalties are multiplied.
+    ``powers`` holds one signed byte per interval. The site's penalties are multiplied by
+    :data:`veilgrid.coordination.anderson.BALANCE_FACTOR` raised to these exponents.
     """
 
     iteration: int
@@ -25,7 +25,7 @@ class Offer(msgspec.Struct, frozen=True, tag=True):
 
 
 class DemandAnswer(msgspec.Struct, frozen=True, tag="Answer"):
-    """What a site sends back: (interval,) arrays of float64, and what its own devices cost."""
+    """A site's reply: its net demand as (interval,) float64 arrays, and its device cost."""
 
     iteration: int
     demand_p: bytes
@@ -34,7 +34,7 @@ class DemandAnswer(msgspec.Struct, frozen=True, tag="Answer"):
 
 
 class GapRequest(msgspec.Struct, frozen=True, tag="Check"):
-    """Asks a site how far its last answer is from its cheapest one at these prices alone."""
+    """A request for a site's optimality gap at these prices, without the proximal term."""
 
     iteration: int
     price_p: bytes
@@ -42,14 +42,14 @@ class GapRequest(msgspec.Struct, frozen=True, tag="Check"):
 
 
 class SiteGap(msgspec.Struct, frozen=True, tag=True):
-    """What a site would save by its cheapest answer, currency, >= 0; sums to the sites' gap."""
+    """A site's optimality gap in currency (>= 0): the saving of its best response."""
 
     iteration: int
     amount: float
 
 
 class EndOfRun(msgspec.Struct, frozen=True, tag="Close"):
-    """Ends a run. ``iteration`` names the receiver's answer that is in the plan, -1 = none."""
+    """The end of a run. ``iteration`` identifies the receiver's solution in the plan, or is -1."""
 
     iteration: int
     status: str
@@ -58,7 +58,7 @@ class EndOfRun(msgspec.Struct, frozen=True, tag="Close"):
 Message = Offer | DemandAnswer | GapRequest | SiteGap | EndOfRun
 
 
-def traffic(
+def estimate_traffic(
     day: Day,
     status: RunStatus,
     iterations: int,
@@ -71,31 +71,35 @@ def traffic(
     Parameters
     ----------
     day
-        What was planned.
+        The day that was planned.
     status
-        How it ended.
+        The final status of the run.
     iterations, checked
-        How many there were, and those whose plan was certified.
+        The number of iterations, and the iterations in which the optimality gap was checked.
     are_limits_absent
-        Then reactive parts stay empty.
+        True if the network has no limits, in which case reactive arrays are empty.
     """
-    part = bytes(8 * day.interval_count)
-    other = b"" if are_limits_absent else part
+    active = bytes(8 * day.interval_count)
+    reactive = b"" if are_limits_absent else active
     powers = bytes(day.interval_count)
     flexible, count = len(day.flexible), len(day.sites)
-    sent: list[tuple[int, Message]] = [(count - flexible, DemandAnswer(0, part, other, 0.0))]
+    messages: list[tuple[int, Message]] = [
+        (count - flexible, DemandAnswer(0, active, reactive, 0.0))
+    ]
     for iteration in range(1, iterations + 1):
-        if iteration > 1:  # First answers are to the tariff and need no offer.
-            sent.append((flexible, Offer(iteration, part, other, part, other, powers)))
-        sent.append((flexible, DemandAnswer(iteration, part, other, 0.0)))
+        if iteration > 1:  # The first iteration uses the public tariff and needs no offer.
+            messages.append(
+                (flexible, Offer(iteration, active, reactive, active, reactive, powers))
+            )
+        messages.append((flexible, DemandAnswer(iteration, active, reactive, 0.0)))
     for iteration in checked:
-        sent += [
-            (flexible, GapRequest(iteration, part, other)),
+        messages += [
+            (flexible, GapRequest(iteration, active, reactive)),
             (flexible, SiteGap(iteration, 0.0)),
         ]
-    sent.append((count - flexible, EndOfRun(0, status)))
-    sent.append((flexible, EndOfRun(iterations, status)))
+    messages.append((count - flexible, EndOfRun(0, status)))
+    messages.append((flexible, EndOfRun(iterations, status)))
     return (
-        sum(number for number, _ in sent),
-        sum(number * len(msgspec.msgpack.encode(message)) for number, message in sent),
+        sum(number for number, _ in messages),
+        sum(number * len(msgspec.msgpack.encode(message)) for number, message in messages),
     )

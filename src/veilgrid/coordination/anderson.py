@@ -1,7 +1,7 @@
-"""Anderson acceleration of a fixed-point map, from inner products alone.
+"""Anderson acceleration of a fixed-point iteration, and residual balancing of ADMM penalties.
 
-Only the Gram matrix of past residuals is needed to find the mixing weights, so sites can keep their
-parts of the state to themselves and add up inner products [Walker and Ni 2011].
+The mixing weights depend only on the Gram matrix of past residuals. Sites can therefore keep their
+parts of the state private and sum only inner products [Walker and Ni 2011].
 """
 
 from collections import deque
@@ -16,40 +16,43 @@ Flags = NDArray[np.bool_]
 Powers = NDArray[np.int8]
 
 BALANCE_FACTOR = 4.0
-"""By which a balance changes penalties at a time."""
+"""The factor by which one step of residual balancing changes a penalty."""
 
 STRETCH_MAX = 1024.0
-"""Longest stride through a drift, in plain steps."""
+"""The largest extrapolation along a drift, as a multiple of the plain step."""
 
 GROWTH_MAX = 2.0
-"""Growth of the residual that takes a mixing back."""
+"""An accelerated step is undone if the residual grows by more than this factor."""
 
 DRIFT_MIN = 0.8
-"""Mixed over plain residual from which the map drifts."""
+"""The iteration is drifting if the ratio of the mixed to the plain residual exceeds this value."""
 
 REACH_MAX = 20.0
-"""Longest way of a mixture from the plain step, in plain steps; in a drift the mixture is nearly
-undetermined and would jump anywhere."""
+"""The largest distance of the mixed iterate from the plain one, as a multiple of the plain step.
+
+During a drift the weights are nearly undetermined, and the iterate could jump anywhere.
+"""
 
 
 def guarded(length: float, drift: float, residual: float, stretch: float) -> tuple[float, float]:
-    """Return which share of the way to a mixture is gone, and the next stretch (1: no drift).
+    """Return the safeguarded step fraction and the next extrapolation factor (1 without drift).
 
-    ``length`` is that of the way; ``drift`` and ``residual`` those of the mixed and the plain step.
+    ``length`` is the distance from the plain to the mixed iterate. ``drift`` and ``residual`` are
+    the norms of the mixed and the plain residual.
     """
     reach = REACH_MAX * residual / length if length > REACH_MAX * residual else 1.0
     return reach, 1.0 if drift <= DRIFT_MIN * residual else min(2.0 * stretch, STRETCH_MAX)
 
 
 def mixing_weights(gram: Floats, regularisation: float = 1e-10) -> Floats:
-    """Return weights that sum to one and make the mixed residual small.
+    """Return the weights that sum to one and minimise the norm of the mixed residual.
 
     Parameters
     ----------
     gram : (past, past)
         Inner products of the residuals ``image - point``, newest last.
     regularisation : > 0
-        Relative to the mean squared residual; larger is more cautious.
+        The ridge term, relative to the mean squared residual. Larger values are more cautious.
 
     Returns
     -------
@@ -69,12 +72,14 @@ def mixing_weights(gram: Floats, regularisation: float = 1e-10) -> Floats:
 
 
 class Anderson:
-    """Accelerate ``point -> image``; the caller guards the step and calls :meth:`forget`.
+    """Anderson acceleration of ``point -> image``.
+
+    The caller safeguards the step and calls :meth:`forget`.
 
     Parameters
     ----------
     memory : >= 1
-        How many past pairs to mix; 1 = no acceleration.
+        The number of past pairs to mix. A value of 1 disables acceleration.
     """
 
     def __init__(self, memory: int, regularisation: float = 1e-10) -> None:
@@ -84,19 +89,19 @@ class Anderson:
         self._regularisation = regularisation
 
     def forget(self) -> None:
-        """Drop the past, after a jump or a failed step."""
+        """Clear the history, after a jump or a failed step."""
         self._images.clear()
         self._residuals.clear()
 
     def remember(self, point: Floats, image: Floats) -> None:
-        """Take a pair; arrays are flat."""
+        """Add a point and its image to the history. Both arrays are flat."""
         self._images.append(image)
         self._residuals.append(image - point)
 
     def mix(self) -> tuple[Floats, Floats]:
-        """Return the mixture of the remembered images, and that of the residuals.
+        """Return the weighted combinations of the stored images and of the stored residuals.
 
-        The mixed residual is nearly the shortest one that the past allows.
+        The mixed residual is close to the smallest one that the history can produce.
         """
         residuals = np.array(self._residuals)
         weights = mixing_weights(residuals @ residuals.T, self._regularisation)
@@ -104,51 +109,53 @@ class Anderson:
 
 
 class IntervalBalance:
-    """Change the penalties of single intervals while prices and targets move out of proportion.
+    """Residual balancing of the ADMM penalty, with one factor per interval.
 
-    Residual balancing [Boyd 2011, section 3.4.1], interval by interval, because they differ: where
-    storage can serve any of several intervals, targets move far and prices little, and where it
-    serves none, only the price moves. One penalty for both makes either crawl. What is judged are
-    sums of squares over all sites, in the metric, since it was judged last. Both questions are
-    whether a weighted difference of two such sums is positive: where the sums are shared among
-    parties, opening two signs an interval answers them.
+    See [Boyd 2011, section 3.4.1]. Intervals need different penalties: where storage can serve any
+    of several intervals, targets move far and prices little, and where it serves none, only the
+    price moves. A common penalty slows one of the two cases down. The test compares sums of squares
+    over all sites, weighted by the penalties and accumulated since the previous test. Each of its
+    two conditions is the sign of a weighted difference of these sums, so MPC parties need to reveal
+    only two signs per interval.
 
     Attributes
     ----------
     powers : (interval,), -:data:`POWER_MAX` to :data:`POWER_MAX`
-        Of :data:`BALANCE_FACTOR`, by which the penalties of all sites are multiplied.
+        The penalties of all sites are multiplied by :data:`BALANCE_FACTOR` to these powers.
     """
 
     JUDGED = (7, 13, 19, 25, 31, 37, 43, 61, 85, 109)
-    """Network steps after which it is judged."""
+    """The network steps after which the penalties are rebalanced."""
 
     STRIDES_FROM = 37
-    """Network step from which on movements during strides count: without an end, they are all."""
+    """From this network step on, extrapolated steps are counted too, since a drift that never ends
+    would otherwise leave nothing to measure.
+    """
 
     LOW, HIGH = 0.25, 4.0
-    """Price movement over target movement outside of which an interval's penalties change."""
+    """A penalty changes when the ratio of price movement to target movement leaves this range."""
 
     POWER_MAX = 2
 
     LEAST = 2.0**-40
-    """Times the highest tariff: less movement than this, in currency, does not count."""
+    """Movements below this multiple of the highest tariff are ignored."""
 
     def __init__(self, interval_count: int) -> None:
         self.powers: Powers = np.zeros(interval_count, np.int8)
 
     @property
     def stiffness(self) -> Floats:
-        """By which the penalties of all sites are multiplied, (interval,)."""
-        return stiffness_of(self.powers)
+        """The penalty scaling factor of each interval, (interval,)."""
+        return penalty_scaling_of(self.powers)
 
     @classmethod
     def excess(cls, price_moved: Floats, target_moved: Floats) -> tuple[Floats, Floats]:
-        """Return by how much prices, and targets, moved too far: positive where they did.
+        """Return the excess movement of prices and of targets, positive where it is too large.
 
         Parameters
         ----------
         price_moved, target_moved : (..., interval), >= 0
-            Sums of squares in the metric.
+            Sums of squares, weighted by the penalties.
         """
         return (
             price_moved - cls.HIGH**2 * target_moved,
@@ -156,49 +163,49 @@ class IntervalBalance:
         )
 
     def change(self, is_stiffer: Flags, is_softer: Flags) -> bool:
-        """Change the penalties of some intervals; return whether any changed.
+        """Raise or lower the penalties of some intervals, and return whether any changed.
 
         Parameters
         ----------
         is_stiffer, is_softer : (interval,)
-            Where prices, and where targets, moved too far.
+            The intervals in which prices, and in which targets, moved too far.
         """
         moved = self.powers + is_stiffer - (is_softer & ~is_stiffer)
-        before, self.powers = self.powers, bounded_powers(moved)
+        before, self.powers = self.powers, clip_exponents(moved)
         return bool((self.powers != before).any())
 
 
-def stiffness_of(powers: Powers) -> Floats:
-    """By which penalties are multiplied, (interval,), > 0."""
+def penalty_scaling_of(powers: Powers) -> Floats:
+    """Convert exponents to positive penalty scaling factors, (interval,)."""
     return np.asarray(BALANCE_FACTOR ** powers.astype(np.float64))
 
 
-def bounded_powers(powers: NDArray[np.integer]) -> Powers:
-    """Return powers, (interval,), within what a balance may reach."""
-    most = IntervalBalance.POWER_MAX
-    return np.asarray(np.clip(powers, -most, most), np.int8)
+def clip_exponents(powers: NDArray[np.integer]) -> Powers:
+    """Clip exponents, (interval,), to the range that residual balancing may use."""
+    limit = IntervalBalance.POWER_MAX
+    return np.asarray(np.clip(powers, -limit, limit), np.int8)
 
 
-def _length(values: Floats) -> float:
-    """Return the Euclidean norm; for so few numbers, threads of a library only cost time."""
+def _norm(values: Floats) -> float:
+    """Return the Euclidean norm without BLAS, whose threads only slow down arrays this small."""
     return float(np.sqrt(np.square(values).sum()))
 
 
 class GuardedAnderson:
-    """Anderson acceleration with a guard, and long strides where the map only drifts.
+    """Safeguarded Anderson acceleration, with extrapolation when the iteration drifts.
 
-    On problems with flat pieces (batteries without cost) splitting methods drift: part of the
-    residual stays the same vector while prices climb towards the next kink. Mixing cancels what
-    oscillates, and what it leaves is that drift: while the mixed residual is not much shorter
-    than the plain one, the step along it is doubled from mixing to mixing. A step that made the
-    residual grow is taken back to the plain step before it.
+    Splitting methods drift on problems with flat pieces, such as batteries without a cost: part of
+    the residual stays constant while prices climb towards the next kink. Mixing cancels the
+    oscillating part and leaves this drift. As long as the mixed residual is not much smaller than
+    the plain one, the step along it is doubled at every mixing. A step that increases the residual
+    is replaced by the preceding plain step.
 
     Parameters
     ----------
     memory : >= 1
-        Past pairs to mix; 1 = plain iteration.
+        The number of past pairs to mix. A value of 1 gives the plain iteration.
     interval : >= 1
-        Steps from one mixing to the next.
+        The number of steps between two mixings.
     """
 
     def __init__(self, memory: int, interval: int = 1) -> None:
@@ -210,24 +217,24 @@ class GuardedAnderson:
 
     @property
     def is_striding(self) -> bool:
-        """Whether the map drifts and steps along it are stretched."""
+        """True while the iteration drifts and steps are extrapolated."""
         return self._stretch > 1.0
 
     def forget(self) -> None:
-        """Drop the past: the map has changed."""
+        """Clear the history, because the fixed-point map has changed."""
         self._mixer.forget()
         self._plain, self._residual = None, np.inf
         self._stretch, self._step = 1.0, 0
 
     def mix(self, point: Floats, step: Floats, *, is_plain: bool = False) -> Floats:
-        """Return the next point after the plain step ``point -> point + step``; flat arrays.
+        """Return the next iterate after the plain step ``point -> point + step``. Arrays are flat.
 
-        ``is_plain`` = do not mix: near the optimum only residuals are left, which plain steps
-        reduce and mixing may not.
+        ``is_plain`` disables mixing. Near the optimum, plain steps reliably reduce the remaining
+        residual, whereas mixing may not.
         """
         if self._memory == 1:
             return point + step
-        residual = _length(step)
+        residual = _norm(step)
         plain, self._plain = self._plain, None
         if plain is not None and residual > GROWTH_MAX * self._residual:
             self._mixer.forget()
@@ -240,9 +247,7 @@ class GuardedAnderson:
             return image
         mixed, drift = self._mixer.mix()
         self._plain, self._residual = image, residual
-        reach, self._stretch = guarded(
-            _length(mixed - image), _length(drift), residual, self._stretch
-        )
+        reach, self._stretch = guarded(_norm(mixed - image), _norm(drift), residual, self._stretch)
         if reach < 1.0:
             mixed = image + reach * (mixed - image)
         return mixed + self._stretch * drift if self.is_striding else mixed

@@ -9,11 +9,11 @@ from numpy.typing import ArrayLike
 from scipy import sparse
 
 from veilgrid.coordination.integer_choices import (
-    bounded,
     choices_of,
+    energy_value_bound,
+    fix_site_decisions,
     is_broken,
     must_choose_before_bidding,
-    worth_of,
 )
 from veilgrid.coordination.outcome import Coordination, Progress, RunStatus
 from veilgrid.errors import Finding, InputError
@@ -27,126 +27,131 @@ from veilgrid.qp.problem import QuadraticProgram, Solution, SolveStatus
 from veilgrid.qp.solve import solve
 
 LIMIT_TOLERANCE = 1e-7
-"""A network row exceeded by less (per-unit) counts as kept while rows are generated."""
+"""Constraint generation ignores network violations below this value, in per-unit."""
 
 ROWS_PER_PASS = 6
-"""So many of the worst exceeded rows of an interval join the central problem in one pass."""
+"""The number of violated constraints per interval that one pass adds to the central problem."""
 
 SITES_AT_ONCE = 128
-"""Sites that plan alone are solved so many at a time: 10,000 at once take 8 GB."""
+"""The batch size for stand-alone problems. Solving 10,000 sites at once takes 8 GB."""
 
 SITES_PER_ROW = 20
-"""More join in a large network, one for so many sites: else passes grow with its feeders."""
+"""In a large network, a pass adds one constraint per this many sites, so that the number of passes
+does not grow with the number of feeders.
+"""
 
 
 def stack(sites: list[Site]) -> QuadraticProgram:
-    """Put sites side by side into one problem: own rows first, then one row per variable.
+    """Stack the problems of several sites into one block-diagonal quadratic program.
 
-    Raises nothing; the sites stay uncoupled.
+    The sites' constraints come first, followed by one bound row per variable.
     """
     empty = np.zeros(0)
 
-    def joined(attribute: str) -> Floats:
+    def concatenate_field(attribute: str) -> Floats:
         return np.concatenate([getattr(site, attribute) for site in sites] or [empty])
 
-    quadratic = joined("quadratic")
+    quadratic = concatenate_field("quadratic")
     blocks = sparse.block_diag([site.matrix for site in sites], format="csc") if sites else None
     width = len(quadratic)
     rows = blocks if blocks is not None else sparse.csc_matrix((0, 0))
     return QuadraticProgram(
         quadratic=sparse.diags(quadratic, format="csc"),
-        linear=joined("linear"),
+        linear=concatenate_field("linear"),
         matrix=sparse.csc_matrix(sparse.vstack([rows, sparse.identity(width)])),
-        lower=np.concatenate([joined("row_lower"), joined("lower")]),
-        upper=np.concatenate([joined("row_upper"), joined("upper")]),
+        lower=np.concatenate([concatenate_field("row_lower"), concatenate_field("lower")]),
+        upper=np.concatenate([concatenate_field("row_upper"), concatenate_field("upper")]),
     )
 
 
 def unstack(sites: list[Site], x: Floats) -> list[Floats]:
-    """Cut a stacked vector into one set-point vector a site."""
+    """Split a stacked vector into one set-point vector per site."""
     ends = np.cumsum([len(site.linear) for site in sites])
     return np.split(x[: ends[-1]] if len(ends) else x[:0], ends[:-1])
 
 
 def alone(day: Day) -> Coordination:
-    """Let every site meet its own demand at the substation's tariff; no flow between sites.
+    """Plan stand-alone operation, in which every site trades at the substation's tariff.
 
-    Network limits do not enter: nobody looks at the network. A site whose devices could not carry
-    out its part chooses anew by itself.
+    Network limits are ignored. A site whose relaxed solution violates an integer decision is solved
+    again as a mixed-integer problem.
     """
     starts = range(0, len(day.sites), SITES_AT_ONCE)
-    parts = [_alone(day, list(day.sites[start : start + SITES_AT_ONCE])) for start in starts]
+    parts = [
+        _solve_batch_alone(day, list(day.sites[start : start + SITES_AT_ONCE])) for start in starts
+    ]
     solutions, plans, prices = zip(*parts, strict=True)
-    failed = (one for one in solutions if one.status is not SolveStatus.OPTIMAL)
+    failed = (solution for solution in solutions if solution.status is not SolveStatus.OPTIMAL)
     setpoints = [x for plan in plans for x in plan]
-    return _coordination(day, next(failed, solutions[0]), setpoints, np.concatenate(prices))
+    return _to_coordination(day, next(failed, solutions[0]), setpoints, np.concatenate(prices))
 
 
-def _alone(day: Day, sites: list[Site]) -> tuple[Solution, list[Floats], Floats]:
-    """Solve some sites side by side; return their set-points and prices as well."""
+def _solve_batch_alone(day: Day, sites: list[Site]) -> tuple[Solution, list[Floats], Floats]:
+    """Solve a batch of stand-alone sites, and return the solution, set-points and prices."""
     count = day.interval_count
-    own = stack(sites)
+    stacked = stack(sites)
     inject = sparse.block_diag([site.inject_p for site in sites], format="csc")
     demand = np.concatenate([site.load_p for site in sites])
     identity = sparse.identity(len(demand))
-    wide = own.matrix.shape[1]
+    width = stacked.matrix.shape[1]
     contracts = 2 * len(demand)
     problem = QuadraticProgram(
-        quadratic=_widen(own.quadratic, contracts),
+        quadratic=_widen(stacked.quadratic, contracts),
         linear=np.concatenate(
-            [own.linear, np.tile(day.buy, len(sites)), -np.tile(day.sell, len(sites))]
+            [stacked.linear, np.tile(day.buy, len(sites)), -np.tile(day.sell, len(sites))]
         ),
         matrix=sparse.csc_matrix(
             sparse.bmat(
                 [
-                    [own.matrix, None, None],
+                    [stacked.matrix, None, None],
                     [inject, identity, -identity],
                     [None, identity, None],
                     [None, None, identity],
                 ]
             )
         ),
-        lower=np.concatenate([own.lower, demand, np.zeros(contracts)]),
-        upper=np.concatenate([own.upper, demand, np.full(contracts, np.inf)]),
+        lower=np.concatenate([stacked.lower, demand, np.zeros(contracts)]),
+        upper=np.concatenate([stacked.upper, demand, np.full(contracts, np.inf)]),
     )
     solution = solve(problem)
-    setpoints = unstack(sites, solution.x[:wide])
+    setpoints = unstack(sites, solution.x[:width])
     is_solved = solution.status is SolveStatus.OPTIMAL
     for index, (site, x) in enumerate(zip(sites, setpoints, strict=True)):
         if is_solved and is_broken(site, x):
             setpoints[index] = chosen_alone(day, site)
-    price = -solution.multipliers[len(own.lower) : len(own.lower) + len(demand)]
+    price = -solution.multipliers[len(stacked.lower) : len(stacked.lower) + len(demand)]
     return solution, setpoints, price.reshape(len(sites), count)
 
 
-def mixed_alone(day: Day, site: Site) -> MixedSolution:
-    """Solve one site's own problem at the tariff, with its devices' choices."""
-    own = Central(replace(day, sites=(site,)), Limits.of(day.network), stack([site]), [])
-    return solve_mixed(own.problem(), choices_of([site], 2 * day.interval_count))
+def solve_site_mixed_integer(day: Day, site: Site) -> MixedSolution:
+    """Solve one site's mixed-integer problem at the tariff."""
+    problem = Central(replace(day, sites=(site,)), Limits.of(day.network), stack([site]), [])
+    return solve_mixed(problem.problem(), choices_of([site], 2 * day.interval_count))
 
 
 def chosen_alone(day: Day, site: Site) -> Floats:
-    """Return the set-points that cost a site least at the tariff, its devices' choices kept."""
-    found = mixed_alone(day, site)
-    if not len(found.x):
+    """Return a site's optimal set-points at the tariff, respecting its integer decisions."""
+    solution = solve_site_mixed_integer(day, site)
+    if not len(solution.x):
         raise InputError([Finding(f"site {site.name}", "its devices cannot keep all their rules")])
-    return np.clip(found.x[: len(site.linear)], site.lower, site.upper)
+    return np.clip(solution.x[: len(site.linear)], site.lower, site.upper)
 
 
 def with_own_choices(day: Day, site: Site) -> Site:
-    """Let a site choose before anybody plans: what its devices would do alone becomes their bounds.
+    """Fix a site's integer decisions, before coordination, to those of stand-alone operation.
 
-    It needs its own problem and the public tariff only. Directions are bound where something may be
-    gained by both at once. What the site would do alone stands in ``uncontrolled`` then.
+    Only the site's problem and the public tariff are needed. The direction of a device is fixed
+    where flow in both directions at once could be profitable. The stand-alone set-points are stored
+    in ``uncontrolled``.
     """
     if not must_choose_before_bidding(site, day.sell):
         return site
     x = chosen_alone(day, site)
-    return replace(bounded(site, x, worth_of(site, day.sell)), uncontrolled=x)
+    return replace(fix_site_decisions(site, x, energy_value_bound(site, day.sell)), uncontrolled=x)
 
 
 def with_own_rule_choices(day: Day) -> Day:
-    """Let sites with minimum runs or grid rules choose by themselves, for a single convex run."""
+    """Fix the decisions of sites with minimum run times or grid rules, to get a convex problem."""
     sites = [
         with_own_choices(day, site) if site.min_runs or site.conditions else site
         for site in day.sites
@@ -158,7 +163,7 @@ def _widen(matrix: sparse.csc_matrix, extra: int) -> sparse.csc_matrix:
     return sparse.csc_matrix(sparse.block_diag([matrix, sparse.csc_matrix((extra, extra))]))
 
 
-def _coordination(
+def _to_coordination(
     day: Day,
     solution: Solution,
     setpoints: list[Floats],
@@ -181,7 +186,7 @@ def _coordination(
 
 
 class ActiveRow(NamedTuple):
-    """A network row that takes part in the central problem."""
+    """A network constraint that has been added to the central problem."""
 
     number: int
     interval: int
@@ -189,15 +194,15 @@ class ActiveRow(NamedTuple):
 
 @dataclass
 class Central:
-    """The central problem with the network rows found necessary so far.
+    """The central problem with the network constraints that have been generated so far.
 
-    :meth:`problem` leaves the choices of devices out, :meth:`mixed` makes them.
+    :meth:`problem` relaxes the integer decisions of devices, and :meth:`mixed` solves for them.
 
     Attributes
     ----------
     part
-        Where the day has only some of the network's sites: their buses, and the fixed net demands
-        of all others, (active or reactive, bus, interval).
+        If the day covers only some sites of the network: their buses, and the fixed net demands of
+        all other sites, (active or reactive, bus, interval).
     """
 
     day: Day
@@ -206,8 +211,8 @@ class Central:
     rows: list[ActiveRow]
     part: tuple[list[int], Floats] | None = None
 
-    def _of_all_buses(self, active: ArrayLike, reactive: ArrayLike) -> Floats:
-        """Put demands of the day's sites among the others': (active or reactive, bus, interval)."""
+    def _merge_demands(self, active: ArrayLike, reactive: ArrayLike) -> Floats:
+        """Merge the day's net demands with the fixed ones, (active or reactive, bus, interval)."""
         if self.part is None:
             return np.array([active, reactive])
         buses, demands = self.part[0], self.part[1].copy()
@@ -217,91 +222,93 @@ class Central:
     @cached_property
     def _loads(self) -> Floats:
         sites = self.day.sites
-        return self._of_all_buses([one.load_p for one in sites], [one.load_q for one in sites])
+        return self._merge_demands([site.load_p for site in sites], [site.load_q for site in sites])
 
     def problem(self) -> QuadraticProgram:
         day, count = self.day, self.day.interval_count
         sites = day.sites
-        wide = self.own.matrix.shape[1]
-        together = sparse.hstack([site.inject_p for site in sites])
+        width = self.own.matrix.shape[1]
+        injection = sparse.hstack([site.inject_p for site in sites])
         load = self._loads[0].sum(axis=0)
         network, bound = self._network_rows()
-        identity, blank = sparse.identity(count), sparse.csc_matrix((count, count))
+        identity, zeros = sparse.identity(count), sparse.csc_matrix((count, count))
         free = sparse.csc_matrix((self.own.matrix.shape[0], count))
         slack = sparse.csc_matrix((len(bound), count))
         matrix = sparse.bmat(
             [
                 [self.own.matrix, free, free],
-                [together, identity, -identity],
-                [sparse.csc_matrix((count, wide)), identity, blank],
-                [sparse.csc_matrix((count, wide)), blank, identity],
+                [injection, identity, -identity],
+                [sparse.csc_matrix((count, width)), identity, zeros],
+                [sparse.csc_matrix((count, width)), zeros, identity],
                 [network, slack, slack],
             ]
         )
-        never = np.full(len(bound), -np.inf)
-        zero, open_end = np.zeros(2 * count), np.full(2 * count, np.inf)
+        no_lower = np.full(len(bound), -np.inf)
+        zero, no_upper = np.zeros(2 * count), np.full(2 * count, np.inf)
         return QuadraticProgram(
             quadratic=_widen(self.own.quadratic, 2 * count),
             linear=np.concatenate([self.own.linear, day.buy, -day.sell]),
             matrix=sparse.csc_matrix(matrix),
-            lower=np.concatenate([self.own.lower, load, zero, never]),
-            upper=np.concatenate([self.own.upper, load, open_end, bound]),
+            lower=np.concatenate([self.own.lower, load, zero, no_lower]),
+            upper=np.concatenate([self.own.upper, load, no_upper, bound]),
         )
 
     def mixed(self, *, is_limited: bool = True) -> MixedSolution:
-        """Solve the problem and all devices' choices; variables are those of the sites, stacked.
+        """Solve the mixed-integer problem over the stacked variables of the sites.
 
-        ``is_limited`` says whether network rows join where they are exceeded.
+        If ``is_limited`` is true, violated network constraints are added until none remains.
         """
-        sites, further = self.day.sites, 2 * self.day.interval_count
-        choices = choices_of(sites, further)
+        sites, extra_count = self.day.sites, 2 * self.day.interval_count
+        choices = choices_of(sites, extra_count)
         while True:
-            found = solve_mixed(self.problem(), choices)
-            x = found.x[: max(len(found.x) - further, 0)]
+            solution = solve_mixed(self.problem(), choices)
+            x = solution.x[: max(len(solution.x) - extra_count, 0)]
             has_limits = is_limited and not self.limits.are_absent
             if not len(x) or not has_limits or not self.grow(unstack(list(sites), x)):
-                return found._replace(x=x)
+                return solution._replace(x=x)
 
     def _network_rows(self) -> tuple[sparse.csr_matrix, Floats]:
-        """Rows ``a_p . d + a_q . q <= bound`` on the sites' variables."""
-        wide = self.own.matrix.shape[1]
+        """Express the constraints ``a_p . d + a_q . q <= bound`` in the sites' variables."""
+        width = self.own.matrix.shape[1]
         if not self.rows:
-            return sparse.csr_matrix((0, wide)), np.zeros(0)
+            return sparse.csr_matrix((0, width)), np.zeros(0)
         sites, count = self.day.sites, self.day.interval_count
         load_p, load_q = self._loads
         buses = np.arange(len(sites)) if self.part is None else np.array(self.part[0])
-        # (bus, interval) flattened bus-major <- variables
+        # These matrices map variables to (bus, interval), flattened in bus-major order.
         inject_p = sparse.block_diag([site.inject_p for site in sites], format="csr")
         inject_q = sparse.block_diag([site.inject_q for site in sites], format="csr")
         bound = np.zeros(len(self.rows))
-        picks_p, picks_q, places, owners = [], [], [], []
+        coefficients_p, coefficients_q, columns, row_indices = [], [], [], []
         offsets = np.arange(len(sites)) * count
         for position, (number, interval) in enumerate(self.rows):
             active, reactive, limit = self.limits.row(number)
             limit -= self.limits.narrowing(number, interval)
             bound[position] = limit - active @ load_p[:, interval] - reactive @ load_q[:, interval]
             moved = np.flatnonzero((active[buses] != 0.0) | (reactive[buses] != 0.0))
-            picks_p.append(-active[buses[moved]])
-            picks_q.append(-reactive[buses[moved]])
-            places.append(offsets[moved] + interval)
-            owners.append(np.full(len(moved), position))
+            coefficients_p.append(-active[buses[moved]])
+            coefficients_q.append(-reactive[buses[moved]])
+            columns.append(offsets[moved] + interval)
+            row_indices.append(np.full(len(moved), position))
         shape = (len(self.rows), len(sites) * count)
-        where = (np.concatenate(owners), np.concatenate(places))
-        matrix = sparse.csr_matrix((np.concatenate(picks_p), where), shape=shape) @ inject_p
-        matrix += sparse.csr_matrix((np.concatenate(picks_q), where), shape=shape) @ inject_q
+        where = (np.concatenate(row_indices), np.concatenate(columns))
+        matrix = sparse.csr_matrix((np.concatenate(coefficients_p), where), shape=shape) @ inject_p
+        matrix += sparse.csr_matrix((np.concatenate(coefficients_q), where), shape=shape) @ inject_q
         matrix.eliminate_zeros()
         return matrix, bound
 
     def grow(self, setpoints: list[Floats]) -> bool:
-        """Add the worst exceeded rows of each interval; return whether any was added."""
-        state = flows(self.limits.tree, *self._of_all_buses(*self.day.demands(setpoints)))
+        """Add the most violated constraints of each interval, and return whether there were any."""
+        state = flows(self.limits.tree, *self._merge_demands(*self.day.demands(setpoints)))
         near = self.limits.near(state, -LIMIT_TOLERANCE)
         excess = self.limits.excess(Flows(*(part[:, near] for part in state)), near)
-        known, at_once = set(self.rows), max(ROWS_PER_PASS, len(setpoints) // SITES_PER_ROW)
+        known, batch_size = set(self.rows), max(ROWS_PER_PASS, len(setpoints) // SITES_PER_ROW)
         added = False
-        for interval, own in zip(near, excess.T, strict=True):
-            exceeded = np.flatnonzero(own > LIMIT_TOLERANCE)
-            for number in exceeded[np.argsort(own[exceeded], kind="stable")[::-1][:at_once]]:
+        for interval, violations in zip(near, excess.T, strict=True):
+            exceeded = np.flatnonzero(violations > LIMIT_TOLERANCE)
+            for number in exceeded[
+                np.argsort(violations[exceeded], kind="stable")[::-1][:batch_size]
+            ]:
                 row = ActiveRow(int(number), int(interval))
                 if row not in known:
                     self.rows.append(row)
@@ -310,9 +317,9 @@ class Central:
 
 
 def central(day: Day, limits: Limits) -> Coordination:
-    """Solve the whole day as one quadratic program; network rows join when they are exceeded.
+    """Solve the whole day as one quadratic program, generating network constraints as needed.
 
-    An infeasible day comes back without set-points, with the rows that no plan can meet.
+    For an infeasible day, the result has no set-points and lists the violated constraints.
     """
     sites = list(day.sites)
     problem = Central(day, limits, stack(sites), [])
@@ -322,8 +329,8 @@ def central(day: Day, limits: Limits) -> Coordination:
         solution = solve(program)
         setpoints = unstack(sites, solution.x)
         if solution.status is not SolveStatus.OPTIMAL:
-            nowhere = np.zeros((len(sites), count))
-            return _coordination(day, solution, [], nowhere, _least_violation(problem))
+            no_prices = np.zeros((len(sites), count))
+            return _to_coordination(day, solution, [], no_prices, _least_violation(problem))
         if limits.are_absent or not problem.grow(setpoints):
             break
     first = problem.own.matrix.shape[0]
@@ -336,11 +343,11 @@ def central(day: Day, limits: Limits) -> Coordination:
             active, reactive, _ = limits.row(number)
             price_p[:, interval] += shadow_price * active
             price_q[:, interval] += shadow_price * reactive
-    return _coordination(day, solution, setpoints, price_p, price_q=price_q)
+    return _to_coordination(day, solution, setpoints, price_p, price_q=price_q)
 
 
 def least_violation(day: Day, limits: Limits) -> tuple[tuple[int, int, float], ...]:
-    """Find the network rows that no plan can meet, with the least total violation.
+    """Find the network constraints that stay violated when total violation is minimised.
 
     Returns
     -------
@@ -350,7 +357,7 @@ def least_violation(day: Day, limits: Limits) -> tuple[tuple[int, int, float], .
     Raises
     ------
     InputError
-        The sites' own constraints contradict each other; each such site is a finding.
+        The constraints of a site are infeasible. Each such site is reported.
     """
     return _least_violation(Central(day, limits, stack(list(day.sites)), []))
 
@@ -361,26 +368,28 @@ def _least_violation(problem: Central) -> tuple[tuple[int, int, float], ...]:
         program = problem.problem()
         first = len(program.lower) - len(problem.rows)
         soft = np.zeros(len(program.lower))
-        for place, row in enumerate(problem.rows):
+        for position, row in enumerate(problem.rows):
             active, reactive, _ = problem.limits.row(row.number)
             largest = float(max(np.abs(active).max(), np.abs(reactive).max()))
-            soft[first + place] = 1.0 / largest if largest > 0.0 else 1.0
-        least = elastic(program, soft)
-        if least.is_hard_infeasible:
+            soft[first + position] = 1.0 / largest if largest > 0.0 else 1.0
+        relaxation = elastic(program, soft)
+        if relaxation.is_hard_infeasible:
             raise InputError(site_findings(sites, problem.day.network.base_mva))
-        if not problem.grow(unstack(sites, least.x)):
+        if not problem.grow(unstack(sites, relaxation.x)):
             break
     return tuple(
         (number, interval, float(amount))
-        for (number, interval), amount in zip(problem.rows, least.violation[first:], strict=True)
+        for (number, interval), amount in zip(
+            problem.rows, relaxation.violation[first:], strict=True
+        )
         if amount > LIMIT_TOLERANCE
     )
 
 
 def site_findings(sites: list[Site], base_mva: float | None = None) -> list[Finding]:
-    """Name each site whose own constraints contradict each other, and the rows that do.
+    """Return a validation error for each infeasible site, naming the conflicting constraints.
 
-    Amounts are in MW and MWh where the base is given, per-unit otherwise.
+    Amounts are in MW and MWh if the base power is given, and in per-unit otherwise.
     """
     findings = []
     for site in sites:
@@ -389,25 +398,27 @@ def site_findings(sites: list[Site], base_mva: float | None = None) -> list[Find
         program = stack([site])
         soft = np.zeros(len(program.lower))
         soft[: site.matrix.shape[0]] = 1.0
-        least = elastic(program, soft)
+        relaxation = elastic(program, soft)
         start = 0
-        for device, what, length in site.row_names:
-            missed = np.abs(least.violation[start : start + length])
-            worst = float(np.max(missed, initial=0.0))
+        for device, label, length in site.row_names:
+            violations = np.abs(relaxation.violation[start : start + length])
+            worst = float(np.max(violations, initial=0.0))
             if worst > 0.0:
-                unit = "MWh" if "energy" in what or "heat" in what else "MW"
-                short = (
+                unit = "MWh" if "energy" in label or "heat" in label else "MW"
+                shortfall = (
                     f"{worst:.6g} per-unit"
                     if base_mva is None
                     else f"{worst * base_mva:.6g} {unit}"
                 )
-                when = f" in interval {missed.argmax()}" if length == site.interval_count else ""
-                is_fuse = what.startswith("limit of phase")
+                interval_text = (
+                    f" in interval {violations.argmax()}" if length == site.interval_count else ""
+                )
+                is_fuse = label.startswith("limit of phase")
                 part = "fuse or import limit in contracts.csv" if is_fuse else f"device {device}"
                 findings.append(
                     Finding(
                         f"site {site.name}, {part}",
-                        f"{what} cannot be met: short by {short}{when}",
+                        f"{label} cannot be met: short by {shortfall}{interval_text}",
                         "plan with --best-effort to get as much as is possible",
                     )
                 )

@@ -1,13 +1,14 @@
 """The coordinator of exchange ADMM: its settings, penalties and iterates [model 4].
 
-Written as Douglas-Rachford splitting: the state is one array, the *state* of each flexible site and
-interval (net demand plus price over penalty). The network step turns states into targets and
-prices, the sites answer near their targets, and ``state += relaxation (answer - target)``. Prices
-come out of the network step, so they are always prices that this network can have, and the
-Lagrangian at them bounds the optimum from below (:mod:`veilgrid.coordination.optimality_gap`).
+The method is written as Douglas-Rachford splitting. The *state* of a flexible site in an interval
+is its net demand plus the price divided by the penalty. The network step projects states to targets
+and prices, the sites solve their proximal subproblems, and then
+``state += relaxation (solution - target)``. Since prices come from the network step, they are
+always dual feasible, and the Lagrangian at these prices is a lower bound on the optimum
+(:mod:`veilgrid.coordination.optimality_gap`).
 
-Sites without any choice are rigid: their penalty is infinite, which takes them out of the
-iteration; their prices still come from the network step.
+Sites without flexibility have an infinite penalty, which removes them from the iteration. Their
+prices still come from the network step.
 """
 
 from dataclasses import dataclass, replace
@@ -19,7 +20,7 @@ from veilgrid.coordination.anderson import (
     GuardedAnderson,
     IntervalBalance,
     Powers,
-    stiffness_of,
+    penalty_scaling_of,
 )
 from veilgrid.coordination.network_step import NetworkStep, NetworkTarget
 from veilgrid.coordination.site_step import SiteAnswer
@@ -28,20 +29,23 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 
-TIGHTENED = (4, 8, 16, 32, 64)
-"""Iterations at which the inner distance from limits is set anew."""
+TIGHTENING_ITERATIONS = (4, 8, 16, 32, 64)
+"""The iterations at which the constraint tightening margin is updated."""
 
-DEARER = 1.5
-"""Later it is set anew where it has come to cost so many times what it may."""
+BUDGET_OVERRUN_MAX = 1.5
+"""In later iterations, the margin is updated once its cost exceeds its budget by this factor."""
 
-SCALE_LEAST = 1e-3
-"""Part of all payments at the substation that costs count for at least, where they cancel."""
+SCALE_MIN = 1e-3
+"""The smallest cost scale, as a fraction of the absolute payments at the substation.
+
+It applies when costs and revenues cancel.
+"""
 
 
 class Balance(StrEnum):
-    """Of which penalties the movements of prices and targets are balanced together.
+    """The granularity of residual balancing.
 
-    Masked sites balance the day as a whole: workers would learn more from a factor an interval.
+    Masked sites balance the whole day, since a factor per interval would leak more to workers.
     """
 
     BY_INTERVAL = "interval"
@@ -51,32 +55,33 @@ class Balance(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExchangeSettings:
-    """How the exchange scheme runs. The defaults were measured, see docs/protocols/coordination.md.
+    """The settings of exchange ADMM. See docs/protocols/coordination.md for the tuning of defaults.
 
     Attributes
     ----------
     iteration_count_max : > 0
     gap_max : > 0
-        The run stops when the certified gap is below it.
+        The largest certified relative optimality gap at which the run stops.
     excess_max : > 0, per-unit
-        ... and no network row is exceeded by more,
+        The largest violation of a network constraint at which the run stops.
     apart_max : > 0, per-unit
-        ... and flows and squared voltages are no further from those that were agreed on.
+        The largest deviation of flows and squared voltages from their targets at which it stops.
     penalty : > 0
-        In units of the mean tariff over a site's own range of power.
+        The ADMM penalty, in units of the mean tariff divided by a site's power range.
     relaxation : in [1, 2)
     evenness : in [0, 1]
-        1 = the same penalty for all sites, 0 = inversely to each site's range of power.
+        With 1, all sites have the same penalty. With 0, it is inversely proportional to each site's
+        power range.
     memory : >= 1
-        Past iterations that Anderson acceleration mixes; 1 = none.
+        The number of past iterates in Anderson acceleration. A value of 1 disables it.
     mixing_interval : >= 1
-        Plain iterations from one mixing to the next.
+        The number of plain iterations between two accelerated ones.
     inner_share : in [0, 1)
-        Part of ``gap_max`` that may be spent on an inner distance from limits.
+        The fraction of ``gap_max`` that may be spent on tightening network constraints.
     balance
-        How penalties change on the way (:class:`IntervalBalance`).
+        The granularity at which penalties adapt (:class:`IntervalBalance`).
     shadow_price_max : > 0
-        Ceiling of a row's shadow price in units of the highest tariff.
+        The upper bound of a constraint's shadow price, in units of the highest tariff.
     """
 
     iteration_count_max: int = 200
@@ -95,16 +100,16 @@ class ExchangeSettings:
 
 @dataclass(frozen=True, kw_only=True)
 class ExchangeState:
-    """Where a run stopped, to start the next day from.
+    """The targets and prices of an iteration, which can also warm-start the next day.
 
     Attributes
     ----------
     target_p, target_q, price_p, price_q : (flexible site, interval)
     powers : (interval,), None = all zero
-        Of :data:`BALANCE_FACTOR`, by which penalties are multiplied from here on. Another day
-        begins without: what is out of balance differs too much.
+        The exponents of :data:`BALANCE_FACTOR` that scale the penalties from now on. They are not
+        carried over to another day, whose imbalances differ too much.
     members
-        Names of the sites; empty = in the order of the day that is planned.
+        The names of the sites. If empty, rows follow the order of the day being planned.
     """
 
     target_p: Floats
@@ -116,52 +121,52 @@ class ExchangeState:
 
     @property
     def stiffness(self) -> Floats:
-        """By which penalties are multiplied from here on, (interval,)."""
+        """The penalty scaling factors that apply from now on, (interval,)."""
         if self.powers is None:
             return np.ones(self.target_p.shape[1])
-        return stiffness_of(self.powers)
+        return penalty_scaling_of(self.powers)
 
-    def without(self, place: int) -> "ExchangeState":
+    def without(self, index: int) -> "ExchangeState":
         """Return the targets and prices of all sites but one."""
         return ExchangeState(
-            target_p=np.delete(self.target_p, place, axis=0),
-            target_q=np.delete(self.target_q, place, axis=0),
-            price_p=np.delete(self.price_p, place, axis=0),
-            price_q=np.delete(self.price_q, place, axis=0),
+            target_p=np.delete(self.target_p, index, axis=0),
+            target_q=np.delete(self.target_q, index, axis=0),
+            price_p=np.delete(self.price_p, index, axis=0),
+            price_q=np.delete(self.price_q, index, axis=0),
         )
 
     def fitted(self, opening: "ExchangeState") -> "ExchangeState | None":
-        """Take over what fits another day: ``None`` if nothing does.
+        """Adapt this state to another day, or return ``None`` if no site or horizon matches.
 
         Parameters
         ----------
         opening
-            Of the other day: its first answers to the tariff. Sites that are flexible only there
-            start from it.
+            The other day's initial state, from its sites' responses to the tariff. Sites that were
+            not flexible before start from it.
         """
-        place = {name: row for row, name in enumerate(self.members)}
-        known = [row for row, name in enumerate(opening.members) if name in place]
+        row_of = {name: row for row, name in enumerate(self.members)}
+        known = [row for row, name in enumerate(opening.members) if name in row_of]
         if not known or self.target_p.shape[1:] != opening.target_p.shape[1:]:
             return None
-        rows = [place[opening.members[row]] for row in known]
+        rows = [row_of[opening.members[row]] for row in known]
 
-        def merged(old: Floats, new: Floats) -> Floats:
-            both = new.copy()
-            both[known] = old[rows]
-            return both
+        def merge(old: Floats, new: Floats) -> Floats:
+            values = new.copy()
+            values[known] = old[rows]
+            return values
 
         return ExchangeState(
-            target_p=merged(self.target_p, opening.target_p),
-            target_q=merged(self.target_q, opening.target_q),
-            price_p=merged(self.price_p, opening.price_p),
-            price_q=merged(self.price_q, opening.price_q),
+            target_p=merge(self.target_p, opening.target_p),
+            target_q=merge(self.target_q, opening.target_q),
+            price_p=merge(self.price_p, opening.price_p),
+            price_q=merge(self.price_q, opening.price_q),
             members=opening.members,
         )
 
 
 @dataclass(frozen=True, kw_only=True)
 class Metric:
-    """Penalties of the flexible sites.
+    """The ADMM penalties of the flexible sites.
 
     Attributes
     ----------
@@ -174,10 +179,10 @@ class Metric:
 
     @classmethod
     def of(cls, day: Day, limits: Limits, penalty: float, evenness: float) -> "Metric":
-        """Scale penalties by the tariff and by each site's range of power.
+        """Scale the penalties by the tariff and by each site's power range.
 
-        A site with twice the range may move twice as far for the same price; that makes the
-        iteration independent of currency and base.
+        A site with twice the range may move twice as far for the same price. This makes the
+        iteration independent of the currency and the base power.
         """
         ranges = np.array(
             [
@@ -187,30 +192,30 @@ class Metric:
         )
         price = float(np.mean(np.maximum(np.abs(day.buy), np.abs(day.sell)))) or 1.0
         widest = float(ranges.max(initial=0.0)) or 1.0
-        own = np.maximum(ranges, 0.05 * widest)
-        middle = float(np.median(own)) if len(own) else 1.0
-        active = penalty * price / (own ** (1.0 - evenness) * middle**evenness)
+        power_ranges = np.maximum(ranges, 0.05 * widest)
+        median_range = float(np.median(power_ranges)) if len(power_ranges) else 1.0
+        active = penalty * price / (power_ranges ** (1.0 - evenness) * median_range**evenness)
         return cls(active=active, reactive=np.zeros_like(active) if limits.are_absent else active)
 
-    def without(self, place: int) -> "Metric":
-        """Leave out one of the sites."""
+    def without(self, index: int) -> "Metric":
+        """Return the penalties of all sites but one."""
         return Metric(
-            active=np.delete(self.active, place), reactive=np.delete(self.reactive, place)
+            active=np.delete(self.active, index), reactive=np.delete(self.reactive, index)
         )
 
 
 @dataclass(frozen=True, kw_only=True)
 class KnownDay:
-    """What a coordinator knows of a day: no site's own problem is among it.
+    """The coordinator's view of a day, which contains no site's private problem.
 
     Attributes
     ----------
     members
-        Buses of the sites with a choice.
+        The buses of the flexible sites.
     names
-        Of all sites.
+        The names of all sites.
     buy, sell : (interval,)
-        Tariff, currency per per-unit and interval.
+        The tariff in currency per per-unit and interval.
     """
 
     members: tuple[int, ...]
@@ -220,45 +225,47 @@ class KnownDay:
 
     @classmethod
     def of(cls, day: Day) -> "KnownDay":
-        """Take them from a day."""
+        """Extract the coordinator's view from a day."""
         names = tuple(str(site.name) for site in day.sites)
         return cls(members=tuple(day.flexible), names=names, buy=day.buy, sell=day.sell)
 
 
 def shadow_price_ceiling(settings: ExchangeSettings, day: "Day | KnownDay") -> float:
-    """Return the largest shadow price of a row, currency.
+    """Return the upper bound of a constraint's shadow price, in currency.
 
-    Where energy costs nothing to buy, it is measured by what it sells for, or by one: limits have
-    to be worth something.
+    If the buying price is zero, the selling price or else one sets the scale, since the bound has
+    to be positive.
     """
     highest = float(np.max(np.abs(day.buy))) or float(np.max(np.abs(day.sell))) or 1.0
     return settings.shadow_price_max * highest
 
 
-def is_tightened(iteration: int, inner_cost: float, budget: float) -> bool:
-    """Whether the inner distance is set anew: at given iterations, then where it has become dear.
+def is_tightening_due(iteration: int, inner_cost: float, budget: float) -> bool:
+    """Return whether to update the tightening margin: on schedule, or later if it costs too much.
 
-    Shadow prices of rows swing in between, and each change costs iterations.
+    Updates are rare because shadow prices oscillate and every change costs iterations.
     """
-    is_dear = iteration > TIGHTENED[-1] and inner_cost > DEARER * budget
-    return iteration in TIGHTENED or is_dear
+    is_over_budget = (
+        iteration > TIGHTENING_ITERATIONS[-1] and inner_cost > BUDGET_OVERRUN_MAX * budget
+    )
+    return iteration in TIGHTENING_ITERATIONS or is_over_budget
 
 
 def _inverse(penalty: Floats) -> Floats:
-    """One over penalties where there are any."""
+    """Return the reciprocals of positive penalties, and zero elsewhere."""
     return np.divide(1.0, penalty, out=np.zeros_like(penalty), where=penalty > 0.0)
 
 
-def _spread(values: Floats, members: list[int], count: int) -> Floats:
-    wide = np.zeros((count, *values.shape[1:]))
-    wide[members] = values
-    return wide
+def _scatter(values: Floats, members: list[int], count: int) -> Floats:
+    padded = np.zeros((count, *values.shape[1:]))
+    padded[members] = values
+    return padded
 
 
 class Coordinator:
-    """The coordinator's half: keeps the states, asks for answers, certifies.
+    """The coordinator's side of ADMM, which holds the states and performs the network step.
 
-    Pure arrays; :meth:`offer` and :meth:`take` alternate.
+    It does no I/O. Calls of :meth:`offer` and :meth:`take` alternate.
     """
 
     def __init__(
@@ -275,11 +282,11 @@ class Coordinator:
             limits,
             terms.buy,
             terms.sell,
-            _spread(_inverse(metric.active), self.members, self._count),
-            _spread(_inverse(metric.reactive), self.members, self._count),
+            _scatter(_inverse(metric.active), self.members, self._count),
+            _scatter(_inverse(metric.reactive), self.members, self._count),
             shadow_price_ceiling(settings, terms),
         )
-        self._stiffen()
+        self._apply_penalty_scaling()
         self._has_reactive = bool((metric.reactive > 0.0).any())
         self._mixer = GuardedAnderson(settings.memory, settings.mixing_interval)
         self._state_p = np.zeros((self._count, interval_count))
@@ -290,62 +297,62 @@ class Coordinator:
         self.primal = self.dual = np.inf
 
     def without(self, bus: int) -> "Coordinator":
-        """Return one that has not begun, and for which a member has no choice."""
+        """Return a new, unstarted coordinator that treats the site at ``bus`` as inflexible."""
         terms = replace(self._terms, members=tuple(i for i in self.members if i != bus))
         metric = self.metric.without(self.members.index(bus))
         other = Coordinator(terms, self._limits, metric, self.settings)
         other.network.announced = self.network.announced
         return other
 
-    def _stiffen(self) -> None:
-        """Take up the penalties that are due from here on."""
+    def _apply_penalty_scaling(self) -> None:
+        """Apply the current penalty scaling factors."""
         stiffness = self._balance.stiffness
-        own = np.concatenate([self.metric.active, self.metric.reactive])[:, np.newaxis]
-        self._weight = np.sqrt(own * stiffness)
+        penalties = np.concatenate([self.metric.active, self.metric.reactive])[:, np.newaxis]
+        self._weight = np.sqrt(penalties * stiffness)
         self.network.stiffen(stiffness)
 
     @property
     def result(self) -> NetworkTarget:
-        """The last network step's result."""
+        """The result of the last network step."""
         invariant(self._target is not None, "an offer was made before its result is asked for")
         return self._target  # type: ignore[return-value]
 
     def declare(self, demand_p: Floats, demand_q: Floats) -> None:
-        """Take the net demands (bus, interval) of rigid sites; flexible rows are ignored."""
+        """Set the net demands (bus, interval) of inflexible sites. Other rows are ignored."""
         self._state_p, self._state_q = demand_p.copy(), demand_q.copy()
 
     def start(self, state: ExchangeState) -> None:
-        """Begin from targets and prices of the flexible sites."""
+        """Initialise the states from the targets and prices of the flexible sites."""
         self._opening = replace(state, members=self._names)
-        self._state(state)
+        self._set_state(state)
 
     def resume(self, last: ExchangeState) -> ExchangeState | None:
-        """Go over from the first answers to where the last day ended, if that fits.
+        """Warm-start from the previous day's final state, if it matches this day.
 
-        The first answers to the tariff are certified like any others before: a day that they
-        solve needs no start from the last one.
+        The responses to the tariff are checked for optimality first, since a day that they already
+        solve needs no warm start.
 
         Parameters
         ----------
         last
-            The last day's offer when it ended.
+            The final targets and prices of the previous day.
 
         Returns
         -------
         ExchangeState
-            Targets and prices for the flexible sites, or ``None``: the run goes on as begun.
+            Targets and prices for the flexible sites, or ``None`` if the run continues unchanged.
         """
         invariant(self._opening is not None, "a run is begun before it is resumed")
         state = last.fitted(self._opening)  # type: ignore[arg-type]
         if state is None:
             return None
-        self._state(state)
+        self._set_state(state)
         self._mixer.forget()
         self._target = None
         return self.offer()
 
-    def _state(self, state: ExchangeState) -> None:
-        """Set the states that have these targets and prices."""
+    def _set_state(self, state: ExchangeState) -> None:
+        """Set the states that correspond to these targets and prices."""
         members, metric, stiffness = self.members, self.metric, self._balance.stiffness
         penalty = metric.active[:, np.newaxis] * stiffness
         self._state_p[members] = state.target_p + state.price_p / penalty
@@ -354,42 +361,42 @@ class Coordinator:
             self._state_q[members] = state.target_q + state.price_q / penalty
 
     def offer(self) -> ExchangeState:
-        """Do the network step; return targets and prices for the flexible sites."""
+        """Perform the network step, and return targets and prices for the flexible sites."""
         previous = self._target
         self._offers += 1
         if previous is not None:
             self._tighten(previous)
-        self._target = found = self.network.project(self._state_p, self._state_q)
-        is_changed = previous is not None and self._compare(previous, found)
+        self._target = current = self.network.project(self._state_p, self._state_q)
+        is_changed = previous is not None and self._measure_step(previous, current)
         members = self.members
-        offered = ExchangeState(
-            target_p=found.target_p[members],
-            target_q=found.target_q[members],
-            price_p=found.price_p[members],
-            price_q=found.price_q[members],
+        next_offer = ExchangeState(
+            target_p=current.target_p[members],
+            target_q=current.target_q[members],
+            price_p=current.price_p[members],
+            price_q=current.price_q[members],
             powers=self._balance.powers,
             members=self._names,
         )
         if is_changed:
-            # The same targets and prices come out of other states under other penalties.
-            self._stiffen()
-            self._state(offered)
+            # With new penalties, the same targets and prices correspond to different states.
+            self._apply_penalty_scaling()
+            self._set_state(next_offer)
             self._mixer.forget()
-        return offered
+        return next_offer
 
     def _tighten(self, previous: NetworkTarget) -> None:
-        """Set the distance kept from limits where that is due."""
+        """Update the constraint tightening margin if an update is due."""
         paid = previous.price * previous.target_p.sum(axis=0)
         bought = float(paid.sum())
-        # The gap is relative to the whole cost; a distance that is smaller still takes fewer steps.
+        # The gap is relative to the total cost, but an even smaller margin needs fewer iterations.
         scale = min(abs(bought), abs(self._own_cost + bought))
-        scale = max(scale, SCALE_LEAST * float(np.abs(paid).sum()))
+        scale = max(scale, SCALE_MIN * float(np.abs(paid).sum()))
         budget = self.settings.inner_share * self.settings.gap_max * scale
-        if is_tightened(self._offers, self.network.inner_cost, budget):
+        if is_tightening_due(self._offers, self.network.inner_cost, budget):
             self.network.tighten(budget)
 
-    def _compare(self, previous: NetworkTarget, found: NetworkTarget) -> bool:
-        """Measure what a step changed; return whether penalties change by it."""
+    def _measure_step(self, previous: NetworkTarget, current: NetworkTarget) -> bool:
+        """Update the dual residual, rebalance the penalties, and return whether they changed."""
         members = self.members
 
         def moved(before: Floats, after: Floats) -> Floats:
@@ -397,56 +404,56 @@ class Coordinator:
 
         target = np.concatenate(
             [
-                moved(previous.target_p, found.target_p),
-                moved(previous.target_q, found.target_q),
+                moved(previous.target_p, current.target_p),
+                moved(previous.target_q, current.target_q),
             ]
         )
         self.dual = float(np.max(np.abs(self._weight**2 * target), initial=0.0))
         if self.settings.balance == Balance.NONE:
             return False
         price = np.concatenate(
-            [moved(previous.price_p, found.price_p), moved(previous.price_q, found.price_q)]
+            [moved(previous.price_p, current.price_p), moved(previous.price_q, current.price_q)]
         )
         ratio = np.divide(price, self._weight, out=price, where=self._weight > 0.0)
-        return self._judge(ratio, self._weight * target)
+        return self._rebalance(ratio, self._weight * target)
 
-    def _judge(self, price: Floats, target: Floats) -> bool:
-        """Add up what a step changed, in the metric; now and then change penalties by it."""
+    def _rebalance(self, price: Floats, target: Floats) -> bool:
+        """Accumulate the weighted movements of a step, and rebalance the penalties on schedule."""
         if self._offers in IntervalBalance.JUDGED:
-            least = IntervalBalance.LEAST * float(np.max(np.abs(self.network.buy)))
+            threshold = IntervalBalance.LEAST * float(np.max(np.abs(self.network.buy)))
             moved = self._moved
             if self.settings.balance == Balance.BY_DAY:
                 moved = np.broadcast_to(moved.sum(axis=1, keepdims=True), moved.shape)
             stiffer, softer = IntervalBalance.excess(*moved)
             self._moved = np.zeros_like(self._moved)
-            return self._balance.change(stiffer > least, softer > least)
+            return self._balance.change(stiffer > threshold, softer > threshold)
         if not self._mixer.is_striding or self._offers > IntervalBalance.STRIDES_FROM:
             self._moved += [(price**2).sum(axis=0), (target**2).sum(axis=0)]
         return False
 
     def take(self, answer: SiteAnswer, own_cost: float = 0.0, *, is_plain: bool = False) -> None:
-        """Move the states by what the sites answered to the last offer.
+        """Update the states with the sites' solutions for the last targets and prices.
 
         Parameters
         ----------
         answer
-            Of the sites with a choice.
+            The solutions of the flexible sites.
         own_cost
-            What the answers cost at the sites, currency, as far as that is known.
+            The device cost of these solutions in currency, if it is known.
         is_plain
-            Without acceleration.
+            If true, acceleration is skipped.
         """
         self._own_cost = own_cost
         target = self.result
         members = self.members
-        off_p = answer.demand_p - target.target_p[members]
-        off_q = answer.demand_q - target.target_q[members]
+        residual_p = answer.demand_p - target.target_p[members]
+        residual_q = answer.demand_q - target.target_q[members]
         if not self._has_reactive:
-            off_q = np.zeros_like(off_q)
-        self.primal = float(np.max(np.abs(np.concatenate([off_p, off_q])), initial=0.0))
+            residual_q = np.zeros_like(residual_q)
+        self.primal = float(np.max(np.abs(np.concatenate([residual_p, residual_q])), initial=0.0))
         count = len(members)
         state = np.concatenate([self._state_p[members], self._state_q[members]])
-        moved = self._weight * np.concatenate([off_p, off_q]) * self.settings.relaxation
+        moved = self._weight * np.concatenate([residual_p, residual_q]) * self.settings.relaxation
         mixed = self._mixer.mix(
             (self._weight * state).ravel(), moved.ravel(), is_plain=is_plain
         ).reshape(state.shape)

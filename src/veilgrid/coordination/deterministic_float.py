@@ -1,9 +1,9 @@
 """Floating-point operations whose results are bit-identical on every processor [sealed 2].
 
-Parties hold shares of one polynomial only if their public matrices are equal. IEEE 754 fixes the
-result of ``+ - * /`` and of rounding; what differs between processors is the order in which
-libraries add up, fused products, and functions like the cosine. So everything that parties have to
-agree on is computed here: element by element, sums from the first summand to the last.
+Parties hold shares of the same polynomial only if their public matrices are equal. IEEE 754 fixes
+the results of ``+ - * /`` and of rounding, but processors and libraries differ in summation order,
+in fused multiply-add and in functions such as the cosine. Every value on which parties must agree
+is therefore computed here, element by element and with sums taken from left to right.
 """
 
 import math
@@ -16,16 +16,16 @@ from veilgrid.grid.network import Floats, Integers
 
 _LN2_HIGH: Final = 0.6931471803691238
 _LN2_LOW: Final = 1.9082149292705877e-10
-"""Together the logarithm of two; the first half has so few digits that its multiples are exact."""
+"""The two parts of ln 2. The high part has so few digits that its integer multiples are exact."""
 _ROOT_HALF: Final = 0.7071067811865476
 _TERMS: Final = 14
 
-ROUNDED: Final = 2.0**30
-"""Cosines are rounded to one in so many: none lies near the middle between two steps."""
+COSINE_SCALE: Final = 2.0**30
+"""Cosines are rounded to multiples of the inverse of this number. None lies near a rounding tie."""
 
 
 def added(values: Floats) -> Floats:
-    """Add up along the last axis, from the first element to the last."""
+    """Sum along the last axis, strictly from left to right."""
     if not values.shape[-1]:
         return np.zeros(values.shape[:-1])
     return np.asarray(np.add.accumulate(values, axis=-1)[..., -1], dtype=np.float64)
@@ -34,49 +34,53 @@ def added(values: Floats) -> Floats:
 def matmul(left: Floats, right: Floats) -> Floats:
     """Multiply a matrix (row, inner) with another one (inner, column)."""
     out = np.zeros((len(left), right.shape[1]))
-    for own, row in zip(out, left, strict=True):
-        used = np.flatnonzero(row)  # A row of a network is about one feeder of many.
-        own[:] = added(row[used] * right[used].T)
+    for out_row, row in zip(out, left, strict=True):
+        used = np.flatnonzero(row)  # A network row is sparse, since it covers one of many feeders.
+        out_row[:] = added(row[used] * right[used].T)
     return out
 
 
 def inverse(matrix: Floats) -> Floats:
-    """Invert a small positive definite matrix by Gauss and Jordan."""
+    """Invert a small positive definite matrix by Gauss-Jordan elimination."""
     size = len(matrix)
-    both = np.hstack([matrix, np.eye(size)])
-    for place in range(size):
-        both[place] = both[place] / both[place, place]
-        others = np.arange(size) != place
-        both[others] = both[others] - both[others, place, np.newaxis] * both[place]
-    return np.asarray(both[:, size:], dtype=np.float64)
+    augmented = np.hstack([matrix, np.eye(size)])
+    for pivot in range(size):
+        augmented[pivot] = augmented[pivot] / augmented[pivot, pivot]
+        others = np.arange(size) != pivot
+        augmented[others] = (
+            augmented[others] - augmented[others, pivot, np.newaxis] * augmented[pivot]
+        )
+    return np.asarray(augmented[:, size:], dtype=np.float64)
 
 
-def shared_impedance(parent: Integers, order: Integers, members: Floats, own: Floats) -> Floats:
+def shared_impedance(
+    parent: Integers, order: Integers, members: Floats, impedance: Floats
+) -> Floats:
     """Return twice the impedance that two buses' paths to the substation share, (bus, bus).
 
     Parameters
     ----------
     parent, order : (bus,)
-        Of the tree.
+        The parent of each bus and the breadth-first order of the tree.
     members : (branch, bus)
-        One where the bus lies behind the branch.
-    own : (branch,), per-unit
+        One where the bus lies downstream of the branch, and zero elsewhere.
+    impedance : (branch,), per-unit
         Resistances or reactances.
     """
     out = np.zeros_like(members)
     for bus in order[1:].tolist():
-        out[bus] = out[int(parent[bus])] + 2.0 * own[bus] * members[bus]
+        out[bus] = out[int(parent[bus])] + 2.0 * impedance[bus] * members[bus]
     return out
 
 
 def power_of_two_above(value: float) -> float:
-    """Return the least power of two that is not below a positive number."""
+    """Return the smallest power of two that is at least as large as a positive number."""
     mantissa, exponent = math.frexp(value)
     return math.ldexp(1.0, exponent - (mantissa == 0.5))
 
 
 def exponential(exponents: Floats) -> Floats:
-    """Return e to the power of numbers between -700 and 700, to 15 digits."""
+    """Return the exponential of numbers between -700 and 700, accurate to 15 digits."""
     halvings = np.rint(exponents / _LN2_HIGH)
     rest = (exponents - halvings * _LN2_HIGH) - halvings * _LN2_LOW
     total = np.ones_like(rest)
@@ -86,7 +90,7 @@ def exponential(exponents: Floats) -> Floats:
 
 
 def logarithm(values: Floats) -> Floats:
-    """Return the natural logarithm of positive numbers, to 15 digits; of zero, minus infinity."""
+    """Return the natural logarithm, accurate to 15 digits, or minus infinity for zero."""
     mantissa, exponent = np.frexp(values)
     is_low = mantissa < _ROOT_HALF
     mantissa, exponent = np.where(is_low, 2.0 * mantissa, mantissa), exponent - is_low
@@ -94,28 +98,28 @@ def logarithm(values: Floats) -> Floats:
     square, total = ratio * ratio, np.zeros_like(ratio)
     for order in range(2 * _TERMS + 1, 0, -2):
         total = total * square + 1.0 / order
-    found = exponent * _LN2_HIGH + (2.0 * ratio * total + exponent * _LN2_LOW)
-    return np.asarray(np.where(values > 0.0, found, -np.inf), np.float64)
+    result = exponent * _LN2_HIGH + (2.0 * ratio * total + exponent * _LN2_LOW)
+    return np.asarray(np.where(values > 0.0, result, -np.inf), np.float64)
 
 
 def coarse(values: Floats) -> Floats:
-    """Round to 32 binary digits: what libraries find differently in the last ones comes out alike.
+    """Round to 32 significant bits, which removes last-digit differences between libraries.
 
-    Numbers in the middle between two results, to the last digit, are as good as never met.
+    A value that lies on a rounding tie to the last digit is extremely unlikely.
     """
     mantissa, exponent = np.frexp(values)
     return np.asarray(np.ldexp(np.rint(mantissa * 2.0**32), exponent - 32), np.float64)
 
 
-def _rounded(value: float) -> float:
-    return round(value * ROUNDED) / ROUNDED
+def _round_cosine(value: float) -> float:
+    return round(value * COSINE_SCALE) / COSINE_SCALE
 
 
-INNER_RADIUS: Final = _rounded(math.cos(math.pi / POLYGON_SIDES))
-"""Distance of a rating polygon's sides from its centre, of the rating."""
+INNER_RADIUS: Final = _round_cosine(math.cos(math.pi / POLYGON_SIDES))
+"""The distance of the rating polygon's sides from its centre, as a fraction of the rating."""
 
 SIDES: Final = tuple(
-    (_rounded(math.cos(angle)), _rounded(math.sin(angle)))
+    (_round_cosine(math.cos(angle)), _round_cosine(math.sin(angle)))
     for angle in (2.0 * math.pi * side / POLYGON_SIDES for side in range(POLYGON_SIDES))
 )
-"""Direction of each side: its factors of active and of reactive power."""
+"""The normal of each side, as coefficients of active and reactive power."""

@@ -1,8 +1,8 @@
 """Integer decisions of devices: charge or discharge, on or off, minimum runs and grid rules.
 
-Coordination works on the convex part of each site (:class:`veilgrid.grid.site.Site`); this module
-reads its integer decisions, says whether set-points keep them, and turns those of a plan into
-bounds, so that the rest can be coordinated within them.
+Coordination works on the convex relaxation of each site (:class:`veilgrid.grid.site.Site`). This
+module extracts the integer decisions, checks set-points against them, and fixes the decisions of a
+plan as bounds, within which the continuous variables can then be coordinated.
 """
 
 from collections.abc import Sequence
@@ -17,8 +17,8 @@ from veilgrid.grid.site import Site
 from veilgrid.qp.mixed_integer import NOTHING, Choices, Conditions, MinRun
 
 
-def choices_of(sites: Sequence[Site], further: int = 0) -> Choices:
-    """Return what stacked sites choose; ``further`` variables without choice come behind them."""
+def choices_of(sites: Sequence[Site], extra_count: int = 0) -> Choices:
+    """Return the integer decisions of stacked sites and ``extra_count`` continuous variables."""
     either, start = [np.zeros((0, 2), dtype=np.int64)], 0
     min_runs: list[MinRun] = []
     for site in sites:
@@ -27,26 +27,26 @@ def choices_of(sites: Sequence[Site], further: int = 0) -> Choices:
         intervals = start + np.arange(site.interval_count)
         either += [np.column_stack([a + intervals, b + intervals]) for a, b in site.either]
         start += len(site.linear)
-    blank = np.zeros(further)
+    zeros = np.zeros(extra_count)
     least = [site.least if len(site.least) else np.zeros(len(site.linear)) for site in sites]
     return Choices(
         np.concatenate(either),
-        np.concatenate([*least, blank]),
-        np.concatenate([*(site.upper for site in sites), blank + np.inf]),
+        np.concatenate([*least, zeros]),
+        np.concatenate([*(site.upper for site in sites), zeros + np.inf]),
         tuple(min_runs),
-        _conditions_of(sites, further),
+        _conditions_of(sites, extra_count),
     )
 
 
-def _conditions_of(sites: Sequence[Site], further: int) -> Conditions | None:
-    """Return the conditions of stacked sites, one for each interval; ``None`` if there are none."""
-    width = sum(len(site.linear) for site in sites) + further
+def _conditions_of(sites: Sequence[Site], extra_count: int) -> Conditions | None:
+    """Return the conditional constraints of stacked sites, or ``None`` if there are none."""
+    width = sum(len(site.linear) for site in sites) + extra_count
     variables, matrices, tight, loose, start = [], [], [], [], 0
     for site in sites:
         count = site.interval_count
         for variable, row, bound in site.conditions:
-            own = site.matrix[row : row + count].tocsr()
-            parts = (own.data, own.indices + start, own.indptr)
+            block = site.matrix[row : row + count].tocsr()
+            parts = (block.data, block.indices + start, block.indptr)
             matrices.append(sparse.csr_matrix(parts, shape=(count, width)))
             variables.append(start + variable + np.arange(count))
             tight.append(bound)
@@ -59,36 +59,45 @@ def _conditions_of(sites: Sequence[Site], further: int) -> Conditions | None:
 
 
 def is_broken(site: Site, x: Floats) -> bool:
-    """Whether the site's devices cannot carry out set-points because of a choice."""
-    own = choices_of([site])
+    """Return whether set-points violate one of the site's integer decisions."""
+    choices = choices_of([site])
     return bool(
-        own.broken_pairs(x) or own.broken_steps(x) or own.broken_runs(x) or own.broken_conditions(x)
+        choices.broken_pairs(x)
+        or choices.broken_steps(x)
+        or choices.broken_runs(x)
+        or choices.broken_conditions(x)
     )
 
 
 def violation(site: Site, x: Floats) -> float:
-    """Return by how much set-points break the site's choices, per-unit."""
+    """Return the largest violation of the site's integer decisions, in per-unit."""
     if not chooses(site):
         return 0.0
-    own = choices_of([site])
-    both = np.minimum(x[own.either[:, 0]], x[own.either[:, 1]])
-    between = np.where(own.least > 0.0, np.minimum(x, own.least - x), 0.0)
-    short = [own.least[run.start] for run in own.broken_runs(x)]
-    return float(np.concatenate([both, between, short, own.condition_excess(x)]).max(initial=0.0))
+    choices = choices_of([site])
+    overlap = np.minimum(x[choices.either[:, 0]], x[choices.either[:, 1]])
+    between = np.where(choices.least > 0.0, np.minimum(x, choices.least - x), 0.0)
+    short = [choices.least[run.start] for run in choices.broken_runs(x)]
+    return float(
+        np.concatenate([overlap, between, short, choices.condition_excess(x)]).max(initial=0.0)
+    )
 
 
 def chooses(site: Site) -> bool:
-    """Whether any of the site's devices has a choice."""
+    """Return whether any of the site's devices has an integer decision."""
     return bool(site.either) or bool(site.least.any())
 
 
 def must_choose_before_bidding(site: Site, sell: Floats) -> bool:
-    """Whether a convex plan at prices down to ``sell`` may break one of the site's decisions."""
-    return bool(site.least.any() or site.conditions or gains(site, worth_of(site, sell)).any())
+    """Return whether a convex plan at prices down to ``sell`` may violate an integer decision."""
+    return bool(
+        site.least.any()
+        or site.conditions
+        or find_profitable_cycling(site, energy_value_bound(site, sell)).any()
+    )
 
 
-def worth_of(site: Site, price: Floats) -> Floats:
-    """Return the least worth of energy inside a site at a price at its bus, (interval,).
+def energy_value_bound(site: Site, price: Floats) -> Floats:
+    """Return a lower bound on the value of energy inside a site at a nodal price, (interval,).
 
     Where an inverter, a fuse or an export limit clips generation, surplus energy is worthless, and
     a convex plan may waste it by charging and discharging at once.
@@ -102,10 +111,10 @@ def worth_of(site: Site, price: Floats) -> Floats:
         x = x * site.variables_of({span.device for span in site.spans if span.kind != "inverter"})
         activity = site.matrix @ x
         excess = np.maximum(activity - site.row_upper, site.row_lower - activity)
-        for _, what, length in site.row_names:
-            if what.startswith(("power of the inverter", "limit of phase")):
+        for _, label, length in site.row_names:
+            if label.startswith(("power of the inverter", "limit of phase")):
                 clipped |= (excess[first : first + length].reshape(-1, count) > 1e-12).any(axis=0)
-            elif what == "net demand":
+            elif label == "net demand":
                 export_max = site.upper[(len(site.spans) + 1) * count :][:count]
                 clipped |= -site.demand_p(x) > export_max + 1e-12
             first += length
@@ -116,70 +125,75 @@ def worth_of(site: Site, price: Floats) -> Floats:
     return np.where(is_clipped(("p", "discharge")), -np.inf, price)
 
 
-def gains(site: Site, price: Floats) -> "np.typing.NDArray[np.bool_]":
-    """Say where a site would save by letting both of a pair flow, (pair * interval,).
+def find_profitable_cycling(site: Site, price: Floats) -> "np.typing.NDArray[np.bool_]":
+    """Return where flow in both directions of a pair would be profitable, (pair * interval,).
 
-    That is where what is lost between them earns money, or where the two together do: a battery
-    gains at prices below zero, a meter where selling is dearer than buying.
+    This is the case if the losses earn money or if the two costs sum to less than zero. A battery
+    profits at negative prices, and a meter when the selling price exceeds the buying price.
 
     Parameters
     ----------
     site
-        Whose devices choose.
+        The site whose exclusive pairs are examined.
     price : (interval,), currency per per-unit and interval
-        Of energy at its bus, before what its own contract adds.
+        The price of energy at the site's bus, without the surcharges of its contract.
     """
-    own = np.asarray(price, dtype=np.float64)
+    effective_price = np.asarray(price, dtype=np.float64)
     if any(names[:2] == ("contract", "net demand") for names in site.row_names):
         first, count = len(site.spans) * site.interval_count, site.interval_count
-        taken, given = site.linear[first : first + count], site.linear[first + count :][:count]
-        own = own + np.minimum(taken, -given)
-    one, other = choices_of([site]).either.T
-    together = site.linear[one] + site.linear[other]
-    return np.asarray(np.tile(own <= 0.0, len(site.either)) | (together < 0.0))
+        import_cost, export_cost = (
+            site.linear[first : first + count],
+            site.linear[first + count :][:count],
+        )
+        effective_price = effective_price + np.minimum(import_cost, -export_cost)
+    forward, backward = choices_of([site]).either.T
+    pair_cost = site.linear[forward] + site.linear[backward]
+    return np.asarray(np.tile(effective_price <= 0.0, len(site.either)) | (pair_cost < 0.0))
 
 
 def bounded_day(day: Day, setpoints: Sequence[Floats], price_p: Floats) -> Day:
-    """Make what set-points choose bounds of all devices, at prices (bus, interval)."""
+    """Fix the integer decisions of all sites to those of a plan, at prices (bus, interval)."""
     parts = zip(day.sites, setpoints, price_p, strict=True)
-    return replace(day, sites=tuple(bounded(site, x, price) for site, x, price in parts))
+    return replace(day, sites=tuple(fix_site_decisions(site, x, price) for site, x, price in parts))
 
 
-def bounded(site: Site, x: Floats, price: Floats) -> Site:
-    """Make what set-points choose bounds of one site's devices.
+def fix_site_decisions(site: Site, x: Floats, price: Floats) -> Site:
+    """Fix the integer decisions of one site to those of the set-points ``x``.
 
-    Directions are bound only where they are chosen: where ``x`` breaks them, or where something is
-    gained at ``price`` (interval,) by both at once.
+    A direction is fixed only where necessary: where ``x`` flows both ways, or where doing so would
+    be profitable at ``price`` (interval,).
     """
     if not chooses(site):
         return site
-    lower, upper, own = site.lower.copy(), site.upper.copy(), choices_of([site])
-    one, other = own.either.T
-    held = gains(site, price)
-    held[own.broken_pairs(x)] = True
-    one, other = one[held], other[held]
-    upper[np.where(x[one] < x[other], one, other)] = 0.0
-    runs = x > 0.5 * own.least
-    upper[(own.least > 0.0) & ~runs] = 0.0
-    lower = np.where((own.least > 0.0) & runs, np.maximum(lower, own.least), lower)
+    lower, upper, choices = site.lower.copy(), site.upper.copy(), choices_of([site])
+    forward, backward = choices.either.T
+    is_fixed = find_profitable_cycling(site, price)
+    is_fixed[choices.broken_pairs(x)] = True
+    forward, backward = forward[is_fixed], backward[is_fixed]
+    upper[np.where(x[forward] < x[backward], forward, backward)] = 0.0
+    runs = x > 0.5 * choices.least
+    upper[(choices.least > 0.0) & ~runs] = 0.0
+    lower = np.where((choices.least > 0.0) & runs, np.maximum(lower, choices.least), lower)
     row_upper, count = site.row_upper.copy(), site.interval_count
     for variable, row, bound in site.conditions:
         power, rows = slice(variable, variable + count), slice(row, row + count)
-        # Where both would do, the device stays available and the row takes the tighter bound.
+        # If both options are feasible, the device stays available and the row is tightened.
         excess = site.matrix[rows] @ x - bound
-        is_allowed = (excess <= np.maximum(x[power], NOTHING * own.scale)) & (upper[power] > 0.0)
+        is_allowed = (excess <= np.maximum(x[power], NOTHING * choices.scale)) & (
+            upper[power] > 0.0
+        )
         upper[power] = np.where(is_allowed, upper[power], 0.0)
         row_upper[rows] = np.where(is_allowed, bound, row_upper[rows])
     return replace(site, lower=np.minimum(lower, upper), upper=upper, row_upper=row_upper)
 
 
 def tidied(site: Site, x: Floats) -> Floats:
-    """Take out of set-points what a solver's rounding lets flow both ways; net demand stays."""
-    one, other = choices_of([site]).either.T
-    both = np.minimum(x[one], x[other])
-    if not both.any() or is_broken(site, x):
+    """Cancel simultaneous flow in both directions due to rounding, keeping the net demand."""
+    forward, backward = choices_of([site]).either.T
+    overlap = np.minimum(x[forward], x[backward])
+    if not overlap.any() or is_broken(site, x):
         return x
     x = x.copy()
-    x[one] -= both
-    x[other] -= both
+    x[forward] -= overlap
+    x[backward] -= overlap
     return x

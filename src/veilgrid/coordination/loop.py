@@ -1,8 +1,8 @@
 """The ADMM loop that the schemes share: send prices, solve subproblems, update, stop [model 4].
 
-Who answers is an argument: sites that solve their own problems, workers that solve them masked, or
-whoever records what was said besides. :class:`Loop` itself asks nobody. It says what is to be asked
-next, so that a coordinator whose answers arrive as messages runs the same one.
+The subproblem solver is a parameter. It can be the sites themselves, workers that solve masked
+problems, or a wrapper that records the traffic. :class:`Loop` calls no solver and only exposes the
+next request, so a coordinator that receives solutions as messages can run the same loop.
 """
 
 from collections.abc import Sequence
@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 
-from veilgrid.coordination._traffic_model import traffic
+from veilgrid.coordination._traffic_model import estimate_traffic
 from veilgrid.coordination.baselines import least_violation, site_findings
 from veilgrid.coordination.coordinator import (
     Coordinator,
@@ -39,57 +39,57 @@ from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 
 SETTINGS: Final = ExchangeSettings()
-"""The defaults of every scheme that moves prices."""
+"""The default settings of all ADMM schemes."""
 
-SUSPICION = (10, 20, 40, 80)
-"""Iterations at which extreme prices make the run ask whether the day is feasible."""
+FEASIBILITY_CHECKS = (10, 20, 40, 80)
+"""The iterations at which extreme prices trigger a feasibility check."""
 
 SUSPICIOUS_PRICE = 10.0
-"""A nodal price of so many times the highest tariff is extreme."""
+"""A nodal price counts as extreme above this multiple of the highest tariff."""
 
-POSSIBLE_MAX = 1e-5
-"""Per-unit; an answer that breaks a rule of its own site by more was not found at all."""
+FEASIBILITY_TOLERANCE = 1e-5
+"""A solution that violates a site's constraints by more than this (per-unit) is a solver failure.
+"""
 
 
 class Ask(StrEnum):
-    """What sites are asked: to answer near targets, or the cheapest that prices alone allow."""
+    """The kind of subproblem that the sites solve next: proximal, or a best response to prices."""
 
     TARIFF = "tariff"
-    """First: the cheapest answer to the substation's tariff."""
+    """The best response to the substation's tariff, used in the first iteration."""
     NEAR = "near"
     CHEAPEST = "cheapest"
-    """What would be cheapest at the present prices: by so much the plan may miss the optimum."""
+    """The best response to the current prices, which bounds the optimality gap of the plan."""
 
 
 class Loop:
-    """One coordination from question to question; pure.
+    """The state machine of one ADMM run, without I/O.
 
     Parameters
     ----------
     coordinator, rule
-        Who moves prices, and when it may stop.
+        The coordinator that updates prices, and the stopping rule.
     demand_p, demand_q : (bus, interval), per-unit
-        Of sites without choice; rows of the others are ignored.
+        The net demands of inflexible sites. The rows of flexible sites are ignored.
     opening
-        Targets and prices to begin from; without any the sites are first asked for their answers
-        to the tariff.
+        The initial targets and prices. If omitted, the sites first respond to the tariff.
     last
-        Where the last day ended; taken up after the first answers.
+        The previous day's final state, used as a warm start after the first iteration.
 
     Attributes
     ----------
     question
-        What to ask now; ``None`` at the end.
+        The next request to the sites, or ``None`` once the run has ended.
     offer
-        The targets and prices that go with it.
+        The targets and prices of that request.
     result
-        Network step whose targets and prices were answered last.
+        The network step whose targets and prices the sites responded to last.
     demand : two of (bus, interval)
-        Net demands of all buses by the last answers.
+        The net demands of all buses in the latest solutions.
     primal : per-unit
-        Largest difference of the last answers from the targets of ``result``.
+        The primal residual: the largest deviation of these demands from the targets of ``result``.
     dual : currency per per-unit
-        How far targets moved before, times penalties.
+        The dual residual: the last change of the targets, multiplied by the penalties.
     """
 
     def __init__(
@@ -109,9 +109,9 @@ class Loop:
         self._own_cost, self._is_first = 0.0, False
         coordinator.declare(demand_p, demand_q)
         if opening is None:
-            blank = np.zeros((len(coordinator.members), demand_p.shape[1]))
+            zeros = np.zeros((len(coordinator.members), demand_p.shape[1]))
             self.offer = ExchangeState(
-                target_p=blank, target_q=blank, price_p=blank + rule.buy, price_q=blank
+                target_p=zeros, target_q=zeros, price_p=zeros + rule.buy, price_q=zeros
             )
             self.question: Ask | None = Ask.TARIFF
         else:
@@ -120,7 +120,7 @@ class Loop:
             self.result = coordinator.result
 
     def take(self, answer: SiteAnswer, own_cost: float = 0.0) -> None:
-        """Take the members' answers; ``own_cost`` is what their devices cost, if it is known."""
+        """Process the flexible sites' solutions. ``own_cost`` is their device cost, if known."""
         coordinator, members = self.coordinator, self.coordinator.members
         self.iteration, self._own_cost = self.iteration + 1, own_cost
         self._is_first = self.question is Ask.TARIFF
@@ -131,8 +131,8 @@ class Loop:
         else:
             coordinator.take(answer, own_cost, is_plain=self.rule.is_close)
         self.result, self.dual = coordinator.result, coordinator.dual
-        off = np.abs(answer.demand_p - self.result.target_p[members])
-        self.primal = coordinator.primal if not self._is_first else float(off.max(initial=0.0))
+        residual = np.abs(answer.demand_p - self.result.target_p[members])
+        self.primal = coordinator.primal if not self._is_first else float(residual.max(initial=0.0))
         demand_p, demand_q = (part.copy() for part in self.demand)
         demand_p[members], demand_q[members] = answer.demand_p, answer.demand_q
         self.demand = demand_p, demand_q
@@ -142,7 +142,7 @@ class Loop:
             self.go_on()
 
     def check(self, site_gap: float) -> None:
-        """Take by how much the members' cheapest answers would be cheaper, currency in all."""
+        """Apply the stopping rule, given the sum of the sites' optimality gaps in currency."""
         gap = self.rule.network_gap(self.result, *self.demand) + site_gap
         size = self.rule.scale(self.demand[0], self._own_cost)
         if self.rule.is_met(gap / size, self.coordinator.primal):
@@ -151,7 +151,7 @@ class Loop:
             self.go_on()
 
     def go_on(self) -> None:
-        """Make the next offer, unless there were enough."""
+        """Prepare the next iteration, or end the run at the iteration limit."""
         if self.iteration >= self.coordinator.settings.iteration_count_max:
             self.question = None
             return
@@ -162,9 +162,10 @@ class Loop:
         self.question = Ask.NEAR
 
     def without(self, buses: Sequence[int], demand_p: Floats, demand_q: Floats) -> "Loop":
-        """Return the loop that goes on without some members, the others from where they stand.
+        """Return a loop that continues from the current iterate without the sites at ``buses``.
 
-        ``demand_p`` and ``demand_q`` are as at the beginning, with the forecasts of these sites.
+        ``demand_p`` and ``demand_q`` are as in the constructor, and include the forecasts of the
+        removed sites.
         """
         coordinator, offer = self.coordinator, self.offer
         for bus in buses:
@@ -172,16 +173,16 @@ class Loop:
             coordinator = coordinator.without(bus)
         rule = replace(self.rule, retry=Retry(), is_close=False)
         opening = offer if coordinator.members and self.question is not Ask.TARIFF else None
-        rest = Loop(coordinator, rule, demand_p, demand_q, opening=opening, last=self._last)
-        rest.iteration = self.iteration
-        return rest
+        remaining = Loop(coordinator, rule, demand_p, demand_q, opening=opening, last=self._last)
+        remaining.iteration = self.iteration
+        return remaining
 
     @property
     def is_suspect(self) -> bool:
-        """Whether prices say that the day may have no plan at all."""
+        """True if the prices, or a failure to converge, suggest that the day is infeasible."""
         if self.question is None:
             return self.status is not RunStatus.CONVERGED
-        if self.iteration not in SUSPICION:
+        if self.iteration not in FEASIBILITY_CHECKS:
             return False
         highest = SUSPICIOUS_PRICE * float(np.max(np.abs(self.rule.buy)))
         is_high = float(np.abs(self.result.price_p).max()) > highest
@@ -189,99 +190,99 @@ class Loop:
 
 
 class Sites(Protocol):
-    """Who answers for the sites with a choice."""
+    """A solver for the subproblems of the flexible sites."""
 
     def answer(self, question: Ask, offer: ExchangeState, iteration: int) -> SiteAnswer:
-        """Answer an offer, arrays (member, interval)."""
+        """Solve the subproblems for these targets and prices. Arrays are (member, interval)."""
         ...
 
     def site_gap(self, offer: ExchangeState, iteration: int) -> float:
-        """Return what the last answers cost more than the cheapest at these prices, currency."""
+        """Return the cost of the last solutions above the best responses, in currency."""
         ...
 
 
 class LocalSites:
-    """Sites that solve their own problems, in this process."""
+    """A solver for the sites' subproblems that runs in this process."""
 
     def __init__(self, day: Day, metric: Metric, pool: ThreadPoolExecutor) -> None:
         self._sites, self._metric, self._pool = [day.sites[i] for i in day.flexible], metric, pool
-        nothing = np.zeros(len(self._sites))
-        self._cheapest = SiteSteps(self._sites, nothing, nothing, pool)
-        self._near: SiteSteps | None = None
-        self._near_to = b""
+        no_penalty = np.zeros(len(self._sites))
+        self._cheapest = SiteSteps(self._sites, no_penalty, no_penalty, pool)
+        self._proximal: SiteSteps | None = None
+        self._proximal_scaling = b""
         self._last: SiteAnswer | None = None
 
     def answer(
         self,
         question: Ask,
         offer: ExchangeState,
-        iteration: int,  # noqa: ARG002 - for those who record it
+        iteration: int,  # noqa: ARG002 - used by implementations that record it
     ) -> SiteAnswer:
-        """Let all sites answer.
+        """Solve the subproblems of all sites.
 
         Raises
         ------
         InputError
-            The rules of a site contradict each other.
+            The constraints of a site are infeasible.
         """
-        near = self._near_at(offer.stiffness) if question is Ask.NEAR else self._cheapest
-        found = near.answer(offer.price_p, offer.price_q, offer.target_p, offer.target_q)
-        if question is Ask.TARIFF and not all(map(_is_possible, self._sites, found.setpoints)):
+        solver = self._proximal_solver(offer.stiffness) if question is Ask.NEAR else self._cheapest
+        solution = solver.answer(offer.price_p, offer.price_q, offer.target_p, offer.target_q)
+        if question is Ask.TARIFF and not all(map(_is_feasible, self._sites, solution.setpoints)):
             findings = site_findings(self._sites)
             if findings:
                 raise InputError(findings)
-        self._last = found
-        return found
+        self._last = solution
+        return solution
 
     def site_gap(self, offer: ExchangeState, iteration: int) -> float:  # noqa: ARG002
-        """Compare the last answers with the cheapest ones."""
-        blank = np.zeros_like(offer.price_p)
-        best = self._cheapest.answer(offer.price_p, offer.price_q, blank, blank)
+        """Return the cost of the last solutions above the best responses, in currency."""
+        zeros = np.zeros_like(offer.price_p)
+        best = self._cheapest.answer(offer.price_p, offer.price_q, zeros, zeros)
         last = best if self._last is None else self._last
         costs = [self._costs(answer, offer) for answer in (last, best)]
         return float(np.maximum(costs[0] - costs[1], 0.0).sum())
 
     def _costs(self, answer: SiteAnswer, offer: ExchangeState) -> Floats:
-        """Return each site's own cost with what it pays at these prices, (member,)."""
-        own = [site.cost(x) for site, x in zip(self._sites, answer.setpoints, strict=True)]
-        paid = offer.price_p * answer.demand_p + offer.price_q * answer.demand_q
-        return np.asarray(np.array(own) + paid.sum(axis=1))
+        """Return each site's device cost plus its payment at these prices, (member,)."""
+        device_costs = [site.cost(x) for site, x in zip(self._sites, answer.setpoints, strict=True)]
+        payments = offer.price_p * answer.demand_p + offer.price_q * answer.demand_q
+        return np.asarray(np.array(device_costs) + payments.sum(axis=1))
 
-    def _near_at(self, stiffness: Floats) -> SiteSteps:
-        """Prepare the sites' problems anew where penalties changed."""
-        if self._near is None or self._near_to != stiffness.tobytes():
+    def _proximal_solver(self, stiffness: Floats) -> SiteSteps:
+        """Return the proximal solver, rebuilding it if the penalties have changed."""
+        if self._proximal is None or self._proximal_scaling != stiffness.tobytes():
             active = self._metric.active[:, np.newaxis] * stiffness
             reactive = self._metric.reactive[:, np.newaxis] * stiffness
-            self._near = self._cheapest.with_penalties(active, reactive)
-            self._near_to = stiffness.tobytes()
-        return self._near
+            self._proximal = self._cheapest.with_penalties(active, reactive)
+            self._proximal_scaling = stiffness.tobytes()
+        return self._proximal
 
 
-def _is_possible(site: Site, setpoints: Floats) -> bool:
-    """Whether a site's cheapest answer keeps the site's own rules: else these contradict."""
+def _is_feasible(site: Site, setpoints: Floats) -> bool:
+    """Return whether a best response is feasible. If it is not, no feasible point exists."""
     activity = site.matrix @ setpoints
-    off = np.maximum(site.row_lower - activity, activity - site.row_upper)
-    return not bool((off > POSSIBLE_MAX).any())
+    violation = np.maximum(site.row_lower - activity, activity - site.row_upper)
+    return not bool((violation > FEASIBILITY_TOLERANCE).any())
 
 
 def without(day: Day, index: int) -> Day:
-    """Return the day with a silent site fixed at its register's fallback."""
+    """Return the day with an unresponsive site fixed at its uncontrolled set-points."""
     uncontrolled = day.sites[index].uncontrolled
     fixed = replace(day.sites[index], lower=uncontrolled, upper=uncontrolled)
     return replace(day, sites=tuple(fixed if i == index else s for i, s in enumerate(day.sites)))
 
 
 class Coordinated(NamedTuple):
-    """A coordinated day and the way to it.
+    """The outcome of a coordination run, with a trace of its iterations.
 
     Attributes
     ----------
     checked
-        Iterations whose plan was compared with the cheapest answers.
+        The iterations in which the optimality gap was checked.
     announced
-        By network step, how many limits were in play after each pass over the network.
+        For each network step, the number of constraints in the working set after each pass.
     excluded
-        Sites that fell silent, by index.
+        The indices of the sites that stopped responding.
     """
 
     outcome: Coordination
@@ -299,29 +300,29 @@ def coordinate(
     start: object = None,
     progress: ProgressSink | None = None,
 ) -> Coordinated:
-    """Coordinate a day with whoever answers.
+    """Run ADMM for one day with the given subproblem solver.
 
     Parameters
     ----------
     day, limits
-        What to plan and within which limits.
+        The day to plan and its network limits.
     metric
-        Penalties of the sites with a choice.
+        The penalties of the flexible sites.
     sites
-        Who answers for them.
+        The solver for their subproblems.
     settings
-        How.
+        The ADMM settings.
     start
-        ``warm`` of the last day's outcome, used from the second iteration on; anything else goes
-        on from the first answers, which are to the tariff.
+        The ``warm`` attribute of the previous day's outcome, used from the second iteration on.
+        With any other value, the run continues from the sites' responses to the tariff.
     progress
-        Called once an iteration; an exception from it ends the run.
+        A callback for each iteration. An exception from it ends the run.
     """
     setpoints, history = list(day.load_only), list[Progress]()
     checked, announced = list[int](), list[list[int]]()
     violations: tuple[tuple[int, int, float], ...] = ()
     last = start if isinstance(start, ExchangeState) else None
-    loop = _begun(day, limits, metric, settings, last, announced)
+    loop = _create_loop(day, limits, metric, settings, last, announced)
     try:
         while loop.question is not None:
             iteration = len(history) + 1
@@ -360,7 +361,7 @@ def coordinate(
     return Coordinated(outcome, checked, announced)
 
 
-def _begun(
+def _create_loop(
     day: Day,
     limits: Limits,
     metric: Metric,
@@ -369,9 +370,9 @@ def _begun(
     announced: list[list[int]],
 ) -> Loop:
     coordinator = Coordinator(KnownDay.of(day), limits, metric, settings)
-    rule, known = StopRule.of(day, limits, settings), day.demands(list(day.load_only))
+    rule, fixed_demand = StopRule.of(day, limits, settings), day.demands(list(day.load_only))
     coordinator.network.announced = announced
-    return Loop(coordinator, rule, *known, last=last)
+    return Loop(coordinator, rule, *fixed_demand, last=last)
 
 
 def plan_exchange(
@@ -381,20 +382,20 @@ def plan_exchange(
     start: object = None,
     progress: ProgressSink | None = None,
 ) -> Coordination:
-    """Plan a day by exchange ADMM: sites solve their own problems, a coordinator moves prices.
+    """Plan a day by exchange ADMM: sites solve their subproblems and a coordinator updates prices.
 
     Parameters are those of :func:`coordinate`.
     """
     metric = Metric.of(day, limits, settings.penalty, settings.evenness)
     with ThreadPoolExecutor() as pool:
         sites = LocalSites(day, metric, pool)
-        found = coordinate(day, limits, metric, sites, settings, start, progress)
-    outcome = found.outcome
-    messages, octets = traffic(
+        run = coordinate(day, limits, metric, sites, settings, start, progress)
+    outcome = run.outcome
+    message_count, byte_count = estimate_traffic(
         day,
         outcome.status,
         outcome.iteration_count,
-        list(found.checked),
+        list(run.checked),
         are_limits_absent=limits.are_absent,
     )
-    return replace(outcome, message_count=messages, byte_count=octets)
+    return replace(outcome, message_count=message_count, byte_count=byte_count)

@@ -1,9 +1,10 @@
 """The network step of exchange ADMM: project net demands onto the network's limits.
 
-For each interval on its own: ``min cost(sum z) + sum penalty (w - z)^2 / 2`` subject to the
-network's rows. Its dual is a small box-constrained problem: the substation's price lies between
-the selling and the buying tariff, the shadow price of each row between zero and a ceiling. Rows
-join only when they are exceeded, and on a fixed active set the step is linear [model 4].
+Each interval is solved separately: ``min cost(sum z) + sum penalty (w - z)^2 / 2`` subject to the
+network constraints. The dual is a small box-constrained problem, in which the substation's price
+lies between the selling and the buying tariff, and each shadow price between zero and an upper
+bound. Constraints enter the working set only when they are violated, and the step is linear on a
+fixed active set [model 4].
 """
 
 from collections.abc import Sequence
@@ -22,31 +23,31 @@ Mask = NDArray[np.bool_]
 Matrix: TypeAlias = Floats | sparse.csr_array
 
 SPARSE_FROM = 300
-"""Buses from which rows are kept sparse: each is about one feeder of many."""
+"""The number of buses from which constraints are stored sparsely. Each covers only one feeder."""
 
 BUSES_PER_ROW = 100
-"""A pass adds one exceeded row to an interval for so many buses, one at least."""
+"""A pass adds one violated constraint per interval for this many buses, and at least one."""
 
 EXCESS_TOLERANCE = 1e-10
-"""Per-unit; rows exceeded by less are kept."""
+"""Constraint violations below this value, in per-unit, are ignored."""
 
 INNER_MAX = 2.0**-7
-"""Per-unit; no larger distance is kept from limits, however little rows weigh."""
+"""The largest constraint tightening margin in per-unit, however small the shadow prices are."""
 
 
 class NetworkTarget(NamedTuple):
-    """Result of a network step.
+    """The result of a network step.
 
     Attributes
     ----------
     target_p, target_q : (bus, interval), per-unit
         Net demands that the network can carry.
     price : (interval,), currency per per-unit and interval
-        Of active power at the substation.
+        The price of active power at the substation.
     price_p, price_q : (bus, interval)
         Nodal prices; at a flexible bus ``penalty (w - target)``.
     rent : (interval,), currency
-        What binding rows collect: shadow price times bound.
+        The congestion rent of the binding constraints: shadow price times bound.
     """
 
     target_p: Floats
@@ -59,9 +60,9 @@ class NetworkTarget(NamedTuple):
 
 @dataclass
 class _Rows:
-    """Rows found necessary in one interval, with their shadow prices from the last step.
+    """The working set of one interval, with its shadow prices from the last step.
 
-    ``active``, ``reactive`` and their ``gram`` matrix begin with the balance of the substation.
+    The first row of ``active``, ``reactive`` and ``gram`` is the substation's power balance.
     """
 
     numbers: list[int] = field(default_factory=list)
@@ -74,24 +75,24 @@ class _Rows:
 
 
 class NetworkStep:
-    """Project states of the sites onto what the network can carry, with penalties as the metric.
+    """The projection of the sites' states onto the network limits, weighted by the penalties.
 
     Parameters
     ----------
     limits
-        The network's rows.
+        The network constraints.
     buy, sell : (interval,)
-        Tariff, currency per per-unit and interval.
+        The tariff in currency per per-unit and interval.
     inverse_penalty_p, inverse_penalty_q : (bus,), >= 0
-        Inverse penalties: how far a unit of price moves a bus. 0 = the bus is rigid.
+        The change of a bus's target per unit of price. It is zero for an inflexible bus.
     shadow_price_max : > 0, currency per unit of a row scaled to largest coefficient one
-        Ceiling of a row's shadow price; a row that reaches it cannot be met.
+        The upper bound of a shadow price. A constraint that reaches it is considered infeasible.
 
     Attributes
     ----------
     announced
-        By step, how many rows were in play after each pass: what neighbours who do this step
-        together tell each other.
+        For each step, the size of the working set after each pass. In a distributed run, neighbours
+        would exchange these constraints.
     """
 
     def __init__(
@@ -115,38 +116,40 @@ class NetworkStep:
         self._rows = [_Rows() for _ in buy]
 
     def stiffen(self, stiffness: Floats) -> None:
-        """Multiply all penalties of an interval by its number, (interval,), > 0.
+        """Set the positive penalty scaling factor of each interval, (interval,).
 
-        Rows and shadow prices found so far stay as a start.
+        The working sets and their shadow prices are kept as a warm start.
         """
         self.stiffness = stiffness
 
     def tighten(self, budget: float) -> None:
-        """Keep all limits with an inner distance that costs about ``budget``, currency.
+        """Tighten all constraints by a margin that costs about ``budget``, in currency.
 
-        Answers reach their targets only in the end; what they still lack then stays within the
-        true limits. By the shadow prices of the last step, the first-order cost of a distance is
-        their sum times it. Bounds from prices stay valid, because rents count the true limits.
+        The sites' solutions reach their targets only in the limit, and the margin keeps the
+        remaining residual within the true limits. To first order, a margin costs its size times the
+        sum of the last shadow prices. Dual bounds stay valid, because the rent uses the true
+        limits.
         """
-        total = self._shadow_price()
+        total = self._total_shadow_price()
         if total > 0.0:
             self.inner = min(budget / total, INNER_MAX)
 
     @property
     def inner_cost(self) -> float:
-        """What the inner distance costs to first order, by the shadow prices of the last step."""
-        return self.inner * self._shadow_price()
+        """The first-order cost of the tightening margin, at the shadow prices of the last step."""
+        return self.inner * self._total_shadow_price()
 
-    def _shadow_price(self) -> float:
+    def _total_shadow_price(self) -> float:
         return sum(shadow_price for _, _, shadow_price in self.shadow_prices())
 
     def project(self, state_p: Floats, state_q: Floats) -> NetworkTarget:
-        """Do one network step.
+        """Perform one network step.
 
         Parameters
         ----------
         state_p, state_q : (bus, interval), per-unit
-            Net demand plus price over penalty; at a rigid bus the net demand itself.
+            The net demand plus the price divided by the penalty, or the net demand alone at an
+            inflexible bus.
         """
         self.announced.append([sum(len(rows.numbers) for rows in self._rows)])
         total, inverse_penalty = state_p.sum(axis=0), float(self.inverse_penalty_p.sum())
@@ -158,12 +161,12 @@ class NetworkStep:
         price_q = np.zeros_like(state_q)
         rent = np.zeros(len(price))
         if not self.limits.are_absent:
-            self._settle(state_p, state_q, price, price_p, price_q, rent)
+            self._generate_constraints(state_p, state_q, price, price_p, price_q, rent)
         target_p = state_p - self.inverse_penalty_p[:, np.newaxis] / self.stiffness * price_p
         target_q = state_q - self.inverse_penalty_q[:, np.newaxis] / self.stiffness * price_q
         return NetworkTarget(target_p, target_q, price, price_p, price_q, rent)
 
-    def _settle(
+    def _generate_constraints(
         self,
         state_p: Floats,
         state_q: Floats,
@@ -172,33 +175,33 @@ class NetworkStep:
         price_q: Floats,
         rent: Floats,
     ) -> None:
-        """Find the shadow prices of the rows, interval by interval, adding exceeded rows."""
+        """Compute the shadow prices interval by interval, adding violated constraints."""
         for start, rows in enumerate(self._rows):
             if rows.numbers:
-                self._resolve(start, state_p, state_q, price, price_p, price_q, rent)
-        todo = np.arange(len(price), dtype=np.int64)
-        while len(todo):
-            soft_p = self.inverse_penalty_p[:, np.newaxis] / self.stiffness[todo]
-            soft_q = self.inverse_penalty_q[:, np.newaxis] / self.stiffness[todo]
-            target_p = state_p[:, todo] - soft_p * price_p[:, todo]
-            target_q = state_q[:, todo] - soft_q * price_q[:, todo]
+                self._solve_dual(start, state_p, state_q, price, price_p, price_q, rent)
+        pending = np.arange(len(price), dtype=np.int64)
+        while len(pending):
+            soft_p = self.inverse_penalty_p[:, np.newaxis] / self.stiffness[pending]
+            soft_q = self.inverse_penalty_q[:, np.newaxis] / self.stiffness[pending]
+            target_p = state_p[:, pending] - soft_p * price_p[:, pending]
+            target_q = state_q[:, pending] - soft_q * price_q[:, pending]
             state = flows(self.limits.tree, target_p, target_q)
-            near = self.limits.near(state, self.inner, todo)
-            todo = todo[near]
-            excess = self.limits.excess(Flows(*(part[:, near] for part in state)), todo)
+            near = self.limits.near(state, self.inner, pending)
+            pending = pending[near]
+            excess = self.limits.excess(Flows(*(part[:, near] for part in state)), pending)
             excess += self.inner
             open_intervals = []
-            for place in np.flatnonzero(excess.max(axis=0) > EXCESS_TOLERANCE):
-                interval = int(todo[place])
-                if self._add_worst(interval, excess[:, place]):
-                    self._resolve(interval, state_p, state_q, price, price_p, price_q, rent)
+            for position in np.flatnonzero(excess.max(axis=0) > EXCESS_TOLERANCE):
+                interval = int(pending[position])
+                if self._add_worst(interval, excess[:, position]):
+                    self._solve_dual(interval, state_p, state_q, price, price_p, price_q, rent)
                     open_intervals.append(interval)
-            todo = np.array(open_intervals, dtype=np.int64)
-            if len(todo):
+            pending = np.array(open_intervals, dtype=np.int64)
+            if len(pending):
                 self.announced[-1].append(sum(len(rows.numbers) for rows in self._rows))
 
     def _add_worst(self, interval: int, excess: Floats) -> bool:
-        """Add the most exceeded rows that are not in play yet; return whether there was one."""
+        """Add the most violated constraints to the working set, and return whether any was new."""
         rows, bus_count = self._rows[interval], len(self.inverse_penalty_p)
         excess = excess.copy()
         excess[rows.numbers] = -np.inf
@@ -212,7 +215,10 @@ class NetworkStep:
         active, reactive, bounds, scales = zip(*map(self.scaled_row, numbers), strict=True)
         narrowings = [self.limits.narrowing(number, interval) for number in numbers]
         rows.numbers += numbers
-        rows.active, rows.reactive = _below(rows.active, active), _below(rows.reactive, reactive)
+        rows.active, rows.reactive = (
+            _append_rows(rows.active, active),
+            _append_rows(rows.reactive, reactive),
+        )
         rows.scales = np.append(rows.scales, scales)
         rows.bounds = np.append(rows.bounds, bounds - np.divide(narrowings, scales))
         rows.shadow_prices = np.append(rows.shadow_prices, np.zeros(len(numbers)))
@@ -221,15 +227,15 @@ class NetworkStep:
         return True
 
     def scaled_row(self, number: int) -> tuple[Floats, Floats, float, float]:
-        """Return a row with its largest coefficient one, and the factor it was divided by.
+        """Return a constraint scaled to a largest coefficient of one, and its scale factor.
 
-        Its bound is that of an interval without correction.
+        The bound excludes the correction of individual intervals.
         """
         active, reactive, bound = self.limits.row(number)
         scale = float(max(np.abs(active).max(), np.abs(reactive).max(), 1e-12))
         return active / scale, reactive / scale, bound / scale, scale
 
-    def _resolve(
+    def _solve_dual(
         self,
         interval: int,
         state_p: Floats,
@@ -239,23 +245,23 @@ class NetworkStep:
         price_q: Floats,
         rent: Floats,
     ) -> None:
-        """Solve the dual of one interval on the rows in play."""
+        """Solve the dual problem of one interval on its working set."""
         rows = self._rows[interval]
         count = len(rows.numbers)
         active, reactive, gram = rows.active, rows.reactive, rows.gram / self.stiffness[interval]
-        push = active @ state_p[:, interval] + reactive @ state_q[:, interval]
-        push[1:] -= rows.bounds - self.inner / rows.scales
+        linear = active @ state_p[:, interval] + reactive @ state_q[:, interval]
+        linear[1:] -= rows.bounds - self.inner / rows.scales
         low = np.concatenate([[self.sell[interval]], np.zeros(count)])
         high = np.concatenate([[self.buy[interval]], np.full(count, self.shadow_price_max)])
         start = np.clip(np.concatenate([[price[interval]], rows.shadow_prices]), low, high)
-        dual = box_dual(gram, push, low, high, start)
+        dual = box_dual(gram, linear, low, high, start)
         price[interval], rows.shadow_prices = dual[0], dual[1:]
         price_p[:, interval] = dual @ active
         price_q[:, interval] = dual @ reactive
         rent[interval] = float(dual[1:] @ rows.bounds)
 
     def shadow_prices(self) -> list[tuple[int, int, float]]:
-        """Return (row, interval, shadow price) of each row in force, in the row's own unit."""
+        """Return (row, interval, shadow price) for each binding constraint, in unscaled units."""
         return [
             (number, interval, float(shadow_price / scale))
             for interval, rows in enumerate(self._rows)
@@ -266,7 +272,7 @@ class NetworkStep:
         ]
 
     def unmet(self) -> list[tuple[int, int]]:
-        """Return (row, interval) of each row whose shadow price stands at the ceiling."""
+        """Return (row, interval) for each constraint whose shadow price is at its upper bound."""
         return [
             (number, interval)
             for interval, rows in enumerate(self._rows)
@@ -275,7 +281,7 @@ class NetworkStep:
         ]
 
 
-def _below(matrix: Matrix, rows: Sequence[Floats]) -> Matrix:
+def _append_rows(matrix: Matrix, rows: Sequence[Floats]) -> Matrix:
     if matrix.shape[1] < SPARSE_FROM:
         return np.vstack([matrix, *rows])
     return sparse.vstack([sparse.csr_array(matrix), sparse.csr_array(np.array(rows))], "csr")
@@ -286,7 +292,7 @@ def _gram(matrix: Matrix, weights: Floats) -> Floats:
     return np.asarray(product if isinstance(product, np.ndarray) else product.toarray())
 
 
-def _box_dual(gram: Floats, push: Floats, low: Floats, high: Floats, start: Floats) -> Floats:
+def _box_dual(gram: Floats, linear: Floats, low: Floats, high: Floats, start: Floats) -> Floats:
     """Minimise ``m'Gm/2 - push.m`` over ``low <= m <= high`` by an active-set method.
 
     Bounded-variable least squares on the normal equations [Stark and Parker 1995]: free the
@@ -296,23 +302,23 @@ def _box_dual(gram: Floats, push: Floats, low: Floats, high: Floats, start: Floa
     ----------
     gram : (row, row)
         Positive semidefinite; a small ridge makes it definite.
-    push, low, high, start : (row,)
+    linear, low, high, start : (row,)
         ``start`` lies within the bounds.
 
     Returns
     -------
     (row,)
     """
-    count = len(push)
+    count = len(linear)
     scale = 1e-80
     for i in range(count):
         scale = max(scale, gram[i, i])
     value = start.copy()
     is_free = (value > low) & (value < high)
     for _ in range(50 * count + 50):
-        while is_free.any() and _advance(gram, push, low, high, value, is_free, 1e-13 * scale):
+        while is_free.any() and _advance(gram, linear, low, high, value, is_free, 1e-13 * scale):
             pass
-        chosen = _worst_fixed(gram, push, low, high, value, is_free)
+        chosen = _select_bound_variable(gram, linear, low, high, value, is_free)
         if chosen < 0:
             break
         is_free[chosen] = True
@@ -321,33 +327,33 @@ def _box_dual(gram: Floats, push: Floats, low: Floats, high: Floats, start: Floa
 
 def _advance(
     gram: Floats,
-    push: Floats,
+    linear: Floats,
     low: Floats,
     high: Floats,
     value: Floats,
     is_free: Mask,
     ridge: float,
 ) -> bool:
-    """Go towards the minimum on the free variables; return whether one met its bound."""
+    """Step towards the minimum over the free variables, and return whether one hit a bound."""
     members = np.flatnonzero(is_free)
     reduced = np.empty((len(members), len(members)))
     right = np.empty(len(members))
     for a, i in enumerate(members):
-        right[a] = push[i]
-        for j in range(len(push)):
+        right[a] = linear[i]
+        for j in range(len(linear)):
             if not is_free[j]:
                 right[a] -= gram[i, j] * value[j]
         for b in range(len(members)):
             reduced[a, b] = gram[i, members[b]]
         reduced[a, a] += ridge
-    goal = _solved(reduced, right, ridge)
+    goal = _cholesky_solve(reduced, right, ridge)
     step, blocking, bound = 1.0, -1, 0.0
     for a, i in enumerate(members):
         end = min(max(goal[a], low[i]), high[i])
         if end != goal[a]:
-            room = (end - value[i]) / (goal[a] - value[i])
-            if room < step:
-                step, blocking, bound = room, int(i), end
+            step_max = (end - value[i]) / (goal[a] - value[i])
+            if step_max < step:
+                step, blocking, bound = step_max, int(i), end
     for a, i in enumerate(members):
         moved = value[i] + step * (goal[a] - value[i])
         value[i] = min(max(moved, low[i]), high[i])
@@ -358,11 +364,11 @@ def _advance(
     return True
 
 
-def _solved(matrix: Floats, right: Floats, least: float) -> Floats:
-    """Solve a positive definite system by Cholesky, both arguments overwritten.
+def _cholesky_solve(matrix: Floats, right: Floats, pivot_min: float) -> Floats:
+    """Solve a positive definite system by Cholesky factorisation, overwriting both arguments.
 
-    Plain loops round alike on every processor and compile in a fraction of LAPACK's time.
-    ``least`` bounds the pivots from below, where rounding would make them vanish.
+    Plain loops round identically on every processor and compile much faster than LAPACK calls.
+    ``pivot_min`` bounds the pivots from below, in case rounding makes them vanish.
     """
     count = len(right)
     for j in range(count):
@@ -370,7 +376,7 @@ def _solved(matrix: Floats, right: Floats, least: float) -> Floats:
             value = matrix[i, j]
             for k in range(j):
                 value -= matrix[i, k] * matrix[j, k]
-            matrix[i, j] = np.sqrt(max(value, least)) if i == j else value / matrix[j, j]
+            matrix[i, j] = np.sqrt(max(value, pivot_min)) if i == j else value / matrix[j, j]
         for k in range(j):
             right[j] -= matrix[j, k] * right[k]
         right[j] /= matrix[j, j]
@@ -381,16 +387,16 @@ def _solved(matrix: Floats, right: Floats, least: float) -> Floats:
     return right
 
 
-def _worst_fixed(
-    gram: Floats, push: Floats, low: Floats, high: Floats, value: Floats, is_free: Mask
+def _select_bound_variable(
+    gram: Floats, linear: Floats, low: Floats, high: Floats, value: Floats, is_free: Mask
 ) -> int:
-    """Return the variable at a bound that gains most by leaving it, -1 if none gains."""
+    """Return the bound variable whose release improves the objective most, or -1 if none does."""
     worst, chosen = 0.0, -1
-    for i in range(len(push)):
+    for i in range(len(linear)):
         if is_free[i] or low[i] == high[i]:
             continue
-        slope, size = push[i], abs(push[i])
-        for j in range(len(push)):
+        slope, size = linear[i], abs(linear[i])
+        for j in range(len(linear)):
             slope -= gram[i, j] * value[j]
             size += abs(gram[i, j] * value[j])
         gain = slope if value[i] <= low[i] else -slope
@@ -403,5 +409,5 @@ box_dual = Kernel(
     _box_dual,
     is_small=lambda gram, *_: len(gram) <= 4,
     interpreted_calls=2000,
-    helpers=(_advance, _solved, _worst_fixed),
+    helpers=(_advance, _cholesky_solve, _select_bound_variable),
 )

@@ -1,8 +1,8 @@
 """The optimality certificate of a plan: its feasibility and its duality gap [model 5].
 
-For any prices that the network can have, the Lagrangian - each site's least cost at those prices
-plus the network's own least cost - bounds the optimum from below. With the cost of the balanced
-plan above it, the difference is the gap, whatever happened on the way.
+At any dual feasible prices, the Lagrangian (the minimum cost of each site plus that of the network)
+is a lower bound on the optimum. The cost of the balanced plan is an upper bound. Their difference
+is the gap, regardless of how the plan was computed.
 """
 
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.baselines import Central, mixed_alone, stack
+from veilgrid.coordination.baselines import Central, solve_site_mixed_integer, stack
 from veilgrid.coordination.integer_choices import (
     bounded_day,
     choices_of,
@@ -32,35 +32,38 @@ DUAL_MAX = 1e-6
 GAP_MAX = 5e-4
 
 NEGLIGIBLE = 1e-6
-"""Part of the turnover that a site's plan may cost above its bound without a closer look."""
+"""A site whose gap is below this fraction of the turnover needs no mixed-integer bound."""
 
 SMALL = 800
-"""Variables up to which a day with choices is solved as a whole where prices leave a gap."""
+"""If prices leave a gap, days with at most this many variables are solved as one mixed-integer
+problem.
+"""
 
 TURNOVER_MIN = 0.01
-"""Currency; below it, differences are less than the micro-units that money is kept in."""
+"""The smallest turnover, in currency. Below it, differences vanish in the micro-units of money."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class DayCertificate:
-    """How far a plan may be from optimal and feasible, recomputed from the day's data.
+    """Bounds on the suboptimality and infeasibility of a plan, recomputed from the day's data.
 
     Attributes
     ----------
     primal : per-unit
-        Largest violation of a site's own constraint, of a device's choice or of a network row.
+        The largest violation of a site constraint, an integer decision or a network constraint.
     dual : share of the highest tariff
-        How far the prices are from prices that the network can have.
+        The violation of dual feasibility by the prices.
     gap
         (cost - bound) / turnover.
     cost, bound : currency
-        Of the balanced plan, and what no plan can undercut.
+        The cost of the balanced plan, and a lower bound on the cost of any plan.
     choice_gap
-        The part of ``gap`` that other choices of devices (charge or discharge, on or off) might
-        close at most.
+        The largest part of ``gap`` that different integer decisions (charge or discharge, on or
+        off) could close.
     price_gap
-        (cost - least cost at the prices) / turnover, with the plan's own choices of devices; absent
-        where it is ``gap``. On small days with choices a plan can be proved without its prices.
+        (cost - dual bound at the prices) / turnover, with the plan's integer decisions fixed, or
+        ``None`` if it equals ``gap``. On small days with integer decisions, a plan can be proved
+        optimal without its prices.
     """
 
     primal: float
@@ -73,24 +76,24 @@ class DayCertificate:
 
     @property
     def is_accepted(self) -> bool:
-        """Whether all stay within the stated tolerance, the gap without the part of choices.
+        """True if the residuals and the gap, excluding ``choice_gap``, are within tolerance.
 
-        A NaN never does.
+        A NaN is never accepted.
         """
-        is_kept = self.primal <= PRIMAL_MAX and self.dual <= DUAL_MAX
-        return is_kept and abs(self.gap - self.choice_gap) <= GAP_MAX
+        is_feasible = self.primal <= PRIMAL_MAX and self.dual <= DUAL_MAX
+        return is_feasible and abs(self.gap - self.choice_gap) <= GAP_MAX
 
     @property
     def is_priced(self) -> bool:
-        """Whether the prices, too, are those of the plan: nobody could have chosen them."""
+        """True if the prices also support the plan, so that they cannot have been manipulated."""
         return abs(self.gap if self.price_gap is None else self.price_gap) <= GAP_MAX
 
 
 def turnover(day: Day, cost: float) -> float:
-    """Return what relative gaps are measured against, currency.
+    """Return the denominator of relative gaps, in currency.
 
-    The cost itself, but at least one per cent of what the loads alone would cost: on a day whose
-    earnings happen to cancel its costs, a gap relative to their difference would mean nothing.
+    It is the absolute cost, but at least one per cent of the cost of the loads alone. On a day
+    whose revenue happens to cancel its cost, a gap relative to the difference would be meaningless.
     """
     load = np.sum([site.load_p for site in day.sites], axis=0)
     return max(abs(cost), 0.01 * day.exchange_cost(np.abs(load)), TURNOVER_MIN)
@@ -99,16 +102,16 @@ def turnover(day: Day, cost: float) -> float:
 def bound_from_prices(
     day: Day, limits: Limits, setpoints: list[Floats], answer: SiteAnswer, target: NetworkTarget
 ) -> DayCertificate:
-    """Certify set-points against prices of a network step.
+    """Certify set-points against the prices of a network step.
 
     Parameters
     ----------
     day, limits
-        The data.
+        The day and its network limits.
     setpoints : one (variable,) array a site
         The plan.
     answer
-        Cheapest answers of the flexible sites to ``target``'s prices alone.
+        The best responses of the flexible sites to the prices of ``target``.
     target
         Prices from :meth:`NetworkStep.project`.
     """
@@ -143,29 +146,30 @@ def primal_violation(day: Day, limits: Limits, setpoints: list[Floats]) -> float
 
 
 def lagrangian(day: Day, answer: SiteAnswer, price_p: Floats, price_q: Floats) -> float:
-    """Return the sites' least cost at prices, payments included, currency.
+    """Return the sites' minimum cost at given prices, including payments, in currency.
 
-    ``answer`` holds the cheapest answers of the flexible sites to these prices alone.
+    ``answer`` holds the best responses of the flexible sites to these prices.
     """
     plan = list(day.load_only)
     for index, x in zip(day.flexible, answer.setpoints, strict=True):
         plan[index] = x
     demand_p, demand_q = day.demands(plan)
-    own = sum(site.cost(x) for site, x in zip(day.sites, plan, strict=True))
-    return own + float((price_p * demand_p).sum() + (price_q * demand_q).sum())
+    device_cost = sum(site.cost(x) for site, x in zip(day.sites, plan, strict=True))
+    return device_cost + float((price_p * demand_p).sum() + (price_q * demand_q).sum())
 
 
-def cheapest_answer(day: Day, price_p: Floats, price_q: Floats) -> SiteAnswer:
-    """Let all flexible sites answer prices (bus, interval) alone, by the general solver.
+def solve_best_responses(day: Day, price_p: Floats, price_q: Floats) -> SiteAnswer:
+    """Compute the best responses of all flexible sites to prices (bus, interval).
 
-    What proves a plan has nothing in common with how coordination found it.
+    The general QP solver is used, so that the certificate is independent of the specialised solver
+    that produced the plan.
     """
     members = list(day.flexible)
-    nothing = np.zeros(len(members))
+    no_penalty = np.zeros(len(members))
     zeros = np.zeros((len(members), day.interval_count))
     with ThreadPoolExecutor() as pool:
         sites = [day.sites[i] for i in members]
-        steps = SiteSteps(sites, nothing, nothing, pool, forms=[None] * len(sites))
+        steps = SiteSteps(sites, no_penalty, no_penalty, pool, forms=[None] * len(sites))
         return steps.answer(price_p[members], price_q[members], zeros, zeros)
 
 
@@ -179,19 +183,19 @@ class Certified(NamedTuple):
 def certify(
     day: Day, limits: Limits, setpoints: list[Floats], price_p: Floats, price_q: Floats
 ) -> Certified:
-    """Certify set-points with any prices, from whatever scheme.
+    """Certify set-points with the prices of any scheme.
 
-    One network step turns the prices into the nearest ones that the network can have; at a
-    solution it leaves them as they are.
+    One network step projects the prices onto the dual feasible set. It leaves optimal prices
+    unchanged.
 
     Parameters
     ----------
     day, limits
-        The data.
+        The day and its network limits.
     setpoints : one (variable,) array a site
         The plan.
     price_p, price_q : (bus, interval), currency per per-unit and interval
-        What the scheme ended with.
+        The final prices of the scheme.
     """
     members = list(day.flexible)
     inverse_penalty = np.zeros(len(day.sites))
@@ -211,9 +215,9 @@ def certify(
         demand_p + inverse_penalty[:, np.newaxis] * price_p,
         demand_q + inverse_penalty_q[:, np.newaxis] * price_q,
     )
-    answer = cheapest_answer(day, target.price_p, target.price_q)
-    found = bound_from_prices(day, limits, setpoints, answer, target)
-    return Certified(_with_choices(day, limits, setpoints, answer, target, found), target)
+    answer = solve_best_responses(day, target.price_p, target.price_q)
+    certificate = bound_from_prices(day, limits, setpoints, answer, target)
+    return Certified(_with_choices(day, limits, setpoints, answer, target, certificate), target)
 
 
 def _with_choices(
@@ -222,68 +226,70 @@ def _with_choices(
     setpoints: list[Floats],
     answer: SiteAnswer,
     target: NetworkTarget,
-    found: DayCertificate,
+    certificate: DayCertificate,
 ) -> DayCertificate:
-    """Raise a bound by what the sites' cheapest answers cost more once devices can carry them out.
+    """Tighten a certificate's lower bound by taking integer decisions into account.
 
-    ``answer`` is the cheapest one to ``target``'s prices where choices do not count.
+    ``answer`` holds the best responses to the prices of ``target`` in the convex relaxation.
     """
-    missing = sum(
+    integrality_cost = sum(
         max(_least_cost(day.sites[i], target, i) - _cost_at(day.sites[i], target, i, x), 0.0)
         for i, x in zip(day.flexible, answer.setpoints, strict=True)
         if is_broken(day.sites[i], x)
     )
-    bound, size = found.bound + missing, turnover(day, found.cost)
-    if (found.cost - bound) / size <= GAP_MAX or not any(chooses(site) for site in day.sites):
-        return replace(found, bound=bound, gap=(found.cost - bound) / size)
+    bound, size = certificate.bound + integrality_cost, turnover(day, certificate.cost)
+    if (certificate.cost - bound) / size <= GAP_MAX or not any(chooses(site) for site in day.sites):
+        return replace(certificate, bound=bound, gap=(certificate.cost - bound) / size)
     if sum(len(site.linear) for site in day.sites) <= SMALL:
         whole = Central(day, limits, stack(list(day.sites)), [])
-        bound = max(bound, min(whole.mixed().bound, found.cost))
-    chosen = bounded_day(day, setpoints, target.price_p)
-    least = cheapest_answer(chosen, target.price_p, target.price_q)
-    within = lagrangian(chosen, least, target.price_p, target.price_q) - float(target.rent.sum())
-    gap, part = (found.cost - bound) / size, (within - bound) / size
+        bound = max(bound, min(whole.mixed().bound, certificate.cost))
+    fixed_day = bounded_day(day, setpoints, target.price_p)
+    responses = solve_best_responses(fixed_day, target.price_p, target.price_q)
+    fixed_bound = lagrangian(fixed_day, responses, target.price_p, target.price_q) - float(
+        target.rent.sum()
+    )
+    gap, integer_gap = (certificate.cost - bound) / size, (fixed_bound - bound) / size
     return replace(
-        found,
+        certificate,
         bound=bound,
         gap=gap,
-        choice_gap=min(max(part, 0.0), max(gap, 0.0)),
-        price_gap=(found.cost - within) / size,
+        choice_gap=min(max(integer_gap, 0.0), max(gap, 0.0)),
+        price_gap=(certificate.cost - fixed_bound) / size,
     )
 
 
 def _cost_at(site: Site, target: NetworkTarget, index: int, x: Floats) -> float:
-    """Cost of a site's set-points with payments at the network's prices, currency."""
+    """Return the cost of a site's set-points, including payments at nodal prices, in currency."""
     paid = target.price_p[index] @ site.demand_p(x) + target.price_q[index] @ site.demand_q(x)
     return site.cost(x) + float(paid)
 
 
 def _least_cost(site: Site, target: NetworkTarget, index: int) -> float:
-    """Return what no set-points that the site's devices can carry out undercut, currency."""
+    """Return a lower bound on the cost of the site's mixed-integer problem, in currency."""
     price_p, price_q = target.price_p[index], target.price_q[index]
-    own = stack([site])
-    earned = site.inject_p.T @ price_p + site.inject_q.T @ price_q
-    found = solve_mixed(replace(own, linear=own.linear - earned), choices_of([site]))
-    return found.bound + float(price_p @ site.load_p + price_q @ site.load_q)
+    program = stack([site])
+    revenue = site.inject_p.T @ price_p + site.inject_q.T @ price_q
+    solution = solve_mixed(replace(program, linear=program.linear - revenue), choices_of([site]))
+    return solution.bound + float(price_p @ site.load_p + price_q @ site.load_q)
 
 
 def certify_alone(day: Day, setpoints: list[Floats], price_p: Floats) -> DayCertificate:
-    """Certify that each site's own plan is its cheapest at the substation's tariff.
+    """Certify that each site's stand-alone plan is optimal at the substation's tariff.
 
     Parameters
     ----------
     day
-        The data.
+        The day that was planned.
     setpoints : one (variable,) array a site
-        What everybody would do alone.
+        The stand-alone plans.
     price_p : (bus, interval), currency per per-unit and interval
         Each site's own marginal price, between the tariffs.
     """
     price = np.clip(price_p, day.sell, day.buy)
     limits = Limits(tree=day.network.tree, squared_min=None, squared_max=None)
-    nothing = np.zeros_like(price)
-    answer = cheapest_answer(day, price, nothing)
-    bound = lagrangian(day, answer, price, nothing)
+    zeros = np.zeros_like(price)
+    answer = solve_best_responses(day, price, zeros)
+    bound = lagrangian(day, answer, price, zeros)
     costs = [
         site.cost(x) + day.exchange_cost(site.demand_p(x))
         for site, x in zip(day.sites, setpoints, strict=True)
@@ -291,9 +297,9 @@ def certify_alone(day: Day, setpoints: list[Floats], price_p: Floats) -> DayCert
     cost = sum(costs)
     for index, x in zip(day.flexible, answer.setpoints, strict=True):
         site = day.sites[index]
-        least = site.cost(x) + float(price[index] @ site.demand_p(x))
-        if chooses(site) and costs[index] - least > NEGLIGIBLE * turnover(day, cost):
-            bound += max(mixed_alone(day, site).bound - least, 0.0)
+        relaxed_cost = site.cost(x) + float(price[index] @ site.demand_p(x))
+        if chooses(site) and costs[index] - relaxed_cost > NEGLIGIBLE * turnover(day, cost):
+            bound += max(solve_site_mixed_integer(day, site).bound - relaxed_cost, 0.0)
     return DayCertificate(
         primal=primal_violation(day, limits, setpoints),
         dual=0.0,

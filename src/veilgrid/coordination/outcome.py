@@ -10,7 +10,7 @@ from veilgrid.grid.network import Floats
 
 
 class RunStatus(StrEnum):
-    """How a run ended; the words of the command line."""
+    """The final status of a run. The command line prints these values."""
 
     CONVERGED = "converged"
     ITERATION_LIMIT = "iteration_limit"
@@ -19,14 +19,14 @@ class RunStatus(StrEnum):
 
 
 class Interrupted(Exception):
-    """Raised by a progress sink to end a run with what was reached."""
+    """Raised by a progress callback to end a run at the current iterate."""
 
 
 class Progress(NamedTuple):
-    """One iteration as it is shown live.
+    """The progress report of one iteration.
 
-    ``primal`` and ``dual`` are residuals in per-unit and currency per per-unit; ``cost`` is the
-    cost of the balanced plan that the sites' present set-points make, currency.
+    ``primal`` and ``dual`` are the residuals, in per-unit and in currency per per-unit. ``cost`` is
+    the cost, in currency, of the balanced plan formed by the sites' current set-points.
     """
 
     iteration: int
@@ -40,16 +40,17 @@ ProgressSink = Callable[[Progress], None]
 
 @dataclass(frozen=True)
 class RefusedPlan:
-    """A plan that the AC power flow refused before it was handed back.
+    """An intermediate plan that the AC power flow check rejected.
 
     Attributes
     ----------
     cost : currency
     limits
-        Within which it was planned.
+        The limits with which it was planned.
     places
-        (bus, interval, difference of AC and LinDistFlow) beyond limits: ``low`` and ``high``
-        squared voltages, per-unit, and ``over`` squared ratings, per-unit of them.
+        The violations as (bus, interval, difference between AC and LinDistFlow). The keys ``low``
+        and ``high`` hold squared voltages in per-unit, and ``over`` holds squared loadings relative
+        to the ratings.
     """
 
     cost: float
@@ -60,28 +61,29 @@ class RefusedPlan:
 
 @dataclass(frozen=True, kw_only=True)
 class Coordination:
-    """Set-points, prices and the way to them.
+    """The set-points and prices of a run, with its history.
 
     Attributes
     ----------
     setpoints : one (variable,) array a site, per-unit
     price_p, price_q : (bus, interval), currency per per-unit held for one interval
-        What a site pays for one more unit of net demand.
+        The price that a site pays for an additional unit of net demand.
     rent : currency
-        What binding network rows collect: shadow prices times bounds.
+        The congestion rent of the binding network constraints: shadow prices times bounds.
     history
-        One entry an iteration.
+        One entry per iteration.
     violations
-        Rows that no plan can meet: (row of :class:`Limits`, interval, amount); empty unless
-        infeasible.
+        The infeasible constraints as (row of :class:`Limits`, interval, amount). It is empty unless
+        the day is infeasible.
     opened
-        What a scheme that hides the rest opened about the finished day; empty for others.
+        The public outputs that a private scheme revealed about the day. Other schemes leave it
+        empty.
     payments : by bus, currency
-        What each site was told that it pays, where the scheme settles itself; ``None`` where
+        The payment reported to each site, if the scheme includes settlement, or ``None`` if
         payments follow from set-points and prices.
     refused, limits
-        Earlier plans that the scheme made itself and the AC power flow refused, and the limits
-        that it narrowed for this one; ``None`` = those that it was given.
+        Earlier plans of the scheme that the AC power flow rejected, and the tightened limits of
+        this plan. ``limits`` is ``None`` if the given limits were used.
     record
         The ledger on which the day was recorded, still open; ``None`` for schemes without one.
     """

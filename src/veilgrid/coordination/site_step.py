@@ -20,7 +20,7 @@ from veilgrid.qp.solve import RepeatedSolver, SolveSettings
 
 
 class SiteAnswer(NamedTuple):
-    """Set-points of some sites and the net demands they make.
+    """The set-points of several sites and the resulting net demands.
 
     Attributes
     ----------
@@ -34,14 +34,14 @@ class SiteAnswer(NamedTuple):
 
 
 class SiteStep:
-    """Answer prices and targets for a group of sites, matrices prepared once.
+    """The proximal subproblem of a group of sites, with matrices that are prepared once.
 
     Parameters
     ----------
     sites
-        The group; all have the same horizon.
+        The sites of the group, which all have the same horizon.
     penalty_p, penalty_q : (site,) or (site, interval), currency per per-unit squared and interval
-        Zero asks for the cheapest answer to the price alone.
+        The ADMM penalties. A penalty of zero gives the best response to the price.
     """
 
     def __init__(self, sites: list[Site], penalty_p: Floats, penalty_q: Floats) -> None:
@@ -63,7 +63,7 @@ class SiteStep:
             + self._inject_p.T @ pull_p @ self._inject_p
             + self._inject_q.T @ pull_q @ self._inject_q
         )
-        is_near = bool((penalty_p > 0.0).all())
+        is_proximal = bool((penalty_p > 0.0).all())
         self._solver = RepeatedSolver(
             QuadraticProgram(
                 quadratic=sparse.csc_matrix(quadratic),
@@ -72,9 +72,9 @@ class SiteStep:
                 lower=self._program.lower,
                 upper=self._program.upper,
             ),
-            # Measured: PIQP is the faster one. Prices alone have many answers, and Clarabel's lie
-            # more in the middle of them: a day that starts there needs fewer iterations.
-            "piqp" if is_near else "clarabel",
+            # PIQP was measured to be faster. Without a proximal term the optimum is not unique, and
+            # Clarabel returns a more central one, from which ADMM needs fewer iterations.
+            "piqp" if is_proximal else "clarabel",
             SolveSettings(tolerance=1e-9),
         )
 
@@ -104,25 +104,31 @@ class SiteStep:
 
 
 class SiteSteps:
-    """All flexible sites: those with at most one store by the pass, others by kind of problem.
+    """The subproblems of all flexible sites, each assigned to the fastest suitable solver.
+
+    Sites with at most one storage device are solved by dynamic programming. The others are grouped
+    by the structure of their quadratic programs.
 
     Parameters
     ----------
     sites
-        All have the same horizon.
+        The sites, which all have the same horizon.
     penalty_p, penalty_q
-        As of :class:`SiteStep`.
+        The ADMM penalties, as in :class:`SiteStep`.
     pool
-        Where groups of sites are answered side by side.
+        The thread pool in which groups of sites are solved in parallel.
     forms
-        Of the same sites where they are known, one each.
+        The storage form of each site, if already computed.
     """
 
     GROUP_SIZE = 4
-    """Sites in one stack: enough to save overhead, few enough not to iterate for the slowest."""
+    """The number of sites in one QP.
+
+    Larger groups save overhead but iterate for their slowest site.
+    """
 
     STORES = 64
-    """Sites that one call of the pass answers."""
+    """The number of sites in one call of the storage kernel."""
 
     def __init__(
         self,
@@ -169,29 +175,29 @@ class SiteSteps:
         self, price_p: Floats, price_q: Floats, target_p: Floats, target_q: Floats
     ) -> SiteAnswer:
         """Solve all sites; arrays are (site, interval)."""
-        given = price_p, price_q, target_p, target_q
+        arguments = price_p, price_q, target_p, target_q
         jobs = [
-            (group, self._pool.submit(step.answer, *(part[group] for part in given)))
+            (group, self._pool.submit(step.answer, *(part[group] for part in arguments)))
             for group, step in self._others
         ]
         setpoints: list[Floats] = [np.zeros(0)] * len(self._sites)
         demand = np.zeros((2, *price_p.shape))
 
-        def take(group: list[int], found: SiteAnswer) -> None:
-            demand[0, group], demand[1, group] = found.demand_p, found.demand_q
-            for index, x in zip(group, found.setpoints, strict=True):
+        def store_solution(group: list[int], solution: SiteAnswer) -> None:
+            demand[0, group], demand[1, group] = solution.demand_p, solution.demand_q
+            for index, x in zip(group, solution.setpoints, strict=True):
                 setpoints[index] = x
 
         for group, step in self._stores:
-            found = step.answer(*(part[group] for part in given))
-            take(group, SiteAnswer(*found[:3]))
-            for index in np.array(group)[~found.is_found].tolist():
+            solution = step.answer(*(part[group] for part in arguments))
+            store_solution(group, SiteAnswer(*solution[:3]))
+            for index in np.array(group)[~solution.is_feasible].tolist():
                 if index not in self._single:
                     self._single[index] = self._general_step([index])
-                single = self._single[index].answer(*(part[[index]] for part in given))
-                take([index], single)
+                single = self._single[index].answer(*(part[[index]] for part in arguments))
+                store_solution([index], single)
         for group, job in jobs:
-            take(group, job.result())
+            store_solution(group, job.result())
         return SiteAnswer(setpoints, demand[0], demand[1])
 
 

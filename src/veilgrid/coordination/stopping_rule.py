@@ -14,24 +14,24 @@ from veilgrid.grid.network import Floats
 
 @dataclass
 class Retry:
-    """When the sites' optimality gaps are worth asking for again, after a certificate that failed.
+    """The rule for when to request the sites' optimality gaps again after a failed check.
 
     Attributes
     ----------
     residual
-        Primal residual then.
+        The primal residual at the failed check.
     site_gap
-        Sum of optimality gaps then, in the unit of gaps.
+        The sum of the sites' relative optimality gaps at the failed check.
     """
 
     residual: float = np.inf
     site_gap: float = np.inf
 
-    def is_worth_it(self, residual: float, gap: float, allowed: float) -> bool:
-        """Whether answers have settled since, or prices alone have closed the gap far enough.
+    def should_retry(self, residual: float, gap: float, allowed: float) -> bool:
+        """Return whether the residual or the network's gap has fallen enough to check again.
 
-        Optimality gaps of settled answers fall with the square of the residual, so where that has
-        grown the last ones stand for no less.
+        Near convergence, the sites' gaps scale with the square of the residual. If the residual has
+        grown, the last gaps are scaled up accordingly.
         """
         if not residual > 0.7 * self.residual:
             return True
@@ -41,16 +41,16 @@ class Retry:
 
 @dataclass(kw_only=True)
 class StopRule:
-    """When a run may stop: no row exceeded, and the certified gap small enough.
+    """The stopping rule: no constraint is violated and the certified gap is small enough.
 
     Attributes
     ----------
     turnover_min : currency
-        Gaps are relative to the plan's cost, but at least to this.
+        The smallest denominator of relative gaps, which are otherwise relative to the plan's cost.
     retry
-        What the last certificate that failed found.
+        The residual and the gap at the last failed check.
     is_close
-        Whether the gap was small enough at last, but sites not yet near enough to their targets.
+        True if the last gap was small enough, though sites may still be too far from their targets.
     """
 
     limits: Limits
@@ -60,12 +60,12 @@ class StopRule:
     turnover_min: float
     retry: Retry = field(default_factory=Retry)
     is_close: bool = False
-    _bracket: float = np.inf
-    _apart: float = 0.0
+    _relative_network_gap: float = np.inf
+    _deviation: float = 0.0
 
     @classmethod
     def of(cls, day: Day, limits: Limits, settings: ExchangeSettings) -> "StopRule":
-        """Take the public constants of a day."""
+        """Build the rule from the public constants of a day."""
         return cls(
             limits=limits,
             buy=day.buy,
@@ -75,17 +75,20 @@ class StopRule:
         )
 
     def exchange_cost(self, demand_p: Floats) -> float:
-        """Cost of the substation's exchange that net demands (bus, interval) make, currency."""
+        """Return the cost at the substation of net demands (bus, interval), in currency."""
         exchange = demand_p.sum(axis=0)
         return float(np.maximum(self.buy * exchange, self.sell * exchange).sum())
 
     def network_gap(self, target: NetworkTarget, demand_p: Floats, demand_q: Floats) -> float:
-        """Return the network's part of the gap, currency; the rest is the sites'."""
+        """Return the network's part of the duality gap in currency.
+
+        The sites contribute the rest.
+        """
         paid = float((target.price_p * demand_p).sum() + (target.price_q * demand_q).sum())
         return self.exchange_cost(demand_p) - paid + float(target.rent.sum())
 
     def scale(self, demand_p: Floats, own_cost: float) -> float:
-        """Return what gaps are measured against, currency."""
+        """Return the denominator of relative gaps, in currency."""
         return max(abs(own_cost + self.exchange_cost(demand_p)), self.turnover_min)
 
     def is_promising(
@@ -96,7 +99,7 @@ class StopRule:
         own_cost: float,
         residual: float,
     ) -> bool:
-        """Whether the sites' cheapest answers are worth asking for."""
+        """Return whether the iterate is good enough to request the sites' optimality gaps."""
         if not self.limits.are_absent:
             state = flows(self.limits.tree, demand_p, demand_q)
             near = self.limits.near(state, 0.0)
@@ -104,33 +107,35 @@ class StopRule:
             if float(excess.max(initial=0.0)) > self.settings.excess_max:
                 return False
         gap_max, size = self.settings.gap_max, self.scale(demand_p, own_cost)
-        self._bracket = self.network_gap(target, demand_p, demand_q) / size
-        self._apart = self._apart_of(target, demand_p, demand_q)
-        is_small = self._bracket <= gap_max
+        self._relative_network_gap = self.network_gap(target, demand_p, demand_q) / size
+        self._deviation = self._deviation_from_targets(target, demand_p, demand_q)
+        is_small = self._relative_network_gap <= gap_max
         if is_small and self.is_close:
-            return self._apart <= self.settings.apart_max
-        return is_small and self.retry.is_worth_it(residual, self._bracket, gap_max)
+            return self._deviation <= self.settings.apart_max
+        return is_small and self.retry.should_retry(residual, self._relative_network_gap, gap_max)
 
     def is_met(self, gap: float, residual: float) -> bool:
-        """Whether a certified gap ends the run; remembers what was found where it did not."""
+        """Return whether a certified gap ends the run, and record the check if it failed."""
         self.is_close = gap <= self.settings.gap_max
         if not self.is_close:
-            self.retry = Retry(residual, gap - self._bracket)
-        return self.is_close and self._apart <= self.settings.apart_max
+            self.retry = Retry(residual, gap - self._relative_network_gap)
+        return self.is_close and self._deviation <= self.settings.apart_max
 
-    def _apart_of(self, target: NetworkTarget, demand_p: Floats, demand_q: Floats) -> float:
-        """Return how far flows and squared voltages are from those of the targets, per-unit."""
+    def _deviation_from_targets(
+        self, target: NetworkTarget, demand_p: Floats, demand_q: Floats
+    ) -> float:
+        """Return the largest deviation of flows and squared voltages from targets, in per-unit."""
         if self.settings.apart_max == np.inf:
             return 0.0
         tree = self.limits.tree
-        found, wanted = (
+        actual, planned = (
             flows(tree, demand_p, demand_q),
             flows(tree, target.target_p, target.target_q),
         )
         others = np.arange(len(tree)) != tree.root
-        apart = float(np.abs(found.active - wanted.active)[others].max(initial=0.0))
+        active_error = float(np.abs(actual.active - planned.active)[others].max(initial=0.0))
         if self.limits.are_absent:
-            return apart
-        off = np.abs(found.reactive - wanted.reactive)[others].max(initial=0.0)
-        lifted = np.abs(found.voltage_squared - wanted.voltage_squared).max()
-        return max(apart, float(off), float(lifted))
+            return active_error
+        reactive_error = np.abs(actual.reactive - planned.reactive)[others].max(initial=0.0)
+        voltage_error = np.abs(actual.voltage_squared - planned.voltage_squared).max()
+        return max(active_error, float(reactive_error), float(voltage_error))

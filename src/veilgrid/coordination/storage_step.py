@@ -1,8 +1,9 @@
-"""Exact subproblem solutions for sites with at most one store and any number of generators.
+"""Exact subproblem solutions for sites with at most one storage device and any generators.
 
-A battery, a car or load with an energy to take, or a heat pump with its thermal store; beside it
-producers and a contract's own prices. :func:`form_of` says which sites that fits; the others keep
-the general solver (:mod:`veilgrid.coordination.site_step`).
+The storage device can be a battery, a car or flexible load with an energy requirement, or a heat
+pump with thermal storage. The site may also have generators and a contract with its own prices.
+:func:`form_of` determines whether a site qualifies. All other sites use the general QP solver
+(:mod:`veilgrid.coordination.site_step`).
 """
 
 from collections.abc import Sequence
@@ -11,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination._storage_kernel import Stores, answer_stores
+from veilgrid.coordination._storage_kernel import Stores, solve_storage
 from veilgrid.grid.devices import (
     Battery,
     ElectricVehicleCharger,
@@ -25,104 +26,111 @@ from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site, Span
 
 SLOPE = 1e-7
-"""Costs are curved by at least this part of a penalty, so that each worth has one answer."""
+"""The smallest quadratic cost, as a fraction of the penalty. It makes the solution unique."""
 
-KEPT_LEAST = 1e-4
-"""Part of its energy that a store keeps over the horizon at least, for the pass to be exact."""
+RETENTION_MIN = 1e-4
+"""The kernel is accurate only if the storage retains at least this fraction over the horizon."""
 
 PRODUCERS = (Generator.kind, Photovoltaic.kind, Wind.kind)
 WINDOWED = (ElectricVehicleCharger.kind, FlexibleLoad.kind)
-OWN_ROWS = ("stored energy", "stored heat", "charged energy", "energy in the window", "net demand")
-"""The rows that the pass accounts for; a site with any other row needs the general solver."""
+SUPPORTED_ROWS = (
+    "stored energy",
+    "stored heat",
+    "charged energy",
+    "energy in the window",
+    "net demand",
+)
+"""The constraints that the kernel supports. A site with any other needs the general solver."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class StoreForm:
-    """One site as the pass takes it, and where its variables lie.
+    """One site's problem in the form that the kernel takes, with the positions of its variables.
 
     Attributes
     ----------
-    own
-        Arrays (interval,), those of producers (producer, interval).
+    stores
+        The kernel's parameters, (interval,) or, for producers, (producer, interval).
     charge, discharge, energy, meter
-        Starts of groups of variables, -1 = there is none.
+        The start index of each group of variables, or -1 if the site has no such group.
     produce
-        Starts of the producers' groups.
-    kept, gained : (interval,)
-        Part of the energy counted by the pass that is still there, and what others added.
+        The start indices of the producers' groups.
+    retention, inflow : (interval,)
+        The fraction of the kernel's energy that remains after self-discharge, and the energy from
+        the initial state and from inflows.
     reactive
-        Reactive power that goes with a unit of active power.
-    single_from : (interval,), currency
-        Where power is worth less, charging and discharging at once would pay.
+        The ratio of reactive to active power.
+    cycling_threshold : (interval,), currency
+        The value of power below which simultaneous charging and discharging would pay.
     """
 
     site: Site
-    own: Stores
+    stores: Stores
     charge: int
     discharge: int
     energy: int
     meter: int
     produce: tuple[int, ...]
-    kept: Floats
-    gained: Floats
+    retention: Floats
+    inflow: Floats
     reactive: float
-    single_from: Floats
+    cycling_threshold: Floats
 
 
 class _Store(NamedTuple):
-    """The store of a site, arrays (interval,); a site without one has an idle one."""
+    """The storage of a site, as (interval,) arrays. A site without storage gets an idle one."""
 
     charge: int
     discharge: int
     energy: int
-    up: Floats
-    down: Floats
+    charge_gain: Floats
+    discharge_loss: Floats
     floor: Floats
     ceiling: Floats
-    kept: Floats
-    gained: Floats
+    retention: Floats
+    inflow: Floats
 
 
 def form_of(site: Site) -> StoreForm | None:
-    """Return a site's problem for the pass, ``None`` where it is of another kind."""
+    """Convert a site's problem for the storage kernel, or return ``None`` if impossible."""
     count = site.interval_count
-    stores = [span for span in site.spans if span.kind not in PRODUCERS]
+    storage_spans = [span for span in site.spans if span.kind not in PRODUCERS]
     produce = tuple(span.start for span in site.spans if span.kind in PRODUCERS)
     groups, reactive = {span.group for span in site.spans}, _reactive_share(site)
-    if len({span.device for span in stores}) > 1 or "q" in groups or reactive is None:
+    if len({span.device for span in storage_spans}) > 1 or "q" in groups or reactive is None:
         return None
-    if any(what not in OWN_ROWS for _, what, _ in site.row_names):
+    if any(label not in SUPPORTED_ROWS for _, label, _ in site.row_names):
         return None
-    store = _store_of(site, stores)
+    store = _store_of(site, storage_spans)
     if store is None:
         return None
 
     def part(values: Floats, start: int) -> Floats:
         return values[start : start + count] if start >= 0 else np.zeros(count)
 
-    def all_of(values: Floats) -> Floats:
+    def producer_slices(values: Floats) -> Floats:
         return np.array([part(values, start) for start in produce]).reshape(-1, count)
 
-    least, most = part(site.lower, store.charge), part(site.upper, store.charge)
+    power_min, power_max = part(site.lower, store.charge), part(site.upper, store.charge)
     if store.discharge >= 0:
-        if least.any() or part(site.lower, store.discharge).any():
+        if power_min.any() or part(site.lower, store.discharge).any():
             return None
-        least = -part(site.upper, store.discharge)
-    produce_low, produce_high = all_of(site.lower), all_of(site.upper)
-    lowest = site.load_p - produce_high.sum(axis=0) + least
-    meter = _meter_of(site, lowest, site.load_p - produce_low.sum(axis=0) + most)
+        power_min = -part(site.upper, store.discharge)
+    produce_low, produce_high = producer_slices(site.lower), producer_slices(site.upper)
+    lowest = site.load_p - produce_high.sum(axis=0) + power_min
+    meter = _meter_of(site, lowest, site.load_p - produce_low.sum(axis=0) + power_max)
     if meter is None:
         return None
-    own = Stores(
+    stores = Stores(
         load=site.load_p,
         low=meter.low,
         high=meter.high,
-        taken=meter.taken,
-        given=meter.given,
-        least=least,
-        most=most,
-        up=store.up,
-        down=store.down,
+        import_cost=meter.import_cost,
+        export_cost=meter.export_cost,
+        power_min=power_min,
+        power_max=power_max,
+        charge_gain=store.charge_gain,
+        discharge_loss=store.discharge_loss,
         charge_linear=part(site.linear, store.charge),
         charge_quadratic=part(site.quadratic, store.charge),
         discharge_linear=part(site.linear, store.discharge),
@@ -131,38 +139,38 @@ def form_of(site: Site) -> StoreForm | None:
         ceiling=store.ceiling,
         produce_low=produce_low,
         produce_high=produce_high,
-        produce_linear=all_of(site.linear),
-        produce_quadratic=all_of(site.quadratic),
+        produce_linear=producer_slices(site.linear),
+        produce_quadratic=producer_slices(site.quadratic),
     )
     return StoreForm(
         site=site,
-        own=own,
+        stores=stores,
         charge=store.charge,
         discharge=store.discharge,
         energy=store.energy,
         meter=meter.start,
         produce=produce,
-        kept=store.kept,
-        gained=store.gained,
+        retention=store.retention,
+        inflow=store.inflow,
         reactive=reactive,
-        single_from=_single_from(own),
+        cycling_threshold=_cycling_threshold(stores),
     )
 
 
 class _Meter(NamedTuple):
-    """Bounds of net demand and what it costs beside its price, arrays (interval,)."""
+    """The bounds of the net demand and the contract's surcharges, as (interval,) arrays."""
 
     start: int
     low: Floats
     high: Floats
-    taken: Floats
-    given: Floats
+    import_cost: Floats
+    export_cost: Floats
 
 
 def _meter_of(site: Site, low: Floats, high: Floats) -> _Meter | None:
-    """Return a site's meter; ``None`` where it charges the highest power or sells dearer.
+    """Return a site's meter, or ``None`` if it has a demand charge or sells above its buying price.
 
-    ``low`` and ``high`` are what the devices can do: without a contract there is no other bound.
+    ``low`` and ``high`` are the range of the devices, which is the only bound without a contract.
     """
     count = site.interval_count
     start = count * len(site.spans)
@@ -170,15 +178,15 @@ def _meter_of(site: Site, low: Floats, high: Floats) -> _Meter | None:
         return _Meter(-1, low, high, np.zeros(count), np.zeros(count))
     if len(site.linear) != start + 2 * count or site.lower[start:].any():
         return None
-    taken, given = site.linear[start : start + count], site.linear[start + count :]
-    most, least = site.upper[start : start + count], site.upper[start + count :]
-    if ((taken + given < 0.0) & (most > 0.0) & (least > 0.0)).any():
+    import_cost, export_cost = site.linear[start : start + count], site.linear[start + count :]
+    import_max, export_max = site.upper[start : start + count], site.upper[start + count :]
+    if ((import_cost + export_cost < 0.0) & (import_max > 0.0) & (export_max > 0.0)).any():
         return None
-    return _Meter(start, -least, most, taken, given)
+    return _Meter(start, -export_max, import_max, import_cost, export_cost)
 
 
 def _reactive_share(site: Site) -> float | None:
-    """Return reactive over active power where it is the same for all variables."""
+    """Return the ratio of reactive to active power, or ``None`` if it differs between variables."""
     active, reactive = site.inject_p, site.inject_q
     if not reactive.nnz:
         return 0.0
@@ -189,12 +197,12 @@ def _reactive_share(site: Site) -> float | None:
 
 
 def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
-    """Return the one store that spans belong to; ``None`` where the pass does not serve it."""
+    """Return the storage that the spans describe, or ``None`` if the kernel does not support it."""
     count = site.interval_count
     zeros, full = np.zeros(count), np.ones(count)
-    endless = np.full(count, np.inf)
+    unbounded = np.full(count, np.inf)
     if not spans:
-        return _Store(-1, -1, -1, full, full, -endless, endless, full, zeros)
+        return _Store(-1, -1, -1, full, full, -unbounded, unbounded, full, zeros)
     kind, start = spans[0].kind, {span.group: span.start for span in spans}
     first = length = 0
     for device, _, length in site.row_names:
@@ -205,144 +213,172 @@ def _store_of(site: Site, spans: Sequence[Span]) -> _Store | None:
         if length > 1:
             return None
         charge = spans[0].start
-        up = _entries(site, slice(first, first + 1), charge)
-        floor, ceiling = -endless, endless.copy()
+        charge_gain = _coefficients(site, slice(first, first + 1), charge)
+        floor, ceiling = -unbounded, unbounded.copy()
         floor[-1], ceiling[-1] = site.row_lower[first], site.row_upper[first]
-        if (up[site.upper[charge : charge + count] > 0.0] <= 0.0).any():
+        if (charge_gain[site.upper[charge : charge + count] > 0.0] <= 0.0).any():
             return None
         return _Store(
-            charge, -1, -1, np.where(up > 0.0, up, 1.0), full, floor, ceiling, full, zeros
+            charge,
+            -1,
+            -1,
+            np.where(charge_gain > 0.0, charge_gain, 1.0),
+            full,
+            floor,
+            ceiling,
+            full,
+            zeros,
         )
     if kind not in (Battery.kind, HeatPump.kind):
         return None
     rows = slice(first, first + count)
     charge = start["charge"] if kind == Battery.kind else start["consumption"]
     discharge, energy = start.get("discharge", -1), start["energy"]
-    kept, gained = np.ones(count), site.row_lower[rows].copy()
-    passed = -_entries(site, rows, energy, before=1)
+    retention, inflow = np.ones(count), site.row_lower[rows].copy()
+    carry_over = -_coefficients(site, rows, energy, before=1)
     for t in range(1, count):
-        kept[t] = kept[t - 1] * passed[t]
-        gained[t] += gained[t - 1] * passed[t]
-    if kept[-1] < KEPT_LEAST:
+        retention[t] = retention[t - 1] * carry_over[t]
+        inflow[t] += inflow[t - 1] * carry_over[t]
+    if retention[-1] < RETENTION_MIN:
         return None
-    up = -_entries(site, rows, charge) / kept
-    down = _entries(site, rows, discharge) / kept if discharge >= 0 else full
-    bounds = [(part[energy : energy + count] - gained) / kept for part in (site.lower, site.upper)]
-    return _Store(charge, discharge, energy, up, down, bounds[0], bounds[1], kept, gained)
+    charge_gain = -_coefficients(site, rows, charge) / retention
+    discharge_loss = _coefficients(site, rows, discharge) / retention if discharge >= 0 else full
+    bounds = [
+        (part[energy : energy + count] - inflow) / retention for part in (site.lower, site.upper)
+    ]
+    return _Store(
+        charge,
+        discharge,
+        energy,
+        charge_gain,
+        discharge_loss,
+        bounds[0],
+        bounds[1],
+        retention,
+        inflow,
+    )
 
 
-def _entries(site: Site, rows: slice, start: int, before: int = 0) -> Floats:
-    """Return what one group of variables counts in rows, one an interval or one for all."""
+def _coefficients(site: Site, rows: slice, start: int, before: int = 0) -> Floats:
+    """Return a variable group's coefficients in one row per interval, or in a single row."""
     count, matrix = site.interval_count, site.matrix
     ends = matrix.indptr[start : start + count + 1]
-    places = matrix.indices[ends[0] : ends[-1]] - rows.start
+    row_offsets = matrix.indices[ends[0] : ends[-1]] - rows.start
     interval = np.repeat(np.arange(count), np.diff(ends))
-    wanted = interval + before if rows.stop - rows.start == count else np.zeros_like(interval)
-    is_own = (places == wanted) & (places < rows.stop - rows.start)
-    found = np.zeros(count)
-    found[interval[is_own] + before] = matrix.data[ends[0] : ends[-1]][is_own]
-    return found
+    expected_rows = (
+        interval + before if rows.stop - rows.start == count else np.zeros_like(interval)
+    )
+    is_match = (row_offsets == expected_rows) & (row_offsets < rows.stop - rows.start)
+    coefficients = np.zeros(count)
+    coefficients[interval[is_match] + before] = matrix.data[ends[0] : ends[-1]][is_match]
+    return coefficients
 
 
-def _single_from(own: Stores) -> Floats:
-    """Return below which worth of power charging and discharging at once would pay."""
-    loss = own.down / own.up - 1.0
-    cost = own.discharge_linear + own.charge_linear * own.down / own.up
-    has_both = (own.least < 0.0) & (own.most > 0.0) & (loss > 0.0)
+def _cycling_threshold(stores: Stores) -> Floats:
+    """Return the value of power below which simultaneous charging and discharging would pay."""
+    loss = stores.discharge_loss / stores.charge_gain - 1.0
+    cost = (
+        stores.discharge_linear + stores.charge_linear * stores.discharge_loss / stores.charge_gain
+    )
+    has_both = (stores.power_min < 0.0) & (stores.power_max > 0.0) & (loss > 0.0)
     return np.asarray(np.where(has_both, -cost / np.where(has_both, loss, 1.0), -np.inf))
 
 
 class StoreAnswer(NamedTuple):
-    """Answers by the pass.
+    """The solutions of the storage kernel.
 
     Attributes
     ----------
     setpoints : one (variable,) array a site
     demand_p, demand_q : (site, interval), per-unit
-    is_found : (site,)
-        Where it is not, the pass has no answer.
+    is_feasible : (site,)
+        False where the kernel found no valid solution.
     """
 
     setpoints: list[Floats]
     demand_p: Floats
     demand_q: Floats
-    is_found: "np.typing.NDArray[np.bool_]"
+    is_feasible: "np.typing.NDArray[np.bool_]"
 
 
 class StorageStep:
-    """Answer prices and targets for sites that the pass fits.
+    """The proximal subproblem of sites that qualify for the storage kernel.
 
     Parameters
     ----------
     forms
-        Of sites with the same horizon.
+        The storage forms of sites with the same horizon.
     penalty_p, penalty_q : (site, interval), currency per per-unit squared and interval
-        Zero asks for the cheapest answer to the price alone.
+        The ADMM penalties. A penalty of zero gives the best response to the price.
     """
 
     def __init__(self, forms: Sequence[StoreForm], penalty_p: Floats, penalty_q: Floats) -> None:
         self._forms, self._penalty_p, self._penalty_q = forms, penalty_p, penalty_q
         self._reactive = np.array([form.reactive for form in forms])[:, np.newaxis]
         self._load_q = np.array([form.site.load_q for form in forms])
-        self._single_from = np.array([form.single_from for form in forms])
-        most = max(len(form.produce) for form in forms)
+        self._cycling_threshold = np.array([form.cycling_threshold for form in forms])
+        producer_count = max(len(form.produce) for form in forms)
         count = penalty_p.shape[1]
 
-        def joined(parts: Sequence[Floats]) -> Floats:
+        def stack_padded(parts: Sequence[Floats]) -> Floats:
             if parts[0].ndim == 1:
                 return np.array(parts)
-            blank = np.zeros((most, count))
-            return np.array([np.concatenate([part, blank[len(part) :]]) for part in parts])
+            zeros = np.zeros((producer_count, count))
+            return np.array([np.concatenate([part, zeros[len(part) :]]) for part in parts])
 
-        self._own = Stores(*(joined(parts) for parts in zip(*(f.own for f in forms), strict=True)))
+        self._stores = Stores(
+            *(stack_padded(parts) for parts in zip(*(f.stores for f in forms), strict=True))
+        )
 
     def answer(
         self, price_p: Floats, price_q: Floats, target_p: Floats, target_q: Floats
     ) -> StoreAnswer:
-        """Answer for all sites; arrays are (site, interval)."""
-        own, share = self._own, self._reactive
-        # Reactive power follows active power, so both prices and penalties act on the latter.
-        level = self._load_q - share * own.load
+        """Solve the subproblems of all sites. Arrays are (site, interval)."""
+        stores, share = self._stores, self._reactive
+        # Reactive power is proportional to active power, so its price and penalty are folded in.
+        level = self._load_q - share * stores.load
         price = price_p + share * price_q
         penalty = self._penalty_p + share**2 * self._penalty_q
         pull = self._penalty_p * target_p + share * self._penalty_q * (target_q - level)
-        wide = np.maximum((own.high - own.low).max(axis=1, keepdims=True), 1e-9)
+        power_range = np.maximum((stores.high - stores.low).max(axis=1, keepdims=True), 1e-9)
         highest = np.abs(price).max(axis=1, keepdims=True)
-        least = SLOPE * np.maximum(highest, 1e-9) / wide
-        is_near = penalty > 0.0
-        target = np.where(is_near, pull / np.where(is_near, penalty, 1.0), own.load)
-        penalty = np.maximum(penalty, least)
-        # Less would vanish beside the worth of power, and what is produced is read off their ratio.
-        curved = np.maximum(
-            own.produce_quadratic, np.maximum(SLOPE * penalty, least)[:, np.newaxis]
+        penalty_min = SLOPE * np.maximum(highest, 1e-9) / power_range
+        is_proximal = penalty > 0.0
+        target = np.where(is_proximal, pull / np.where(is_proximal, penalty, 1.0), stores.load)
+        penalty = np.maximum(penalty, penalty_min)
+        # Generation is a difference of values divided by this term, so it must not be too small.
+        quadratic = np.maximum(
+            stores.produce_quadratic, np.maximum(SLOPE * penalty, penalty_min)[:, np.newaxis]
         )
-        power, value, is_found = answer_stores(
-            own._replace(produce_quadratic=curved), price, penalty, target
+        power, value, is_feasible = solve_storage(
+            stores._replace(produce_quadratic=quadratic), price, penalty, target
         )
-        is_found &= (value >= self._single_from - 1e-9 * highest).all(axis=1)
-        made = (value[:, np.newaxis] - own.produce_linear) / curved
-        made = np.clip(made, own.produce_low, own.produce_high)
-        demand = own.load + power - made.sum(axis=1)
-        energy = np.cumsum(np.where(power > 0.0, own.up, own.down) * power, axis=1)
+        is_feasible &= (value >= self._cycling_threshold - 1e-9 * highest).all(axis=1)
+        generation = (value[:, np.newaxis] - stores.produce_linear) / quadratic
+        generation = np.clip(generation, stores.produce_low, stores.produce_high)
+        demand = stores.load + power - generation.sum(axis=1)
+        energy = np.cumsum(
+            np.where(power > 0.0, stores.charge_gain, stores.discharge_loss) * power, axis=1
+        )
         setpoints = [
             _setpoints(form, *parts)
-            for form, *parts in zip(self._forms, power, energy, made, demand, strict=True)
+            for form, *parts in zip(self._forms, power, energy, generation, demand, strict=True)
         ]
-        return StoreAnswer(setpoints, demand, level + share * demand, is_found)
+        return StoreAnswer(setpoints, demand, level + share * demand, is_feasible)
 
 
 def _setpoints(
-    form: StoreForm, power: Floats, energy: Floats, made: Floats, demand: Floats
+    form: StoreForm, power: Floats, energy: Floats, generation: Floats, demand: Floats
 ) -> Floats:
-    """Put an answer in its places, (variable,)."""
+    """Assemble a solution into the site's vector of variables, (variable,)."""
     count, x = len(power), np.zeros(len(form.site.linear))
     if form.charge >= 0:
         x[form.charge : form.charge + count] = np.maximum(power, 0.0)
     if form.discharge >= 0:
         x[form.discharge : form.discharge + count] = np.maximum(-power, 0.0)
     if form.energy >= 0:
-        x[form.energy : form.energy + count] = form.gained + form.kept * energy
-    for start, values in zip(form.produce, made, strict=False):
+        x[form.energy : form.energy + count] = form.inflow + form.retention * energy
+    for start, values in zip(form.produce, generation, strict=False):
         x[start : start + count] = values
     if form.meter >= 0:
         x[form.meter : form.meter + count] = np.maximum(demand, 0.0)

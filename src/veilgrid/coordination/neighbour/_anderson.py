@@ -1,9 +1,10 @@
 """Distributed Anderson acceleration: sites keep their history and add up only inner products.
 
-Each site remembers its own part of past iterates. After an iteration it sends up the inner products
-of its newest residual with the past ones, added to its children's; the substation turns the sums
-into weights, which go down, and every site mixes its own past with them [coordination 11.1]. Both
-ends of an edge mix the same averages with the same weights, so they stay equal.
+Each site stores its part of the past iterates. After an iteration, it adds the inner products of
+its newest residual with the stored ones to those of its children and sends the sums to its parent.
+The substation computes the mixing weights and broadcasts them, and every site applies them to its
+history [coordination 11.1]. Both ends of an edge mix the same averages with the same weights, so
+their values stay equal.
 """
 
 from collections import deque
@@ -23,9 +24,9 @@ class Point:
     Attributes
     ----------
     average, multiplier : (variable, interval)
-        Of the edge to the parent, child's end; zero for the substation.
+        The values at the child's end of the edge to the parent. They are zero for the substation.
     below, below_multiplier : (child, variable, interval)
-        Of the edges to the children, parent's end.
+        The values at the parent's end of the edges to the children.
     demand, demand_multiplier : (flow=2, interval)
     """
 
@@ -37,23 +38,30 @@ class Point:
     demand_multiplier: Floats
 
 
-class Past:
-    """One site's past points and images; vectors are weighted so that all units agree."""
+class IterateHistory:
+    """One site's history of points and images, weighted so that all entries have the same unit."""
 
     def __init__(
         self, penalty: Floats, below: Floats, demand_penalty: float, unit: float, memory: int
     ) -> None:
-        own = np.sqrt(penalty)[:, np.newaxis]
-        under = np.sqrt(below)[:, :, np.newaxis]
+        parent_weight = np.sqrt(penalty)[:, np.newaxis]
+        child_weight = np.sqrt(below)[:, :, np.newaxis]
         demand, root = np.sqrt(demand_penalty), 1.0 / np.sqrt(unit)
-        self._weights = (own, 1.0 / own, under, 1.0 / under, demand, 1.0 / demand)
+        self._weights = (
+            parent_weight,
+            1.0 / parent_weight,
+            child_weight,
+            1.0 / child_weight,
+            demand,
+            1.0 / demand,
+        )
         self._unit = root
         self._children, self._memory = len(below), memory
         self._images: deque[Floats] = deque()
         self._residuals: deque[Floats] = deque()
 
     def push(self, point: Point, image: Point) -> Floats:
-        """Remember a pair; return inner products of its residual with all, newest last."""
+        """Store a pair, and return its residual's inner products with all, newest last."""
         end = self._pack(image)
         residual = end - self._pack(point)
         self._images.append(end)
@@ -64,7 +72,10 @@ class Past:
         return np.array([float(residual @ other) for other in self._residuals])
 
     def mix(self, weights: Floats, count: int) -> Point:
-        """Mix images, newest last; ``count`` is the number of intervals."""
+        """Combine the images with ``weights``, newest last.
+
+        ``count`` is the number of intervals.
+        """
         invariant(len(weights) == len(self._images), "one weight for each remembered image")
         total = np.zeros_like(self._images[-1])
         for weight, image in zip(weights, self._images, strict=True):
@@ -72,7 +83,7 @@ class Past:
         return self._unpack(total, count)
 
     def retreat(self, count: int) -> Point:
-        """Forget everything and return the image before the newest."""
+        """Clear the history and return the second newest image."""
         invariant(len(self._images) > 1, "a mixed iterate has a predecessor")
         before = self._images[-2]
         self._images.clear()
@@ -97,23 +108,23 @@ class Past:
     def _unpack(self, vector: Floats, count: int) -> Point:
         edge = (self._children, 3, count)
         shapes = ((3, count), (3, count), edge, edge, (2, count), (2, count))
-        found, start = [], 0
+        parts, start = [], 0
         for shape, weight in zip(shapes, self._weights, strict=True):
             size = int(np.prod(shape))
-            found.append(vector[start : start + size].reshape(shape) / (weight * self._unit))
+            parts.append(vector[start : start + size].reshape(shape) / (weight * self._unit))
             start += size
         return Point(
-            average=found[0],
-            multiplier=found[1],
-            below=found[2],
-            below_multiplier=found[3],
-            demand=found[4],
-            demand_multiplier=found[5],
+            average=parts[0],
+            multiplier=parts[1],
+            below=parts[2],
+            below_multiplier=parts[3],
+            demand=parts[4],
+            demand_multiplier=parts[5],
         )
 
 
 class Mixer:
-    """The substation's part: sums of inner products in, weights out."""
+    """The substation's part of the acceleration, which turns inner products into weights."""
 
     def __init__(self, memory: int) -> None:
         self._memory = memory
@@ -122,12 +133,12 @@ class Mixer:
         self._is_mixed = False
 
     def weights(self, row: Floats) -> Floats:
-        """Return mixing weights, newest last; empty = take the last step back and start afresh.
+        """Return the mixing weights, newest last. An empty array means undo the step and restart.
 
         Parameters
         ----------
         row : (past,)
-            Inner products of the newest residual with the remembered ones, itself last.
+            The inner products of the newest residual with the stored ones, ending with itself.
         """
         size = float(row[-1])
         if self._is_mixed and not size <= GROWTH_MAX**2 * self._last:
@@ -135,10 +146,10 @@ class Mixer:
             self._last, self._is_mixed = np.inf, False
             return np.zeros(0)
         self._last = size
-        kept = len(row) - 1
-        gram = np.zeros((kept + 1, kept + 1))
-        if kept:
-            gram[:kept, :kept] = self._gram[-kept:, -kept:]
+        past_count = len(row) - 1
+        gram = np.zeros((past_count + 1, past_count + 1))
+        if past_count:
+            gram[:past_count, :past_count] = self._gram[-past_count:, -past_count:]
         gram[-1], gram[:, -1] = row, row
-        self._gram, self._is_mixed = gram, kept > 0
+        self._gram, self._is_mixed = gram, past_count > 0
         return mixing_weights(gram)

@@ -1,4 +1,4 @@
-"""The traffic of consensus ADMM, as a formula; arrays count as raw little-endian doubles."""
+"""A traffic model of consensus ADMM, in which arrays count as raw little-endian doubles."""
 
 import msgspec
 import numpy as np
@@ -7,9 +7,9 @@ from veilgrid.coordination.public.float_bytes import octets_of
 
 
 class Weights(msgspec.Struct, frozen=True, tag=True):
-    """Down, each iteration: how to mix past iterates, or how the run ended.
+    """The mixing weights or the final status, sent down the tree in each iteration.
 
-    No weights = take the last step back.
+    An empty tuple of weights undoes the last step.
     """
 
     iteration: int
@@ -18,14 +18,14 @@ class Weights(msgspec.Struct, frozen=True, tag=True):
 
 
 class Copies(msgspec.Struct, frozen=True, tag=True):
-    """Both ways, each iteration of the published form: the sender's copies of the shared edge."""
+    """The sender's copies of an edge's variables, sent both ways in each iteration."""
 
     iteration: int
     copies: bytes
 
 
 class SubtreeResiduals(msgspec.Struct, frozen=True, tag="Judged"):
-    """Up, each iteration of the published form: what mixing and stop rule need of the subtree.
+    """A subtree's input to acceleration and the stopping rule, sent up in each iteration.
 
     ``row`` holds inner products with past residuals, ``apart`` the largest difference of two
     copies, ``moved`` the largest change of an average.
@@ -43,23 +43,24 @@ Message = Weights | Copies | SubtreeResiduals
 def edge_traffic(
     edge_count: int, interval_count: int, rows: list[tuple[int, int]], status: str
 ) -> tuple[int, int]:
-    """Count messages and bytes of a run in the published form, as machines send them.
+    """Estimate the messages and bytes of a run of consensus ADMM.
 
-    ``rows`` holds, for each iteration, how many inner products go up and how many weights come
-    down; the last iteration's weights are replaced by ``status``, empty = the run did not end.
+    For each iteration, ``rows`` holds the number of inner products sent up and of weights sent
+    down. In the last iteration, ``status`` replaces the weights unless it is empty, which means
+    that the run did not finish.
     """
-    blank = octets_of(np.zeros((3, interval_count)))
+    zeros = octets_of(np.zeros((3, interval_count)))
     messages = size = 0
     for iteration, (row, weights) in enumerate(rows, start=1):
         is_last = iteration == len(rows) and bool(status)
-        each: tuple[Message, ...] = (
-            Copies(iteration, blank),
-            Copies(iteration, blank),
+        per_edge: tuple[Message, ...] = (
+            Copies(iteration, zeros),
+            Copies(iteration, zeros),
             SubtreeResiduals(iteration, (0.0,) * row, 0.0, 0.0),
             Weights(iteration, () if is_last else (0.0,) * weights, status if is_last else ""),
         )
-        messages += edge_count * len(each)
-        size += edge_count * _size(each)
+        messages += edge_count * len(per_edge)
+        size += edge_count * _size(per_edge)
     return messages, size
 
 

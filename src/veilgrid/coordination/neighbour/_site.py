@@ -1,9 +1,10 @@
 """The consensus subproblem of a flexible site, in closed form or as a quadratic program.
 
-While no limit of its own bus or branch binds, a site minimises its cost plus a quadratic in its net
-demand. Up to two variables an interval without rows have a closed form; anything else is a program
-whose matrices never change, so it is factored once and started warm. If the answer breaks a limit,
-the full program with flows and voltage as variables is solved instead.
+While no limit of its bus or branch is binding, a site minimises its cost plus a quadratic in its
+net demand. With at most two variables per interval and no constraint rows, there is a closed-form
+solution. Any other site solves a quadratic program with constant matrices, which is factored once
+and warm-started. If the solution violates a limit, the full program with flows and voltage as
+variables is solved instead.
 """
 
 from typing import NamedTuple
@@ -22,9 +23,9 @@ BACKEND = "osqp"
 
 
 class Scale(NamedTuple):
-    """Natural units of a day: a power (per-unit), a price (currency per per-unit), a squared drop.
+    """The natural units of a day: power (per-unit), price (per per-unit) and squared voltage drop.
 
-    Everything that is chosen without a unit is chosen relative to them.
+    All dimensionless parameters are relative to these units.
     """
 
     power: float
@@ -32,8 +33,8 @@ class Scale(NamedTuple):
     drop: float
 
 
-class Choice(NamedTuple):
-    """What a site may choose, per-unit; the substation's exchange is two more groups."""
+class SiteProblem(NamedTuple):
+    """A site's decision problem in per-unit. At the substation it includes import and export."""
 
     quadratic: Floats
     linear: Floats
@@ -47,9 +48,9 @@ class Choice(NamedTuple):
     load: Floats
 
 
-def choice_of(site: Site, charging: float) -> Choice:
-    """Take a site's choice; ``charging`` is what line charging injects at its bus."""
-    return Choice(
+def build_site_problem(site: Site, charging: float) -> SiteProblem:
+    """Build a site's problem. ``charging`` is the line charging injected at its bus."""
+    return SiteProblem(
         site.quadratic,
         site.linear,
         site.lower,
@@ -63,16 +64,16 @@ def choice_of(site: Site, charging: float) -> Choice:
     )
 
 
-def with_exchange(choice: Choice, buy: Floats, sell: Floats) -> Choice:
-    """Add import and export at the tariff, two variables an interval, both >= 0."""
+def with_exchange(choice: SiteProblem, buy: Floats, sell: Floats) -> SiteProblem:
+    """Add non-negative import and export variables at the tariff for each interval."""
     count = len(buy)
     identity = sparse.identity(count, format="csr")
-    none = np.zeros(2 * count)
+    zeros = np.zeros(2 * count)
     rows = choice.matrix.shape[0]
-    return Choice(
-        np.concatenate([choice.quadratic, none]),
+    return SiteProblem(
+        np.concatenate([choice.quadratic, zeros]),
         np.concatenate([choice.linear, buy, -sell]),
-        np.concatenate([choice.lower, none]),
+        np.concatenate([choice.lower, zeros]),
         np.concatenate([choice.upper, np.full(2 * count, np.inf)]),
         sparse.csc_matrix(sparse.hstack([choice.matrix, sparse.csc_matrix((rows, 2 * count))])),
         choice.row_lower,
@@ -84,12 +85,14 @@ def with_exchange(choice: Choice, buy: Floats, sell: Floats) -> Choice:
 
 
 class LocalProgram:
-    """Minimises a choice's cost plus ``(d - aim)' stiffness (d - aim) / 2``.
+    """The problem of minimising a site's cost plus ``(d - aim)' stiffness (d - aim) / 2``.
 
-    ``d`` is the net demand (flow=2, interval), ``stiffness`` (2, 2) constant.
+    ``d`` is the net demand (flow=2, interval), and ``stiffness`` is a constant (2, 2) matrix.
     """
 
-    def __init__(self, choice: Choice, stiffness: Floats, scale: Scale, tolerance: float) -> None:
+    def __init__(
+        self, choice: SiteProblem, stiffness: Floats, scale: Scale, tolerance: float
+    ) -> None:
         self.choice, self._stiffness, self._scale = choice, stiffness, scale
         self._tolerance = tolerance
         self._warm: RepeatedSolver | None = None
@@ -98,7 +101,7 @@ class LocalProgram:
         self._box = self._box_hessian(count)
 
     def _box_hessian(self, count: int) -> Floats | None:
-        """Hessian of each interval, (interval, group, group), if a closed form serves."""
+        """Return the Hessians, (interval, group, group), or ``None`` if there is no closed form."""
         choice, groups = self.choice, self._groups
         if choice.matrix.shape[0] or not 1 <= groups <= 2:
             return None
@@ -109,12 +112,12 @@ class LocalProgram:
         hessian = np.einsum("fig,fe,eih->igh", inject, self._stiffness, inject)
         diagonal = np.arange(groups)
         hessian[:, diagonal, diagonal] += choice.quadratic.reshape(groups, count).T
-        least = np.linalg.eigvalsh(hessian)[:, 0]
-        size = np.trace(hessian, axis1=1, axis2=2)
-        return hessian if bool((least > 1e-9 * size).all()) else None
+        smallest_eigenvalue = np.linalg.eigvalsh(hessian)[:, 0]
+        trace = np.trace(hessian, axis1=1, axis2=2)
+        return hessian if bool((smallest_eigenvalue > 1e-9 * trace).all()) else None
 
     def _inject_groups(self, count: int) -> Floats | None:
-        """Injection of each group in its own interval, (flow=2, interval, group)."""
+        """Return the injection of each group in its own interval, (flow=2, interval, group)."""
         pair = []
         for matrix in (self.choice.inject_p, self.choice.inject_q):
             blocks = [matrix[:, g * count : (g + 1) * count] for g in range(self._groups)]
@@ -126,14 +129,14 @@ class LocalProgram:
 
     @property
     def is_closed_form(self) -> bool:
-        """Whether no back-end is needed."""
+        """True if the problem is solved without a QP solver."""
         return self._box is not None
 
     def solve(self, aim: Floats) -> Floats:
-        """Return the best set-points (variable,) for a wanted net demand (flow=2, interval)."""
+        """Return the optimal set-points (variable,) for a target net demand (flow=2, interval)."""
         choice = self.choice
-        push = self._stiffness @ (choice.load - aim)
-        linear = choice.linear - choice.inject_p.T @ push[0] - choice.inject_q.T @ push[1]
+        gradient = self._stiffness @ (choice.load - aim)
+        linear = choice.linear - choice.inject_p.T @ gradient[0] - choice.inject_q.T @ gradient[1]
         if self._box is not None:
             return self._closed_form(linear)
         return self._program(linear)
@@ -165,30 +168,30 @@ class LocalProgram:
         hessian = sparse.diags(choice.quadratic)
         hessian = hessian + active.T @ (stiff[0, 0] * active + stiff[0, 1] * reactive)
         hessian = hessian + reactive.T @ (stiff[1, 0] * active + stiff[1, 1] * reactive)
-        wide = len(choice.linear)
+        width = len(choice.linear)
         problem = QuadraticProgram(
             quadratic=sparse.csc_matrix(hessian * (power / price)),
             linear=choice.linear / price,
-            matrix=sparse.csc_matrix(sparse.vstack([choice.matrix, sparse.identity(wide)])),
+            matrix=sparse.csc_matrix(sparse.vstack([choice.matrix, sparse.identity(width)])),
             lower=np.concatenate([choice.row_lower, choice.lower]) / power,
             upper=np.concatenate([choice.row_upper, choice.upper]) / power,
         )
         return RepeatedSolver(problem, BACKEND, SolveSettings(tolerance=self._tolerance))
 
     def demand(self, x: Floats) -> Floats:
-        """Net demand of set-points, (flow=2, interval)."""
+        """Return the net demand that set-points cause, (flow=2, interval)."""
         choice = self.choice
         return np.asarray(choice.load - np.stack([choice.inject_p @ x, choice.inject_q @ x]))
 
 
 class Infeasible(Exception):
-    """A site's own rows and limits contradict each other; caught where the run ends."""
+    """A site's constraints and limits are infeasible. The loop catches this and ends the run."""
 
 
 def _box_pair(hessian: Floats, slope: Floats, low: Floats, high: Floats) -> Floats:
-    """Minimise two variables an interval inside a box: the best of the face minima.
+    """Minimise a quadratic in two variables per interval over a box.
 
-    Either the free minimum lies in the box, or the minimum lies on one of four sides.
+    Either the unconstrained minimum lies in the box, or the minimum lies on one of its four sides.
     """
     free = np.linalg.solve(hessian, -slope.T[:, :, np.newaxis])[:, :, 0].T
     best: Floats = np.asarray(np.clip(free, low, high), dtype=np.float64)
@@ -213,16 +216,16 @@ def _box_pair(hessian: Floats, slope: Floats, low: Floats, high: Floats) -> Floa
 
 
 class LimitedProgram:
-    """A site's whole local problem with its flows and its voltage as variables.
+    """A site's full local problem, with its flows and its voltage as variables.
 
-    Variables: set-points, outflow to the children P and Q (unless a leaf), flow from the parent P
-    and Q, own squared voltage; powers in the day's power, the voltage from the lower end of its
-    range in the day's drop.
+    The variables are the set-points, the outflow P and Q to the children (except at a leaf), the
+    inflow P and Q from the parent, and the squared voltage. Powers are scaled by the day's unit of
+    power. The voltage is an offset from ``centre``, scaled by the day's unit of voltage drop.
     """
 
     def __init__(
         self,
-        choice: Choice,
+        choice: SiteProblem,
         junction: Junctions,
         demand_penalty: float,
         centre: float,
@@ -237,23 +240,25 @@ class LimitedProgram:
         self._warm = self._factor(tolerance)
 
     def _factor(self, tolerance: float) -> RepeatedSolver:
-        choice, own, (power, price, drop) = self._choice, self._junction, self._scale
-        count, wide = self._count, len(choice.linear)
+        choice, junction, (power, price, drop) = self._choice, self._junction, self._scale
+        count, width = self._count, len(choice.linear)
         identity = sparse.identity(count, format="csc")
         unit = np.array([power, power, drop])
-        lead = np.array([own.resistance[0], own.reactance[0], 1.0])
-        hessian = own.penalty[0, 2] * np.outer(lead, lead)
-        hessian += np.diag([own.penalty[0, 0], own.penalty[0, 1], own.voltage_penalty[0]])
+        lead = np.array([junction.resistance[0], junction.reactance[0], 1.0])
+        hessian = junction.penalty[0, 2] * np.outer(lead, lead)
+        hessian += np.diag(
+            [junction.penalty[0, 0], junction.penalty[0, 1], junction.voltage_penalty[0]]
+        )
         hessian *= np.outer(unit, unit) / (price * power)
         inject = sparse.csr_matrix(sparse.vstack([choice.inject_p, choice.inject_q]))
-        near = sparse.diags(choice.quadratic) + self._demand_penalty * (inject.T @ inject)
-        blocks = [sparse.csc_matrix(near * (power / price))]
+        site_term = sparse.diags(choice.quadratic) + self._demand_penalty * (inject.T @ inject)
+        blocks = [sparse.csc_matrix(site_term * (power / price))]
         if not self._is_leaf:
-            joint = power / (price * own.slack[0])
+            joint = power / (price * junction.slack[0])
             blocks.append(sparse.diags(np.repeat(joint, count)))
         blocks.append(sparse.kron(sparse.csc_matrix(hessian), identity))
         outflow = 0 if self._is_leaf else 2 * count
-        # Balance: flow in - outflow + injection = load.
+        # The power balance is inflow - outflow + injection = load.
         pair = sparse.identity(2 * count)
         balance = [inject] + ([] if self._is_leaf else [-pair])
         balance += [pair, sparse.csc_matrix((2 * count, count))]
@@ -262,8 +267,10 @@ class LimitedProgram:
                 [choice.matrix, sparse.csc_matrix((choice.matrix.shape[0], outflow + 3 * count))]
             ),
             sparse.hstack(balance),
-            sparse.hstack([sparse.identity(wide), sparse.csc_matrix((wide, outflow + 3 * count))]),
-            sparse.hstack([sparse.csc_matrix((count, wide + outflow + 2 * count)), identity]),
+            sparse.hstack(
+                [sparse.identity(width), sparse.csc_matrix((width, outflow + 3 * count))]
+            ),
+            sparse.hstack([sparse.csc_matrix((count, width + outflow + 2 * count)), identity]),
         ]
         ends = np.full(count, 1.0) / drop
         load = choice.load.ravel() / power
@@ -271,26 +278,26 @@ class LimitedProgram:
             choice.row_lower / power,
             load,
             choice.lower / power,
-            ends * (own.squared_min - self._centre),
+            ends * (junction.squared_min - self._centre),
         ]
         upper = [
             choice.row_upper / power,
             load,
             choice.upper / power,
-            ends * (own.squared_max - self._centre),
+            ends * (junction.squared_max - self._centre),
         ]
-        reach = float(own.reach[0])
+        reach = float(junction.reach[0])
         if np.isfinite(reach):
             sides = sparse.kron(sparse.csc_matrix(polygon()), identity)
             height = sides.shape[0]
-            left = sparse.csc_matrix((height, wide + outflow))
+            left = sparse.csc_matrix((height, width + outflow))
             rows.append(sparse.hstack([left, sides, sparse.csc_matrix((height, count))]))
             lower.append(np.full(height, -np.inf))
             upper.append(np.full(height, reach / power))
         self._first_balance = choice.matrix.shape[0]
         problem = QuadraticProgram(
             quadratic=sparse.csc_matrix(sparse.block_diag(blocks)),
-            linear=np.zeros(wide + outflow + 3 * count),
+            linear=np.zeros(width + outflow + 3 * count),
             matrix=sparse.csc_matrix(sparse.vstack(rows)),
             lower=np.concatenate(lower),
             upper=np.concatenate(upper),
@@ -298,34 +305,40 @@ class LimitedProgram:
         return RepeatedSolver(problem, BACKEND, SolveSettings(tolerance=tolerance))
 
     def solve(self, targets: Targets, demand: Floats) -> tuple[Floats, LocalSolution]:
-        """Return set-points and copies.
+        """Return the set-points and the copies of the coupling variables.
 
-        ``targets`` has a site axis of one, ``demand`` (flow=2, interval) is what the site's own net
-        demand is pulled towards.
+        ``targets`` has a site axis of length one. ``demand`` (flow=2, interval) is the target of
+        the site's net demand.
         """
-        choice, own, (power, price, drop) = self._choice, self._junction, self._scale
-        count, wide = self._count, len(choice.linear)
-        penalty = own.penalty[0]
+        choice, junction, (power, price, drop) = self._choice, self._junction, self._scale
+        count, width = self._count, len(choice.linear)
+        penalty = junction.penalty[0]
         below = targets.own[0, 2] - self._centre
         pull = penalty[2] * below
-        lack = self._demand_penalty * (choice.load - demand)
-        near = choice.linear - choice.inject_p.T @ lack[0] - choice.inject_q.T @ lack[1]
-        linear = [near / price]
+        demand_gradient = self._demand_penalty * (choice.load - demand)
+        site_term = (
+            choice.linear
+            - choice.inject_p.T @ demand_gradient[0]
+            - choice.inject_q.T @ demand_gradient[1]
+        )
+        linear = [site_term / price]
         if not self._is_leaf:
-            linear.append((-targets.outflow[0] / own.slack[0][:, np.newaxis]).ravel() / price)
-        flow = penalty[:2, np.newaxis] * targets.own[0, :2] + np.outer(own.impedance[0], pull)
-        level = pull + own.voltage_penalty[0] * (targets.voltage[0] - self._centre)
+            linear.append((-targets.outflow[0] / junction.slack[0][:, np.newaxis]).ravel() / price)
+        flow = penalty[:2, np.newaxis] * targets.own[0, :2] + np.outer(junction.impedance[0], pull)
+        level = pull + junction.voltage_penalty[0] * (targets.voltage[0] - self._centre)
         linear += [-flow.ravel() / price, -level * (drop / (price * power))]
         solution = self._warm.solve(linear=np.concatenate(linear))
         if solution.status is not SolveStatus.OPTIMAL:
             raise Infeasible
-        x = np.clip(solution.x[:wide] * power, choice.lower, choice.upper)
+        x = np.clip(solution.x[:width] * power, choice.lower, choice.upper)
         inward = solution.x[-3 * count : -count].reshape(1, 2, count) * power
         voltage = solution.x[-count:][np.newaxis] * drop + self._centre
-        upper = voltage + own.drop(inward)
+        upper = voltage + junction.drop(inward)
         copies = np.stack([inward[:, 0], inward[:, 1], upper], axis=1)
         first = self._first_balance
         cost = -solution.multipliers[first : first + 2 * count] * price
         demand = choice.load - np.stack([choice.inject_p @ x, choice.inject_q @ x])
-        answer = LocalSolution(copies, voltage, cost.reshape(1, 2, count), demand[np.newaxis])
-        return x, answer
+        local_solution = LocalSolution(
+            copies, voltage, cost.reshape(1, 2, count), demand[np.newaxis]
+        )
+        return x, local_solution

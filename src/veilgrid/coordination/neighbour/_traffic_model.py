@@ -1,4 +1,4 @@
-"""A formula for the traffic of scheme ``neighbour``; these messages are sized but never sent.
+"""A traffic model of the scheme ``neighbour``. Its messages are sized but never sent.
 
 Commands would go down the tree and sums would come back up, with arrays as raw little-endian
 doubles and 64-bit integers [coordination 11.1].
@@ -10,35 +10,35 @@ from veilgrid.coordination.loop import Coordinated
 
 
 class SubtreeStart(msgspec.Struct, frozen=True, tag="Opened"):
-    """Up, once: first states of the subtree, and what its loads draw in sum of magnitudes."""
+    """Sent up once: the subtree's initial states and the sum of the magnitudes of its loads."""
 
     states: bytes
     load: bytes
 
 
 class SubtreeStates(msgspec.Struct, frozen=True, tag=True):
-    """Up: flow that the states of the sender's subtree add up to, (flow=2, interval)."""
+    """Sent up: the sum of the states in the sender's subtree, (flow=2, interval)."""
 
     iteration: int
     states: bytes
 
 
 class Level(msgspec.Struct, frozen=True, tag=True):
-    """Down: the sender's squared voltage if states came true, (interval,)."""
+    """Sent down: the sender's squared voltage if the states were net demands, (interval,)."""
 
     iteration: int
     voltage: bytes
 
 
 class Exceeded(msgspec.Struct, frozen=True, tag=True):
-    """Up: by how much states exceed the rows in play; zero for rows outside the subtree."""
+    """Sent up: the violations of the working set's constraints, zero outside the subtree."""
 
     iteration: int
     last_states: bytes
 
 
 class Announced(msgspec.Struct, frozen=True, tag=True):
-    """Down: price at the substation, shadow prices of all rows in play, and which rows are new."""
+    """Sent down: the substation's price, all shadow prices and the new constraints."""
 
     iteration: int
     pass_: int
@@ -50,7 +50,7 @@ class Announced(msgspec.Struct, frozen=True, tag=True):
 
 
 class Candidates(msgspec.Struct, frozen=True, tag=True):
-    """Up: the most exceeded row of the subtree in each interval that is not in play."""
+    """Sent up: the subtree's most violated constraint outside the working set, by interval."""
 
     iteration: int
     pass_: int
@@ -60,15 +60,15 @@ class Candidates(msgspec.Struct, frozen=True, tag=True):
 
 
 class PricesStand(msgspec.Struct, frozen=True, tag="Go"):
-    """Down: no row is exceeded; the prices announced last stand."""
+    """Sent down: no constraint is violated, and the last announced prices are final."""
 
     iteration: int
 
 
 class SubtreeAnswer(msgspec.Struct, frozen=True, tag="Answered"):
-    """Up: net demand of the subtree, what it lacks to its targets, and sums for the decision.
+    """Sent up: the subtree's net demand, its primal residual and the sums for the stopping rule.
 
-    By how much prices and targets moved is added up for each interval.
+    The movements of prices and targets are summed per interval.
     """
 
     iteration: int
@@ -84,14 +84,14 @@ class SubtreeAnswer(msgspec.Struct, frozen=True, tag="Answered"):
 
 
 class SubtreeGapRequest(msgspec.Struct, frozen=True, tag="Check"):
-    """Down: how far are you from your cheapest answer? With the sender's squared voltage."""
+    """Sent down: a request for the optimality gap, with the sender's squared voltage."""
 
     iteration: int
     voltage: bytes
 
 
 class SubtreeGap(msgspec.Struct, frozen=True, tag="Found"):
-    """Up: largest excess and voltage difference of the subtree, sum of its optimality gaps."""
+    """Sent up: the subtree's largest violation and voltage mismatch, and its total gap."""
 
     iteration: int
     excess: float
@@ -100,7 +100,7 @@ class SubtreeGap(msgspec.Struct, frozen=True, tag="Found"):
 
 
 class Move(msgspec.Struct, frozen=True, tag=True):
-    """Down: make the next states like this; ``iteration`` is the one that begins."""
+    """Sent down: the parameters of the state update that begins ``iteration``."""
 
     iteration: int
     weights: tuple[float, ...]
@@ -111,7 +111,7 @@ class Move(msgspec.Struct, frozen=True, tag=True):
 
 
 class RunOver(msgspec.Struct, frozen=True, tag="Closed"):
-    """Down: the run is over."""
+    """Sent down: the run has ended."""
 
     iteration: int
     status: str
@@ -122,46 +122,52 @@ Command = Level | Announced | PricesStand | SubtreeGapRequest | Move | RunOver
 
 
 def sweep_traffic(
-    *, edge_count: int, interval_count: int, memory: int, found: Coordinated, has_limits: bool
+    *, edge_count: int, interval_count: int, memory: int, run: Coordinated, has_limits: bool
 ) -> tuple[int, int]:
     """Estimate the messages and bytes of a run between neighbours.
 
     Parameters
     ----------
     edge_count, interval_count
-        Of the day.
+        The size of the network and of the horizon.
     memory
-        How many past iterations are mixed: of so many, inner products are added up.
-    found
-        The run: how many limits each network step had in play, and which plans were checked.
+        The memory of Anderson acceleration, which determines the number of inner products.
+    run
+        The run, with the working-set size of each network step and the checked iterations.
     has_limits
-        Without any, nobody has to hear voltages or to say what is exceeded.
+        If false, no voltages or violations have to be sent.
     """
-    one, two = bytes(8 * interval_count), bytes(16 * interval_count)
-    sent: list[Reply | Command] = [SubtreeStart(two, one)]
-    checked, rows = set(found.checked), 0
-    count = found.outcome.iteration_count
+    series, series_pair = bytes(8 * interval_count), bytes(16 * interval_count)
+    messages: list[Reply | Command] = [SubtreeStart(series_pair, series)]
+    checked, rows = set(run.checked), 0
+    count = run.outcome.iteration_count
     for iteration in range(1, count + 1):
-        passes = found.announced[iteration - 1] if iteration <= len(found.announced) else [rows]
+        passes = run.announced[iteration - 1] if iteration <= len(run.announced) else [rows]
         if has_limits:
-            sent += [Level(iteration, one), Exceeded(iteration, bytes(8 * passes[0]))]
-        for number, in_play in enumerate(passes, 1):
-            new, rows = max(in_play - rows, 0), in_play
-            places = bytes(8 * new)
-            sent.append(Announced(iteration, number, one, bytes(8 * in_play), places, places, 0.0))
+            messages += [Level(iteration, series), Exceeded(iteration, bytes(8 * passes[0]))]
+        for number, working_set in enumerate(passes, 1):
+            new, rows = max(working_set - rows, 0), working_set
+            indices = bytes(8 * new)
+            messages.append(
+                Announced(iteration, number, series, bytes(8 * working_set), indices, indices, 0.0)
+            )
             if has_limits:
-                sent.append(Candidates(iteration, number, one, one, one))
+                messages.append(Candidates(iteration, number, series, series, series))
         if has_limits:
-            sent.append(PricesStand(iteration))
+            messages.append(PricesStand(iteration))
         past = (0.0,) * min(iteration, memory)
-        sent.append(SubtreeAnswer(iteration, two, two, past, past, 0.0, 0.0, 0.0, one, one))
+        messages.append(
+            SubtreeAnswer(
+                iteration, series_pair, series_pair, past, past, 0.0, 0.0, 0.0, series, series
+            )
+        )
         if iteration in checked:
-            sent += [SubtreeGapRequest(iteration, one), SubtreeGap(iteration, 0.0, 0.0, 0.0)]
+            messages += [SubtreeGapRequest(iteration, series), SubtreeGap(iteration, 0.0, 0.0, 0.0)]
         if iteration < count:
-            sent += [
-                Move(iteration + 1, past, 1.0, 0.0, False, one),
-                SubtreeStates(iteration + 1, two),
+            messages += [
+                Move(iteration + 1, past, 1.0, 0.0, False, series),
+                SubtreeStates(iteration + 1, series_pair),
             ]
-    sent.append(RunOver(count, found.outcome.status))
-    octets = sum(len(msgspec.msgpack.encode(message)) for message in sent)
-    return edge_count * len(sent), edge_count * octets
+    messages.append(RunOver(count, run.outcome.status))
+    byte_count = sum(len(msgspec.msgpack.encode(message)) for message in messages)
+    return edge_count * len(messages), edge_count * byte_count

@@ -1,8 +1,8 @@
 """The edges of the network tree, and sums over the children and subtrees of each bus.
 
-An edge has the index of its child in breadth-first order, less one; the edges of one parent lie
-next to each other. Sums run in a fixed order, so that machines that add message by message get the
-same numbers to the last bit.
+An edge's index is the breadth-first position of its child minus one, so the edges of one parent are
+adjacent. Sums are taken in a fixed order, which makes them bit-identical to sums that are
+accumulated message by message.
 """
 
 from dataclasses import dataclass, field
@@ -29,34 +29,34 @@ class Edges:
 
     @cached_property
     def child(self) -> Integers:
-        """Bus at the child's end, (edge,)."""
+        """The bus at the child's end, (edge,)."""
         return self.tree.order[1:]
 
     @cached_property
     def parent(self) -> Integers:
-        """Bus at the parent's end, (edge,)."""
+        """The bus at the parent's end, (edge,)."""
         return self.tree.parent[self.child]
 
     @cached_property
     def depth(self) -> Integers:
-        """Hops from the substation to the child, (edge,)."""
+        """The number of hops from the substation to the child, (edge,)."""
         return self.tree.depth[self.child]
 
     @cached_property
     def of_bus(self) -> Integers:
-        """Edge that feeds a bus, (bus,); -1 for the substation."""
+        """The edge that feeds each bus, (bus,), or -1 for the substation."""
         edge = np.full(len(self.tree), -1, dtype=np.int64)
         edge[self.child] = np.arange(len(self))
         return edge
 
     @cached_property
     def gather(self) -> sparse.csr_matrix:
-        """(bus, edge): one where the bus is the edge's parent."""
-        ones = (np.ones(len(self)), (self.parent, np.arange(len(self))))
-        return sparse.csr_matrix(ones, shape=(len(self.tree), len(self)))
+        """The incidence matrix (bus, edge), with a one where the bus is the edge's parent."""
+        entries = (np.ones(len(self)), (self.parent, np.arange(len(self))))
+        return sparse.csr_matrix(entries, shape=(len(self.tree), len(self)))
 
     def over_children(self, values: Floats) -> Floats:
-        """Add up values (edge, ...) of each bus's child edges, in edge order; (bus, ...)."""
+        """Sum values (edge, ...) over each bus's child edges in edge order, giving (bus, ...)."""
         flat = np.asarray(self.gather @ values.reshape(len(self), -1))
         return flat.reshape(len(self.tree), *values.shape[1:])
 
@@ -66,7 +66,7 @@ class Edges:
         return charging_injection(self.tree)
 
     def up(self, values: Floats) -> Floats:
-        """Add values (bus, ...) up the tree; each bus's entry becomes the sum of its subtree.
+        """Sum values (bus, ...) over the subtree of each bus.
 
         A bus adds its children's sums to its own value in edge order.
         """
@@ -80,7 +80,7 @@ class Edges:
 
     @cached_property
     def parent_position(self) -> Integers:
-        """Position of an edge's parent in breadth-first order, (edge,), never falling."""
+        """The breadth-first position of each edge's parent, (edge,), non-decreasing."""
         position = np.empty(len(self.tree), dtype=np.int64)
         position[self.tree.order] = np.arange(len(self.tree))
         return np.asarray(position[self.parent])
@@ -88,7 +88,7 @@ class Edges:
 
 @dataclass(frozen=True, kw_only=True)
 class NeighbourState:
-    """What neighbours agreed on, one row an edge, in breadth-first order of the children.
+    """The consensus values, with one row per edge in breadth-first order of the children.
 
     Attributes
     ----------
@@ -97,11 +97,11 @@ class NeighbourState:
     average : (edge, variable, interval), per-unit
         Active flow, reactive flow, parent's squared voltage.
     multiplier : (edge, variable, interval), currency per unit of the variable
-        Of the child's end; that of the parent's end is its negative.
+        The multiplier at the child's end. The one at the parent's end is its negative.
     price : (bus, flow=2, interval), currency per per-unit held for one interval
         Nodal prices.
     buy : (interval,)
-        Tariff of the day that this was found for.
+        The tariff of the day for which this state was computed.
     """
 
     child: Integers = field(repr=False)

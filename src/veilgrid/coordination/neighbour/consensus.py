@@ -1,9 +1,9 @@
 """Consensus ADMM as published: the two ends of each edge average their copies of its state.
 
-Each iteration a site solves its own problem, tells each neighbour its copies of the edge they
-share, and both ends take the mean: ``average = (copy_p + copy_c) / 2``, ``multiplier += penalty
-(copy - average)``. News travels one hop an iteration. Nothing verifies what a site tells: a caller
-may replace what chosen sites say [model 4; coordination 11.1].
+In each iteration a site solves its local problem and sends each neighbour its copies of their
+shared edge. Both ends then compute ``average = (copy_p + copy_c) / 2`` and
+``multiplier += penalty (copy - average)``. Information travels one hop per iteration. Messages are
+not verified, and a caller may tamper with those of selected sites [model 4; coordination 11.1].
 """
 
 from collections.abc import Callable, Mapping
@@ -14,7 +14,7 @@ from typing import NamedTuple, Protocol
 
 import numpy as np
 
-from veilgrid.coordination.neighbour._anderson import Mixer, Past, Point
+from veilgrid.coordination.neighbour._anderson import IterateHistory, Mixer, Point
 from veilgrid.coordination.neighbour._messages import edge_traffic
 from veilgrid.coordination.neighbour._site import Scale
 from veilgrid.coordination.neighbour._tree import VARIABLES, Edges, NeighbourState
@@ -38,7 +38,7 @@ from veilgrid.grid.network import Floats
 
 
 class EdgeCopies(NamedTuple):
-    """What a site tells its neighbours in one iteration.
+    """The copies that a site sends to its neighbours in one iteration.
 
     Attributes
     ----------
@@ -55,40 +55,44 @@ class EdgeCopies(NamedTuple):
 
 
 class Local(Protocol):
-    """Solves the local problems of all sites, in bus order."""
+    """A solver for the local problems of all sites, in bus order."""
 
-    def solve(self, targets: Targets, wanted: Floats) -> tuple[list[Floats], LocalSolution]:
+    def solve(self, targets: Targets, demand_targets: Floats) -> tuple[list[Floats], LocalSolution]:
         """Return set-points and copies for the targets of all copies."""
         ...
 
 
 Tamper = Callable[[EdgeCopies], EdgeCopies | None]
-"""Replaces what a site says, ``None`` = it says nothing. Its neighbours cannot tell."""
+"""A function that replaces a site's message, or drops it by returning ``None``.
+
+The neighbours cannot detect the change.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EdgeSettings:
-    """How neighbours coordinate in the published form; the defaults are those released.
+    """The settings of consensus ADMM. The defaults are those of the paper's released code.
 
     Attributes
     ----------
     penalty_p, penalty_q, penalty_u : > 0, currency per squared unit of the variable
-        Of the copies of active flow, reactive flow and squared voltage at the first hop.
+        The penalties on active flow, reactive flow and squared voltage at the first hop.
     growth : > 0
-        Factor of ``penalty_p`` and ``penalty_q`` from hop to hop, and divisor of ``penalty_u``.
+        With each hop, ``penalty_p`` and ``penalty_q`` are multiplied by it and ``penalty_u`` is
+        divided by it.
     regulariser : >= 0, currency per squared unit of the variable
-        Artificial cost of every copy, ``regulariser * copy^2``; the released code has 0.05. It
-        damps, and shifts the plan away from the optimum.
+        The artificial cost ``regulariser * copy^2`` of every copy, 0.05 in the released code. It
+        damps the iteration but moves the plan away from the optimum.
     tolerance : > 0, per-unit
-        Largest difference of two copies over all edges, and largest change of an average, at the
-        end.
+        The run stops when both the largest difference between two copies and the largest change of
+        an average are within this value.
     relaxation : in (0, 2)
-        Over-relaxation; 1 = none.
+        The over-relaxation factor. A value of 1 disables it.
     memory : >= 1
-        How many past iterates Anderson acceleration mixes; 1 = none.
+        The number of past iterates in Anderson acceleration. A value of 1 disables it.
     iteration_count_max : > 0
     local_tolerance : > 0
-        Of local programs.
+        The solver tolerance of the local problems.
     """
 
     penalty_p: float = 10.0
@@ -111,8 +115,8 @@ def scale_of(day: Day, edges: Edges) -> Scale:
         for site in day.sites
         if site.is_flexible and bool(np.isfinite(site.upper - site.lower).all())
     ]
-    gives = [float((abs(site.inject_p) @ width).max()) for site, width in widths]
-    power = max(float(max(loads)), max(gives, default=0.0)) or 1.0
+    power_ranges = [float((abs(site.inject_p) @ width).max()) for site, width in widths]
+    power = max(float(max(loads)), max(power_ranges, default=0.0)) or 1.0
     price = float(np.median(np.abs(day.buy))) or float(np.abs(day.buy).max()) or 1.0
     state = flows(edges.tree, *day.demands(day.load_only))
     drop = float(np.abs(state.voltage_squared - edges.tree.slack_voltage_pu**2).max())
@@ -120,8 +124,8 @@ def scale_of(day: Day, edges: Edges) -> Scale:
     return Scale(power, price, drop or 2.0 * steepest * power or 1.0)
 
 
-def _uniform(limits: Limits) -> Limits:
-    """Take the narrowest limits of all buses and intervals: local problems know no others."""
+def _uniform_limits(limits: Limits) -> Limits:
+    """Take the tightest limits of all buses and intervals, as local problems need."""
     correction, low, high = limits.correction, limits.squared_min, limits.squared_max
     if correction is None:
         return limits
@@ -135,7 +139,7 @@ def _uniform(limits: Limits) -> Limits:
 
 @dataclass(frozen=True, kw_only=True)
 class EdgeAgreement:
-    """Public constants of a run in the published form.
+    """The public constants of a run of consensus ADMM.
 
     Attributes
     ----------
@@ -151,7 +155,7 @@ class EdgeAgreement:
 
     @classmethod
     def of(cls, day: Day, limits: Limits, settings: EdgeSettings) -> "EdgeAgreement":
-        """Draw it up for a day."""
+        """Compute the constants for a day."""
         edges = Edges(tree=day.network.tree)
         grown = settings.growth ** (edges.depth - 1.0)
         penalty = np.stack(
@@ -163,18 +167,18 @@ class EdgeAgreement:
             edges=edges,
             scale=scale_of(day, edges),
             tariff=Tariff(day.buy, day.sell),
-            limits=_uniform(limits),
+            limits=_uniform_limits(limits),
             penalty=penalty,
         )
 
     @property
     def stiffness(self) -> Floats:
-        """Penalty and artificial cost together, (edge, variable)."""
+        """The sum of the penalty and the regularisation term, (edge, variable)."""
         return np.asarray(self.penalty + 2.0 * self.settings.regulariser)
 
     @cached_property
     def terms(self) -> LocalTerms:
-        """Terms of all sites' local problems, in bus order; net demands have no copies here."""
+        """The terms of all local problems, in bus order. Net demands have no copies here."""
         edges = self.edges
         buses = np.arange(len(edges.tree), dtype=np.int64)
         return LocalTerms(
@@ -188,17 +192,17 @@ class EdgeAgreement:
         )
 
     def terms_of(self, bus: int) -> LocalTerms:
-        """Terms of one site's local problem."""
+        """Return the terms of one site's local problem."""
         return self.terms._replace(
-            junctions=self.terms.junctions.one(bus),
+            junctions=self.terms.junctions.select(bus),
             demand_penalty=np.zeros(1),
             charging=self.edges.charging[bus : bus + 1],
         )
 
-    def past(self, bus: int) -> Past:
-        """Return an empty memory of one site."""
+    def past(self, bus: int) -> IterateHistory:
+        """Return an empty acceleration history for one site."""
         edge = int(self.edges.of_bus[bus])
-        return Past(
+        return IterateHistory(
             self.penalty[edge] if edge >= 0 else np.ones(VARIABLES),
             self.penalty[self.edges.parent == bus],
             1.0,
@@ -209,13 +213,13 @@ class EdgeAgreement:
 
 @dataclass(frozen=True, kw_only=True)
 class EdgeIterate:
-    """What an iteration starts from.
+    """The iterate from which an iteration starts.
 
     Attributes
     ----------
     average : (edge, variable, interval)
     multiplier : (edge, end=2, variable, interval)
-        Of the child's end, then of the parent's; they sum to zero.
+        The multipliers at the child's end and at the parent's end, which sum to zero.
     """
 
     average: Floats
@@ -223,10 +227,10 @@ class EdgeIterate:
 
 
 class EdgeStep(NamedTuple):
-    """One iteration's result.
+    """The result of one iteration.
 
-    ``copies`` is (edge, end=2, variable, interval), child's end first, as told to the neighbour;
-    ``setpoints`` and ``answer`` are what the sites really do.
+    ``copies`` is (edge, end=2, variable, interval), child's end first, as sent to the neighbour.
+    ``setpoints`` and ``answer`` are the sites' true solutions.
     """
 
     after: EdgeIterate
@@ -236,13 +240,13 @@ class EdgeStep(NamedTuple):
 
 
 LocalOf = Callable[[EdgeAgreement], Local]
-"""Gives the local problems of all sites under an agreement."""
+"""A factory that builds the local solver from the constants of a run."""
 
 
 class EdgeNeighbours:
-    """All sites of a day in arrays; one :meth:`step` is one iteration of all of them.
+    """Consensus ADMM vectorised over all sites of a day. Each :meth:`step` is one iteration.
 
-    ``tamper`` names sites by bus index.
+    The keys of ``tamper`` are bus indices.
     """
 
     def __init__(
@@ -268,10 +272,10 @@ class EdgeNeighbours:
         self._tamper = dict(tamper or {})
         self._iteration = 0
         self.rows: list[tuple[int, int]] = []
-        """For each iteration, how many inner products went up and how many weights came down."""
+        """For each iteration, the number of inner products sent up and of weights sent down."""
 
     def open(self) -> EdgeIterate:
-        """Begin at no flow and level voltage; the price of active power is the tariff."""
+        """Return a flat start, with zero flows and active power priced at the tariff."""
         edges, count = self.edges, len(self._buy)
         average = np.zeros((len(edges), VARIABLES, count))
         average[:, 2] = edges.tree.slack_voltage_pu**2
@@ -280,66 +284,69 @@ class EdgeNeighbours:
         multiplier[:, 1, 0] = -self._buy
         return EdgeIterate(average=average, multiplier=multiplier)
 
-    def _targets(self, at: EdgeIterate) -> tuple[Targets, Floats]:
-        """Targets of all sites, and of the parents' ends of all edges."""
+    def _targets(self, iterate: EdgeIterate) -> tuple[Targets, Floats]:
+        """Return the targets of all sites, and those at the parent's end of each edge."""
         penalty = self.agreement.stiffness[:, :, np.newaxis]
-        wanted = self.agreement.penalty[:, :, np.newaxis] * at.average
-        child = (wanted - at.multiplier[:, 0]) / penalty
-        parent = (wanted - at.multiplier[:, 1]) / penalty
-        own = np.zeros((len(self.edges.tree), *child.shape[1:]))
-        own[self.edges.child] = child
+        weighted_average = self.agreement.penalty[:, :, np.newaxis] * iterate.average
+        child = (weighted_average - iterate.multiplier[:, 0]) / penalty
+        parent = (weighted_average - iterate.multiplier[:, 1]) / penalty
+        site_targets = np.zeros((len(self.edges.tree), *child.shape[1:]))
+        site_targets[self.edges.child] = child
         total = self.agreement.terms.junctions.voltage_penalty[:, np.newaxis]
         voltage = self.edges.over_children(penalty[:, 2] * parent[:, 2])
         voltage = voltage / np.where(total > 0.0, total, 1.0)
-        return Targets(own, self.edges.over_children(parent[:, :2]), voltage), parent
+        return Targets(site_targets, self.edges.over_children(parent[:, :2]), voltage), parent
 
-    def step(self, at: EdgeIterate) -> EdgeStep | None:
-        """Solve all local problems, average the copies, move the multipliers.
+    def step(self, iterate: EdgeIterate) -> EdgeStep | None:
+        """Solve all local problems, average the copies and update the multipliers.
 
-        ``None`` = a site says nothing, so its neighbours cannot go on.
+        Returns ``None`` if a site sends nothing, because its neighbours then cannot continue.
         """
-        edges, over = self.edges, self.agreement.settings.relaxation
+        edges, relaxation = self.edges, self.agreement.settings.relaxation
         penalty = self.agreement.penalty[:, :, np.newaxis]
         stiff = self.agreement.stiffness[:, :2, np.newaxis]
-        targets, parent = self._targets(at)
+        targets, parent = self._targets(iterate)
         setpoints, answer = self._local.solve(targets, np.zeros((len(edges.tree), 2, 1)))
         flow = parent[:, :2] - answer.price[edges.parent] / stiff
         upper = np.concatenate([flow, answer.voltage[edges.parent][:, np.newaxis]], axis=1)
         copies = np.stack([answer.own[edges.child], upper], axis=1)
         self._iteration += 1
-        kept = len(self._pasts[0]) + 1 if self.agreement.settings.memory > 1 else 0
-        self.rows.append((min(kept, self.agreement.settings.memory), 1))
+        history_length = len(self._pasts[0]) + 1 if self.agreement.settings.memory > 1 else 0
+        self.rows.append((min(history_length, self.agreement.settings.memory), 1))
         for bus, tamper in self._tamper.items():
-            if not self._say(bus, tamper, copies):
+            if not self._apply_tampering(bus, tamper, copies):
                 return None
-        relaxed = over * copies + (1.0 - over) * at.average[:, np.newaxis]
+        relaxed = relaxation * copies + (1.0 - relaxation) * iterate.average[:, np.newaxis]
         average = (relaxed[:, 0] + relaxed[:, 1]) / 2.0
-        moved = penalty[:, np.newaxis] * (relaxed - average[:, np.newaxis])
-        after = EdgeIterate(average=average, multiplier=at.multiplier + moved)
+        update = penalty[:, np.newaxis] * (relaxed - average[:, np.newaxis])
+        after = EdgeIterate(average=average, multiplier=iterate.multiplier + update)
         return EdgeStep(after, setpoints, copies, answer)
 
-    def _say(self, bus: int, tamper: Tamper, copies: Floats) -> bool:
-        """Put what a site says in the place of its copies; return whether it says anything."""
+    def _apply_tampering(self, bus: int, tamper: Tamper, copies: Floats) -> bool:
+        """Replace a site's copies by its tampered message, and return whether it sent one."""
         edge, below = self.edges.of_bus[bus], self._below[bus]
-        own = copies[edge, 0] if edge >= 0 else np.zeros_like(copies[0, 0])
-        said = tamper(EdgeCopies(self._iteration, own.copy(), copies[below, 1]))
-        if said is None:
+        parent_copies = copies[edge, 0] if edge >= 0 else np.zeros_like(copies[0, 0])
+        message = tamper(EdgeCopies(self._iteration, parent_copies.copy(), copies[below, 1]))
+        if message is None:
             return False
         if edge >= 0:
-            copies[edge, 0] = said.own
-        copies[below, 1] = said.below
+            copies[edge, 0] = message.own
+        copies[below, 1] = message.below
         return True
 
-    def advance(self, at: EdgeIterate, done: EdgeStep) -> EdgeIterate:
-        """Mix the newest iterate with past ones, or take a bad step back; the next to start from.
+    def advance(self, iterate: EdgeIterate, last_step: EdgeStep) -> EdgeIterate:
+        """Return the next iterate, by mixing with past iterates or by undoing a bad step.
 
-        Inner products add up the tree in the order in which machines add them.
+        Inner products are summed up the tree in the order that a distributed run would use.
         """
         if self.agreement.settings.memory == 1:
-            return done.after
+            return last_step.after
         buses = range(len(self._pasts))
         rows = np.array(
-            [self._pasts[b].push(self._point(at, b), self._point(done.after, b)) for b in buses]
+            [
+                self._pasts[b].push(self._point(iterate, b), self._point(last_step.after, b))
+                for b in buses
+            ]
         )
         weights = self._mixer.weights(self.edges.up(rows)[self.edges.tree.root])
         self.rows[-1] = (rows.shape[1], len(weights))
@@ -348,31 +355,31 @@ class EdgeNeighbours:
             past.mix(weights, count) if len(weights) else past.retreat(count)
             for past in self._pasts
         ]
-        multiplier = np.empty_like(at.multiplier)
+        multiplier = np.empty_like(iterate.multiplier)
         for bus, point in enumerate(points):
             multiplier[self._below[bus], 1] = point.below_multiplier
         multiplier[:, 0] = [points[bus].multiplier for bus in self.edges.child]
         average = np.array([points[bus].average for bus in self.edges.child])
         return EdgeIterate(average=average, multiplier=multiplier)
 
-    def _point(self, at: EdgeIterate, bus: int) -> Point:
+    def _point(self, iterate: EdgeIterate, bus: int) -> Point:
         edge, below = self.edges.of_bus[bus], self._below[bus]
-        blank = np.zeros_like(at.average[0])
+        zeros = np.zeros_like(iterate.average[0])
         return Point(
-            average=at.average[edge] if edge >= 0 else blank,
-            multiplier=at.multiplier[edge, 0] if edge >= 0 else blank,
-            below=at.average[below],
-            below_multiplier=at.multiplier[below, 1],
-            demand=blank[:2],
-            demand_multiplier=blank[:2],
+            average=iterate.average[edge] if edge >= 0 else zeros,
+            multiplier=iterate.multiplier[edge, 0] if edge >= 0 else zeros,
+            below=iterate.average[below],
+            below_multiplier=iterate.multiplier[below, 1],
+            demand=zeros[:2],
+            demand_multiplier=zeros[:2],
         )
 
-    def residuals(self, at: EdgeIterate, done: EdgeStep) -> tuple[float, float, float]:
-        """Largest difference of two copies, change of an average, and that in units of price."""
-        apart = float(np.abs(done.copies[:, 0] - done.copies[:, 1]).max())
-        moved = np.abs(done.after.average - at.average)
+    def residuals(self, iterate: EdgeIterate, last_step: EdgeStep) -> tuple[float, float, float]:
+        """Return the primal residual, the largest change of an average, and the dual residual."""
+        primal = float(np.abs(last_step.copies[:, 0] - last_step.copies[:, 1]).max())
+        moved = np.abs(last_step.after.average - iterate.average)
         penalty = self.agreement.penalty[:, :2, np.newaxis]
-        return apart, float(moved.max()), float((penalty * moved[:, :2]).max())
+        return primal, float(moved.max()), float((penalty * moved[:, :2]).max())
 
 
 def plan_edge(
@@ -383,67 +390,69 @@ def plan_edge(
     tamper: Mapping[int, Tamper] | None = None,
     local_of: LocalOf | None = None,
 ) -> Coordination:
-    """Let neighbours agree on a day in the published form.
+    """Plan a day by consensus ADMM between neighbours, as published.
 
     Parameters
     ----------
     day, limits
-        What to plan and within which limits; the stop rule does not look at limits, as published.
+        The day to plan and its network limits. As in the paper, the stopping rule ignores limits.
     settings
-        How.
+        The ADMM settings.
     progress
         Called after each iteration.
     tamper
-        What chosen sites, named by bus index, say instead of their copies.
+        Functions that replace the messages of selected sites, by bus index.
     local_of
-        Lets others than the sites themselves solve the local problems.
+        A factory for the local solver, if the sites do not solve their problems themselves.
 
     Returns
     -------
     Coordination
-        ``setpoints`` is what the sites really do; ``warm`` is a :class:`NeighbourState` with the
-        averages and multipliers that were agreed on. ABORTED if a site fell silent; the history
-        then ends with the iteration before.
+        ``setpoints`` holds the sites' true solutions, and ``warm`` is a :class:`NeighbourState`
+        with the final averages and multipliers. The status is ABORTED if a site stopped responding,
+        in which case the history ends with the previous iteration.
     """
     with ThreadPoolExecutor() as pool:
         neighbours = EdgeNeighbours(day, limits, settings, pool, tamper, local_of)
-        at, done = neighbours.open(), None
+        iterate, last_step = neighbours.open(), None
         history: list[Progress] = []
         status = RunStatus.ITERATION_LIMIT
         try:
             while len(history) < settings.iteration_count_max:
-                found = neighbours.step(at)
-                if found is None:
+                next_step = neighbours.step(iterate)
+                if next_step is None:
                     status = RunStatus.ABORTED
                     break
-                done = found
-                apart, moved, dual = neighbours.residuals(at, done)
-                cost = day.cost(done.setpoints)
-                history.append(Progress(len(history) + 1, apart, dual, cost))
+                last_step = next_step
+                primal, moved, dual = neighbours.residuals(iterate, last_step)
+                cost = day.cost(last_step.setpoints)
+                history.append(Progress(len(history) + 1, primal, dual, cost))
                 if progress is not None:
                     progress(history[-1])
-                if max(apart, moved) <= settings.tolerance:
+                if max(primal, moved) <= settings.tolerance:
                     status = RunStatus.CONVERGED
                     break
-                at = neighbours.advance(at, done)
+                iterate = neighbours.advance(iterate, last_step)
         except Interrupted:
             status = RunStatus.ABORTED
         except Infeasible:
             status = RunStatus.INFEASIBLE
-    return _edge_outcome(day, neighbours, status, done, tuple(history))
+    return _edge_outcome(day, neighbours, status, last_step, tuple(history))
 
 
 def _edge_outcome(
     day: Day,
     neighbours: EdgeNeighbours,
     status: RunStatus,
-    done: EdgeStep | None,
+    last_step: EdgeStep | None,
     history: tuple[Progress, ...],
 ) -> Coordination:
-    edges, said = neighbours.edges, neighbours.rows[: len(history)]
-    is_told = status in (RunStatus.CONVERGED, RunStatus.ITERATION_LIMIT)
-    messages, size = edge_traffic(len(edges), day.interval_count, said, status if is_told else "")
-    if done is None or status is RunStatus.INFEASIBLE:
+    edges, sizes = neighbours.edges, neighbours.rows[: len(history)]
+    is_finished = status in (RunStatus.CONVERGED, RunStatus.ITERATION_LIMIT)
+    messages, size = edge_traffic(
+        len(edges), day.interval_count, sizes, status if is_finished else ""
+    )
+    if last_step is None or status is RunStatus.INFEASIBLE:
         price = np.tile(day.buy, (len(day.sites), 1))
         return Coordination(
             status=status,
@@ -457,16 +466,16 @@ def _edge_outcome(
     state = NeighbourState(
         child=edges.child,
         parent=edges.parent,
-        average=done.after.average,
-        multiplier=done.after.multiplier[:, 0],
-        price=done.answer.price,
+        average=last_step.after.average,
+        multiplier=last_step.after.multiplier[:, 0],
+        price=last_step.answer.price,
         buy=day.buy,
     )
     return Coordination(
         status=status,
-        setpoints=done.setpoints,
-        price_p=done.answer.price[:, 0],
-        price_q=done.answer.price[:, 1],
+        setpoints=last_step.setpoints,
+        price_p=last_step.answer.price[:, 0],
+        price_q=last_step.answer.price[:, 1],
         history=history,
         message_count=messages,
         byte_count=size,

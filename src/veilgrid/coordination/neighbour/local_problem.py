@@ -1,9 +1,9 @@
-"""Local problems of neighbouring sites: closed forms over many sites, and one program a site.
+"""The local problems of consensus ADMM, with closed-form solutions vectorised over sites.
 
-Between its edges a site is a junction: what flows in from the parent is its own net demand plus
-what flows out to the children. All of that is quadratic and is eliminated by hand, so that a
-quadratic in the net demand remains, ``(d + outflow - aim)' stiffness (d + outflow - aim) / 2``,
-with one constant 2 x 2 stiffness a site [coordination 11.2].
+Each site is a junction of its edges: the inflow from the parent equals its net demand plus the
+outflow to the children. The edge terms are quadratic and are eliminated analytically. This leaves a
+quadratic in the net demand, ``(d + outflow - aim)' stiffness (d + outflow - aim) / 2``, with a
+constant 2 x 2 matrix ``stiffness`` per site [coordination 11.2].
 """
 
 from dataclasses import dataclass
@@ -19,16 +19,16 @@ from veilgrid.grid.network import Floats, Integers
 
 
 class Targets(NamedTuple):
-    """What the edges pull a site's copies towards, for each of several sites.
+    """The consensus targets of the copies held by each of several sites.
 
     Attributes
     ----------
     own : (site, variable, interval)
-        Of the edge to the parent; meaningless for the substation.
+        The targets of the edge to the parent. They are unused for the substation.
     outflow : (site, flow=2, interval)
         Sum of the targets of the children's flows P and Q.
     voltage : (site, interval)
-        Penalty-weighted mean of the targets of the site's own squared voltage; 0 without children.
+        The penalty-weighted mean target of the site's squared voltage, or 0 for a leaf.
     """
 
     own: Floats
@@ -37,7 +37,7 @@ class Targets(NamedTuple):
 
 
 class LocalSolution(NamedTuple):
-    """What several sites' local problems yield.
+    """The solutions of several sites' local problems.
 
     Attributes
     ----------
@@ -46,9 +46,9 @@ class LocalSolution(NamedTuple):
     voltage : (site, interval)
         The sites' own squared voltages, their copies for all edges to children.
     price : (site, flow=2, interval), currency per per-unit
-        What one more unit of net demand would cost the site.
+        The site's marginal cost of net demand.
     demand : (site, flow=2, interval), per-unit
-        Net demand, charging taken off the reactive part.
+        The net demand, with line charging subtracted from the reactive part.
     """
 
     own: Floats
@@ -59,21 +59,21 @@ class LocalSolution(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Junctions:
-    """Constants of several sites' local problems, one entry a site.
+    """The constants of several sites' local problems, with one entry per site.
 
     Attributes
     ----------
     bus : (site,)
     penalty : (site, variable)
-        Of the edge to the parent.
+        The penalties of the edge to the parent.
     slack : (site, flow=2)
-        One over the joint penalty of the children's flows: sum of 1 / penalty; 0 without children.
+        The sum of the inverse penalties of the children's flows, or 0 for a leaf.
     voltage_penalty : (site,)
         Sum of the children's penalties on the site's own squared voltage.
     resistance, reactance : (site,), per-unit
-        Twice those of the branch that feeds the site.
+        Twice the resistance and reactance of the branch that feeds the site.
     squared_min, squared_max : per-unit squared
-        May be infinite.
+        The limits of the squared voltage, which may be infinite.
     reach : (site,), per-unit
         Distance of the sides of the rating polygon from its centre; may be infinite.
     """
@@ -90,15 +90,15 @@ class Junctions:
 
     @classmethod
     def of(cls, edges: Edges, limits: Limits, penalty: Floats, bus: Integers) -> "Junctions":
-        """Take the constants of the given buses; ``penalty`` is (edge, variable)."""
+        """Compute the constants of the given buses. ``penalty`` is (edge, variable)."""
         tree = edges.tree
-        own = np.ones((len(bus), 3))
-        fed = edges.of_bus[bus] >= 0
-        own[fed] = penalty[edges.of_bus[bus[fed]]]
+        parent_penalty = np.ones((len(bus), 3))
+        has_parent = edges.of_bus[bus] >= 0
+        parent_penalty[has_parent] = penalty[edges.of_bus[bus[has_parent]]]
         low, high = limits.squared_min, limits.squared_max
         return cls(
             bus=bus,
-            penalty=own,
+            penalty=parent_penalty,
             slack=edges.over_children(1.0 / penalty[:, :2])[bus],
             voltage_penalty=edges.over_children(penalty[:, 2])[bus],
             resistance=2.0 * tree.resistance_pu[bus],
@@ -108,7 +108,7 @@ class Junctions:
             reach=tree.rating_pu[bus] * np.cos(np.pi / POLYGON_SIDES),
         )
 
-    def one(self, k: int) -> "Junctions":
+    def select(self, k: int) -> "Junctions":
         """Return the constants of one site."""
         part = slice(k, k + 1)
         return Junctions(
@@ -131,8 +131,10 @@ class Junctions:
     @cached_property
     def drop_penalty(self) -> Floats:
         """Joint penalty on the voltage drop of the branch to the parent, (site,)."""
-        own = self.penalty[:, 2]
-        return np.asarray(own * self.voltage_penalty / (own + self.voltage_penalty))
+        parent_penalty = self.penalty[:, 2]
+        return np.asarray(
+            parent_penalty * self.voltage_penalty / (parent_penalty + self.voltage_penalty)
+        )
 
     @cached_property
     def pull(self) -> Floats:
@@ -151,84 +153,90 @@ class Junctions:
     @cached_property
     def stiffness(self) -> Floats:
         """Hessian in the net demand while no limit binds, (site, 2, 2)."""
-        soft = self.inverse_penalty.copy()
-        soft[:, 0, 0] += self.slack[:, 0]
-        soft[:, 1, 1] += self.slack[:, 1]
-        return np.asarray(np.linalg.inv(soft))
+        compliance = self.inverse_penalty.copy()
+        compliance[:, 0, 0] += self.slack[:, 0]
+        compliance[:, 1, 1] += self.slack[:, 1]
+        return np.asarray(np.linalg.inv(compliance))
 
     def aim(self, targets: Targets) -> Floats:
-        """Flow from the parent that the edges would like best, (site, flow=2, interval)."""
+        """Return the inflow that minimises the edge penalties, (site, flow=2, interval)."""
         drop = (targets.own[:, 2] - targets.voltage) * self.drop_penalty[:, np.newaxis]
         push = self.penalty[:, :2, np.newaxis] * targets.own[:, :2]
         push = push + self.impedance[:, :, np.newaxis] * drop[:, np.newaxis]
-        return _times(self.inverse_penalty, push)
+        return _matvec(self.inverse_penalty, push)
 
-    def answer(self, targets: Targets, demand: Floats) -> LocalSolution:
-        """Best copies for given net demands (site, flow=2, interval) while no limit binds."""
+    def solve_unconstrained(self, targets: Targets, demand: Floats) -> LocalSolution:
+        """Return the optimal copies for net demands (site, flow=2, interval), ignoring limits."""
         aim = self.aim(targets)
-        price = _times(self.stiffness, demand + targets.outflow - aim)
-        flow = aim + _times(self.inverse_penalty, price)
+        price = _matvec(self.stiffness, demand + targets.outflow - aim)
+        flow = aim + _matvec(self.inverse_penalty, price)
         return self._voltages(targets, flow, price, demand)
 
     def _voltages(
         self, targets: Targets, flow: Floats, price: Floats, demand: Floats
     ) -> LocalSolution:
         drop = self.drop(flow)
-        own, below = self.penalty[:, 2, np.newaxis], self.voltage_penalty[:, np.newaxis]
-        voltage = (own * (targets.own[:, 2] - drop) + below * targets.voltage) / (own + below)
+        parent_penalty, below = self.penalty[:, 2, np.newaxis], self.voltage_penalty[:, np.newaxis]
+        voltage = (parent_penalty * (targets.own[:, 2] - drop) + below * targets.voltage) / (
+            parent_penalty + below
+        )
         copies = np.stack([flow[:, 0], flow[:, 1], voltage + drop], axis=1)
         return LocalSolution(copies, voltage, price, demand)
 
     def drop(self, flow: Floats) -> Floats:
-        """Drop of squared voltage that a flow from the parent causes, (site, interval)."""
+        """Return the drop of squared voltage that an inflow causes, (site, interval)."""
         return np.asarray(
             self.resistance[:, np.newaxis] * flow[:, 0] + self.reactance[:, np.newaxis] * flow[:, 1]
         )
 
-    def excess(self, answer: LocalSolution) -> Floats:
-        """By how much an answer breaks the sites' limits, (site, interval); <= 0 where kept."""
-        worst = np.maximum(self.squared_min - answer.voltage, answer.voltage - self.squared_max)
+    def excess(self, solution: LocalSolution) -> Floats:
+        """Return the violation of the sites' limits, (site, interval), <= 0 where they hold."""
+        worst = np.maximum(self.squared_min - solution.voltage, solution.voltage - self.squared_max)
         rated = np.flatnonzero(np.isfinite(self.reach))
         if len(rated):
-            towards = polygon() @ answer.own[rated, :2]
+            projections = polygon() @ solution.own[rated, :2]
             worst[rated] = np.maximum(
-                worst[rated], towards.max(axis=1) - self.reach[rated, np.newaxis]
+                worst[rated], projections.max(axis=1) - self.reach[rated, np.newaxis]
             )
         return np.asarray(worst)
 
-    def held(self, targets: Targets, demand: Floats) -> LocalSolution:
-        """Best copies for given net demands inside the limits, limits checked one by one."""
-        free = self.answer(targets, demand)
-        broken = self.excess(free) > 0.0
-        if not bool(broken.any()):
+    def solve_with_limits(self, targets: Targets, demand: Floats) -> LocalSolution:
+        """Return the optimal copies for given net demands, subject to the limits."""
+        free = self.solve_unconstrained(targets, demand)
+        is_violated = self.excess(free) > 0.0
+        if not bool(is_violated.any()):
             return free
-        own, voltage, price = free.own.copy(), free.voltage.copy(), free.price.copy()
-        for site in np.flatnonzero(broken.any(axis=1)):
-            where = np.flatnonzero(broken[site])
+        edge_copies, voltage, price = free.own.copy(), free.voltage.copy(), free.price.copy()
+        for site in np.flatnonzero(is_violated.any(axis=1)):
+            intervals = np.flatnonzero(is_violated[site])
             part = Targets(
-                targets.own[site][:, where],
-                targets.outflow[site][:, where],
-                targets.voltage[site][where],
+                targets.own[site][:, intervals],
+                targets.outflow[site][:, intervals],
+                targets.voltage[site][intervals],
             )
-            copies, level, cost = self._hold(int(site), part, demand[site][:, where])
-            own[site][:, where], voltage[site][where] = copies, level
-            price[site][:, where] = cost
-        return LocalSolution(own, voltage, price, demand)
+            copies, level, cost = self._solve_constrained(
+                int(site), part, demand[site][:, intervals]
+            )
+            edge_copies[site][:, intervals], voltage[site][intervals] = copies, level
+            price[site][:, intervals] = cost
+        return LocalSolution(edge_copies, voltage, price, demand)
 
-    def _hold(self, site: int, targets: Targets, demand: Floats) -> tuple[Floats, Floats, Floats]:
-        """Solve one site's limited problem in the intervals where a limit binds.
+    def _solve_constrained(
+        self, site: int, targets: Targets, demand: Floats
+    ) -> tuple[Floats, Floats, Floats]:
+        """Solve one site's constrained problem in the intervals where a limit is binding.
 
         ``targets`` and ``demand`` are those of one site, without the site axis.
         """
         penalty, impedance = self.penalty[site], self.impedance[site]
         below, slack = float(self.voltage_penalty[site]), self.slack[site]
         is_leaf = not bool(slack.any())
-        # Squared voltage free: eliminated; else it stands at the limit that was broken.
-        held = np.full(demand.shape[1], np.nan)
+        # The squared voltage is eliminated while it is free, or else fixed at the violated limit.
+        fixed_voltage = np.full(demand.shape[1], np.nan)
         for _ in range(2):
-            free = np.isnan(held)
+            free = np.isnan(fixed_voltage)
             weight = np.where(free, self.drop_penalty[site], penalty[2])
-            aim = targets.own[2] - np.where(free, targets.voltage, held)
+            aim = targets.own[2] - np.where(free, targets.voltage, fixed_voltage)
             hessian = weight[:, np.newaxis, np.newaxis] * np.multiply.outer(impedance, impedance)
             linear = penalty[:2, np.newaxis] * targets.own[:2] + np.outer(impedance, weight * aim)
             hessian = hessian + np.diag(penalty[:2])
@@ -243,11 +251,13 @@ class Junctions:
             best = (penalty[2] * (targets.own[2] - drop) + below * targets.voltage) / (
                 penalty[2] + below
             )
-            level = np.where(free, best, held)
+            level = np.where(free, best, fixed_voltage)
             low, high = level < self.squared_min, level > self.squared_max
             if not bool((low | high).any()):
                 break
-            held = np.where(low, self.squared_min, np.where(high, self.squared_max, held))
+            fixed_voltage = np.where(
+                low, self.squared_min, np.where(high, self.squared_max, fixed_voltage)
+            )
         level = np.clip(level, self.squared_min, self.squared_max)
         copies = np.stack([flow[0], flow[1], level + drop])
         if is_leaf:
@@ -258,8 +268,8 @@ class Junctions:
         return copies, level, price
 
 
-def _times(matrix: Floats, vector: Floats) -> Floats:
-    """(site, 2, 2) times (site, 2, interval), spelt out so that every site rounds alike."""
+def _matvec(matrix: Floats, vector: Floats) -> Floats:
+    """Multiply (site, 2, 2) by (site, 2, interval), elementwise so that all sites round equally."""
     return np.stack(
         [
             matrix[:, row, 0, np.newaxis] * vector[:, 0]
@@ -271,7 +281,7 @@ def _times(matrix: Floats, vector: Floats) -> Floats:
 
 
 def polygon() -> Floats:
-    """Outward directions of the sides of the rating polygon, (side, 2)."""
+    """Return the outward normals of the sides of the rating polygon, (side, 2)."""
     angle = np.arange(POLYGON_SIDES) * (2.0 * np.pi / POLYGON_SIDES)
     return np.stack([np.cos(angle), np.sin(angle)], axis=1)
 
@@ -286,12 +296,12 @@ def polygon_minimum(hessian: Floats, linear: Floats, reach: float) -> Floats:
     linear : (2, interval)
         Its negative is the gradient at the origin.
     reach : > 0
-        Distance of the sides from the centre; infinite = no polygon.
+        The distance of the sides from the centre. If it is infinite, there is no constraint.
 
     Returns
     -------
     (2, interval)
-        Outside the polygon the minimum lies on its boundary: the best point of the best side.
+        The minimiser. If the unconstrained one is outside, this is the best point on the sides.
     """
     solved = np.linalg.solve(hessian, linear.T[:, :, np.newaxis])
     inside: Floats = np.asarray(solved[:, :, 0].T, dtype=np.float64)

@@ -32,30 +32,31 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NeighbourSettings(ExchangeSettings):
-    """How neighbours coordinate in the default form.
+    """The settings of the default form of the scheme ``neighbour``.
 
-    ``apart_max`` is how far the two ends of an edge may be apart at the end: flows in per-unit and
-    in MW or Mvar, whichever is stricter, squared voltages in per-unit squared.
+    ``apart_max`` is the largest final mismatch between the two ends of an edge. For flows it
+    applies in per-unit and in MW or Mvar, whichever is stricter, and for squared voltages in
+    per-unit squared.
     """
 
     iteration_count_max: int = 400
     apart_max: float = 1e-3
 
     def at(self, day: Day) -> "NeighbourSettings":
-        """Return them with the tolerance in the day's per-unit."""
+        """Return the settings with ``apart_max`` converted to the day's per-unit system."""
         return replace(self, apart_max=self.apart_max * min(1.0, 1.0 / day.network.base_mva))
 
 
-def counted(day: Day, limits: Limits, found: Coordinated) -> Coordination:
+def counted(day: Day, limits: Limits, run: Coordinated) -> Coordination:
     """Return the outcome with an estimate of the traffic that neighbours would send."""
-    messages, octets = sweep_traffic(
+    message_count, byte_count = sweep_traffic(
         edge_count=len(day.sites) - 1,
         interval_count=day.interval_count,
         memory=NeighbourSettings().memory,
-        found=found,
+        run=run,
         has_limits=not limits.are_absent,
     )
-    return replace(found.outcome, message_count=messages, byte_count=octets)
+    return replace(run.outcome, message_count=message_count, byte_count=byte_count)
 
 
 def plan_neighbour(
@@ -67,44 +68,45 @@ def plan_neighbour(
     tamper: Mapping[int, Tamper] | None = None,
     sites: Sites | None = None,
 ) -> Coordination:
-    """Let neighbouring sites agree on a day.
+    """Plan a day by coordination between neighbouring sites.
 
     Parameters
     ----------
     day
-        What to plan.
+        The day to plan.
     limits
-        Of the network; in the default form the plan keeps them to ``excess_max``.
+        The network limits. In the default form, the plan satisfies them to within ``excess_max``.
     settings
-        How to coordinate; ``None`` = defaults. :class:`EdgeSettings` asks for the published form.
+        The settings, or ``None`` for the defaults. :class:`EdgeSettings` selects consensus ADMM.
     start
-        ``warm`` of an earlier day's outcome; in the default form only.
+        The ``warm`` attribute of an earlier day's outcome. Only the default form uses it.
     progress
         Called after each iteration.
     tamper
-        What chosen sites, named by bus index, tell their neighbours instead of the truth; in the
-        published form only.
+        Functions that replace the messages of selected sites, by bus index. Only consensus ADMM
+        supports them.
     sites
-        Who answers in the default form; ``None`` = the sites themselves.
+        The subproblem solver of the default form, or ``None`` to solve in this process.
 
     Returns
     -------
     Coordination
-        In the published form ``warm`` is a :class:`NeighbourState`. ABORTED if a site fell silent.
+        With consensus ADMM, ``warm`` is a :class:`NeighbourState`. The status is ABORTED if a site
+        stopped responding.
 
     Raises
     ------
     InputError
-        A site's own constraints contradict each other.
+        The constraints of a site are infeasible.
     """
     if len(day.sites) == 1:
         return central(day, limits)
     if isinstance(settings, EdgeSettings):
         return plan_edge(day, limits, settings, progress, tamper)
     invariant(not tamper, "sites tamper in the published form only")
-    chosen = (settings or NeighbourSettings()).at(day)
-    metric = Metric.of(day, limits, chosen.penalty, chosen.evenness)
+    scaled_settings = (settings or NeighbourSettings()).at(day)
+    metric = Metric.of(day, limits, scaled_settings.penalty, scaled_settings.evenness)
     with ThreadPoolExecutor() as pool:
-        own = sites or LocalSites(day, metric, pool)
-        found = coordinate(day, limits, metric, own, chosen, start, progress)
-    return counted(day, limits, found)
+        solver = sites or LocalSites(day, metric, pool)
+        run = coordinate(day, limits, metric, solver, scaled_settings, start, progress)
+    return counted(day, limits, run)

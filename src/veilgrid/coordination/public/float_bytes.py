@@ -11,16 +11,16 @@ def octets_of(values: npt.ArrayLike) -> bytes:
     return np.ascontiguousarray(values, dtype="<f8").tobytes()
 
 
-def doubles_in(octets: bytes) -> Floats:
-    """Read a flat array without a check or a copy; what peers say takes :func:`floats_of`."""
-    return np.frombuffer(octets, dtype="<f8")
+def doubles_in(data: bytes) -> Floats:
+    """Decode a flat array without checks or copying. Use :func:`floats_of` for untrusted data."""
+    return np.frombuffer(data, dtype="<f8")
 
 
-def floats_of(octets: bytes, *shape: int) -> Floats | None:
-    """Read an array of this shape, None if it is none; -1 stands for one unknown length."""
-    if len(octets) % 8:
+def floats_of(data: bytes, *shape: int) -> Floats | None:
+    """Decode a finite array of this shape, or return ``None``. One axis may have length -1."""
+    if len(data) % 8:
         return None
-    flat = doubles_in(octets)
+    flat = doubles_in(data)
     known = int(np.prod([length for length in shape if length >= 0]))
     if -1 in shape:
         if known == 0 or len(flat) % known:

@@ -16,22 +16,22 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 
 SETTINGS: Final = ExchangeSettings()
-"""As of `exchange`."""
+"""The default settings, which are those of the scheme ``exchange``."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class PublicDay:
-    """What everybody knows before gate closure.
+    """The information about a day that is public before gate closure.
 
     Attributes
     ----------
     register
-        Network, tariff, and penalties from the rated ranges of the connections.
+        The network, the tariff, and the penalties derived from the connections' rated ranges.
     shapes
-        Which devices each site has, by bus.
+        The sparsity pattern of each site's problem, by bus.
     turnover_min : price units
-        Gaps are relative to the cost, but at least to this; a power of two, because it follows from
-        all sites' loads.
+        The smallest denominator of relative gaps. It is rounded to a power of two because it
+        depends on the loads of all sites.
     """
 
     register: Register
@@ -42,7 +42,7 @@ class PublicDay:
 
     @classmethod
     def of(cls, day: Day, limits: Limits, settings: ExchangeSettings = SETTINGS) -> "PublicDay":
-        """Take the public part of a day."""
+        """Extract the public part of a day."""
         metric = Metric.of(day, limits, settings.penalty, settings.evenness)
         members = list(day.flexible)
         inverse_penalty_p, inverse_penalty_q = np.zeros(len(day.sites)), np.zeros(len(day.sites))
@@ -50,8 +50,8 @@ class PublicDay:
         if bool((metric.reactive > 0.0).all()):
             inverse_penalty_q[members] = 1.0 / metric.reactive
         low, high = (
-            None if one is None else one / limits.tree.base_pu
-            for one in day.network.voltage_limits_pu
+            None if limit is None else limit / limits.tree.base_pu
+            for limit in day.network.voltage_limits_pu
         )
         register = Register(
             limits=limits.by_interval(day.interval_count),
@@ -72,16 +72,16 @@ class PublicDay:
 
 
 def costs_alone(day: Day) -> dict[int, float]:
-    """Return what each site would pay alone at the substation's tariff, by bus, currency."""
+    """Return each site's stand-alone cost at the substation's tariff, by bus, in currency."""
     return {bus: cost_alone(day, bus, x) for bus, x in plans_alone(day).items()}
 
 
 def cost_alone(day: Day, bus: int, setpoints: Floats) -> float:
-    """Return what a site pays at the substation's tariff for set-points, currency."""
+    """Return the cost of a site's set-points at the substation's tariff, in currency."""
     site = day.sites[bus]
     return float(site.cost(setpoints) + day.exchange_cost(site.demand_p(setpoints)))
 
 
 def plans_alone(day: Day) -> dict[int, Floats]:
-    """Return what each site would do alone at the substation's tariff, by bus, per-unit."""
+    """Return each site's stand-alone set-points, by bus, in per-unit."""
     return dict(enumerate(alone(day).setpoints))

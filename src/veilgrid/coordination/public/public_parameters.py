@@ -1,9 +1,9 @@
 """The public parameters of a sealed day: network, tariff and fixed-point scales [sealed 2].
 
-All numbers on shares are integers: power in steps of ``2**-32`` per-unit, prices in steps of
-``2**-32`` price units, network coefficients in steps of ``2**-30``. What they are rounded from is
-the same on every processor (:mod:`.alike`), and parties compare its digest before they share
-anything.
+All secret-shared numbers are fixed-point integers. Power has a resolution of ``2**-32`` per-unit,
+prices of ``2**-32`` price units, and network coefficients of ``2**-30``. The values before rounding
+are identical on every processor (:mod:`veilgrid.coordination.deterministic_float`), and parties
+compare their digest before they share anything.
 """
 
 import hashlib
@@ -29,43 +29,51 @@ from veilgrid.grid.network import Floats
 Integers = npt.NDArray[np.int64]
 
 POWER_BITS: Final = 32
-"""Binary places of powers and of prices in units."""
+"""The number of fractional bits of powers and of prices in price units."""
 
 FACTOR_BITS: Final = 30
-"""Binary places of public factors."""
+"""The number of fractional bits of public coefficients."""
 
 POWER_MAX: Final = 2**38
-"""Bound of a site's power in steps: 64 per-unit."""
+"""The bound of a site's power in fixed-point units, equal to 64 per-unit."""
 
 STATE_MAX: Final = 2**42
-"""Bound of a site's state in steps: where penalties are small, prices make up most of it."""
+"""The bound of a site's state in fixed-point units.
+
+With small penalties, the price term dominates.
+"""
 
 STATE_SPAN: Final = 2**36
-"""Every site may ask for so much, in steps: 16 per-unit."""
+"""The state range that every site is allowed, in fixed-point units, equal to 16 per-unit."""
 
 STATE_PRICE: Final = 3.0 * 2**10
-"""Price units times its inverse penalty that a site may ask for, where that is more."""
+"""A site's state may also reach this many price units times its inverse penalty, if that is more.
+"""
 
 PRICE_ACCEPTED_MAX: Final = 2.0**20
-"""Price units, beyond anything that rows in force add up to; sites take larger ones for this."""
+"""Sites clip prices to this many price units, which exceeds any sum of active shadow prices."""
 
 EXCESS_TOLERANCE: Final = 1e-8
-"""Per-unit; rows exceeded by less are kept. Below it lies the rounding of factors."""
+"""Violations below this value, in per-unit, are ignored.
+
+It exceeds the coefficients' rounding error.
+"""
 
 
 COEFFICIENT_MIN: Final = 1e-6
-"""Per-unit; rows whose coefficients are all smaller are not scaled: nothing moves them."""
+"""Constraints whose coefficients are all below this value (per-unit) are constant and not scaled.
+"""
 
 
-_OF_NETWORK: Final = frozenset(
+_NETWORK_CACHES: Final = frozenset(
     {"_injected", "_rows", "_voltage_bounds", "charging_flow", "impedances", "members", "unit"}
 )
-"""What a register works out of its network and tariff alone."""
+"""The cached properties that depend only on the network and the tariff."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Register:
-    """The operator's model of network and connections; public to parties and sites.
+    """The operator's model of the network and its connections, public to all parties and sites.
 
     Attributes
     ----------
@@ -74,15 +82,16 @@ class Register:
     buy, sell : (interval,), currency per per-unit and interval
         Tariff at the substation.
     inverse_penalty_p, inverse_penalty_q : (bus,), >= 0
-        Inverse penalties, from the register's rated ranges; 0 = the bus has no flexible device.
+        The inverse penalties, derived from the rated ranges, or 0 for a bus without flexibility.
     stiffness : (interval,), None = one everywhere
-        By which the penalties of all buses are multiplied; always powers of two.
+        The penalty scaling factors of all buses, which are always powers of two.
     shadow_price_max : > 0
-        Ceiling of a scaled row's shadow price, currency.
+        The upper bound of a scaled constraint's shadow price, in currency.
     inner : >= 0, per-unit
-        Distance kept from limits while iterates still disagree.
+        The constraint tightening margin that is used until the iteration has converged.
     grain : >= 0
-        Binary places of prices and shadow prices, of their :data:`POWER_BITS`, that stay shut.
+        The number of low-order bits of prices and shadow prices, out of :data:`POWER_BITS`, that
+        are not revealed.
     voltage_limits : (bus,), per-unit of the tree's base, None = unbounded
         Lower and upper limits without any margin, for the AC power flow.
     """
@@ -113,34 +122,36 @@ class Register:
 
     @cached_property
     def state_max(self) -> Integers:
-        """Bounds of states in steps, (active then reactive, bus, interval) [sealed 6.6]."""
+        """The fixed-point bounds of states, (active or reactive, bus, interval) [sealed 6.6]."""
         inverse_penalty = (
             np.stack([self.inverse_penalty_p, self.inverse_penalty_q])[:, :, np.newaxis]
             * self.softness
         )
-        own = np.floor(STATE_PRICE * self.unit * inverse_penalty * 2.0**POWER_BITS)
-        bounds = np.where(inverse_penalty > 0.0, np.clip(own, STATE_SPAN, STATE_MAX), STATE_MAX)
+        price_term = np.floor(STATE_PRICE * self.unit * inverse_penalty * 2.0**POWER_BITS)
+        bounds = np.where(
+            inverse_penalty > 0.0, np.clip(price_term, STATE_SPAN, STATE_MAX), STATE_MAX
+        )
         return np.asarray(bounds, dtype=np.int64)
 
     @cached_property
     def softness(self) -> Floats:
-        """By which inverse penalties are multiplied, (interval,)."""
+        """The scaling factors of the inverse penalties, (interval,)."""
         return np.ones(self.interval_count) if self.stiffness is None else 1.0 / self.stiffness
 
     def stiffened(self, stiffness: Floats | None) -> "Register":
-        """Multiply the penalties given at first by other numbers, (interval,)."""
-        return self._but(stiffness=stiffness)
+        """Return a copy whose initial penalties are scaled by ``stiffness``, (interval,)."""
+        return self._copy_with(stiffness=stiffness)
 
     def voltage_bounds(self, kind: int) -> Floats:
         """Return the bounds (bus, interval) of lower (0) or upper (1) voltage rows, unscaled."""
         if kind not in self._voltage_bounds:
             limits = self.limits
             count = self.bus_count
-            own = np.array([self._unscaled(kind * count + bus)[2] for bus in range(count)])
-            wide = np.repeat(own[:, np.newaxis], self.interval_count, axis=1)
+            bounds = np.array([self._unscaled(kind * count + bus)[2] for bus in range(count)])
+            by_interval = np.repeat(bounds[:, np.newaxis], self.interval_count, axis=1)
             if limits.correction is not None:
-                wide = wide - limits.correction[kind]
-            self._voltage_bounds[kind] = wide
+                by_interval = by_interval - limits.correction[kind]
+            self._voltage_bounds[kind] = by_interval
         return self._voltage_bounds[kind]
 
     @cached_property
@@ -148,27 +159,27 @@ class Register:
         return {}
 
     def tightened(self, inner: float) -> "Register":
-        """Keep an inner distance from limits, per-unit."""
-        return self._but(inner=inner)
+        """Return a copy with the constraint tightening margin ``inner``, in per-unit."""
+        return self._copy_with(inner=inner)
 
     def grained(self, grain: int) -> "Register":
-        """Let prices open in coarser or finer steps, which no matrix depends on."""
-        return self if grain == self.grain else self._but(grain=grain)
+        """Return a copy that reveals prices at another resolution. No matrix depends on it."""
+        return self if grain == self.grain else self._copy_with(grain=grain)
 
-    def _but(self, **changes: Any) -> "Register":
-        """Return this register with other rules; what follows from network and tariff is kept."""
+    def _copy_with(self, **changes: Any) -> "Register":
+        """Return a modified copy that keeps the cached values of the network and the tariff."""
         other = replace(self, **changes)
-        kept = {name: own for name, own in self.__dict__.items() if name in _OF_NETWORK}
-        other.__dict__.update(kept, prepared=self.prepared, responses=self.responses)
+        cached = {name: value for name, value in self.__dict__.items() if name in _NETWORK_CACHES}
+        other.__dict__.update(cached, prepared=self.prepared, responses=self.responses)
         return other
 
     @cached_property
     def reach(self) -> float:
-        """What all sites together move by, in the metric, where every price moves by one unit."""
+        """The total weighted movement of all sites when every price changes by one unit."""
         return self.unit * float(added(self.inverse_penalty_p)) * float(added(self.softness))
 
     def without(self, bus: int) -> "Register":
-        """Treat a bus as one without choice."""
+        """Return a copy in which the site at ``bus`` is inflexible."""
         inverse_penalty_p, inverse_penalty_q = (
             self.inverse_penalty_p.copy(),
             self.inverse_penalty_q.copy(),
@@ -191,13 +202,13 @@ class Register:
 
     @cached_property
     def unit(self) -> float:
-        """Price unit: the power of two above the highest tariff; one where energy is free."""
+        """The price unit: the highest tariff rounded up to a power of two, or 1 if it is 0."""
         highest = float(np.max(np.maximum(np.abs(self.buy), np.abs(self.sell))))
         return power_of_two_above(max(highest, 1e-6)) if highest > 0.0 else 1.0
 
     @cached_property
     def members(self) -> Floats:
-        """(branch, bus): one where the bus lies behind the branch."""
+        """The matrix (branch, bus) with a one where the bus lies downstream of the branch."""
         return np.asarray(self.limits.tree.subtree.toarray(), dtype=np.float64)
 
     @cached_property
@@ -205,20 +216,20 @@ class Register:
         """Twice the resistance and the reactance that two buses' paths share, (bus, bus) each."""
         tree = self.limits.tree
         first, second = (
-            shared_impedance(tree.parent, tree.order, self.members, own)
-            for own in (tree.resistance_pu, tree.reactance_pu)
+            shared_impedance(tree.parent, tree.order, self.members, impedance)
+            for impedance in (tree.resistance_pu, tree.reactance_pu)
         )
         return first, second
 
     def _unscaled(self, number: int) -> tuple[Floats, Floats, float]:
-        """Return a row of :class:`Limits` as every processor computes it: ``a_p, a_q, bound``."""
+        """Return ``a_p, a_q, bound`` of a row of :class:`Limits`, identically on all processors."""
         limits, tree = self.limits, self.limits.tree
         kind, bus = divmod(number, self.bus_count)
         if kind < 2:
             limit = (limits.squared_min, limits.squared_max)[kind]
             invariant(limit is not None, "a row exists only where its limit does")
             sign = 1.0 if kind == 0 else -1.0
-            active, reactive = (sign * own[bus] for own in self.impedances)
+            active, reactive = (sign * impedance[bus] for impedance in self.impedances)
             bound = sign * (tree.slack_voltage_pu * tree.slack_voltage_pu - float(limit or 0.0))
         else:
             cosine, sine = SIDES[kind - 2]
@@ -229,7 +240,7 @@ class Register:
     def row(self, number: int) -> tuple[Floats, Floats, float, float]:
         """Return a row scaled to largest coefficient one: ``a_p, a_q, bound, factor``.
 
-        One that hardly anything moves, behind a branch without impedance, stays as it is.
+        A row with negligible coefficients, as behind a branch without impedance, is not scaled.
         """
         if number not in self._rows:
             active, reactive, bound = self._unscaled(number)
@@ -249,7 +260,7 @@ class Register:
 
     @cached_property
     def digest(self) -> bytes:
-        """What all parties have to compute with alike: network, tariff, penalties and limits."""
+        """A hash of the network, tariff, penalties and limits, on which parties must agree."""
         tree, limits = self.limits.tree, self.limits
         voltages = [
             self.voltage_bounds(kind)
@@ -257,38 +268,38 @@ class Register:
             if limit is not None
         ]
         scalars = [self.unit, self.grain, self.inner, self.shadow_price_max, tree.slack_voltage_pu]
-        scalars += [float(one is not None) for one in self.voltage_limits]
+        scalars += [float(voltage_limit is not None) for voltage_limit in self.voltage_limits]
         parts = [
             np.array(scalars),
             *(self.buy, self.sell, self.softness, self.inverse_penalty_p, self.inverse_penalty_q),
             *(tree.parent, tree.resistance_pu, tree.reactance_pu, tree.charging_pu),
             *(tree.base_pu, tree.conductance_pu, tree.susceptance_pu),
             *(tree.rating_pu, *(limits.correction or ()), *voltages, *self.impedances),
-            *(one for one in self.voltage_limits if one is not None),
+            *(voltage_limit for voltage_limit in self.voltage_limits if voltage_limit is not None),
         ]
-        found = hashlib.sha256()
+        hasher = hashlib.sha256()
         for part in parts:
-            found.update(octets_of(part))
-        return found.digest()
+            hasher.update(octets_of(part))
+        return hasher.digest()
 
     @cached_property
     def responses(self) -> dict[object, Floats]:
-        """What rows move under the penalties given at first, as far as that was asked for."""
+        """A cache of the constraints' responses to prices under the initial penalties."""
         return {}
 
     @cached_property
     def prepared(self) -> dict[object, Any]:
-        """What may be asked for again; keys name the stiffness and distance that it is for."""
+        """A cache of prepared data, keyed by the penalty scaling and the tightening margin."""
         return {}
 
 
 def factors(values: Floats) -> Integers:
-    """Round public factors to :data:`FACTOR_BITS` binary places."""
+    """Round public coefficients to :data:`FACTOR_BITS` fractional bits."""
     scaled = np.rint(np.asarray(values) * 2.0**FACTOR_BITS)
     invariant(bool(np.all(np.abs(scaled) < 2.0**62)), "public factors fit 62 bits")
     return np.asarray(scaled, dtype=np.int64)
 
 
 def power_steps(values: Floats) -> Integers:
-    """Round powers or prices in units to :data:`POWER_BITS` binary places."""
+    """Round powers, or prices in price units, to :data:`POWER_BITS` fractional bits."""
     return np.asarray(np.rint(np.asarray(values) * 2.0**POWER_BITS), dtype=np.int64)

@@ -23,10 +23,10 @@ _REGISTER = {
     "give_p": "inverse_penalty_p",
     "give_q": "inverse_penalty_q",
 }
-"""Arrays of the register, by their keys in its file."""
+"""The arrays of the public parameters, by their keys in the file."""
 _KEYS = {"shadow_price_max": "strength_max"}
 _NAMES = {key: name for name, key in _KEYS.items()}
-"""Settings that have another key in the file, and back."""
+"""The settings whose key in the file differs from their name, and the reverse mapping."""
 _TREE = (
     "parent",
     "order",
@@ -36,31 +36,31 @@ _TREE = (
     "rating_pu",
 )
 _BUS = ("base_pu", "conductance_pu", "susceptance_pu")
-"""Arrays of a tree that files of earlier versions lack: there they are as usual."""
+"""The tree's arrays that files of earlier versions lack. Such files get the defaults."""
 _SHAPE = ("rows", "columns", "is_equality", "has_lower", "has_upper")
 _REACTIVE = ("reactive_rows", "reactive_columns", "curved")
 _SITE = ("quadratic", "linear", "lower", "upper", "row_lower", "row_upper")
 _REST = ("load_p", "load_q", "uncontrolled")
 
 
-def _packed(arrays: Mapping[str, Any]) -> bytes:
+def _pack_arrays(arrays: Mapping[str, Any]) -> bytes:
     out = io.BytesIO()
     np.savez(out, **arrays)
     return out.getvalue()
 
 
-def _unpacked(octets: bytes) -> dict[str, Any]:
-    with np.load(io.BytesIO(octets), allow_pickle=False) as found:
-        return {name: found[name] for name in found.files}
+def _unpack_arrays(data: bytes) -> dict[str, Any]:
+    with np.load(io.BytesIO(data), allow_pickle=False) as archive:
+        return {name: archive[name] for name in archive.files}
 
 
 def _sparse_parts(name: str, matrix: Any) -> dict[str, Any]:
-    own = matrix.tocoo()
-    shape = np.array(own.shape)
+    coo = matrix.tocoo()
+    shape = np.array(coo.shape)
     return {
-        f"{name}/data": own.data,
-        f"{name}/row": own.row,
-        f"{name}/column": own.col,
+        f"{name}/data": coo.data,
+        f"{name}/row": coo.row,
+        f"{name}/column": coo.col,
         f"{name}/shape": shape,
     }
 
@@ -72,16 +72,16 @@ def _sparse_of(parts: Mapping[str, Any], name: str) -> sparse.coo_matrix:
 
 
 def pack_public(public: PublicDay) -> bytes:
-    """Write the public part of a day."""
+    """Serialise the public part of a day."""
     register, limits = public.register, public.register.limits
     arrays: dict[str, Any] = {
         f"tree/{name}": getattr(limits.tree, name) for name in (*_TREE, *_BUS)
     }
     arrays |= {key: getattr(register, name) for key, name in _REGISTER.items()}
     arrays |= {
-        f"voltage_limits/{side}": own
-        for side, own in enumerate(register.voltage_limits)
-        if own is not None
+        f"voltage_limits/{side}": limit
+        for side, limit in enumerate(register.voltage_limits)
+        if limit is not None
     }
     if limits.correction is not None:
         arrays |= {f"correction/{k}": part for k, part in enumerate(limits.correction)}
@@ -90,26 +90,28 @@ def pack_public(public: PublicDay) -> bytes:
         arrays |= _sparse_parts(f"shape/{bus}/inject_p", shape.inject_p)
         sizes = (shape.row_count, shape.variable_count, shape.interval_count)
         arrays[f"shape/{bus}/sizes"] = np.array(sizes)
-    told = {
+    header = {
         "slack_voltage_pu": limits.tree.slack_voltage_pu,
         "squared_min": limits.squared_min,
         "squared_max": limits.squared_max,
         "strength_max": register.shadow_price_max,
-        "settings": {_KEYS.get(name, name): one for name, one in asdict(public.settings).items()},
+        "settings": {
+            _KEYS.get(name, name): value for name, value in asdict(public.settings).items()
+        },
         "turnover_min": public.turnover_min,
         "flexible": list(public.flexible),
         "names": [shape.name for shape in public.shapes],
     }
-    return msgspec.msgpack.encode([told, _packed(arrays)])
+    return msgspec.msgpack.encode([header, _pack_arrays(arrays)])
 
 
-def unpack_public(octets: bytes) -> PublicDay:
-    """Read the public part of a day."""
-    told, packed = msgspec.msgpack.decode(octets)
-    arrays = _unpacked(packed)
+def unpack_public(data: bytes) -> PublicDay:
+    """Deserialise the public part of a day."""
+    header, packed = msgspec.msgpack.decode(data)
+    arrays = _unpack_arrays(packed)
     tree = Tree(
         **{name: arrays[f"tree/{name}"] for name in (*_TREE, *_BUS) if f"tree/{name}" in arrays},
-        slack_voltage_pu=told["slack_voltage_pu"],
+        slack_voltage_pu=header["slack_voltage_pu"],
     )
     has_correction = "correction/0" in arrays
     correction = (
@@ -117,33 +119,35 @@ def unpack_public(octets: bytes) -> PublicDay:
     )
     limits = Limits(
         tree=tree,
-        squared_min=told["squared_min"],
-        squared_max=told["squared_max"],
+        squared_min=header["squared_min"],
+        squared_max=header["squared_max"],
         correction=correction,
     )
     register = Register(
         limits=limits,
         **{name: arrays[key] for key, name in _REGISTER.items()},
-        shadow_price_max=told["strength_max"],
-        voltage_limits=(_voltage_limits(told, arrays, 0), _voltage_limits(told, arrays, 1)),
+        shadow_price_max=header["strength_max"],
+        voltage_limits=(_voltage_limits(header, arrays, 0), _voltage_limits(header, arrays, 1)),
     )
-    shapes = tuple(_shape_of(arrays, bus, name) for bus, name in enumerate(told["names"]))
+    shapes = tuple(_shape_of(arrays, bus, name) for bus, name in enumerate(header["names"]))
     return PublicDay(
         register=register,
         shapes=shapes,
         settings=ExchangeSettings(
-            **{_NAMES.get(key, key): one for key, one in told["settings"].items()}
+            **{_NAMES.get(key, key): value for key, value in header["settings"].items()}
         ),
-        turnover_min=told["turnover_min"],
-        flexible=tuple(told["flexible"]),
+        turnover_min=header["turnover_min"],
+        flexible=tuple(header["flexible"]),
     )
 
 
-def _voltage_limits(told: Mapping[str, Any], arrays: Mapping[str, Any], side: int) -> Any:
-    """Return the limits of all buses; earlier versions wrote one for all."""
-    one = told.get("voltage_limits", (None, None))[side]
+def _voltage_limits(header: Mapping[str, Any], arrays: Mapping[str, Any], side: int) -> Any:
+    """Return the voltage limits of all buses. Earlier versions stored one common limit."""
+    common_limit = header.get("voltage_limits", (None, None))[side]
     count = len(arrays["tree/parent"])
-    return arrays.get(f"voltage_limits/{side}", None if one is None else np.full(count, one))
+    return arrays.get(
+        f"voltage_limits/{side}", None if common_limit is None else np.full(count, common_limit)
+    )
 
 
 def _shape_of(arrays: Mapping[str, Any], bus: int, name: str) -> Shape:
@@ -159,26 +163,26 @@ def _shape_of(arrays: Mapping[str, Any], bus: int, name: str) -> Shape:
 
 
 def pack_site(site: Site) -> bytes:
-    """Write one site's own problem."""
+    """Serialise one site's private problem."""
     arrays = {name: getattr(site, name) for name in (*_SITE, *_REST)}
     for name in ("matrix", "inject_p", "inject_q"):
         arrays |= _sparse_parts(name, getattr(site, name))
     spans = [[span.device, span.kind, span.group, span.start] for span in site.spans]
-    told = [str(site.name), site.bus, [list(row) for row in site.row_names], spans]
-    return msgspec.msgpack.encode([told, _packed(arrays)])
+    header = [str(site.name), site.bus, [list(row) for row in site.row_names], spans]
+    return msgspec.msgpack.encode([header, _pack_arrays(arrays)])
 
 
-def unpack_site(octets: bytes) -> Site:
-    """Read one site's own problem."""
-    (name, bus, row_names, spans), packed = msgspec.msgpack.decode(octets)
-    arrays = _unpacked(packed)
+def unpack_site(data: bytes) -> Site:
+    """Deserialise one site's private problem."""
+    (name, bus, row_names, spans), packed = msgspec.msgpack.decode(data)
+    arrays = _unpack_arrays(packed)
     return Site(
         name=name,
         bus=bus,
         matrix=_sparse_of(arrays, "matrix").tocsc(),
         inject_p=_sparse_of(arrays, "inject_p").tocsr(),
         inject_q=_sparse_of(arrays, "inject_q").tocsr(),
-        row_names=tuple((device, what, count) for device, what, count in row_names),
+        row_names=tuple((device, label, count) for device, label, count in row_names),
         spans=tuple(Span(*span) for span in spans),
         **{part: arrays[part] for part in (*_SITE, *_REST)},
     )

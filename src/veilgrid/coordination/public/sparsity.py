@@ -1,6 +1,6 @@
 """The public sparsity pattern of a site's optimisation problem.
 
-Which devices there are is public; every number about them is the site's own.
+The kinds of a site's devices are public, but all their parameters are private.
 """
 
 from dataclasses import dataclass
@@ -17,36 +17,36 @@ from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 
 FACTOR_MAX: Final = 2**40
-"""Bound of secret coefficients and curvatures in steps of ``2**-30``."""
+"""The bound of secret coefficients and quadratic costs, in units of ``2**-30``."""
 
 PRICE_MAX: Final = 2**45
-"""Bound of secret linear costs and multipliers in steps: 8,192 price units."""
+"""The fixed-point bound of secret linear costs and multipliers, equal to 8,192 price units."""
 
 WINDOWED: Final = (FlexibleLoad.kind, ElectricVehicleCharger.kind)
-"""Kinds of devices that take energy within a window of their own."""
+"""The kinds of devices that consume energy within a time window."""
 
 WINDOW_ROWS: Final = ("charged energy", "energy in the window")
-"""The rows of these devices, one for each window."""
+"""The labels of these devices' constraints, of which there is one per window."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Shape:
-    """What the register says about a site's problem; public.
+    """The public structure of a site's problem.
 
     Attributes
     ----------
     name
-        Of the bus.
+        The name of the bus.
     rows, columns : (entry,)
-        Where the matrix of the site's own constraints has entries.
+        The positions of the entries of the site's constraint matrix.
     row_count, variable_count, interval_count
     is_equality : (row,)
     has_lower, has_upper : (row,)
         Which rows are bounded below and above.
     inject_p : (interval, variable)
-        Minus one, zero, one: which variables are active power.
+        The sign (-1, 0 or 1) with which each variable injects active power.
     reactive_rows, reactive_columns : (entry,)
-        Where variables move reactive power.
+        The positions at which variables inject reactive power.
     curved : (entry,)
         Variables with a quadratic cost.
     """
@@ -88,30 +88,30 @@ class Shape:
         )
 
     def fixed(self) -> "Shape":
-        """Return the shape of the same site without any choice: it takes its fallback."""
-        nothing = np.zeros(0, dtype=np.int64)
-        none = np.zeros(0, dtype=bool)
+        """Return the shape of the same site without flexibility, fixed at its fallback."""
+        no_indices = np.zeros(0, dtype=np.int64)
+        no_flags = np.zeros(0, dtype=bool)
         return Shape(
             name=self.name,
-            rows=nothing,
-            columns=nothing,
+            rows=no_indices,
+            columns=no_indices,
             row_count=0,
             variable_count=0,
             interval_count=self.interval_count,
-            is_equality=none,
-            has_lower=none,
-            has_upper=none,
+            is_equality=no_flags,
+            has_lower=no_flags,
+            has_upper=no_flags,
             inject_p=sparse.csr_matrix((self.interval_count, 0)),
-            reactive_rows=nothing,
-            reactive_columns=nothing,
-            curved=nothing,
+            reactive_rows=no_indices,
+            reactive_columns=no_indices,
+            curved=no_indices,
         )
 
     @cached_property
     def active_entries(self) -> tuple[Integers, Integers, Integers]:
         """Return interval, variable and sign of each entry of ``inject_p``."""
-        own = self.inject_p.tocoo()
-        return own.row.astype(np.int64), own.col.astype(np.int64), own.data.astype(np.int64)
+        coo = self.inject_p.tocoo()
+        return coo.row.astype(np.int64), coo.col.astype(np.int64), coo.data.astype(np.int64)
 
     @cached_property
     def bid_parts(self) -> dict[str, int]:
@@ -166,26 +166,27 @@ class Shape:
 def entries_of(site: Site) -> tuple[Integers, Integers, Floats]:
     """Return rows, columns and values of a site's matrix where it may have entries.
 
-    They follow from the kinds of its devices alone: a row about the energy of a window has one for
-    every interval, though those outside are zero, and a battery's energy has one for the previous
-    interval, which is zero when a car arrives. So the entries do not show when a car is at home.
+    The pattern depends only on the kinds of devices. A window's energy constraint has an entry for
+    every interval, even though those outside the window are zero. A battery's energy balance has an
+    entry for the previous interval, even though it is zero when a car arrives. The pattern
+    therefore does not reveal when a car is at home.
     """
-    own = site.matrix.tocoo()
-    places = zip(own.col.tolist(), own.row.tolist(), strict=True)
-    found = dict(zip(places, own.data.tolist(), strict=True))
+    coo = site.matrix.tocoo()
+    positions = zip(coo.col.tolist(), coo.row.tolist(), strict=True)
+    entries = dict(zip(positions, coo.data.tolist(), strict=True))
     windowed = {span.device: span.start for span in site.spans if span.kind in WINDOWED}
     stored = {span.device: span.start for span in site.spans if span.group == "energy"}
     first = 0
-    for device, what, count in site.row_names:
-        if what in WINDOW_ROWS:
+    for device, label, count in site.row_names:
+        if label in WINDOW_ROWS:
             for row in range(first, first + count):
                 for interval in range(site.interval_count):
-                    found.setdefault((windowed[device] + interval, row), 0.0)
-        elif what == "stored energy":
+                    entries.setdefault((windowed[device] + interval, row), 0.0)
+        elif label == "stored energy":
             for interval in range(1, count):
-                found.setdefault((stored[device] + interval - 1, first + interval), 0.0)
+                entries.setdefault((stored[device] + interval - 1, first + interval), 0.0)
         first += count
-    order = sorted(found)
+    order = sorted(entries)
     pairs = np.array(order, dtype=np.int64).reshape(-1, 2)
     rows, columns = np.ascontiguousarray(pairs[:, 1]), np.ascontiguousarray(pairs[:, 0])
-    return rows, columns, np.array([found[place] for place in order], dtype=np.float64)
+    return rows, columns, np.array([entries[position] for position in order], dtype=np.float64)
