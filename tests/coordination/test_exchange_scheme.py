@@ -11,7 +11,7 @@ from tests.support.admm_oracle import OPTIMA, in_other_units, shuffled, tightene
 from tests.support.strategies import scenarios
 from veilgrid.coordination.baselines import central
 from veilgrid.coordination.coordinator import (
-    DEARER,
+    BUDGET_OVERRUN_MAX,
     Balance,
     Coordinator,
     ExchangeSettings,
@@ -261,7 +261,7 @@ def test_a_distance_from_limits_that_has_become_dear_is_set_anew_at_once() -> No
     before = coordinator.network.inner_cost
     assert before > 0.0
     coordinator.offer()
-    assert coordinator.network.inner_cost <= DEARER / 3.0 * before
+    assert coordinator.network.inner_cost <= BUDGET_OVERRUN_MAX / 3.0 * before
 
 
 def test_a_change_of_penalties_leaves_targets_and_prices_where_they_are() -> None:

@@ -60,8 +60,8 @@ def test_the_pass_keeps_a_sites_rules_and_costs_what_the_general_solver_finds(
     near = np.array([site.load_p, site.load_q]) + rng.uniform(-0.3, 0.3, (2, count))
     step = StorageStep([form], np.full((1, count), penalty), np.full((1, count), penalty))
     found = step.answer(price[:1], price[1:], near[:1], near[1:])
-    event(f"answered: {found.is_found[0]}")
-    if not found.is_found[0]:
+    event(f"answered: {found.is_feasible[0]}")
+    if not found.is_feasible[0]:
         return
     x = found.setpoints[0]
     activity = site.matrix @ x
@@ -123,6 +123,6 @@ def test_the_pass_is_exact_where_an_idle_battery_would_see_a_negative_marginal_p
     assert form is not None
     question = np.array([[30.0, 35.7]]), none, np.array([[0.41, 0.26]]), none
     answer = StorageStep([form], penalty, penalty).answer(*question)
-    assert answer.is_found[0]
+    assert answer.is_feasible[0]
     oracle = SiteStep([site], penalty, penalty).answer(*question)
     np.testing.assert_allclose(answer.demand_p, oracle.demand_p, atol=1e-7)

@@ -1,4 +1,4 @@
-"""Scenario files as pandas tables and back."""
+"""Conversion between the files of a scenario and pandas DataFrames."""
 
 import io
 import tomllib
@@ -25,56 +25,58 @@ INDEX = {"buses": "bus", "devices": "device", "contracts": "bus"}
 
 
 def tables_of_files(files: Mapping[str, bytes]) -> dict[str, pd.DataFrame]:
-    """Parse the files of a valid scenario, names of buses and devices as text."""
+    """Parse the files of a valid scenario, keeping the names of buses and devices as strings."""
     settings = tomllib.loads(files["scenario.toml"].decode())
     values = pd.Series(settings, dtype=object, name="value").rename_axis("key")
     tables = {"scenario": values.to_frame()}
     for name, contents in files.items():
-        what = name.removesuffix(".csv")
-        if what == name:
+        table_name = name.removesuffix(".csv")
+        if table_name == name:
             continue
-        is_series = contents.startswith(b"interval,")  # Its columns have names of the user.
-        texts = () if is_series else ("bus", "kind", "device", "from_bus", "to_bus")
+        is_series = contents.startswith(b"interval,")  # The user chooses its column names.
+        text_columns = () if is_series else ("bus", "kind", "device", "from_bus", "to_bus")
         frame = pd.read_csv(
             io.BytesIO(contents),
-            dtype=dict.fromkeys(texts, str),
+            dtype=dict.fromkeys(text_columns, str),
             keep_default_na=False,
             na_values={column: [""] for column in NUMBERS},
             float_precision="round_trip",
         )
         frame = frame.rename(columns=unescape_formula)
-        for column in frame.columns.intersection(list(texts)):
+        for column in frame.columns.intersection(list(text_columns)):
             frame[column] = frame[column].map(unescape_formula).astype(frame[column].dtype)
-        index = INDEX.get(what, "interval" if "interval" in frame.columns else None)
-        tables[what] = frame.set_index(index) if index else frame
+        index = INDEX.get(table_name, "interval" if "interval" in frame.columns else None)
+        tables[table_name] = frame.set_index(index) if index else frame
     return tables
 
 
 def files_of_tables(tables: Mapping[str, pd.DataFrame]) -> dict[str, bytes]:
-    """Write tables as the files of a scenario, without judging the cells.
+    """Serialise DataFrames as the files of a scenario, without validating their cells.
 
     Raises
     ------
     ScenarioError
-        If something is not a table of the format at all.
+        If an entry is not a DataFrame or not a table of the format.
     """
     known = [name.removesuffix(".toml").removesuffix(".csv") for name in FILES]
     files: dict[str, bytes] = {}
     findings: list[Finding] = []
-    for what, table in tables.items():
-        if what not in known:
-            findings.append(Finding(f"table {what}", "is unknown", meant(str(what), known)))
+    for table_name, table in tables.items():
+        if table_name not in known:
+            findings.append(
+                Finding(f"table {table_name}", "is unknown", meant(str(table_name), known))
+            )
         elif not isinstance(table, pd.DataFrame):
-            findings.append(Finding(f"table {what}", "is not a pandas DataFrame"))
-        elif what == "scenario" and "value" not in table.columns:
+            findings.append(Finding(f"table {table_name}", "is not a pandas DataFrame"))
+        elif table_name == "scenario" and "value" not in table.columns:
             findings.append(Finding("table scenario", "has no column value"))
-        elif what == "scenario":
+        elif table_name == "scenario":
             pairs = table["value"].dropna().items()
             lines = [toml_line(str(key), value) for key, value in pairs]
             files["scenario.toml"] = "\n".join(lines).encode()
         else:
             has_index = table.index.name is not None
-            files[f"{what}.csv"] = table.to_csv(index=has_index, lineterminator="\n").encode()
+            files[f"{table_name}.csv"] = table.to_csv(index=has_index, lineterminator="\n").encode()
     if findings:
         raise ScenarioError(findings)
     return files

@@ -1,22 +1,22 @@
-"""A scenario as the contents of its files; reading them back gives the same scenario."""
+"""Serialisation of a scenario to files, from which the same scenario can be read back."""
 
 from veilgrid.scenario.content import Content
-from veilgrid.scenario.files.branches import written_branches
-from veilgrid.scenario.files.buses import written_buses
-from veilgrid.scenario.files.contracts import written_contracts
-from veilgrid.scenario.files.devices import written_cops, written_devices
-from veilgrid.scenario.files.time_series import written_series
-from veilgrid.scenario.settings import written_settings
+from veilgrid.scenario.files.branches import format_branches
+from veilgrid.scenario.files.buses import format_buses
+from veilgrid.scenario.files.contracts import format_contracts
+from veilgrid.scenario.files.devices import format_cops, format_devices
+from veilgrid.scenario.files.time_series import format_time_series
+from veilgrid.scenario.settings import format_settings
 
 
-def written(scenario: Content) -> dict[str, str]:
-    """Return name and text of each file of the scenario's folder."""
+def format_scenario(scenario: Content) -> dict[str, str]:
+    """Return the text of each file of the scenario's folder, by file name."""
     return {
-        "scenario.toml": written_settings(scenario),
-        "buses.csv": written_buses(scenario),
-        "branches.csv": written_branches(scenario),
-        "devices.csv": written_devices(scenario),
-        **written_series(scenario),
-        **written_cops(scenario),
-        **written_contracts(scenario),
+        "scenario.toml": format_settings(scenario),
+        "buses.csv": format_buses(scenario),
+        "branches.csv": format_branches(scenario),
+        "devices.csv": format_devices(scenario),
+        **format_time_series(scenario),
+        **format_cops(scenario),
+        **format_contracts(scenario),
     }

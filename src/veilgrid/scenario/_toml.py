@@ -1,4 +1,4 @@
-"""Parse TOML, and explain the mistakes that people usually make when they type it."""
+"""A TOML parser that explains common typing mistakes."""
 
 import re
 import tomllib
@@ -23,33 +23,33 @@ _CAUSES: Final = (
     (r"=\s*(#|$)", "has no value", "write one, or leave the line out"),
     (r"^[^=]*$", "has no = between key and value", 'e.g. currency = "EUR"'),
 )
-"""What a broken line looks like, what is wrong with it and what to do; the first that fits."""
+"""The pattern, problem and remedy of each common mistake. The first matching pattern applies."""
 
 
-def parsed(file: str, text: str, notes: Notes) -> dict[str, Any] | None:
-    """Read TOML; ``None`` if it is none, with every line noted that is to blame."""
+def parse_toml(file: str, text: str, notes: Notes) -> dict[str, Any] | None:
+    """Parse TOML, or report every offending line and return ``None``."""
     try:
         return tomllib.loads(text)
     except (ValueError, RecursionError) as error:
-        why = str(error)
-    before = len(notes.findings)
+        reason = str(error)
+    error_count = len(notes.findings)
     keys: dict[str, int] = {}
     for line, content in enumerate(text.splitlines(), 1):
-        here = f"{file} line {line}"
+        location = f"{file} line {line}"
         if re.fullmatch(r"\s*\[+[\w.]+\]+\s*(#.*)?", content):
             keys.clear()
             continue
         try:
             for key in tomllib.loads(content):
                 if key in keys:
-                    notes.fault(here, f"key {key} is already in line {keys[key]}", "keep one")
+                    notes.fault(location, f"key {key} is already in line {keys[key]}", "keep one")
                 keys.setdefault(key, line)
         except (ValueError, RecursionError):
-            for form, problem, advice in _CAUSES:
-                if re.search(form, content):
-                    notes.fault(here, f"{problem}: {content.strip()[:60]}", advice)
+            for pattern, problem, advice in _CAUSES:
+                if re.search(pattern, content):
+                    notes.fault(location, f"{problem}: {content.strip()[:60]}", advice)
                     break
-    if len(notes.findings) == before or "'''" in text or '"""' in text:
-        del notes.findings[before:]
-        notes.fault(file, f"is not valid TOML: {why}", 'texts stand in double quotes: "…"')
+    if len(notes.findings) == error_count or "'''" in text or '"""' in text:
+        del notes.findings[error_count:]
+        notes.fault(file, f"is not valid TOML: {reason}", 'texts stand in double quotes: "…"')
     return None

@@ -11,7 +11,7 @@ from veilgrid.grid.network import Floats, Network
 
 @dataclass(frozen=True, kw_only=True)
 class Content:
-    """The fields of a :class:`~veilgrid.scenario.scenario.Scenario`, which says what each holds."""
+    """The fields of a :class:`~veilgrid.scenario.scenario.Scenario`, where they are documented."""
 
     name: str
     description: str = ""

@@ -1,7 +1,7 @@
 """Match the files of a folder to the tables of the format, in any file type and unit.
 
-``load_p_mw.csv`` may as well be ``load_p_kw.csv``, ``load_p.xlsx`` or the sheet ``load_p_kw`` of
-one workbook ``scenario.xlsx``: the name says what it holds and, if it ends with one, in which unit.
+``load_p_mw.csv`` may also be ``load_p_kw.csv``, ``load_p.xlsx`` or the sheet ``load_p_kw`` of a
+workbook ``scenario.xlsx``. The name identifies the table and, if it ends with one, the unit.
 """
 
 import re
@@ -38,9 +38,9 @@ class File:
     Attributes
     ----------
     name
-        As people see it.
+        The name that is shown in messages.
     unit
-        In which its name says that its figures are; empty if it does not.
+        The unit at the end of the name, or empty if there is none.
     """
 
     name: str
@@ -50,7 +50,7 @@ class File:
 
 def concerns(name: str, known: Sequence[str]) -> bool:
     """Return whether a file name is one of the ``known`` tables or a misspelling of one."""
-    return _meaning_of_file(name, known) is not None or bool(_misspelt(name, known))
+    return _match_file_name(name, known) is not None or bool(_suggest_spelling(name, known))
 
 
 def may_be_input(name: str) -> bool:
@@ -67,77 +67,79 @@ def unused_files(files: Iterable[str], known: Sequence[str]) -> list[str]:
     return [name for name in tables if not concerns(name, known)]
 
 
-def _misspelt(name: str, known: Sequence[str]) -> str:
+def _suggest_spelling(name: str, known: Sequence[str]) -> str:
     is_table = _ENDINGS.search(name) and not name.casefold().endswith(".json")
-    # So short a name resembles too many others, such as log.csv and costs.csv.
+    # The name cop.csv is so short that it resembles unrelated ones, such as log.csv and costs.csv.
     return meant(name, [file for file in known if file != "cop.csv"]) if is_table else ""
 
 
-def _meaning_of_file(name: str, known: Sequence[str]) -> tuple[str, str] | None:
-    """Return which of the ``known`` files a name stands for, and the unit that it says."""
+def _match_file_name(name: str, known: Sequence[str]) -> tuple[str, str] | None:
+    """Return the ``known`` file that a name refers to, and the unit in the name."""
     ending = _ENDINGS.search(name)
     if ending is None or ending.end() < len(name) or not ending.start():
         return None
-    meaning = _meaning(name[: ending.start()], known)
+    meaning = _match_title(name[: ending.start()], known)
     is_json = name.casefold().endswith(".json")
     return None if meaning and is_json and meaning[0].endswith(".toml") else meaning
 
 
-def _meaning(title: str, known: Sequence[str]) -> tuple[str, str] | None:
+def _match_title(title: str, known: Sequence[str]) -> tuple[str, str] | None:
     stem, unit = stem_and_unit(title)
     for file in known:
-        own = file.partition(".")[0]
-        if folded(own) == folded(title) or folded(stem_and_unit(own)[0]) == folded(stem):
+        standard_title = file.partition(".")[0]
+        if folded(standard_title) == folded(title) or folded(
+            stem_and_unit(standard_title)[0]
+        ) == folded(stem):
             return file, "" if unit is None else re.split(r"[\s_]", title)[-1]
     return None
 
 
 def found_files(files: Mapping[str, bytes], known: Sequence[str], notes: Notes) -> dict[str, File]:
-    """Return the files by the name that the format has for them."""
-    found: dict[str, File] = {}
+    """Return the files by their standard names in the format."""
+    tables: dict[str, File] = {}
     for name in sorted(files, key=lambda name: name not in known):
-        for file, one in _contents(name, files[name], known, notes):
-            if file not in found:
-                found[file] = one
-            elif found[file].name == file:
-                notes.remark(one.name, f"is not read: {file} is")
+        for file, candidate in _tables_in(name, files[name], known, notes):
+            if file not in tables:
+                tables[file] = candidate
+            elif tables[file].name == file:
+                notes.remark(candidate.name, f"is not read: {file} is")
             else:
-                problem = f"holds the same as {found[file].name}"
-                notes.fault(one.name, problem, "keep one of the two")
-    return found
+                problem = f"holds the same as {tables[file].name}"
+                notes.fault(candidate.name, problem, "keep one of the two")
+    return tables
 
 
-def _contents(
+def _tables_in(
     name: str, data: bytes, known: Sequence[str], notes: Notes
 ) -> Iterator[tuple[str, File]]:
     """Yield the tables in a file: the file itself, or the sheets of a scenario workbook."""
-    own = _meaning_of_file(name, known)
-    is_book = is_workbook(data) and (own is None or own[0].endswith(".toml"))
+    match = _match_file_name(name, known)
+    is_book = is_workbook(data) and (match is None or match[0].endswith(".toml"))
     if not is_book:
-        if own is not None:
-            yield own[0], File(name, data, own[1])
-        elif _misspelt(name, known):
-            notes.fault(name, "is no file of the format", _misspelt(name, known))
+        if match is not None:
+            yield match[0], File(name, data, match[1])
+        elif _suggest_spelling(name, known):
+            notes.fault(name, "is no file of the format", _suggest_spelling(name, known))
         return
     for sheet in sheets_of(name, data, notes):
-        own = _meaning(sheet.name, known)
-        if own is None:
+        match = _match_title(sheet.name, known)
+        if match is None:
             notes.remark(f"{name} sheet {sheet.name}", "is not read: it is no table of the format")
         else:
-            is_settings = own[0].endswith(".toml")
-            text = _settings_of(sheet) if is_settings else _table_of(sheet)
-            yield own[0], File(f"{name} sheet {sheet.name}", text.encode(), own[1])
+            is_settings = match[0].endswith(".toml")
+            text = _sheet_to_toml(sheet) if is_settings else _sheet_to_csv(sheet)
+            yield match[0], File(f"{name} sheet {sheet.name}", text.encode(), match[1])
 
 
-def _table_of(sheet: Sheet) -> str:
-    """Write a sheet as text in which every row has the number that it has in the workbook."""
+def _sheet_to_csv(sheet: Sheet) -> str:
+    """Convert a sheet to CSV text in which every row keeps its row number."""
     rows = dict(sheet.rows)
     first, *others = (rows.get(line, []) for line in range(1, max(rows) + 1))
     return csv_text(first, others)
 
 
-def _settings_of(sheet: Sheet) -> str:
-    """Write two columns, key and value, as the lines of a settings file."""
+def _sheet_to_toml(sheet: Sheet) -> str:
+    """Convert a sheet with the columns key and value to TOML text."""
     lines = []
     for _, (key, value, *_) in ((line, [*cells, ""]) for line, cells in sheet.rows):
         if key and value and key.casefold() != "key":

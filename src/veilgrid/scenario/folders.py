@@ -13,20 +13,20 @@ from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 def open_scenario(path: str | Path = BUNDLED_DAY, *, best_effort: bool = False) -> Scenario:
     """Read the scenario in a folder or workbook, or the bundled one of that name.
 
-    For ``best_effort``, devices may want more than they can get.
+    With ``best_effort``, devices may require more energy than they can get.
 
     Raises
     ------
     ScenarioError
-        With every broken rule, or that there is no such folder.
+        If the folder does not exist or is invalid. All validation errors are listed.
     """
     folder = Path(path)
     try:
-        is_there = folder.is_dir()
+        is_folder = folder.is_dir()
     except OSError as error:
         problem = f"cannot be read: {error.strerror or error}"
         raise ScenarioError([Finding(str(path), problem)]) from error
-    if not is_there:
+    if not is_folder:
         bundled = bundled_scenarios()
         if str(path) in bundled:
             folder = bundled[str(path)]
@@ -91,8 +91,8 @@ def bundled_scenarios() -> dict[str, Path]:
     A wheel carries them inside the package, a source checkout beside ``src``.
     """
     package = Path(__file__).parents[1]
-    for home in (package / "scenarios", package.parents[1] / "scenarios"):
-        found = sorted(home.glob("*/scenario.toml"))
-        if found:
-            return {file.parent.name: file.parent for file in found}
+    for root in (package / "scenarios", package.parents[1] / "scenarios"):
+        settings_files = sorted(root.glob("*/scenario.toml"))
+        if settings_files:
+            return {file.parent.name: file.parent for file in settings_files}
     return {}

@@ -14,42 +14,42 @@ from veilgrid.tables.reader import Notes
 READINGS: Final = "readings_mw.csv"
 
 
-def on_date(usual: Scenario, day: str, zone: str, files: Mapping[str, bytes]) -> Scenario:
-    """Return the scenario as of another date, from the same time of day on.
+def on_date(typical: Scenario, day: str, zone: str, files: Mapping[str, bytes]) -> Scenario:
+    """Return the scenario moved to another date, starting at the same time of day.
 
     Parameters
     ----------
-    usual
-        What is the same each day.
+    typical
+        The scenario of a typical day.
     day
-        As 2026-06-01.
+        The date, such as ``2026-06-01``.
     zone
-        Whose clocks count if the scenario names none; empty: its offset holds.
+        The time zone to use if the scenario has none. If empty, the scenario's offset is kept.
     files
-        Of that date, by name; each table takes the place of the usual one.
+        The files of that date by name. Each table replaces the one of the typical day.
 
     Raises
     ------
     ScenarioError
-        All that is wrong with them.
+        If the files are invalid. All validation errors are listed.
     """
-    horizon = replace(usual.horizon, time_zone=usual.horizon.time_zone or zone)
-    time = usual.horizon.local_time(0).time()
+    horizon = replace(typical.horizon, time_zone=typical.horizon.time_zone or zone)
+    time = typical.horizon.local_time(0).time()
     start = datetime.combine(date.fromisoformat(day), time, horizon.zone)
-    moved = replace(usual, horizon=replace(horizon, start=start.isoformat()))
+    moved = replace(typical, horizon=replace(horizon, start=start.isoformat()))
     if replaced := tables_among(files):
-        kept = {name: octets for name, octets in moved.files().items() if name not in replaced}
-        moved = Scenario.from_files({**kept, **_concerning(files)})
+        unchanged = {name: data for name, data in moved.files().items() if name not in replaced}
+        moved = Scenario.from_files({**unchanged, **_scenario_files(files)})
     end = moved.horizon.local_time(horizon.interval_count)
     if end.utcoffset() == start.utcoffset():
         return moved
     problem = f"clocks change, and the plan keeps its {horizon.interval_count} intervals"
-    remark = Finding(day, f"{problem}: it ends at {end:%H:%M}")
-    return replace(moved, remarks=(*moved.remarks, remark))
+    warning = Finding(day, f"{problem}: it ends at {end:%H:%M}")
+    return replace(moved, remarks=(*moved.remarks, warning))
 
 
 def tables_among(files: Mapping[str, bytes]) -> set[str]:
-    """Return which tables of the format some files are, however they are named and saved.
+    """Return the standard names of the tables that the files hold, in any spelling and file type.
 
     Raises
     ------
@@ -57,16 +57,16 @@ def tables_among(files: Mapping[str, bytes]) -> set[str]:
         A name is misspelt, or two files are the same table.
     """
     notes = Notes()
-    found = found_files(_concerning(files), FILES, notes)
+    tables = found_files(_scenario_files(files), FILES, notes)
     if notes.findings:
         raise InputError(notes.findings)
-    return set(found)
+    return set(tables)
 
 
-def _concerning(files: Mapping[str, bytes]) -> dict[str, bytes]:
-    return {name: octets for name, octets in files.items() if concerns(name, FILES)}
+def _scenario_files(files: Mapping[str, bytes]) -> dict[str, bytes]:
+    return {name: data for name, data in files.items() if concerns(name, FILES)}
 
 
 def are_readings(name: str) -> bool:
-    """Whether a file of this name is meant to hold meter readings."""
+    """Return whether a file name denotes a table of meter readings."""
     return concerns(name, (READINGS,))

@@ -9,9 +9,9 @@ from veilgrid.scenario import members
 from veilgrid.scenario.discovery import File, concerns, found_files, unused_files
 from veilgrid.scenario.downloads.sources import Source, read_sources, section_header
 from veilgrid.scenario.files.branches import read_branches
-from veilgrid.scenario.files.buses import network_of, read_buses
+from veilgrid.scenario.files.buses import build_network, read_buses
 from veilgrid.scenario.files.contracts import CONTRACT_FILES, read_contracts
-from veilgrid.scenario.files.devices import OPTIONAL_DEVICE_FILES, built_devices, read_device_rows
+from veilgrid.scenario.files.devices import OPTIONAL_DEVICE_FILES, build_devices, read_device_rows
 from veilgrid.scenario.files.time_series import (
     fixed_tariff,
     read_device_series,
@@ -50,29 +50,29 @@ def read_files(
     -------
     The fields of a Scenario, or ``None`` if there is an error; and all errors and warnings.
     """
-    reading = _begin(files, best_effort=best_effort)
+    reading = _start_reading(files, best_effort=best_effort)
     parts, horizon, count = _read_tables(reading), reading.horizon, reading.priced_intervals
     if parts or horizon is None or "interval_count" in reading.settings:
         return parts, reading.notes
     if count >= SHORTENED_SHARE_MIN * horizon.interval_count:
-        shorter = _begin(files, best_effort=best_effort)
+        shorter = _start_reading(files, best_effort=best_effort)
         shorter.horizon = replace(horizon, interval_count=count)
         if parts := _read_tables(shorter):
-            end, whole = horizon.local_time(count), horizon.interval_count
-            problem = f"ends at {end:%H:%M}, so {count} of {whole} intervals are planned"
+            end, full_count = horizon.local_time(count), horizon.interval_count
+            problem = f"ends at {end:%H:%M}, so {count} of {full_count} intervals are planned"
             advice = "add the prices of the day before to have the rest estimated"
             shorter.notes.remark(shorter.files["tariff.csv"].name, problem, advice)
             return parts, shorter.notes
     return None, reading.notes
 
 
-def _begin(files: Mapping[str, bytes], *, best_effort: bool) -> PartialScenario:
+def _start_reading(files: Mapping[str, bytes], *, best_effort: bool) -> PartialScenario:
     """Read the settings, and assign the other files to the tables that they hold."""
     notes = Notes()
     settings = read_settings(files[SETTINGS_FILE], notes) if SETTINGS_FILE in files else {}
     sources = read_sources(settings, [file for file in FILES if file not in _LISTS], notes)
-    named = {source.file for entries in sources.values() for source in entries}
-    others = {name: data for name, data in files.items() if name not in named}
+    source_files = {source.file for entries in sources.values() for source in entries}
+    others = {name: data for name, data in files.items() if name not in source_files}
     unused = unused_files(others, FILES) if any(concerns(name, FILES) for name in others) else []
     tables = found_files(
         {name: others[name] for name in others if name not in unused}, FILES, notes
@@ -108,10 +108,12 @@ def _add_sources(
     reading.sources[table] = sources
     for source in sources:
         if source.file in files:
-            alone = found_files({source.file: b""}, (table,), Notes()).get(table)
-            own = File(source.file, files[source.file], alone.unit if alone else "")
-            reading.downloads[source.file] = own
-            tables.setdefault(table, own)
+            standard_match = found_files({source.file: b""}, (table,), Notes()).get(table)
+            file = File(
+                source.file, files[source.file], standard_match.unit if standard_match else ""
+            )
+            reading.downloads[source.file] = file
+            tables.setdefault(table, file)
         elif source.file:
             where = f"{SETTINGS_FILE} section {section_header(table).strip('[]')}, key file"
             problem = f"is {source.file!r}, which is not in the scenario folder"
@@ -123,9 +125,9 @@ def _add_sources(
 
 def _read_tables(reading: PartialScenario) -> dict[str, Any] | None:
     notes = reading.notes
-    members.settle_base_voltage(reading)
+    members.default_base_voltage(reading)
     _check_required_files(reading)
-    _tell_units(reading)
+    _warn_of_unit_override(reading)
     _read_network(reading)
     read_device_rows(reading)
     load_p, load_q = read_loads(reading, "load_p_mw.csv"), read_loads(reading, "load_q_mvar.csv")
@@ -133,7 +135,7 @@ def _read_tables(reading: PartialScenario) -> dict[str, Any] | None:
         load_q = load_p * math.tan(math.acos(reading.settings.get("load_power_factor", 1.0)))
     for kind_file in DEVICE_SERIES_FILES:
         read_device_series(reading, kind_file)
-    devices = built_devices(reading)
+    devices = build_devices(reading)
     tariff = read_tariff(reading)
     contracts = read_contracts(reading)
     members.name_member_list(reading)
@@ -146,7 +148,7 @@ def _read_tables(reading: PartialScenario) -> dict[str, Any] | None:
         "description": reading.settings.get("description", ""),
         "horizon": reading.horizon,
         "currency": reading.settings["currency"],
-        "network": network_of(reading, reading.buses, reading.branches),
+        "network": build_network(reading, reading.buses, reading.branches),
         "devices": tuple(devices),
         "load_p_mw": load_p,
         "load_q_mvar": load_q,
@@ -180,21 +182,21 @@ def _read_network(reading: PartialScenario) -> None:
         members.connect_members(reading)
     else:
         read_buses(reading)
-        _take_slack(reading)
+        _default_slack_bus(reading)
         read_branches(reading)
 
 
-def _take_slack(reading: PartialScenario) -> None:
-    """Let the bus of kind slack be the substation where the settings do not name it."""
+def _default_slack_bus(reading: PartialScenario) -> None:
+    """Use the bus of kind ``slack`` as the substation if the settings do not name one."""
     marked = [str(bus.name) for bus in reading.buses or () if bus.kind == "slack"]
     if len(marked) == 1:
         reading.settings.setdefault("slack_bus", marked[0])
 
 
-def _tell_units(reading: PartialScenario) -> None:
-    """Remark files whose names end with another unit than the one that the settings state."""
+def _warn_of_unit_override(reading: PartialScenario) -> None:
+    """Warn of files whose names end with a different unit from the one in the settings."""
     unit = reading.settings.get("power_unit", "MW")
-    names = [one.name for one in reading.files.values() if one.unit.lower() in ("mw", "mvar")]
+    names = [file.name for file in reading.files.values() if file.unit.lower() in ("mw", "mvar")]
     if unit != "MW" and names:
         problem = f"is {unit}: so are {several(names)} read, whatever their names end with"
         reading.notes.remark(f"{SETTINGS_FILE} key power_unit", problem)

@@ -91,7 +91,7 @@ def name_member_list(reading: PartialScenario) -> None:
         ]
 
 
-def settle_base_voltage(reading: PartialScenario) -> None:
+def default_base_voltage(reading: PartialScenario) -> None:
     """Assume low voltage without network data; with a network, ``base_kv`` is required."""
     if not reading.settings or "base_kv" in reading.settings:
         return

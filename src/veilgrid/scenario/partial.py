@@ -14,12 +14,12 @@ from veilgrid.scenario.downloads.raw_table import RawTable
 from veilgrid.scenario.downloads.series import Column, PartTable, read_part
 from veilgrid.scenario.downloads.sources import TARIFF, Source, section_header
 from veilgrid.scenario.downloads.time_columns import ALIASES, ROW_COLUMNS
-from veilgrid.scenario.resample import Placed, read_values
+from veilgrid.scenario.resample import RowAlignment, read_values
 from veilgrid.tables.reader import Finder, Notes, Row, Table, Wanted, read_sheet, read_table
 from veilgrid.tables.units import unit_of
 
 _UNITS: Final = {"mw": "{}W", "mvar": "{}var", "mva": "{}VA", "mwh": "{}Wh", "mvarh": "{}varh"}
-"""Units of the format, and how the scenario's own are called where it states ``kW`` or ``W``."""
+"""The standard units, as templates for the prefix of a scenario's ``power_unit``."""
 _PRICES: Final = {
     "buy": (
         *("price", "buy price", "import", "import price", "purchase price", "energy price"),
@@ -36,14 +36,14 @@ _SINGLE_MEMBER: Final = "home"
 
 @dataclass
 class PartialScenario:
-    """What has been read so far; a part is ``None`` if it is not usable.
+    """The parts of a scenario that have been read so far. An invalid part is ``None``.
 
     Attributes
     ----------
     files
         For each table of the format, the (first) file that holds it.
     is_best_effort
-        Whether devices may need more energy than they can get.
+        True if devices may require more energy than they can get.
     sources, downloads
         The sections of the settings for each table, and the files that they name.
     parts
@@ -64,7 +64,7 @@ class PartialScenario:
     devices: list[tuple[Row, dict[str, Any]]] = field(default_factory=list)
     devices_table: Table | None = None
     series: dict[str, dict[str, Floats]] = field(default_factory=dict)
-    places: dict[str, Placed] = field(default_factory=dict)
+    places: dict[str, RowAlignment] = field(default_factory=dict)
     sources: dict[str, list[Source]] = field(default_factory=dict)
     downloads: dict[str, File] = field(default_factory=dict)
     unused_files: Sequence[str] = ()
@@ -74,19 +74,20 @@ class PartialScenario:
     def table(
         self, file: str, required: Sequence[str], optional: Sequence[str] = ()
     ) -> Table | None:
-        """Read a table that lists things; its figures come in the units of the format."""
+        """Read a table of entities, converting its values to the standard units."""
         if file not in self.files:
             return None
-        known = () if file == "branches.csv" else (*required, *optional)  # lines are not in kW
-        written = {column: self._stated(column) for column in known}
-        wanted = Wanted(
+        # Line data ignore power_unit.
+        known = () if file == "branches.csv" else (*required, *optional)
+        written = {column: self._configured_unit(column) for column in known}
+        schema = Wanted(
             required=required,
             optional=optional,
             written={column: unit for column, unit in written.items() if unit},
             also={"bus": ("member",)} if "bus" in required else {},
             currency=self.settings.get("currency", ""),
         )
-        return read_table(self.files[file].name, self.files[file].data, wanted, self.notes)
+        return read_table(self.files[file].name, self.files[file].data, schema, self.notes)
 
     def download_advice(self, file: str) -> str:
         """Return how to name an unused file as a missing table; empty if there is none."""
@@ -102,14 +103,16 @@ class PartialScenario:
         """
         names: list[str] = []
         notes = Notes()
-        for source, own in self._sources_of(file):
+        for source, data_file in self._sources_of(file):
             if source.columns:
                 names += source.columns
                 continue
             finder = Finder(Wanted(required=(), optional=ROW_COLUMNS, also=ALIASES))
-            sheet = read_sheet(own.name, own.data, finder, notes, allows_json=True)
+            sheet = read_sheet(data_file.name, data_file.data, finder, notes, allows_json=True)
             if sheet is not None:
-                listed = layout.member_names(RawTable(own.name, file, sheet, source, finder, notes))
+                listed = layout.member_names(
+                    RawTable(data_file.name, file, sheet, source, finder, notes)
+                )
                 names += [self._device_owner()] if listed is None else listed
         if not names:
             self.notes.findings += notes.findings
@@ -124,8 +127,8 @@ class PartialScenario:
         owners = {row.cells["bus"] for row in table.rows} if table else set()
         return owners.pop() if len(owners) == 1 else _SINGLE_MEMBER
 
-    def _stated(self, column: str) -> str:
-        """Return the unit that the settings state for a column of the format; empty if none."""
+    def _configured_unit(self, column: str) -> str:
+        """Return the unit that the settings define for a standard column, or an empty string."""
         power, price = self.settings.get("power_unit", ""), self.settings.get("price_unit", "")
         prefix = power.lower().partition("w")[0] if power else ""
         last = column.rpartition("_")[2]
@@ -147,15 +150,14 @@ class PartialScenario:
         *,
         needed: Sequence[str] = (),
     ) -> Table | None:
-        """Read a table by interval, which may be spread over several downloads.
+        """Read a time series table, which may be spread over several downloaded files.
 
-        The header of the result has those of the ``names`` for which there is a series, and
-        :meth:`values` returns them in ``unit``. If only one name is ``needed``, it gets the series
-        of a file that names nobody.
+        The result's header contains those ``names`` that have a series, and :meth:`values` returns
+        them in ``unit``. If only one name is ``needed``, an unlabelled series is assigned to it.
         """
         if file not in self.files:
             return None
-        wanted = Wanted(
+        schema = Wanted(
             required=required,
             optional=[*optional, *(column for column in ROW_COLUMNS if column not in names)],
             names=names,
@@ -171,57 +173,59 @@ class PartialScenario:
         mapped = {name for source in self.sources.get(file, ()) for name in source.columns}
         unmapped = [name for name in needed if name not in mapped]
         results = [
-            self._read_source(file, source, own, wanted, unmapped)
-            for source, own in self._sources_of(file)
+            self._read_source(file, source, data_file, schema, unmapped)
+            for source, data_file in self._sources_of(file)
         ]
-        return self._combined(file, results) if results and all(results) else None
+        return self._combine_tables(file, results) if results and all(results) else None
 
     def _sources_of(self, file: str) -> Iterator[tuple[Source, File]]:
         for source in self.sources.get(file, [Source()]):
-            own = self.downloads.get(source.file) if source.file else self.files.get(file)
-            if own is not None:
-                yield source, own
+            data_file = self.downloads.get(source.file) if source.file else self.files.get(file)
+            if data_file is not None:
+                yield source, data_file
 
     def _read_source(
-        self, file: str, source: Source, own: File, wanted: Wanted, needed: Sequence[str]
+        self, file: str, source: Source, data_file: File, schema: Wanted, needed: Sequence[str]
     ) -> list[PartTable]:
         """Read one file of a table; the result is empty if it is not usable."""
-        prices = (*wanted.required, *wanted.optional)
+        prices = (*schema.required, *schema.optional)
         written = {
-            column: source.unit or self._stated(column)
+            column: source.unit or self._configured_unit(column)
             for column in prices
-            if not wanted.is_text(column)
+            if not schema.is_text(column)
         }
-        written["*"] = source.unit or self._series_unit(own, wanted.unit)
-        wanted = replace(wanted, written={column: unit for column, unit in written.items() if unit})
-        finder = Finder(wanted)
-        sheet = read_sheet(own.name, own.data, finder, self.notes, allows_json=True)
+        written["*"] = source.unit or self._series_unit(data_file, schema.unit)
+        schema = replace(schema, written={column: unit for column, unit in written.items() if unit})
+        finder = Finder(schema)
+        sheet = read_sheet(data_file.name, data_file.data, finder, self.notes, allows_json=True)
         if sheet is None:
             return []
-        before = len(self.notes.findings)
-        raw = RawTable(own.name, file, sheet, source, finder, self.notes)
+        error_count = len(self.notes.findings)
+        raw = RawTable(data_file.name, file, sheet, source, finder, self.notes)
         zone, parts = raw.zone(), layout.find_parts(raw, needed)
-        if len(self.notes.findings) > before:
+        if len(self.notes.findings) > error_count:
             return []
-        is_price = not wanted.unit or "/" in wanted.unit
+        is_price = not schema.unit or "/" in schema.unit
         tables = [read_part(raw, part, self.horizon, zone, is_price=is_price) for part in parts]
         return [table for table in tables if table] if all(tables) else []
 
-    def _combined(self, file: str, results: Sequence[Sequence[PartTable]]) -> Table:
+    def _combine_tables(self, file: str, results: Sequence[Sequence[PartTable]]) -> Table:
         """Return one table whose header names the series of all files."""
         name = self.files[file].name
         plain = [part for parts in results for part in parts if not part.columns]
         table = replace(plain[0].table, file=name) if plain else Table(name, (), ())
-        if plain and plain[0].placed:
-            self.places[name] = plain[0].placed
+        if plain and plain[0].alignment:
+            self.places[name] = plain[0].alignment
         if file == TARIFF:
             self.priced_intervals = results[0][0].covered
         for parts in results:
             series: dict[str, list[Column]] = {}
             for part in parts:
                 others = [] if part.columns or part is plain[0] else part.table.header
-                named = [(column, Column(part.table, part.placed, column)) for column in others]
-                for member, column in (*part.columns, *named):
+                named_columns = [
+                    (column, Column(part.table, part.alignment, column)) for column in others
+                ]
+                for member, column in (*part.columns, *named_columns):
                     if member not in ROW_COLUMNS or part.columns:
                         series.setdefault(member, []).append(column)
             for member in series.keys() & set(table.header):
@@ -231,15 +235,15 @@ class PartialScenario:
             table = replace(table, header=tuple(dict.fromkeys((*table.header, *series))))
         return table
 
-    def _series_unit(self, own: File, unit: str) -> str:
+    def _series_unit(self, data_file: File, unit: str) -> str:
         """Return the unit of a file's numbers according to its name or the settings, if any."""
         if "/" in unit or not unit:
             return str(self.settings.get("price_unit", "")) if unit else ""
         stated = str(self.settings.get("power_unit", ""))
         if unit == "Mvar":
             stated = stated.lower().replace("w", "var")
-        is_formats_own = unit_of(own.unit) == unit_of(unit)
-        return stated if stated and is_formats_own else own.unit or stated
+        is_standard_unit = unit_of(data_file.unit) == unit_of(unit)
+        return stated if stated and is_standard_unit else data_file.unit or stated
 
     def values(
         self,
@@ -251,8 +255,8 @@ class PartialScenario:
         plain = [column for column in columns if (table.file, column) not in self.parts]
         if len(plain) == len(columns):
             return read_values(table, self.places.get(table.file), columns, self.notes, rule)
-        own = self.values(table, plain, rule) if plain else None
-        series = {} if own is None else dict(zip(plain, own, strict=True))
+        plain_values = self.values(table, plain, rule) if plain else None
+        series = {} if plain_values is None else dict(zip(plain, plain_values, strict=True))
         for column in columns:
             if column not in plain and (total := self._sum(table.file, column, rule)) is not None:
                 series[column] = total
@@ -261,9 +265,9 @@ class PartialScenario:
     def _sum(self, file: str, name: str, rule: Callable[[float], str]) -> Floats | None:
         terms = []
         for part in self.parts[file, name]:
-            if part.placed is None:
+            if part.alignment is None:
                 return None
-            values = read_values(part.table, part.placed, [part.name], self.notes, rule)
+            values = read_values(part.table, part.alignment, [part.name], self.notes, rule)
             if values is None:
                 return None
             terms.append(part.sign * values[0])
@@ -282,7 +286,7 @@ class PartialScenario:
 
     def _cell(self, file: str, interval: int, column: str) -> str:
         for part in self.parts.get((file, column), ())[:1]:
-            if part.placed:
-                return part.table.at(part.placed.lines[interval], part.name)
+            if part.alignment:
+                return part.table.at(part.alignment.lines[interval], part.name)
         row = f" row {self.places[file].lines[interval]}," if file in self.places else ""
         return f"{file}{row} column {column}"

@@ -1,6 +1,6 @@
 """Check that the numbers of a scenario are plausible, to catch wrong units such as kW for MW.
 
-A figure is refused only where no network could carry it; what is merely unusual becomes a remark.
+A value is rejected only if no network could carry it. Merely unusual values get a warning.
 """
 
 from typing import Any, Final
@@ -16,13 +16,13 @@ from veilgrid.tables.reader import Notes, Row, likewise, several
 from veilgrid.tables.units import shown_power
 
 POWER_PER_KV = 8.0
-"""MW per kV of nominal voltage beyond which no site is connected: about 4.6 kA of current."""
+"""The largest plausible site power in MW per kV of nominal voltage, about 4.6 kA."""
 OHM_PER_KV = 5.0
-"""Ohm per kV beyond which a branch carries less than kV/10 MW."""
+"""The largest plausible impedance in Ohm per kV. Such a branch carries less than kV/10 MW."""
 RATING_PER_KV = 40.0
 CHARGING_PER_KV_SQUARED = 0.05
 PRICE_MAX = 50_000.0
-"""Currency/MWh; above every market's price cap in the currencies of :data:`HARD_CURRENCIES`."""
+"""A price in currency/MWh above every market's cap in the :data:`HARD_CURRENCIES`."""
 WEAK_PRICE_MAX = 50_000_000.0
 HARD_CURRENCIES = ("EUR", "USD", "GBP", "CHF", "CNY", "AUD", "CAD", "DKK", "SEK", "NOK", "PLN")
 VOLTAGE_SQUARED_RANGE = (0.25, 2.25)
@@ -33,21 +33,21 @@ LOW_VOLTAGE_PEAK_MW = 0.25
 LOW_VOLTAGE_STORAGE_MWH = 1.0
 """Mean load, peak power and storage that few sites on a low-voltage network exceed."""
 OVERSIZE = 2.0
-"""Factor by which a forecast can exceed the rating of a plant at most."""
+"""The largest plausible ratio of a forecast to the rating of its plant."""
 REGISTER_MIN = 20
-"""Intervals in which the load of a site falls at least once."""
+"""The number of intervals within which a real load decreases at least once."""
 HOURS_MAX = 500.0
-"""Hours at full power that batteries hardly last."""
+"""The largest plausible duration of a battery at full power, in hours."""
 IN_KW: Final = 'if figures are in kW, say power_unit = "kW" in scenario.toml'
 
 
 def check_plausible(parts: dict[str, Any], reading: PartialScenario) -> None:
-    """Note figures that are out of range by orders of magnitude.
+    """Report values that are wrong by orders of magnitude.
 
-    ``parts`` are the fields of a Scenario that keeps all other rules.
+    ``parts`` holds the fields of a scenario that has passed all other checks.
     """
     network, notes = parts["network"], reading.notes
-    before = len(notes.findings)
+    error_count = len(notes.findings)
     kilovolt = {bus.name: kv for bus, kv in zip(network.buses, network.nominal_kv, strict=True)}
     for line, branch in (reading.branches or ()) if reading.branch_rows else ():
         ends = kilovolt[branch.parent], kilovolt[branch.child]
@@ -61,7 +61,7 @@ def check_plausible(parts: dict[str, Any], reading: PartialScenario) -> None:
         if file in reading.files:
             _check_loads(file, parts[name], network, reading)
     _check_prices(parts, reading)
-    if len(notes.findings) == before:
+    if len(notes.findings) == error_count:
         _check_voltages(parts, reading)
         _check_low_voltage_sizes(parts, reading)
         _check_peak_charges(parts, reading)
@@ -73,9 +73,9 @@ def power_ceiling(device: Device, network: Network) -> float:
     if 0.0 < rating < np.inf:
         return OVERSIZE * rating
     kilovolt = float(network.nominal_kv[[bus.name for bus in network.buses].index(device.bus)])
-    usual = OVERSIZE * float(np.max(getattr(device, "available_mw", 0.0)))
+    forecast_ceiling = OVERSIZE * float(np.max(getattr(device, "available_mw", 0.0)))
     is_low = kilovolt <= LOW_VOLTAGE_MAX_KV
-    return max(usual, LOW_VOLTAGE_PEAK_MW) if is_low else POWER_PER_KV * kilovolt
+    return max(forecast_ceiling, LOW_VOLTAGE_PEAK_MW) if is_low else POWER_PER_KV * kilovolt
 
 
 def _check_low_voltage_sizes(parts: dict[str, Any], reading: PartialScenario) -> None:
@@ -117,7 +117,7 @@ def _check_peak_charges(parts: dict[str, Any], reading: PartialScenario) -> None
     minutes, file = parts["horizon"].interval_minutes, reading.files["load_p_mw.csv"].name
     charged = [str(contract.bus) for contract in parts["contracts"] if contract.peak_price > 0.0]
     places = [reading.places.get(file)]
-    places += [part.placed for bus in charged for part in reading.parts.get((file, bus), ())]
+    places += [part.alignment for bus in charged for part in reading.parts.get((file, bus), ())]
     if charged and any(place and place.rows.size > len(place.lines) for place in places):
         problem = f"applies to means over {minutes} minutes, which hide the shorter peaks in {file}"
         advice = "set interval_minutes to the period of the peak charge, usually 15"
@@ -167,7 +167,7 @@ def _check_device(
     device: Device, line: int, limit: float, currency: str, reading: PartialScenario
 ) -> None:
     notes, where = reading.notes, f"devices.csv row {line}, column"
-    before = len(notes.findings)
+    error_count = len(notes.findings)
     for column in ("p_min_mw", "p_max_mw", "charge_max_mw", "discharge_max_mw", "s_max_mva"):
         value = getattr(device, column, None)
         if value is not None and np.isfinite(value) and value > limit:
@@ -179,7 +179,7 @@ def _check_device(
     _check_costs(device, where, currency, notes)
     if isinstance(device, Battery):
         _check_duration(device, where, notes)
-    if hasattr(device, "available_mw") and len(notes.findings) == before:
+    if hasattr(device, "available_mw") and len(notes.findings) == error_count:
         _check_forecast(device, limit, reading)
 
 
@@ -236,39 +236,41 @@ def _unit_advice(file: str, reading: PartialScenario) -> str:
 def _check_forecast(device: Any, limit: float, reading: PartialScenario) -> None:
     available, high = device.available_mw, device.p_max_mw
     peak, interval = float(available.max(initial=0.0)), int(available.argmax())
-    here = reading.at("available_mw.csv", interval, device.name)
+    location = reading.at("available_mw.csv", interval, device.name)
     if peak > limit:
         problem = f"is {peak:g} MW, more than any site has at this voltage, {limit:g} MW"
-        reading.notes.fault(here, problem, _unit_advice("available_mw.csv", reading))
+        reading.notes.fault(location, problem, _unit_advice("available_mw.csv", reading))
     elif peak > 1.01 * high:
         problem = f"peaks at {shown_power(peak)}, above p_max_mw, {shown_power(high)}"
-        reading.notes.remark(here, problem, "the forecast counts, p_max_mw does not cut it")
+        reading.notes.remark(location, problem, "the forecast counts, p_max_mw does not cut it")
 
 
 def _check_loads(file: str, values: Floats, network: Network, reading: PartialScenario) -> None:
     """Reject loads that are impossible at their voltage level, and warn of spikes."""
     limits = POWER_PER_KV * network.nominal_kv
     total = float(np.median(np.abs(values).sum(axis=0)))
-    for bus, own, limit in zip(network.buses, values, limits, strict=True):
-        size = np.abs(own)
-        if _counts_up(own) and not _is_declared_per_row(file, str(bus.name), reading):
+    for bus, load, limit in zip(network.buses, values, limits, strict=True):
+        size = np.abs(load)
+        if _counts_up(load) and not _is_declared_per_row(file, str(bus.name), reading):
             problem = "never falls and began long before, as a meter's register does"
             advice = "to use differences, write cumulative = true under [[load]] in scenario.toml"
             reading.notes.fault(reading.at(file, 0, str(bus.name)), problem, advice)
             continue
         above: Integers = np.flatnonzero(size > limit)
-        usual = float(np.median(size[size > 0.0])) if np.any(size > 0.0) else 0.0
-        high: Integers = np.flatnonzero((size > SPIKE * usual) & (size > 0.5 * total))
+        median_load = float(np.median(size[size > 0.0])) if np.any(size > 0.0) else 0.0
+        high: Integers = np.flatnonzero((size > SPIKE * median_load) & (size > 0.5 * total))
         if len(above):
-            problem = f"is {own[above[0]]:g} MW, more than any site has at this voltage, {limit:g}"
-            here = reading.at(file, int(above[0]), str(bus.name))
+            problem = f"is {load[above[0]]:g} MW, more than any site has at this voltage, {limit:g}"
+            location = reading.at(file, int(above[0]), str(bus.name))
             reading.notes.fault(
-                here, problem + likewise(len(above) - 1), _unit_advice(file, reading)
+                location, problem + likewise(len(above) - 1), _unit_advice(file, reading)
             )
-        elif usual and 0 < len(high) <= 0.1 * len(own):
-            problem = f"is {shown_power(own[high[0]])}, the bus has {shown_power(usual)} usually"
-            here = reading.at(file, int(high[0]), str(bus.name))
-            reading.notes.remark(here, problem, "right, or a slip of the decimal point?")
+        elif median_load and 0 < len(high) <= 0.1 * len(load):
+            problem = (
+                f"is {shown_power(load[high[0]])}, the bus has {shown_power(median_load)} usually"
+            )
+            location = reading.at(file, int(high[0]), str(bus.name))
+            reading.notes.remark(location, problem, "right, or a slip of the decimal point?")
 
 
 def _is_declared_per_row(file: str, bus: str, reading: PartialScenario) -> bool:
@@ -280,7 +282,7 @@ def _is_declared_per_row(file: str, bus: str, reading: PartialScenario) -> bool:
 
 
 def _counts_up(values: Floats) -> bool:
-    """Whether values are readings of a register rather than what was used in each interval."""
+    """Return whether values look like cumulative register readings."""
     steps = np.diff(values)
     is_long = len(values) >= REGISTER_MIN and bool((steps >= 0.0).all())
     is_rising = bool(np.count_nonzero(steps) > 0.2 * len(steps))
@@ -296,26 +298,26 @@ def _check_prices(parts: dict[str, Any], reading: PartialScenario) -> None:
     limit = _price_limit(currency)
     for column in ("buy", "sell"):
         prices: Floats = parts[column]
-        usual = float(np.median(np.abs(prices)))
-        is_high = (np.abs(prices) > SPIKE * usual) & (np.abs(prices) > 1000.0) & (usual > 0.0)
+        median = float(np.median(np.abs(prices)))
+        is_high = (np.abs(prices) > SPIKE * median) & (np.abs(prices) > 1000.0) & (median > 0.0)
         above = np.flatnonzero((np.abs(prices) > limit) | is_high)
         if len(above):
-            problem = f"is {prices[above[0]]:g} {currency}/MWh, the median is {usual:g}"
-            here = reading.at("tariff.csv", int(above[0]), column)
+            problem = f"is {prices[above[0]]:g} {currency}/MWh, the median is {median:g}"
+            location = reading.at("tariff.csv", int(above[0]), column)
             advice = "right at a price cap, else a slip of the decimal point?"
-            if usual > limit and "price_unit" in reading.settings:
+            if median > limit and "price_unit" in reading.settings:
                 advice = (
                     f'if prices are per MWh, say price_unit = "{currency}/MWh" in scenario.toml'
                 )
-            notes.remark(here, problem + likewise(len(above) - 1), advice)
+            notes.remark(location, problem + likewise(len(above) - 1), advice)
     highest = float(np.abs(parts["buy"]).max())
     if currency.upper() in HARD_CURRENCIES and 0.0 < highest < 2.0:
         problem = f"no price exceeds {highest:g} {currency}/MWh"
         advice = f'if prices are per kWh, say price_unit = "{currency}/kWh" in scenario.toml'
         notes.remark("tariff.csv column buy", problem, advice)
-    dearer = np.count_nonzero(parts["sell"] > parts["buy"])
-    if dearer:
-        problem = f"is above buy in {dearer} intervals, in which each site trades at its own meter"
+    count = np.count_nonzero(parts["sell"] > parts["buy"])
+    if count:
+        problem = f"is above buy in {count} intervals, in which each site trades at its own meter"
         notes.remark("tariff.csv column sell", problem)
 
 
@@ -331,7 +333,7 @@ def _check_voltages(parts: dict[str, Any], reading: PartialScenario) -> None:
         return
     shared = np.asarray(tree.path[[int(bus)]].multiply(tree.path) @ tree.resistance_pu).ravel()
     culprit = int(np.abs(shared * active[:, interval]).argmax())
-    names = [str(each.name) for each in network.buses]
+    names = [str(bus.name) for bus in network.buses]
     voltage = float(np.sqrt(max(squared[bus, interval], 0.0)))
     load = shown_power(float(parts["load_p_mw"][culprit, interval]))
     unit = _unit_advice("load_p_mw.csv", reading)

@@ -1,6 +1,6 @@
 """Read all days of a scenario's tables, and note the gaps in the measured series.
 
-The tables are read twice by the usual reader: once to find their extent, and once over that extent.
+The standard reader runs twice: once to find the time span of the tables, and once over that span.
 """
 
 import math
@@ -18,12 +18,12 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import File, found_files
 from veilgrid.scenario.downloads.series import Column, PartTable
 from veilgrid.scenario.downloads.sources import TARIFF, Source
-from veilgrid.scenario.load import _begin, _read_tables
+from veilgrid.scenario.load import _read_tables, _start_reading
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import OVERSIZE
 from veilgrid.scenario.resample import ROW_COLUMNS
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.scenario.timestamps import daily, parse_times
+from veilgrid.scenario.timestamps import parse_times, repeat_daily
 from veilgrid.tables.reader import Notes, Table, Wanted, told_once
 from veilgrid.tables.units import shown_power
 
@@ -33,7 +33,7 @@ MEASURED_FILES: Final = {
     "available_mw.csv": "MW",
     "heat_mw.csv": "MW",
 }
-"""The tables that hold measurements, with the unit in which they are handed out."""
+"""The tables that hold measurements, with the unit in which they are returned."""
 
 _DAY: Final = 1440
 _INTERVAL_COUNT_MAX: Final = 1_000_000
@@ -68,7 +68,7 @@ class _Extent(NamedTuple):
 
 @dataclass
 class _ExtentProbe(PartialScenario):
-    """A reader that notes the extent of each table and reads no values."""
+    """A reader that records the time span of each table and reads no values."""
 
     extents: dict[str, _Extent] = field(default_factory=dict)
 
@@ -78,8 +78,12 @@ class _ExtentProbe(PartialScenario):
         unplaced = replace(PartialScenario(**_fields(self)), horizon=None, notes=Notes())
         table = unplaced.by_interval(file, *arguments, **options)
         parts = [part.table for columns in unplaced.parts.values() for part in columns]
-        tables = {id(own.rows): own for own in [*parts, *([table] if table else [])]}
-        extents = [extent for own in tables.values() if (extent := _extent(own, self.horizon))]
+        tables = {
+            id(candidate.rows): candidate for candidate in [*parts, *([table] if table else [])]
+        }
+        extents = [
+            extent for candidate in tables.values() if (extent := _extent(candidate, self.horizon))
+        ]
         if extents:
             begins, ends, are_dated = zip(*extents, strict=True)
             self.extents[file] = _Extent(min(begins), max(ends), all(are_dated))
@@ -93,23 +97,28 @@ class _GapReader(PartialScenario):
     series_files: dict[tuple[str, str], str] = field(default_factory=dict)
 
     def _read_source(
-        self, file: str, source: Source, own: File, wanted: Wanted, needed: Sequence[str]
+        self, file: str, source: Source, data_file: File, schema: Wanted, needed: Sequence[str]
     ) -> list[PartTable]:
-        before = len(self.notes.findings)
-        parts = super()._read_source(file, source, own, wanted, needed)
-        if file not in MEASURED_FILES or source.missing or all(part.placed for part in parts):
+        error_count = len(self.notes.findings)
+        parts = super()._read_source(file, source, data_file, schema, needed)
+        if file not in MEASURED_FILES or source.missing or all(part.alignment for part in parts):
             return parts
         # Place the rows again with gaps allowed. That rule would also fill empty cells with zeros,
         # so the cells are kept from the first attempt.
-        del self.notes.findings[before:]
+        del self.notes.findings[error_count:]
         remark_count = len(self.notes.remarks)
-        lenient = super()._read_source(file, replace(source, missing="zero"), own, wanted, needed)
+        lenient = super()._read_source(
+            file, replace(source, missing="zero"), data_file, schema, needed
+        )
         del self.notes.remarks[remark_count:]
         return [
             replace(
                 part,
-                placed=other.placed,
-                columns=[(name, replace(one, placed=other.placed)) for name, one in part.columns],
+                alignment=other.alignment,
+                columns=[
+                    (name, replace(column, alignment=other.alignment))
+                    for name, column in part.columns
+                ],
             )
             for part, other in zip(parts, lenient, strict=False)
         ]
@@ -129,11 +138,11 @@ class _GapReader(PartialScenario):
                     key, masks = (file.removesuffix(".csv"), name), map(_mark_gaps, parts)
                     self.series_files[key] = parts[0].table.file
                     is_night = any(
-                        one.where == table.file and "for the night" in one.problem
-                        for one in self.notes.remarks
+                        remark.where == table.file and "for the night" in remark.problem
+                        for remark in self.notes.remarks
                     )
-                    if (found := [mask for mask in masks if mask.any()]) and not is_night:
-                        self.gaps.setdefault(key, np.logical_or.reduce(found))
+                    if (gap_masks := [mask for mask in masks if mask.any()]) and not is_night:
+                        self.gaps.setdefault(key, np.logical_or.reduce(gap_masks))
         return super().values(table, columns, rule)
 
 
@@ -145,18 +154,18 @@ def read_recording(files: Mapping[str, bytes], days_ahead: int = 0) -> Recording
     Raises
     ------
     ScenarioError
-        With every broken rule. Missing rows and empty cells of measured series are not errors.
+        If the scenario is invalid. Missing rows and empty cells of measured series are not errors.
     """
-    probe = _ExtentProbe(**_fields(_begin(files, best_effort=True)))
+    probe = _ExtentProbe(**_fields(_start_reading(files, best_effort=True)))
     _read_tables(probe)
-    reader = _GapReader(**_fields(_begin(files, best_effort=True)))
+    reader = _GapReader(**_fields(_start_reading(files, best_effort=True)))
     if reader.horizon is not None:
         is_counted = "interval_count" in reader.settings
         reader.horizon = _whole_horizon(reader.horizon, probe.extents, days_ahead, is_counted)
     parts = _read_tables(reader)
     if parts is None:
         raise ScenarioError(told_once(reader.notes.findings))
-    remarks = [one for one in reader.notes.remarks if not _SUPERSEDED.search(one.problem)]
+    remarks = [remark for remark in reader.notes.remarks if not _SUPERSEDED.search(remark.problem)]
     scenario = Scenario(**parts, remarks=tuple(told_once(remarks)))
     return Recording(scenario=scenario, gaps=reader.gaps, files=reader.series_files)
 
@@ -228,8 +237,8 @@ def _excess(scenario: Scenario, key: tuple[str, str], peak_mw: float, readings: 
 
 def _fields(reading: PartialScenario) -> dict[str, Any]:
     """Return the fields that every reader has, with fresh records of placed rows."""
-    own = {name: getattr(reading, name) for name in PartialScenario.__dataclass_fields__}
-    return own | {"parts": {}, "places": {}}
+    values = {name: getattr(reading, name) for name in PartialScenario.__dataclass_fields__}
+    return values | {"parts": {}, "places": {}}
 
 
 def _extent(table: Table, horizon: Horizon) -> _Extent | None:
@@ -244,7 +253,7 @@ def _extent(table: Table, horizon: Horizon) -> _Extent | None:
     texts = [" ".join(row.cells[name] for name in columns) for row in table.rows]
     times = parse_times(texts, horizon)[0]
     times = np.unique(times[np.isfinite(times)])
-    if len(times) < 2 or daily(texts, horizon) is not None:
+    if len(times) < 2 or repeat_daily(texts, horizon) is not None:
         return None
     steps, counts = np.unique(np.diff(times), return_counts=True)
     length = float(steps[counts.argmax()])
@@ -284,13 +293,13 @@ def _whole_horizon(
 
 def _mark_gaps(column: Column) -> NDArray[np.bool_]:
     """Return the intervals without a reading, and let the cells without one read as zero."""
-    table, where = column.table, column.placed
-    if where is None:
+    table, alignment = column.table, column.alignment
+    if alignment is None:
         return np.zeros(0, bool)
     is_empty = np.isnan(table.numbers(column.name))
     texts = {table.rows[at].cells[column.name] for at in np.flatnonzero(is_empty)}
     if blanks := {text: "0" for text in texts if _NO_READING.fullmatch(text)}:
         table.rows[0].cells.respell(column.name, blanks)
-    if where.overlap is None:
-        return np.asarray(is_empty[where.rows].any(axis=1))
-    return np.asarray(where.overlap @ ~is_empty[where.rows] < where.minutes - 1e-6)
+    if alignment.overlap is None:
+        return np.asarray(is_empty[alignment.rows].any(axis=1))
+    return np.asarray(alignment.overlap @ ~is_empty[alignment.rows] < alignment.minutes - 1e-6)

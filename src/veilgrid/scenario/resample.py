@@ -1,4 +1,4 @@
-"""Put the rows of a table on the intervals of a horizon, whether they are numbered or have times.
+"""Resampling of a table's numbered or timestamped rows to the intervals of a horizon.
 
 A row applies from its time until the next row. A long row applies to several intervals, and an
 interval with several rows gets their time-weighted mean. Rows outside the horizon are not checked.
@@ -20,15 +20,17 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Integers
 from veilgrid.scenario.downloads.time_columns import ROW_COLUMNS
 from veilgrid.scenario.downloads.uneven import durations, overlaps
-from veilgrid.scenario.timestamps import Unplaced, daily, parse_times
+from veilgrid.scenario.timestamps import TimestampError, parse_times, repeat_daily
 from veilgrid.tables.reader import Notes, Table, likewise, number, several
 
-__all__ = ["ROW_COLUMNS", "Placed", "Timing", "placed", "read_values"]
+__all__ = ["ROW_COLUMNS", "RowAlignment", "Timing", "align_rows", "read_values"]
 
 COUNTED_MINUTES: Final = (1, 5, 10, 15, 20, 30, 60)
 """Lengths that numbered rows may have; rows with times may have any length."""
-MANY: Final = 12
-"""Rows per day from which uneven steps of a tariff are taken for gaps, not for price changes."""
+DENSE_ROWS_PER_DAY: Final = 12
+"""With at least this many rows per day, uneven steps in a tariff are gaps rather than price
+changes.
+"""
 NIGHT_SHARE: Final = 0.05
 """A forecast may omit the night if it begins and ends below this share of its peak."""
 _DAY: Final = 1440.0
@@ -38,7 +40,7 @@ _NO_VALUE: Final = frozenset({"", "-", "–", "n/e", "n/a", "N/A"})
 
 @dataclass(kw_only=True)
 class Timing:
-    """What is known about the rows of a table before they are placed.
+    """The time-related properties of a table, known before its rows are aligned.
 
     Attributes
     ----------
@@ -47,20 +49,20 @@ class Timing:
     values
         Names of the columns of numbers.
     has_starts
-        Whether the header says that times are starts, so that they are never taken for ends.
+        True if the header identifies the times as start times.
     is_price, is_solar, is_cumulative
         Prices may have a row only where they change, and a solar forecast may omit the night. The
         rows of a cumulative table are readings of a register.
     is_register_guessed
-        Whether the table is cumulative only because its values never fall.
+        True if the table is treated as cumulative only because its values never decrease.
     missing
         The user's rule for times without a value; empty for the default.
     zone
-        The scenario's own clock, on which messages give times.
+        The scenario's time zone, in which messages give times.
     advice
-        Completes a remedy with the section of the settings for this table.
+        A function that completes a remedy with the settings section of this table.
     covered
-        Set by :func:`placed` if the rows end early: the number of intervals that they cover.
+        Set by :func:`align_rows` if the rows end early: the number of intervals that they cover.
     """
 
     columns: Mapping[str, str]
@@ -77,8 +79,8 @@ class Timing:
 
 
 @dataclass(frozen=True, slots=True)
-class Placed:
-    """The rows of a table that apply to each interval.
+class RowAlignment:
+    """The alignment of a table's rows with the intervals.
 
     Attributes
     ----------
@@ -104,7 +106,7 @@ class Placed:
     following: Integers | None = field(default=None, repr=False)
 
     @classmethod
-    def of(cls, table: Table, rows: Integers, minutes: float) -> "Placed":
+    def of(cls, table: Table, rows: Integers, minutes: float) -> "RowAlignment":
         """Place rows of equal length, (interval, row of the interval)."""
         return cls(rows, minutes, tuple(table.rows[row].line for row in rows[:, 0]))
 
@@ -121,18 +123,18 @@ class _Rows:
         return _Rows(self.times[chosen], self.at[chosen], self.ends[chosen])
 
 
-def placed(table: Table, horizon: Horizon, timing: Timing, notes: Notes) -> Placed | None:
+def align_rows(table: Table, horizon: Horizon, timing: Timing, notes: Notes) -> RowAlignment | None:
     """Find the rows of each interval, or report why that is not possible and return ``None``."""
     role = next((role for role in ROW_COLUMNS if role in timing.columns), "")
     if not role and len(table.rows) in (1, horizon.interval_count):
         rows = np.arange(horizon.interval_count) % len(table.rows)
-        how = (
+        description = (
             "holds throughout"
             if len(table.rows) == 1
             else "has one row for each interval, in order"
         )
-        notes.remark(table.file, f"says no times: it {how}")
-        return Placed.of(table, rows[:, np.newaxis], float(horizon.interval_minutes))
+        notes.remark(table.file, f"says no times: it {description}")
+        return RowAlignment.of(table, rows[:, np.newaxis], float(horizon.interval_minutes))
     if not role:
         problem = "is missing: nothing says which interval a row is"
         advice = timing.advice('number the intervals from 0, give times, or write time = "COLUMN"')
@@ -144,15 +146,15 @@ def placed(table: Table, horizon: Horizon, timing: Timing, notes: Notes) -> Plac
         is_counted = 2 * np.isfinite(numbers).sum() >= len(numbers)
         if is_counted and max(filter(np.isfinite, numbers), default=0.0) < 1e9:  # not Unix time
             if "date" in timing.columns and len(set(_cells(table, timing, "date"))) > 1:
-                return _counted_by_day(table, np.array(numbers), horizon, timing, notes)
-            return _counted(table, numbers, horizon, notes)
+                return _place_numbered_by_day(table, np.array(numbers), horizon, timing, notes)
+            return _place_numbered(table, numbers, horizon, notes)
     if not texts:
         notes.fault(table.file, "holds no rows", "give every interval one row")
         return None
     if role == "date" and (clock := next((r for r in ("time", "end") if r in timing.columns), "")):
-        texts = _joined(texts, _cells(table, timing, clock))
+        texts = _join_date_and_time(texts, _cells(table, timing, clock))
         role = "end" if clock == "end" else role
-    return _dated(table, role, texts, horizon, timing, notes)
+    return _place_timestamped(table, role, texts, horizon, timing, notes)
 
 
 def _cells(table: Table, timing: Timing, role: str) -> list[str]:
@@ -160,48 +162,50 @@ def _cells(table: Table, timing: Timing, role: str) -> list[str]:
     return [row.cells[column] for row in table.rows]
 
 
-def _joined(days: Sequence[str], clocks: Sequence[str]) -> list[str]:
+def _join_date_and_time(days: Sequence[str], clocks: Sequence[str]) -> list[str]:
     """Join dates and times of day; a spreadsheet gives a date the time 00:00."""
     bare = {day: re.sub(r"[T ]00:00(:00)?$", "", day) for day in set(days)}
     return [f"{bare[day]} {clock}" for day, clock in zip(days, clocks, strict=True)]
 
 
-def _counted(table: Table, numbers: list[float], horizon: Horizon, notes: Notes) -> Placed | None:
-    """Place rows by number. Fewer or more rows than intervals are longer or shorter ones."""
+def _place_numbered(
+    table: Table, numbers: list[float], horizon: Horizon, notes: Notes
+) -> RowAlignment | None:
+    """Align numbered rows. Their count determines their length if it is not one interval."""
     length, low = float(horizon.interval_minutes), 0
-    each = horizon.minutes / max(len(numbers), 1)
-    if each in (length, *COUNTED_MINUTES):
+    row_minutes = horizon.minutes / max(len(numbers), 1)
+    if row_minutes in (length, *COUNTED_MINUTES):
         if sorted(numbers) == list(range(len(numbers))):
-            length = each
+            length = row_minutes
         elif numbers == list(range(1, len(numbers) + 1)):
-            length, low = each, 1
+            length, low = row_minutes, 1
     if low:
         notes.remark(f"{table.file} column interval", "is counted from 1")
     last = low + round(horizon.minutes / length) - 1
     seen: dict[int, int] = {}
-    before = len(notes.findings)
+    error_count = len(notes.findings)
     for position, (row, value) in enumerate(zip(table.rows, numbers, strict=True)):
-        here = table.at(row.line, "interval")
+        location = table.at(row.line, "interval")
         if not np.isfinite(value) or value != int(value) or value < 0:
             problem = number(row.cells["interval"])[1]
-            notes.fault(here, problem or f"is {value:g}, must be 0, 1, 2 ...")
+            notes.fault(location, problem or f"is {value:g}, must be 0, 1, 2 ...")
         elif int(value) in seen:
             other = table.rows[seen[int(value)]].line
-            notes.fault(here, f"interval {int(value)} is already in row {other}")
+            notes.fault(location, f"interval {int(value)} is already in row {other}")
         elif value > last:
-            notes.fault(here, f"is {int(value)}, the last interval is {last}", "count from 0")
+            notes.fault(location, f"is {int(value)}, the last interval is {last}", "count from 0")
         else:
             seen[int(value)] = position
     begins = (np.array(list(seen), np.float64) - low) * length
-    found = _covering(table.file, begins, length, horizon, notes, str)
-    if found is None or len(notes.findings) > before:
+    row_indices = _find_covering_rows(table.file, begins, length, horizon, notes, str)
+    if row_indices is None or len(notes.findings) > error_count:
         return None
-    return Placed.of(table, np.array(list(seen.values()))[found], length)
+    return RowAlignment.of(table, np.array(list(seen.values()))[row_indices], length)
 
 
-def _counted_by_day(
+def _place_numbered_by_day(
     table: Table, numbers: Floats, horizon: Horizon, timing: Timing, notes: Notes
-) -> Placed | None:
+) -> RowAlignment | None:
     """Place rows that have a date and the number of an hour or a shorter period of that day."""
     days = _cells(table, timing, "date")
     midnights, errors = parse_times(days, horizon)
@@ -210,36 +214,36 @@ def _counted_by_day(
     low = min(float(np.nanmin(numbers)), 1.0)
     problem = f"counts periods of {length} minutes from {low:g} on each day"
     notes.remark(f"{table.file} column {timing.columns['interval']}", problem)
-    rows = _sorted(midnights + (numbers - low) * length)
+    rows = _sort_rows(midnights + (numbers - low) * length)
     return _place(
         table, "date", days, rows, errors, horizon, replace(timing, has_starts=True), notes
     )
 
 
-def _sorted(times: Floats, at: Integers | None = None, ends: Floats | None = None) -> _Rows:
+def _sort_rows(times: Floats, at: Integers | None = None, ends: Floats | None = None) -> _Rows:
     at = np.arange(len(times)) if at is None else at
     rows = _Rows(times, at, np.full(len(times), np.nan) if ends is None else ends)
     return rows.where(np.argsort(times, kind="stable")[: np.isfinite(times).sum()])
 
 
-def _dated(
+def _place_timestamped(
     table: Table, role: str, texts: Sequence[str], horizon: Horizon, timing: Timing, notes: Notes
-) -> Placed | None:
+) -> RowAlignment | None:
     """Place rows by their times. Times without a date apply on every day."""
     times, errors = parse_times(texts, horizon)
-    each_day = None
-    if errors or not _is_whole(times, horizon):
-        each_day = daily(texts, horizon, are_ends=role == "end")
-    if each_day is None:
+    daily_times = None
+    if errors or not _covers_horizon(times, horizon):
+        daily_times = repeat_daily(texts, horizon, are_ends=role == "end")
+    if daily_times is None:
         ends = None
         if role == "time" and "end" in timing.columns:
             ends = parse_times(_cells(table, timing, "end"), horizon)[0]
         return _place(
-            table, role, texts, _sorted(times, None, ends), errors, horizon, timing, notes
+            table, role, texts, _sort_rows(times, None, ends), errors, horizon, timing, notes
         )
-    how = "up to" if each_day.are_ends else "from"
-    problem = f"has times without a date: a row holds {how} its time on every day"
-    rows = _sorted(each_day.begins, each_day.rows)
+    preposition = "up to" if daily_times.are_ends else "from"
+    problem = f"has times without a date: a row holds {preposition} its time on every day"
+    rows = _sort_rows(daily_times.begins, daily_times.rows)
     if not timing.is_price or not _lists_changes(rows, len(texts)):
         notes.remark(f"{table.file} column {timing.columns[role]}", problem)
     role = "time" if role == "end" else role
@@ -253,24 +257,26 @@ def _place(
     role: str,
     texts: Sequence[str],
     rows: _Rows,
-    errors: Sequence[Unplaced],
+    errors: Sequence[TimestampError],
     horizon: Horizon,
     timing: Timing,
     notes: Notes,
-) -> Placed | None:
+) -> RowAlignment | None:
     """Place the rows with readable times; the others matter only if they may be in the horizon."""
     column, attempt = timing.columns[role], Notes()
     near = rows.where((rows.times > -_DAY) & (rows.times < horizon.minutes + _DAY))
-    length = _length(near.times if len(near.times) > 1 else rows.times, horizon)
+    length = _resolution(near.times if len(near.times) > 1 else rows.times, horizon)
     inside = rows.at[(rows.times >= -length) & (rows.times <= horizon.minutes)]
     low, high = (inside.min() - 1, inside.max() + 1) if len(inside) else (0, -1)
-    is_hopeless = sum(len(error.positions) for error in errors) > 0.1 * len(texts)
+    is_mostly_unreadable = sum(len(error.positions) for error in errors) > 0.1 * len(texts)
     suspects = [
         replace(error, positions=positions)
         for error in errors
-        if (positions := [at for at in error.positions if low <= at <= high or is_hopeless])
+        if (
+            positions := [at for at in error.positions if low <= at <= high or is_mostly_unreadable]
+        )
     ]
-    where = None
+    alignment = None
     if len(rows.times):
         are_ends = role == "end" or (
             not timing.has_starts
@@ -280,28 +286,28 @@ def _place(
         if are_ends and role != "end":
             attempt.remark(f"{table.file} column {column}", "is read as when intervals end")
         placer = _Placer(table, column, texts, horizon, timing, attempt, length, are_ends)
-        where = placer.place(
+        alignment = placer.place(
             rows,
             may_be_uneven=not any(low < at < high for error in suspects for at in error.positions),
         )
-    if where is None and (suspects or not len(rows.times)):
+    if alignment is None and (suspects or not len(rows.times)):
         for error in suspects[:1] or errors[:1]:
-            here = table.at(table.rows[error.positions[0]].line, column)
-            notes.fault(here, error.problem + likewise(len(error.positions) - 1), error.advice)
+            location = table.at(table.rows[error.positions[0]].line, column)
+            notes.fault(location, error.problem + likewise(len(error.positions) - 1), error.advice)
         return None
     notes.findings += attempt.findings
     notes.remarks += attempt.remarks
-    for error in errors if where else ():
-        here = table.at(table.rows[error.positions[0]].line, column)
+    for error in errors if alignment else ():
+        location = table.at(table.rows[error.positions[0]].line, column)
         notes.remark(
-            here, f"{error.problem}, so the row is not read{likewise(len(error.positions) - 1)}"
+            location, f"{error.problem}, so the row is not read{likewise(len(error.positions) - 1)}"
         )
-    return where
+    return alignment
 
 
 @dataclass(slots=True)
 class _Placer:
-    """Places dated rows whose usual length is ``length`` minutes."""
+    """The alignment procedure for timestamped rows with a resolution of ``length`` minutes."""
 
     table: Table
     column: str
@@ -312,22 +318,22 @@ class _Placer:
     length: float
     are_ends: bool
 
-    def place(self, rows: _Rows, *, may_be_uneven: bool) -> Placed | None:
-        """Try rows of equal length first; if that fails too, their errors are reported."""
+    def place(self, rows: _Rows, *, may_be_uneven: bool) -> RowAlignment | None:
+        """Try equal-length rows, then uneven ones, and else report the first errors."""
         if not self._are_distinct(rows):
             return None
         is_sparse = self.timing.is_price and may_be_uneven and _lists_changes(rows, len(self.texts))
-        if is_sparse and (held := self._uneven(rows, is_sparse=True)):
+        if is_sparse and (stepwise := self._place_uneven(rows, is_sparse=True)):
             self.notes.remark(
                 self.table.file, f"has {len(self.texts)} rows: each holds until the next one"
             )
-            return held
+            return stepwise
         rows = self._with_previous_day(rows)
         attempt = Notes()
-        where = None if self.timing.is_cumulative else self._even(rows, attempt)
-        if where is None and may_be_uneven and (uneven := self._uneven(rows)):
+        alignment = None if self.timing.is_cumulative else self._place_even(rows, attempt)
+        if alignment is None and may_be_uneven and (uneven := self._place_uneven(rows)):
             return uneven
-        if where is None and self.timing.is_cumulative:
+        if alignment is None and self.timing.is_cumulative:
             problem = "lacks register readings for a part of the horizon, or at its start or end"
             advice = "download a longer period"
             if self.timing.is_register_guessed:
@@ -337,7 +343,7 @@ class _Placer:
             attempt.fault(self.table.file, problem, advice)
         self.notes.findings += attempt.findings
         self.notes.remarks += attempt.remarks
-        return where
+        return alignment
 
     def _clock(self, minutes: float) -> datetime:
         moment = self.horizon.local_time(minutes / self.horizon.interval_minutes)
@@ -354,9 +360,9 @@ class _Placer:
         inside = rows.where(self._is_inside(rows))
         for index in np.flatnonzero(np.diff(inside.times) == 0.0)[:1]:
             first, second = inside.at[index : index + 2]
-            here = self.table.at(self.table.rows[second].line, self.column)
+            location = self.table.at(self.table.rows[second].line, self.column)
             problem = f"{self.texts[second]} is already in row {self.table.rows[first].line}"
-            self.notes.fault(here, problem, "an interval has one row")
+            self.notes.fault(location, problem, "an interval has one row")
             return False
         return True
 
@@ -398,21 +404,21 @@ class _Placer:
             np.append(known.ends, last_day.ends + shifts),
         )
 
-    def _even(self, rows: _Rows, notes: Notes) -> Placed | None:
+    def _place_even(self, rows: _Rows, notes: Notes) -> RowAlignment | None:
         horizon, file = self.horizon, self.table.file
         inside = rows.where(self._is_inside(rows))
         if not len(inside.at):
             times = (*self._begins(rows)[[0, -1]], 0.0)
-            first, last, ours = (f"{self._clock(time):%Y-%m-%d}" for time in times)
+            first, last, start_date = (f"{self._clock(time):%Y-%m-%d}" for time in times)
             period = first if first == last else f"{first} to {last}"
             advice = "correct start in scenario.toml, or the dates"
-            notes.fault(file, f"is about {period}, the scenario begins on {ours}", advice)
+            notes.fault(file, f"is about {period}, the scenario begins on {start_date}", advice)
             return None
         outside = len(self.texts) - len(np.unique(inside.at))
         if outside and len(rows.at) <= len(self.texts):
             notes.remark(file, f"{outside} of {len(self.texts)} rows lie outside the horizon")
 
-        def named(interval: int) -> str:
+        def format_time(interval: int) -> str:
             return self._clock(interval * horizon.interval_minutes).isoformat(" ", "minutes")
 
         begins = self._begins(inside)
@@ -426,8 +432,14 @@ class _Placer:
         gap_advice = "add the missing rows"
         if not self.timing.is_price:
             gap_advice += self.timing.advice(', or count them as 0 with missing = "zero"')
-        found = _covering(file, begins, self.length, horizon, notes, named, gap_advice)
-        return None if found is None else Placed.of(self.table, inside.at[found], self.length)
+        row_indices = _find_covering_rows(
+            file, begins, self.length, horizon, notes, format_time, gap_advice
+        )
+        return (
+            None
+            if row_indices is None
+            else RowAlignment.of(self.table, inside.at[row_indices], self.length)
+        )
 
     def _spans(self, rows: _Rows, *, is_sparse: bool) -> tuple[Floats, Floats]:
         """Return when each row begins and ends."""
@@ -444,7 +456,7 @@ class _Placer:
         ends = np.where(rows.ends > times, rows.ends, times + lengths)
         return times, np.minimum(ends, np.append(times[1:], np.inf))
 
-    def _uneven(self, rows: _Rows, *, is_sparse: bool = False) -> Placed | None:
+    def _place_uneven(self, rows: _Rows, *, is_sparse: bool = False) -> RowAlignment | None:
         """Weight the rows by their overlap with each interval; ``None`` if there are gaps."""
         step, count = self.horizon.interval_minutes, self.horizon.interval_count
         rows = rows.where(np.diff(rows.times, prepend=-np.inf) > 0.0)
@@ -467,12 +479,12 @@ class _Placer:
         first = overlap.indices[np.minimum(overlap.indptr[:-1], overlap.nnz - 1)]
         lines = tuple(self.table.rows[at].line for at in rows.at[used][first])
         following = rows.at[used + 1] if self.timing.is_cumulative else None
-        return Placed(rows.at[used], float(step), lines, overlap, lengths, following)
+        return RowAlignment(rows.at[used], float(step), lines, overlap, lengths, following)
 
     def _may_be_zero(
         self, used: Integers, overlap: sparse.csr_matrix, is_short: NDArray[np.bool_]
     ) -> bool:
-        """Return whether times without rows count as zero, and say so if they do."""
+        """Return whether missing rows count as zero, and warn if they do."""
         file, short = self.table.file, np.flatnonzero(is_short)
         if self.timing.missing == "zero":
             self.notes.remark(file, f"lacks rows in {len(short)} intervals, which count as 0")
@@ -484,11 +496,14 @@ class _Placer:
         ):
             return False
         # The rows next to a gap are those that begin or end the covered part of a day.
-        before = overlap.indices[np.maximum(overlap.indptr[short + 1] - 1, 0)]
-        after = overlap.indices[np.minimum(overlap.indptr[short], overlap.nnz - 1)]
+        previous_rows = overlap.indices[np.maximum(overlap.indptr[short + 1] - 1, 0)]
+        next_rows = overlap.indices[np.minimum(overlap.indptr[short], overlap.nnz - 1)]
         for name in self.timing.values:
             values = np.nan_to_num(self.table.numbers(name))
-            if values[used[np.union1d(before, after)]].max() > NIGHT_SHARE * values.max():
+            if (
+                values[used[np.union1d(previous_rows, next_rows)]].max()
+                > NIGHT_SHARE * values.max()
+            ):
                 return False
         self.notes.remark(file, "has no rows for the night, which counts as 0")
         return True
@@ -501,20 +516,23 @@ def _lists_changes(rows: _Rows, row_count: int) -> bool:
         return False
     is_uneven = bool(np.ptp(steps) > 0.0)
     if len(rows.at) > row_count:  # Times without a date were repeated for each day.
-        return row_count == 1 or (is_uneven and row_count < MANY)
-    is_few = row_count < MANY * np.ceil(np.ptp(rows.times) / _DAY) and np.median(steps) > 60.0
+        return row_count == 1 or (is_uneven and row_count < DENSE_ROWS_PER_DAY)
+    is_few = (
+        row_count < DENSE_ROWS_PER_DAY * np.ceil(np.ptp(rows.times) / _DAY)
+        and np.median(steps) > 60.0
+    )
     return bool(steps.min() >= _DAY - 60.0 or (is_few and (is_uneven or row_count == 2)))
 
 
-def _length(begins: Floats, horizon: Horizon) -> float:
+def _resolution(begins: Floats, horizon: Horizon) -> float:
     """Return the most common number of minutes between two rows."""
     steps = Counter(np.diff(np.unique(begins)).tolist()).most_common(1)
     return steps[0][0] if steps else float(horizon.interval_minutes)
 
 
-def _is_whole(times: Floats, horizon: Horizon) -> bool:
+def _covers_horizon(times: Floats, horizon: Horizon) -> bool:
     """Return whether times, as starts or as ends, cover the horizon without a gap."""
-    length, known = _length(times, horizon), np.unique(times)
+    length, known = _resolution(times, horizon), np.unique(times)
     begin, end = known[0], known[-1] + length
     if begin == length:
         begin, end = begin - length, end - length
@@ -537,66 +555,66 @@ def _are_ends(times: Floats, length: float, horizon: Horizon) -> bool:
     return [f"{clock:%H:%M}" == "00:00" for clock in clocks] == [True, False, True]
 
 
-def _covering(
+def _find_covering_rows(
     file: str,
     begins: Floats,
     length: float,
     horizon: Horizon,
     notes: Notes,
-    named: Callable[[int], str],
+    format_interval: Callable[[int], str],
     gap_advice: str = "",
 ) -> Integers | None:
     """Return the rows of equal length for each interval, (interval, row), as indices of ``begins``.
 
-    ``named`` formats an interval for messages. ``gap_advice`` replaces the usual advice if rows are
-    missing although the table reaches the end of the horizon.
+    ``format_interval`` formats an interval for messages. ``gap_advice`` replaces the default remedy
+    if rows are missing although the table reaches the end of the horizon.
     """
     step, count = horizon.interval_minutes, horizon.interval_count
-    each = max(1, round(step / length))
-    wanted = np.arange(count)[:, np.newaxis] * step + np.arange(each) * length
+    rows_per_interval = max(1, round(step / length))
+    row_starts = np.arange(count)[:, np.newaxis] * step + np.arange(rows_per_interval) * length
     order = np.argsort(begins)
-    place = np.searchsorted(begins[order], wanted + 1e-6) - 1
-    since = wanted - np.append(begins[order], -np.inf)[place]
-    is_there = (since < length - 1e-6).all(axis=1)
+    place = np.searchsorted(begins[order], row_starts + 1e-6) - 1
+    offset = row_starts - np.append(begins[order], -np.inf)[place]
+    is_covered = (offset < length - 1e-6).all(axis=1)
     is_unaligned = (length % step and step % length) or (
-        since[is_there] % min(step, length) > 1e-6
+        offset[is_covered] % min(step, length) > 1e-6
     ).any()
-    if is_unaligned and (is_there.all() or len(begins) < MANY):
+    if is_unaligned and (is_covered.all() or len(begins) < DENSE_ROWS_PER_DAY):
         problem = f"has a row every {length:g} minutes; intervals of {step} minutes do not fit them"
         notes.fault(file, problem, "correct start and interval_minutes in scenario.toml")
         return None
-    if not is_there.all():
-        absent = several(map(named, np.flatnonzero(~is_there).tolist()))
-        problem = f"{is_there.sum()} of {count} intervals are there, missing: {absent}"
+    if not is_covered.all():
+        absent = several(map(format_interval, np.flatnonzero(~is_covered).tolist()))
+        problem = f"{is_covered.sum()} of {count} intervals are there, missing: {absent}"
         advice = "give every interval one row, or correct interval_count in scenario.toml"
-        notes.fault(file, problem, gap_advice if gap_advice and is_there[-1] else advice)
+        notes.fault(file, problem, gap_advice if gap_advice and is_covered[-1] else advice)
         return None
     if length > step:
         notes.remark(
             file, f"has a row every {length:g} minutes, held for {length / step:g} intervals"
         )
     elif length < step:
-        notes.remark(file, f"has {each} rows an interval, which gets their mean")
+        notes.remark(file, f"has {rows_per_interval} rows an interval, which gets their mean")
     return order[place]
 
 
 def read_values(
     table: Table,
-    where: Placed | None,
+    alignment: RowAlignment | None,
     columns: Sequence[str],
     notes: Notes,
     rule: Callable[[float], str] = lambda value: "",  # noqa: ARG005 - no rule by default
 ) -> Floats | None:
-    """Read columns of a table by interval, (column, interval); ``None`` after any error.
+    """Read columns of a time series as (column, interval), or return ``None`` on any error.
 
-    ``rule`` returns what is wrong with a value, or nothing. If the rows could not be placed, all
-    of them are checked.
+    ``rule`` returns the problem with a value, or an empty string. If the rows could not be aligned,
+    all of them are validated.
     """
-    before = len(notes.findings)
+    error_count = len(notes.findings)
     used: Sequence[int] = range(len(table.rows))
-    if where is not None:
+    if alignment is not None:
         used = np.union1d(
-            where.rows, where.rows if where.following is None else where.following
+            alignment.rows, alignment.rows if alignment.following is None else alignment.following
         ).tolist()
     values = np.zeros((len(columns), len(table.rows)))
     for index, column in enumerate(columns):
@@ -612,17 +630,19 @@ def read_values(
             line, problem = group[0]
             more = likewise(len(group) - 1, "of this column")
             notes.fault(table.at(line, column), problem + more)
-    if where is None or len(notes.findings) > before:
+    if alignment is None or len(notes.findings) > error_count:
         return None
-    if where.overlap is None or where.lengths is None:
-        return np.asarray(values[:, where.rows].mean(axis=2))
-    spans = values[:, where.rows]
-    if where.following is not None:
-        spans = values[:, where.following] - spans
+    if alignment.overlap is None or alignment.lengths is None:
+        return np.asarray(values[:, alignment.rows].mean(axis=2))
+    spans = values[:, alignment.rows]
+    if alignment.following is not None:
+        spans = values[:, alignment.following] - spans
         for index, span in np.argwhere(spans < 0.0)[:1]:
-            here = table.at(table.rows[where.following[span]].line, columns[index])
-            notes.fault(here, "is lower than the reading before it", "was the meter replaced?")
+            location = table.at(table.rows[alignment.following[span]].line, columns[index])
+            notes.fault(location, "is lower than the reading before it", "was the meter replaced?")
             return None
     is_energy = np.array([column in table.energies for column in columns], dtype=bool)
-    powers = np.where(is_energy[:, np.newaxis], spans * where.minutes / where.lengths, spans)
-    return np.asarray((where.overlap @ powers.T).T / where.minutes)
+    powers = np.where(
+        is_energy[:, np.newaxis], spans * alignment.minutes / alignment.lengths, spans
+    )
+    return np.asarray((alignment.overlap @ powers.T).T / alignment.minutes)

@@ -1,8 +1,8 @@
-"""A scenario: one horizon on one radial network, as tables list it; folder in and out.
+"""The scenario: one horizon on one radial network, with conversion from and to files.
 
-The format is described in docs/scenario-format.md. Nothing here opens a path: a folder is anything
-with ``joinpath(name)`` whose result can read or write bytes, e.g. ``pathlib.Path`` or what
-``importlib.resources.files`` returns.
+The format is described in docs/scenario-format.md. This module opens no paths. A folder is any
+object with ``joinpath(name)`` whose result can read or write bytes, such as a ``pathlib.Path`` or
+the result of ``importlib.resources.files``.
 """
 
 from collections.abc import Collection, Mapping
@@ -17,7 +17,7 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Device
 from veilgrid.grid.site_rules import build_site
 from veilgrid.scenario import BUNDLED_DAY as BUNDLED_DAY
-from veilgrid.scenario._save import written
+from veilgrid.scenario._save import format_scenario
 from veilgrid.scenario.content import Content
 from veilgrid.scenario.discovery import concerns, may_be_input
 from veilgrid.scenario.load import FILES, read_files
@@ -31,7 +31,7 @@ class ReadableFile(Protocol):
     """A file of a folder."""
 
     def is_file(self) -> bool:
-        """Whether it exists and can be read."""
+        """Return whether the file exists and can be read."""
         ...
 
     def read_bytes(self) -> bytes:
@@ -65,35 +65,35 @@ class WritableFolder(Protocol):
 
 @dataclass(frozen=True, kw_only=True)
 class Scenario(Content):
-    """What a scenario folder says, in its own units, with the ways in and out.
+    """The contents of a scenario folder in physical units, with methods to read and write them.
 
     Attributes
     ----------
     load_p_mw, load_q_mvar : (bus, interval), MW and Mvar
-        In the network's bus order.
+        The loads, in the network's bus order.
     buy, sell : (interval,), currency/MWh
         Tariff at the substation.
     contracts
-        Of the sites that have their own tariff, fees or a charge on their highest power.
+        The contracts of sites that have their own tariff, fees or a demand charge.
     remarks
-        What a person should know about the files and what does not forbid the scenario.
+        Warnings about the files that do not make the scenario invalid.
     """
 
     @classmethod
     def read(cls, folder: ReadableFolder, *, best_effort: bool = False) -> "Scenario":
-        """Read a scenario folder; for ``best_effort``, devices may want more than they can get.
+        """Read a scenario folder. With ``best_effort``, devices may require more than they can get.
 
         Raises
         ------
         ScenarioError
-            With every broken rule, each naming file, row and column. A row is the line of the
-            file, the header being row 1.
+            If the scenario is invalid. Each validation error names the file, row and column. A row
+            is a line of the file, and the header is row 1.
         """
         contents: dict[str, bytes] = {}
         unreadable: list[Finding] = []
-        listed = getattr(folder, "iterdir", None)
+        iterdir = getattr(folder, "iterdir", None)
         try:
-            names = FILES if listed is None else sorted(file.name for file in listed())
+            names = FILES if iterdir is None else sorted(file.name for file in iterdir())
         except OSError as error:
             problem = f"cannot be read: {error.strerror or error}"
             raise ScenarioError([Finding("folder", problem)]) from error
@@ -120,7 +120,7 @@ class Scenario(Content):
         Raises
         ------
         ScenarioError
-            As :meth:`read`.
+            As in :meth:`read`.
         """
         parts, notes = read_files(files, best_effort=best_effort)
         if parts is None:
@@ -129,7 +129,7 @@ class Scenario(Content):
 
     def files(self) -> dict[str, bytes]:
         """Return the contents of the scenario's files, by file name."""
-        return {name: text.encode() for name, text in written(self).items()}
+        return {name: text.encode() for name, text in format_scenario(self).items()}
 
     def write(self, folder: WritableFolder) -> None:
         """Write the scenario's files into an existing folder."""
@@ -143,7 +143,7 @@ class Scenario(Content):
         Raises
         ------
         ScenarioError
-            As :meth:`read`; rows are counted as if the tables were written to files.
+            As in :meth:`read`. Rows are numbered as if the tables had been written to files.
         """
         from veilgrid.scenario._dataframes import files_of_tables
 
@@ -152,30 +152,30 @@ class Scenario(Content):
     def tables(self) -> "dict[str, pd.DataFrame]":
         """Return the scenario as pandas tables: ``scenario`` and one for each CSV file.
 
-        ``scenario`` has the settings in its column ``value``, by key. Keys are file names without
-        their ending; an index stands for the file's first column.
+        Keys are file names without their extension, and an index represents the file's first
+        column. The table ``scenario`` holds the settings in its column ``value``, indexed by key.
         """
         from veilgrid.scenario._dataframes import tables_of_files
 
         return tables_of_files(self.files())
 
     def own_part(self, buses: Collection[str]) -> "Scenario":
-        """Return what the owner of these buses needs: their devices, loads and contracts only.
+        """Return a scenario with only the devices, loads and contracts of these buses.
 
-        Network, horizon and tariff stay; loads of other buses are zero.
+        The network, horizon and tariff are unchanged, and the loads of other buses are zero.
         """
-        is_own = np.array([bus.name in buses for bus in self.network.buses])[:, np.newaxis]
+        is_selected = np.array([bus.name in buses for bus in self.network.buses])[:, np.newaxis]
         return replace(
             self,
             devices=tuple(device for device in self.devices if device.bus in buses),
-            load_p_mw=np.where(is_own, self.load_p_mw, 0.0),
-            load_q_mvar=np.where(is_own, self.load_q_mvar, 0.0),
-            contracts=tuple(one for one in self.contracts if one.bus in buses),
+            load_p_mw=np.where(is_selected, self.load_p_mw, 0.0),
+            load_q_mvar=np.where(is_selected, self.load_q_mvar, 0.0),
+            contracts=tuple(contract for contract in self.contracts if contract.bus in buses),
             remarks=(),
         )
 
     def day(self) -> Day:
-        """Convert to what the algorithms work on, per-unit."""
+        """Convert the scenario to the per-unit model that the algorithms use."""
         network, horizon = self.network, self.horizon
         base, hours = network.base_mva, horizon.hours
         devices_at: dict[str, list[Device]] = {}
@@ -186,9 +186,9 @@ class Scenario(Content):
         contracts = {contract.bus: contract for contract in self.contracts}
         sites = []
         for index, bus in enumerate(network.buses):
-            own = devices_at.get(bus.name, []), contracts.get(bus.name)
+            devices_and_contract = devices_at.get(bus.name, []), contracts.get(bus.name)
             loads = self.load_p_mw[index], self.load_q_mvar[index]
-            site = build_site(network, index, *own, horizon, loads)
+            site = build_site(network, index, *devices_and_contract, horizon, loads)
             sites.append(charged(site, charges[index], horizon, base))
         return Day(
             name=self.name,

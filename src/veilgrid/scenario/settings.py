@@ -6,9 +6,9 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.scenario._toml import parsed
+from veilgrid.scenario._toml import parse_toml
 from veilgrid.scenario.content import Content
-from veilgrid.tables.reader import Notes, decoded, meant, number, plain
+from veilgrid.tables.reader import Notes, decode_text, meant, number, plain
 from veilgrid.tables.units import unit_of
 
 FILE = "scenario.toml"
@@ -19,7 +19,7 @@ INTERVAL_COUNT_MAX = 100_000
 
 @dataclass(frozen=True, slots=True)
 class _Number:
-    """Range of a number, both ends included, and what to check if a value is outside."""
+    """The inclusive range of a numeric setting, and the remedy for a value outside it."""
 
     low: float
     high: float
@@ -57,8 +57,8 @@ KEYS = (*TEXTS, *NUMBERS)
 
 def read_settings(data: bytes, notes: Notes) -> dict[str, Any]:
     """Return the valid settings with their defaults, and report the invalid ones."""
-    text = decoded(FILE, data, notes)
-    raw = None if text is None else parsed(FILE, text, notes)
+    text = decode_text(FILE, data, notes)
+    raw = None if text is None else parse_toml(FILE, text, notes)
     if raw is None:
         return {}
     sections = {}
@@ -71,53 +71,55 @@ def read_settings(data: bytes, notes: Notes) -> dict[str, Any]:
             notes.fault(f"{FILE} key {key}", "is unknown", meant(key, KEYS) or known)
     settings: dict[str, Any] = {**DEFAULTS, SECTIONS: sections}
     for key in KEYS:
-        here, rule = f"{FILE} key {key}", NUMBERS.get(key)
+        location, rule = f"{FILE} key {key}", NUMBERS.get(key)
         if key in raw and rule is not None:
-            settings |= _number(here, key, raw[key], rule, notes)
+            settings |= _read_number(location, key, raw[key], rule, notes)
         elif key in raw:
-            settings |= _text(here, key, raw[key], notes)
+            settings |= _read_text(location, key, raw[key], notes)
         elif key in REQUIRED_TEXTS or (rule is not None and rule.is_required):
-            notes.fault(here, "is missing", rule.advice if rule else TEXTS[key])
+            notes.fault(location, "is missing", rule.advice if rule else TEXTS[key])
     _check_units(settings, notes)
     _check_voltages(settings, notes)
     return settings
 
 
-def _text(here: str, key: str, raw: object, notes: Notes) -> dict[str, Any]:
-    if key == "start":  # a date or time need not stand in quotes
+def _read_text(location: str, key: str, raw: object, notes: Notes) -> dict[str, Any]:
+    if key == "start":  # TOML dates and times need no quotes.
         raw = getattr(raw, "isoformat", lambda: raw)()
     if key == "slack_bus" and isinstance(raw, int) and not isinstance(raw, bool):
         raw = str(raw)
     if not isinstance(raw, str) or not (raw.strip() or key == "description"):
-        notes.fault(here, f"is {str(raw)[:40]!r}, a text is needed", TEXTS[key])
+        notes.fault(location, f"is {str(raw)[:40]!r}, a text is needed", TEXTS[key])
         return {}
     if key == "currency":
-        raw = _currency(raw)
+        raw = _currency_code(raw)
     return {key: raw if key == "description" else plain(raw)}
 
 
-def _currency(text: str) -> str:
+def _currency_code(text: str) -> str:
     """Return the code of a currency that is written as a sign or word, like ``€``."""
     unit = unit_of(text)
     codes = unit.currencies if unit and unit.kind == "money" and unit.size == 1 else ()
     return min(codes) if len(codes) == 1 else text
 
 
-def _number(here: str, key: str, raw: object, rule: _Number, notes: Notes) -> dict[str, Any]:
+def _read_number(
+    location: str, key: str, raw: object, rule: _Number, notes: Notes
+) -> dict[str, Any]:
     value = raw
     if isinstance(raw, str) and not number(raw)[1]:
         value = number(raw)[0]
-        notes.remark(here, f"is the text {raw!r}, read as a number", "leave the quotes out")
+        notes.remark(location, f"is the text {raw!r}, read as a number", "leave the quotes out")
     if isinstance(value, float) and rule.is_whole and value.is_integer():
         value = int(value)
     kinds = (int,) if rule.is_whole else (int, float)
     if isinstance(value, bool) or not isinstance(value, kinds):
         kind = "a whole number" if rule.is_whole else "a number"
-        notes.fault(here, f"is {str(raw)[:40]!r}, {kind} is needed", rule.advice)
+        notes.fault(location, f"is {str(raw)[:40]!r}, {kind} is needed", rule.advice)
         return {}
     if not rule.low <= value <= rule.high:
         shown = str(raw)[:24]
-        notes.fault(here, f"is {shown}, must be in {rule.low:g} … {rule.high:g}", rule.advice)
+        notes.fault(location, f"is {shown}, must be in {rule.low:g} … {rule.high:g}", rule.advice)
         return {}
     return {key: value if rule.is_whole else float(value)}
 
@@ -155,15 +157,15 @@ def _check_voltages(settings: dict[str, Any], notes: Notes) -> None:
                 f"is {margin}, so wide that nothing is left between {low} and {high}",
             )
     slack = settings.get("slack_voltage_pu")
-    here = f"{FILE} key slack_voltage_pu"
+    location = f"{FILE} key slack_voltage_pu"
     if slack is not None and low is not None and slack < low:
-        notes.remark(here, f"is {slack}, below voltage_min_pu {low}")
+        notes.remark(location, f"is {slack}, below voltage_min_pu {low}")
     if slack is not None and high is not None and slack > high:
-        notes.remark(here, f"is {slack}, above voltage_max_pu {high}")
+        notes.remark(location, f"is {slack}, above voltage_max_pu {high}")
 
 
-def written_settings(scenario: Content) -> str:
-    """Return the text of the file."""
+def format_settings(scenario: Content) -> str:
+    """Return the text of ``scenario.toml``."""
     network, horizon = scenario.network, scenario.horizon
     values: dict[str, str | int | float | None] = {
         "name": scenario.name,
@@ -189,12 +191,12 @@ def toml_line(key: str, value: object) -> str:
     """Format a setting. Values of other types are written as text and rejected on reading."""
     plain = value.item() if isinstance(value, np.generic) else value
     if isinstance(plain, int | float) and not isinstance(plain, bool):
-        return f"{_quoted(key)} = {plain!r}"
-    return f"{_quoted(key)} = {_quoted(str(plain), always=True)}"
+        return f"{_quote(key)} = {plain!r}"
+    return f"{_quote(key)} = {_quote(str(plain), always=True)}"
 
 
-def _quoted(text: str, *, always: bool = False) -> str:
-    """Write a TOML string; a plain key stands without quotes."""
+def _quote(text: str, *, always: bool = False) -> str:
+    """Format a TOML string. A bare key needs no quotes."""
     if not always and text.isascii() and text.replace("_", "").isalnum():
         return text
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")

@@ -37,11 +37,11 @@ _PRICE: Final = (
     29,
     27,
 )
-"""Shapes of a day by hour, in hundredths of a size."""
+"""Hourly profiles of a day, in per cent of a rated size."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Beginning:
+class Template:
     """A scenario template. Hourly series have 24 values.
 
     Attributes
@@ -67,20 +67,20 @@ class Beginning:
     heat_kw: Mapping[str, Sequence[float]] = field(repr=False)
 
 
-def _times(shape: Sequence[int], size: float) -> list[float]:
+def _scale_profile(shape: Sequence[int], size: float) -> list[float]:
     return [round(value * size / 100.0, 2) for value in shape]
 
 
 _CABLE: Final = "NAYY 4x150 SE"
 _HOMES: Final = tuple(f"home-{number}" for number in range(1, 7))
-STREET: Final = Beginning(
+STREET: Final = Template(
     about="Six homes on one cable behind a transformer, with PV, batteries, a car, a heat pump",
     base_kv=0.4,
     lines=(
         ("grid", "station", "0.4 MVA 20/0.4 kV", ""),
         *(
-            (one, other, _CABLE, 0.04)
-            for one, other in zip(("station", *_HOMES), _HOMES, strict=False)
+            (start, end, _CABLE, 0.04)
+            for start, end in zip(("station", *_HOMES), _HOMES, strict=False)
         ),
     ),
     types="NAYY 4x50 SE, NAYY 4x120 SE, NAYY 4x150 SE, 0.25 MVA 20/0.4 kV, 0.63 MVA 20/0.4 kV",
@@ -98,13 +98,17 @@ STREET: Final = Beginning(
         ("car-3", "home-3", "ev_charger", "", 11, "", "", "", "", 0.92, "", 14, "17:00", "24:00"),
         ("heating-5", "home-5", "heat_pump", 3, "", "", 6, 3, 3, "", "", "", "", "", 3.5),
     ),
-    load_kw={home: _times(_HOME, 8 + 2 * (at % 3)) for at, home in enumerate(_HOMES)},
-    available_kw={"roof-1": _times(_SUN, 8), "roof-4": _times(_SUN, 10), "roof-6": _times(_SUN, 6)},
-    heat_kw={"heating-5": _times(_HEAT, 10)},
+    load_kw={home: _scale_profile(_HOME, 8 + 2 * (at % 3)) for at, home in enumerate(_HOMES)},
+    available_kw={
+        "roof-1": _scale_profile(_SUN, 8),
+        "roof-4": _scale_profile(_SUN, 10),
+        "roof-6": _scale_profile(_SUN, 6),
+    },
+    heat_kw={"heating-5": _scale_profile(_HEAT, 10)},
 )
 _VILLAGES: Final = ("mill", "harbour", "school", "farm", "quarry")
 _LINE: Final = "NA2XS2Y 1x150 RM/25 12/20 kV"
-FEEDER: Final = Beginning(
+FEEDER: Final = Template(
     about="Five sites on a 20 kV cable, with a solar park, wind, a battery and an engine",
     base_kv=20.0,
     lines=(
@@ -127,11 +131,14 @@ FEEDER: Final = Beginning(
         ("battery-mill", "mill", "battery", "", 1000, 1000, 2000, 500, 500, 0.95, 0.95),
         ("engine-quarry", "quarry", "generator", 800, "", "", "", "", "", "", "", 0.22, 0.0001),
     ),
-    load_kw={name: _times(_HOME, 4000 + 1500 * at) for at, name in enumerate(_VILLAGES)},
-    available_kw={"solar-park": _times(_SUN, 3000), "wind-harbour": _times(_WIND, 2000)},
+    load_kw={name: _scale_profile(_HOME, 4000 + 1500 * at) for at, name in enumerate(_VILLAGES)},
+    available_kw={
+        "solar-park": _scale_profile(_SUN, 3000),
+        "wind-harbour": _scale_profile(_WIND, 2000),
+    },
     heat_kw={},
 )
-BUILDING: Final = Beginning(
+BUILDING: Final = Template(
     about="Three flats and the common rooms of one building share PV and a battery",
     base_kv=0.4,
     lines=(),
@@ -143,10 +150,10 @@ BUILDING: Final = Beginning(
         ("car", "flat-2", "ev_charger", "", 11, "", "", "", "", 0.92, "", 10, "17:00", "24:00"),
     ),
     load_kw={
-        **{f"flat-{number}": _times(_HOME, 4 + 2 * number) for number in (1, 2, 3)},
+        **{f"flat-{number}": _scale_profile(_HOME, 4 + 2 * number) for number in (1, 2, 3)},
         "common": [0.2] * 24,
     },
-    available_kw={"roof": _times(_SUN, 12)},
+    available_kw={"roof": _scale_profile(_SUN, 12)},
     heat_kw={},
 )
 BEGINNINGS: Final = {"street": STREET, "feeder": FEEDER, "building": BUILDING}
@@ -229,22 +236,22 @@ _COMMENTS: Final = {
 
 
 def files_of(
-    beginning: Beginning, *, name: str, folder: str, day: str, time_zone: str
+    template: Template, *, name: str, folder: str, day: str, time_zone: str
 ) -> dict[str, str]:
     """Return the text of each file of a new folder; ``day`` is its date, e.g. ``2026-05-04``."""
-    about = {"name": name, "about": beginning.about}
-    tables = _network_tables(beginning) | {
-        "devices.csv": _filled(("device", "bus", "kind", *beginning.columns), beginning.devices),
-        "load_p_kw.csv": _hours(beginning.load_kw),
-        "available_kw.csv": _hours(beginning.available_kw),
-        "tariff.csv": _hours({"buy": _times(_PRICE, 1), "sell": [0.08] * 24}),
+    about = {"name": name, "about": template.about}
+    tables = _network_tables(template) | {
+        "devices.csv": _pad_rows(("device", "bus", "kind", *template.columns), template.devices),
+        "load_p_kw.csv": _hourly_table(template.load_kw),
+        "available_kw.csv": _hourly_table(template.available_kw),
+        "tariff.csv": _hourly_table({"buy": _scale_profile(_PRICE, 1), "sell": [0.08] * 24}),
     }
-    if beginning.heat_kw:
-        tables["heat_kw.csv"] = _hours(beginning.heat_kw)
+    if template.heat_kw:
+        tables["heat_kw.csv"] = _hourly_table(template.heat_kw)
     settings, advice = _SETTINGS.format(**about, day=day, time_zone=time_zone), _MEMBER_ADVICE
-    if beginning.lines:
-        settings += _NETWORK_SETTINGS.format(base_kv=beginning.base_kv)
-        advice = _NETWORK_ADVICE.format(types=beginning.types)
+    if template.lines:
+        settings += _NETWORK_SETTINGS.format(base_kv=template.base_kv)
+        advice = _NETWORK_ADVICE.format(types=template.types)
     rows = "".join(f"| {file} | {_ROW_MEANINGS[file]} |\n" for file in ("scenario.toml", *tables))
     readme = _README.format(**about, folder=folder, files=rows, advice=advice)
     return {"README.md": readme, "scenario.toml": settings} | {
@@ -253,22 +260,22 @@ def files_of(
     }
 
 
-def _network_tables(beginning: Beginning) -> dict[str, _Table]:
-    if not beginning.lines:
+def _network_tables(template: Template) -> dict[str, _Table]:
+    if not template.lines:
         return {}
-    buses = dict.fromkeys(end for line in beginning.lines for end in line[:2])
-    kinds = {bus: "customer" if bus in beginning.load_kw else "junction" for bus in buses}
+    buses = dict.fromkeys(end for line in template.lines for end in line[:2])
+    kinds = {bus: "customer" if bus in template.load_kw else "junction" for bus in buses}
     return {
-        "buses.csv": (("bus", "kind"), (kinds | {beginning.lines[0][0]: "slack"}).items()),
-        "branches.csv": _filled(_BRANCH_COLUMNS, beginning.lines),
+        "buses.csv": (("bus", "kind"), (kinds | {template.lines[0][0]: "slack"}).items()),
+        "branches.csv": _pad_rows(_BRANCH_COLUMNS, template.lines),
     }
 
 
-def _filled(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> _Table:
-    """Let every row have as many cells as the header."""
+def _pad_rows(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> _Table:
+    """Pad every row to the width of the header."""
     return columns, [[*row, *[""] * (len(columns) - len(row))] for row in rows]
 
 
-def _hours(columns: Mapping[str, Sequence[float]]) -> _Table:
+def _hourly_table(columns: Mapping[str, Sequence[float]]) -> _Table:
     rows = zip(*columns.values(), strict=True)
     return ("time", *columns), [(f"{hour:02}:00", *row) for hour, row in enumerate(rows)]

@@ -16,7 +16,7 @@ CHANGING_ZONES: Final = (
     *("America/Halifax", "America/St_Johns", "America/Anchorage", "America/Santiago"),
     *("Australia/Sydney", "Australia/Adelaide", "Pacific/Auckland"),
 )
-"""One zone for each way in which clocks change where many people live."""
+"""One time zone for each widely used daylight saving rule."""
 _CENTRAL_EUROPE: Final = re.compile("mez|mesz|cest")
 _DAY: Final = timedelta(days=1)
 
@@ -54,17 +54,17 @@ def _zone(settings: dict[str, Any], notes: Notes) -> ZoneInfo | None:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         pass
-    here, known = f"{FILE} key time_zone", available_timezones()
-    word = _CENTRAL_EUROPE.sub("cet", name.replace(" ", "_").casefold())
-    for like in (str.casefold, _city):
-        found = [zone for zone in known if like(zone) == word]
-        if len(found) == 1:
-            notes.remark(here, f"is {name!r}, read as {found[0]}")
-            return ZoneInfo(found[0])
+    location, known = f"{FILE} key time_zone", available_timezones()
+    key = _CENTRAL_EUROPE.sub("cet", name.replace(" ", "_").casefold())
+    for normalise in (str.casefold, _city):
+        matches = [zone for zone in known if normalise(zone) == key]
+        if len(matches) == 1:
+            notes.remark(location, f"is {name!r}, read as {matches[0]}")
+            return ZoneInfo(matches[0])
     advice = meant(name, known) or TEXTS["time_zone"]
     if re.search(r"[+-]\d", name):
         advice = 'name a place, as "Europe/Berlin"; or write the offset behind start, and no zone'
-    notes.fault(here, f"is {name!r}, no such zone is known", advice)
+    notes.fault(location, f"is {name!r}, no such zone is known", advice)
     return None
 
 
@@ -75,31 +75,31 @@ def _city(zone: str) -> str:
 
 def _start(text: str, zone: ZoneInfo | None, notes: Notes) -> datetime | None:
     """Read the start as a moment in its zone or with its offset."""
-    here = f"{FILE} key start"
+    location = f"{FILE} key start"
     first, second = times_of(text, date.max)
     if first is None and second is None:
         problem = f"is {text[:40]!r}, no such date and time exists"
-        notes.fault(here, problem, TEXTS["start"])
+        notes.fault(location, problem, TEXTS["start"])
     elif first is None or second is None or first != second:
-        notes.fault(here, f"is {text!r}, which may be two days", "write 2026-05-04 00:00")
+        notes.fault(location, f"is {text!r}, which may be two days", "write 2026-05-04 00:00")
     elif first.tzinfo is not None:
-        found = first.astimezone(zone or first.tzinfo)
-        if found.replace(tzinfo=None) != first.replace(tzinfo=None):
-            notes.remark(here, f"is {text}, when clocks in {zone} show {found:%H:%M}")
-        return found
+        start = first.astimezone(zone or first.tzinfo)
+        if start.replace(tzinfo=None) != first.replace(tzinfo=None):
+            notes.remark(location, f"is {text}, when clocks in {zone} show {start:%H:%M}")
+        return start
     elif zone is None:
         advice = 'add time_zone, e.g. "Europe/Berlin", or an offset, e.g. +02:00'
-        notes.fault(here, f"is {text!r}, a time on clocks that no zone is named for", advice)
+        notes.fault(location, f"is {text!r}, a time on clocks that no zone is named for", advice)
     else:
-        found = first.replace(tzinfo=zone)
-        if found.astimezone(UTC).astimezone(zone).replace(tzinfo=None) == first:
-            return found
-        notes.fault(here, f"is {text!r}, which the clocks leave out in {zone}")
+        start = first.replace(tzinfo=zone)
+        if start.astimezone(UTC).astimezone(zone).replace(tzinfo=None) == first:
+            return start
+        notes.fault(location, f"is {text!r}, which the clocks leave out in {zone}")
     return None
 
 
 def _intervals_a_day(start: datetime, minutes: int, notes: Notes) -> int | None:
-    """Return how many intervals there are until clocks show the time of the start again."""
+    """Return the number of intervals until the local time of the start recurs."""
     length = (start + _DAY).astimezone(UTC) - start.astimezone(UTC)
     count, rest = divmod(length, timedelta(minutes=minutes))
     if rest:
@@ -110,9 +110,9 @@ def _intervals_a_day(start: datetime, minutes: int, notes: Notes) -> int | None:
 
 
 def _zone_by_length(start: datetime, end: datetime, notes: Notes) -> ZoneInfo | None:
-    """Find the zone in which a horizon with an offset alone is whole days long.
+    """Infer the time zone in which a horizon with only a UTC offset spans whole days.
 
-    25 hours are a day where clocks go back in it, and nowhere else.
+    For example, 25 hours are a whole day only where daylight saving time ends on that day.
     """
     for zone in map(ZoneInfo, CHANGING_ZONES):
         if start.astimezone(zone).utcoffset() != start.utcoffset():
@@ -120,15 +120,15 @@ def _zone_by_length(start: datetime, end: datetime, notes: Notes) -> ZoneInfo | 
         if end.astimezone(zone).utcoffset() == start.utcoffset():
             continue
         offset = start.isoformat()[-6:]
-        here, advice = f"{FILE} key start", f'time_zone = "{zone}" says it'
+        location, advice = f"{FILE} key start", f'time_zone = "{zone}" says it'
         if end.astimezone(zone).time() == start.time():
             problem = (
                 f"has the offset {offset} only; clocks are read as in {zone}, where they change"
             )
-            notes.remark(here, problem, advice)
+            notes.remark(location, problem, advice)
             return zone
         if not (end - start) % _DAY:
             problem = f"keeps the offset {offset} throughout, though clocks change in {zone}"
-            notes.remark(here, problem, advice)
+            notes.remark(location, problem, advice)
             return None
     return None

@@ -54,7 +54,7 @@ _DAY_AND_NAME: Final = re.compile(
 )
 _NAME_AND_DAY: Final = re.compile(r"\b([^\W\d]{3,9})\.? (\d\d?)(?:st|nd|rd|th)?,? (\d{4})\b")
 _SINCE_1900: Final = re.compile(r"[34]\d{4}([.,]\d+)?")
-"""Days as spreadsheets count them, of the years 1982 to 2036."""
+"""Spreadsheet serial dates of the years 1982 to 2036."""
 _SECONDS: Final = re.compile(r"1\d{9}(\d{3})?")
 _PARTS: Final = ("year", "month", "day")
 _DAY: Final = timedelta(days=1)
@@ -65,10 +65,10 @@ WITH_OFFSET: Final = "write times with their offset, as 2026-05-04T00:15+02:00"
 
 
 @dataclass(frozen=True, slots=True)
-class Unplaced:
-    """Why a column of times cannot be put on a horizon.
+class TimestampError:
+    """An error that prevents timestamps from being aligned with a horizon.
 
-    ``positions`` are the rows that show it, by place in the column.
+    ``positions`` holds the indices of the affected rows within the column.
     """
 
     positions: Sequence[int]
@@ -76,7 +76,7 @@ class Unplaced:
     advice: str = WRITE
 
 
-def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[Unplaced]]:
+def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[TimestampError]]:
     """Return the minutes from the start of the horizon to each time, and the errors.
 
     A time that cannot be placed is NaN. Times without an offset are on the horizon's clock. The
@@ -88,14 +88,16 @@ def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[Un
     minutes, errors = np.full(len(texts), np.nan), []
     if bad := [at for at, pair in enumerate(readings) if pair == (None, None)]:
         text = texts[bad[0]]
-        errors.append(Unplaced(bad, f"is {text[:40]!r}, a time is needed" if text else "is empty"))
+        errors.append(
+            TimestampError(bad, f"is {text[:40]!r}, a time is needed" if text else "is empty")
+        )
     if not good:
         return minutes, errors
     orders = [[time for at in good if (time := readings[at][order])] for order in (0, 1)]
     orders = [times for times in orders if len(times) == len(good)]
     if not orders:
         problem = "has the day first in some rows and the month first in others"
-        return minutes, [Unplaced(range(len(texts)), problem)]
+        return minutes, [TimestampError(range(len(texts)), problem)]
 
     def plausibility(times: Sequence[datetime]) -> tuple[int, int]:
         """Prefer the reading with consecutive days, then the one with more rows in the horizon."""
@@ -106,14 +108,14 @@ def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[Un
     text = texts[good[0]]
     if times[0].tzinfo is None and times_of(text, first) != times_of(text, first + _DAY):
         times = _with_days(times)
-    minutes[good], misplaced = _since(times, horizon)
+    minutes[good], misplaced = _minutes_since_start(times, horizon)
     errors += [
         replace(error, positions=[good[at] for at in error.positions]) for error in misplaced
     ]
     return _without_jitter(minutes), errors
 
 
-def minutes_of(texts: Sequence[str], horizon: Horizon) -> Floats | Unplaced:
+def minutes_of(texts: Sequence[str], horizon: Horizon) -> Floats | TimestampError:
     """Return the result of :func:`parse_times` if all times can be placed, else an error."""
     minutes, errors = parse_times(texts, horizon)
     return errors[0] if errors else minutes
@@ -126,25 +128,25 @@ def _without_jitter(minutes: Floats) -> Floats:
 
 
 def _with_days(times: Sequence[datetime]) -> list[datetime]:
-    """Let a new day begin wherever times without date fall back by more than half a day."""
-    days, found = 0, list(times[:1])
+    """Advance the date wherever times without a date decrease by more than half a day."""
+    days, dated = 0, list(times[:1])
     for before, time in pairwise(times):
         days += before - time > timedelta(hours=12)
-        found.append(time + timedelta(days=days))
-    return found
+        dated.append(time + timedelta(days=days))
+    return dated
 
 
-class Daily(NamedTuple):
+class DailyTimes(NamedTuple):
     """Times without a date on every day of a horizon.
 
     Attributes
     ----------
     begins
-        How long after the start of the horizon each is, in minutes.
+        The start of each occurrence, in minutes after the start of the horizon.
     rows
-        Which text each is.
+        The index of the text that each occurrence comes from.
     are_ends
-        Whether the texts say when intervals end; ``begins`` has their beginnings all the same.
+        True if the texts are end times. ``begins`` holds start times in either case.
     """
 
     begins: Floats
@@ -152,11 +154,13 @@ class Daily(NamedTuple):
     are_ends: bool
 
 
-def daily(texts: Sequence[str], horizon: Horizon, *, are_ends: bool = False) -> Daily | None:
-    """Place times without a date on every day of a horizon; ``None`` unless they can be that.
+def repeat_daily(
+    texts: Sequence[str], horizon: Horizon, *, are_ends: bool = False
+) -> DailyTimes | None:
+    """Repeat times without a date on every day of a horizon, or return ``None`` if impossible.
 
-    A time that clocks leave out has no place on that day, one that they show twice has two. Times
-    up to midnight that do not begin there are ends.
+    A time that daylight saving skips does not occur on that day, and a repeated one occurs twice.
+    Times that end at midnight but do not begin there are read as end times.
     """
     first, end = (horizon.local_time(at).date() for at in (0, horizon.interval_count))
     clocks: list[datetime] = []
@@ -175,17 +179,17 @@ def daily(texts: Sequence[str], horizon: Horizon, *, are_ends: bool = False) -> 
         )
         clocks = [clock - are_ends * (clocks[1] - clocks[0]) for clock in clocks]
     start, zone = datetime.fromisoformat(horizon.start), horizon.zone
-    found = [
+    occurrences = [
         ((moment - start).total_seconds() / 60.0, at)
         for day in range(-1, (end - first).days + 2)
         for at, clock in enumerate(clocks)
-        for moment in _moments(clock + day * _DAY, zone)
+        for moment in _local_instants(clock + day * _DAY, zone)
     ]
-    begins, rows = zip(*found, strict=True)
-    return Daily(np.array(begins), np.array(rows), are_ends)
+    begins, rows = zip(*occurrences, strict=True)
+    return DailyTimes(np.array(begins), np.array(rows), are_ends)
 
 
-def _moments(clock: datetime, zone: tzinfo) -> list[datetime]:
+def _local_instants(clock: datetime, zone: tzinfo) -> list[datetime]:
     """Return the instants at which a zone's clock shows a time: one, or none or two at DST."""
     early, late = (clock.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1))
     return [early] if early == late else [early, late] if early < late else []
@@ -194,7 +198,8 @@ def _moments(clock: datetime, zone: tzinfo) -> list[datetime]:
 def interval_at(text: str, horizon: Horizon, after: int = 0) -> int | str:
     """Return the interval that starts at a time, or a message that explains why none does.
 
-    A time without a date is the first of its kind from interval ``after`` on, be it beyond the end.
+    A time without a date means its first occurrence from interval ``after`` on, even if that is
+    beyond the horizon.
     """
     first = horizon.local_time(0).date()
     time, other = (times_of(text, day)[0] for day in (first, first + _DAY))
@@ -208,23 +213,25 @@ def interval_at(text: str, horizon: Horizon, after: int = 0) -> int | str:
             break
         time += _DAY
     if rest:
-        before, behind = (f"{horizon.local_time(interval + at):%H:%M}" for at in (0, 1))
-        return f"is {text}, intervals begin at {before} and {behind}"
+        before, following = (f"{horizon.local_time(interval + at):%H:%M}" for at in (0, 1))
+        return f"is {text}, intervals begin at {before} and {following}"
     return interval
 
 
-def _since(times: Sequence[datetime], horizon: Horizon) -> tuple[Floats, list[Unplaced]]:
+def _minutes_since_start(
+    times: Sequence[datetime], horizon: Horizon
+) -> tuple[Floats, list[TimestampError]]:
     start, zone = datetime.fromisoformat(horizon.start), horizon.zone
     minutes, seen = np.zeros(len(times)), Counter[datetime]()
-    doubled: list[int] = []
+    ambiguous: list[int] = []
     skipped: list[int] = []
     direction = -1 if times[-1].replace(tzinfo=None) < times[0].replace(tzinfo=None) else 1
     for at in range(len(times))[::direction]:
         moment = times[at]
         if moment.tzinfo is None:
-            moments = _moments(moment, zone)
+            moments = _local_instants(moment, zone)
             if len(moments) > 1:
-                doubled.append(at)
+                ambiguous.append(at)
                 seen[moment] += 1
             elif not moments:
                 skipped.append(at)
@@ -235,13 +242,13 @@ def _since(times: Sequence[datetime], horizon: Horizon) -> tuple[Floats, list[Un
     others = np.delete(minutes, skipped)
     if skipped := sorted(at for at in skipped if times[at].minute or minutes[at] in others):
         problem = f"is {times[skipped[0]]}, which the clocks leave out in {horizon.time_zone}"
-        errors.append(Unplaced(skipped, problem, WITH_OFFSET))
-    ordinary = np.delete(minutes, [*doubled, *skipped])[::direction]
+        errors.append(TimestampError(skipped, problem, WITH_OFFSET))
+    ordinary = np.delete(minutes, [*ambiguous, *skipped])[::direction]
     ordinary = ordinary[(ordinary >= 0.0) & (ordinary <= horizon.minutes)]
-    doubled = [at for at in doubled if 0.0 <= minutes[at] <= horizon.minutes]
-    if any(seen[times[at]] > 1 for at in doubled) and bool((np.diff(ordinary) < 0.0).any()):
-        problem = f"is {times[doubled[0]]}, which the clocks show twice, and rows are in no order"
-        errors.append(Unplaced(doubled, problem, WITH_OFFSET))
+    ambiguous = [at for at in ambiguous if 0.0 <= minutes[at] <= horizon.minutes]
+    if any(seen[times[at]] > 1 for at in ambiguous) and bool((np.diff(ordinary) < 0.0).any()):
+        problem = f"is {times[ambiguous[0]]}, which the clocks show twice, and rows are in no order"
+        errors.append(TimestampError(ambiguous, problem, WITH_OFFSET))
     for error in errors:
         minutes[list(error.positions)] = np.nan
     return minutes, errors
@@ -252,11 +259,10 @@ Reading = datetime | None
 
 @lru_cache(maxsize=1 << 16)  # The meters of a table in long form share their times.
 def times_of(text: str, day: date) -> tuple[Reading, Reading]:
-    """Read a time with the day first, and with the month first; ``None`` if it is none.
+    """Parse a time both day-first and month-first. A reading is ``None`` if it is invalid.
 
-    Both are the same but where the text leaves the choice, as 05/04/2026 does. Of two times with a
-    dash between them the first counts. A time without offset is what the clock shows; one without
-    date is of ``day``.
+    The two readings differ only if the text is ambiguous, as 05/04/2026 is. A range is read as its
+    start. A time without an offset is local time, and one without a date falls on ``day``.
     """
     span = _RANGE.fullmatch(text)
     if span is not None:
@@ -270,43 +276,49 @@ def times_of(text: str, day: date) -> tuple[Reading, Reading]:
     if _SECONDS.fullmatch(text):
         moment = datetime.fromtimestamp(int(text[:10]), UTC)
         return moment, moment
-    found = _TIME.fullmatch(text)
-    if found is None:
+    match = _TIME.fullmatch(text)
+    if match is None:
         hour = _HOUR.fullmatch(text)
         text = f"{hour[1]}:00 {hour[2] or ''}".strip() if hour else text
-        alone = _ALONE.fullmatch(text) if ":" in text else None
-        only = None if alone is None else _moment(alone, day.year, day.month, day.day)
-        return only, only
-    if found["first"] is None:
-        year, month, day_ = (int(found[part] or found[f"{part}2"]) for part in _PARTS)
-        only = _moment(found, year, month, day_)
-        return only, only
-    first, second, year = (int(found[part]) for part in ("first", "second", "year3"))
+        clock_match = _ALONE.fullmatch(text) if ":" in text else None
+        parsed = (
+            None
+            if clock_match is None
+            else _build_datetime(clock_match, day.year, day.month, day.day)
+        )
+        return parsed, parsed
+    if match["first"] is None:
+        year, month, day_ = (int(match[part] or match[f"{part}2"]) for part in _PARTS)
+        parsed = _build_datetime(match, year, month, day_)
+        return parsed, parsed
+    first, second, year = (int(match[part]) for part in ("first", "second", "year3"))
     year += 2000 * (year < 100)
-    day_first = _moment(found, year, second, first)
-    return day_first, day_first if found["mark"] == "." else _moment(found, year, first, second)
+    day_first = _build_datetime(match, year, second, first)
+    return day_first, day_first if match["mark"] == "." else _build_datetime(
+        match, year, first, second
+    )
 
 
 def _with_number_of_month(text: str) -> str:
-    """Write a date with the name of its month as ISO 8601 does; other texts stay."""
-    for form, order in ((_DAY_AND_NAME, (3, 2, 1)), (_NAME_AND_DAY, (3, 1, 2))):
-        found = form.search(text)
-        month = _MONTHS.get(found[order[1]][:3].casefold()) if found else None
-        if found and month:
-            year = int(found[order[0]])
-            date_ = f"{year + 2000 * (year < 100)}-{month:02}-{found[order[2]]}"
-            return text[: found.start()] + date_ + text[found.end() :]
+    """Rewrite a date that has a month name in ISO 8601. Other texts are returned unchanged."""
+    for pattern, order in ((_DAY_AND_NAME, (3, 2, 1)), (_NAME_AND_DAY, (3, 1, 2))):
+        match = pattern.search(text)
+        month = _MONTHS.get(match[order[1]][:3].casefold()) if match else None
+        if match and month:
+            year = int(match[order[0]])
+            date_ = f"{year + 2000 * (year < 100)}-{month:02}-{match[order[2]]}"
+            return text[: match.start()] + date_ + text[match.end() :]
     return text
 
 
-def _moment(found: "re.Match[str]", year: int, month: int, day: int) -> Reading:
-    hour, minute, seconds = (int(found[part] or 0) for part in ("hour", "minute", "seconds"))
-    if found["half"]:
-        hour = hour % 12 + 12 * (found["half"].lower() == "p")
+def _build_datetime(match: "re.Match[str]", year: int, month: int, day: int) -> Reading:
+    hour, minute, seconds = (int(match[part] or 0) for part in ("hour", "minute", "seconds"))
+    if match["half"]:
+        hour = hour % 12 + 12 * (match["half"].lower() == "p")
     days = (hour, minute, seconds) == (24, 0, 0)
     try:
         moment = datetime(year, month, day, hour % 24 if days else hour, minute, seconds)  # noqa: DTZ001
-        return moment.replace(tzinfo=_zone(found["zone"])) + timedelta(days=days)
+        return moment.replace(tzinfo=_zone(match["zone"])) + timedelta(days=days)
     except (ValueError, OverflowError):
         return None
 

@@ -15,34 +15,34 @@ def check_radial(
     is_complete: bool,
     notes: Notes,
 ) -> None:
-    """Note doubled branches, loops, branches that are listed backwards, and unreachable buses.
+    """Report duplicate branches, loops, reversed branches and unreachable buses.
 
-    ``buses`` come with their rows in buses.csv and ``branches`` with theirs in branches.csv; both
-    ends of a branch are among ``buses``. Unless all rows could be read, unreachable buses are not
-    noted: the missing row explains them.
+    ``buses`` and ``branches`` come with their row numbers, and both ends of each branch are in
+    ``buses``. Unreachable buses are reported only if ``is_complete``, since an unreadable row would
+    explain them.
     """
     neighbours: dict[str, dict[str, int]] = {bus: {} for bus in buses}
     backwards: dict[tuple[str, str], int] = {}
     group = {bus: bus for bus in buses}
     for line, branch in branches:
         start, end = str(branch.parent), str(branch.child)
-        here = f"{FILE} row {line}"
+        location = f"{FILE} row {line}"
         if start == end:
-            notes.fault(f"{here}, column to_bus", f"both ends are bus {start}")
+            notes.fault(f"{location}, column to_bus", f"both ends are bus {start}")
         elif end in neighbours[start]:
             problem = f"buses {start} and {end} are already joined in row {neighbours[start][end]}"
-            notes.fault(here, problem, "merge parallel branches into one")
-        elif _head(group, start) == _head(group, end):
+            notes.fault(location, problem, "merge parallel branches into one")
+        elif _find_root(group, start) == _find_root(group, end):
             loop = [*path(neighbours, start, end), start]
             notes.fault(
-                here,
+                location,
                 f"closes the loop {' - '.join(loop)}: the network is not radial",
                 "leave out the branch whose switch is open",
             )
         else:
             neighbours[start][end] = neighbours[end][start] = line
             backwards[end, start] = line
-            group[_head(group, start)] = _head(group, end)
+            group[_find_root(group, start)] = _find_root(group, end)
     reached = {slack}
     queue = deque([slack])
     while queue:
@@ -61,7 +61,7 @@ def check_radial(
         _check_islands(buses, neighbours, reached, slack, notes)
 
 
-def _head(group: dict[str, str], bus: str) -> str:
+def _find_root(group: dict[str, str], bus: str) -> str:
     """Return the representative of a bus's connected component (union-find)."""
     while group[bus] != bus:
         group[bus] = group[group[bus]]
@@ -76,15 +76,15 @@ def _check_islands(
     slack: str,
     notes: Notes,
 ) -> None:
-    """Note each group of buses that no path joins to the substation."""
-    left = dict.fromkeys(bus for bus in buses if bus not in reached)
-    while left:
-        island = [next(iter(left))]
-        del left[island[0]]
+    """Report each group of buses that is not connected to the substation."""
+    unreached = dict.fromkeys(bus for bus in buses if bus not in reached)
+    while unreached:
+        island = [next(iter(unreached))]
+        del unreached[island[0]]
         for bus in island:
             for other in neighbours[bus]:
-                if other in left:
-                    del left[other]
+                if other in unreached:
+                    del unreached[other]
                     island.append(other)
         notes.fault(
             f"buses.csv row {buses[island[0]]}, column bus",
@@ -95,17 +95,17 @@ def _check_islands(
 
 def path(neighbours: dict[str, dict[str, int]], start: str, end: str) -> list[str]:
     """Return the buses from start to end, both included; empty if no path exists."""
-    before = {start: start}
+    predecessor = {start: start}
     queue = deque([start])
-    while queue and end not in before:
+    while queue and end not in predecessor:
         bus = queue.popleft()
         for other in neighbours[bus]:
-            if other not in before:
-                before[other] = bus
+            if other not in predecessor:
+                predecessor[other] = bus
                 queue.append(other)
-    if end not in before:
+    if end not in predecessor:
         return []
-    found = [end]
-    while found[-1] != start:
-        found.append(before[found[-1]])
-    return found[::-1]
+    route = [end]
+    while route[-1] != start:
+        route.append(predecessor[route[-1]])
+    return route[::-1]

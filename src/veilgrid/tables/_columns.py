@@ -15,14 +15,14 @@ from veilgrid.tables.units import Unit, factor, stem_and_unit, unit_of
 _TEXTS: Final = re.compile(
     "bus|kind|device|source|tier|region|participant|side|payer|payee|scenario|name|phases?|type"
 )
-"""Last words of columns that hold no numbers."""
+"""The last words of the names of text columns."""
 _NO_UNITS: Final = ("", "-", "–")
-"""What stands in a row of units where there is none."""
+"""The placeholders for "no unit" in a row of units."""
 _TIMES: Final = ("interval", "time", "date", "start", "end")
-"""Columns of times, which are handed out as they stand."""
+"""The time columns, whose cells are returned unchanged."""
 _KEYWORDS: Final = ("kind", "tier", "side")
 _SHARES: Final = re.compile("probability|reliability|weight|efficiency|share")
-"""Last words of columns that hold parts of one, which people write in per cent, too."""
+"""The last words of the names of columns that hold fractions, which may also be in per cent."""
 _PRICES: Final = {
     "buy": "price",
     "sell": "price",
@@ -32,11 +32,11 @@ _PRICES: Final = {
     "cost_quadratic": "price by power",
     "peak_price": "price of power",
 }
-"""Kinds of unit of columns in currency/MWh and the like."""
+"""The unit kinds of the price columns."""
 IF_MISSING: Final = {
     "sell": "what feeding in earns; add it, or write sell = 0 under [tariff] in scenario.toml"
 }
-"""What a column is for that people leave out."""
+"""The remedies for columns that users often omit."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,26 +46,26 @@ class Wanted:
     Attributes
     ----------
     required, optional
-        By name. The last word of a name is its unit: ``capacity_kw`` is handed out in kW.
+        The column names. The last word of a name is its unit, so ``capacity_kw`` is returned in kW.
     names
-        Further columns whose names are data: one a bus, device or scenario.
+        Further columns that are named after a bus, a device or a scenario.
     unit
-        In which the cells of ``names`` are handed out, e.g. ``MW``.
+        The unit in which the columns ``names`` are returned, such as ``MW``.
     written
-        Unit by column (``*`` for all of ``names``) in which cells stand unless the file's header or
-        the cell says another than the format has, e.g. ``{"buy": "EUR/kWh"}``.
+        The default unit of the file's cells by column, such as ``{"buy": "EUR/kWh"}``, with ``*``
+        for all of ``names``. It applies unless the header or the cell states a non-standard unit.
     also
-        Other names by column, e.g. ``{"interval": ("time", "timestamp")}``.
+        Aliases by column, such as ``{"interval": ("time", "timestamp")}``.
     hours
-        Length of an interval, which makes average power of energy.
+        The length of an interval, used to convert energy to average power.
     currency
-        That prices must have where they say one.
+        The currency that prices must have if they state one.
     units
-        In which columns are handed out whose names say no unit, e.g. ``{"quantity": "MW"}``.
+        The units of columns whose names contain none, such as ``{"quantity": "MW"}``.
     alike
-        Columns that have one unit, whichever the file uses.
+        Columns that are converted to one common unit, which the file determines.
     texts
-        Further columns whose cells are handed out as they are written.
+        Further columns whose cells are returned unchanged.
     """
 
     required: Sequence[str]
@@ -86,18 +86,18 @@ class Wanted:
         return frozenset(self.names)
 
     def is_text(self, column: str) -> bool:
-        """Whether a column holds names or words."""
+        """Return whether a column holds text."""
         last = column.rpartition("_")[2]
         if column in self.named:
             return False
         return column in _TIMES or column in self.texts or _TEXTS.fullmatch(last) is not None
 
     def is_keyword(self, column: str) -> bool:
-        """Whether a column holds one of a few words, which may stand in any letters."""
+        """Return whether a column holds keywords, which are accepted in any letter case."""
         return column in _KEYWORDS and column not in self.named
 
     def unit_of(self, column: str) -> Unit | None:
-        """Return the unit in which a column is handed out; ``None`` if any will do."""
+        """Return the unit in which a column is returned, or ``None`` if any unit is accepted."""
         if column in self.named or column in self.units:
             return unit_of(self.units.get(column, self.unit))
         if column in _PRICES:
@@ -109,7 +109,7 @@ class Wanted:
         return unit_of(last) if "_" in column and len(last) > 1 and last != "min" else None
 
     def written_unit_of(self, column: str) -> Unit | None:
-        """Return the unit that the caller says a column is written in."""
+        """Return the default unit of a column's cells in the file."""
         common = self.written.get("*", "") if column in self.named else ""
         return unit_of(self.written.get(column, common))
 
@@ -119,18 +119,18 @@ class Wanted:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class HeaderMatch:
     """A known column that a header cell may refer to.
 
     Attributes
     ----------
     column
-        The caller's name for it; empty if nobody knows the column.
+        The column's name in the schema, or empty if it is unknown.
     unit
-        That the header says, if it does.
+        The unit in the header, if there is one.
     kind
-        How the names agree, best first: exactly, but for case and signs, but for the unit; and
-        where a unit should be and is not.
+        The quality of the match, best first: exact, equal except for case and punctuation, equal
+        except for the unit, or lacking a required unit.
     """
 
     column: str
@@ -145,13 +145,13 @@ class Column:
     Attributes
     ----------
     position
-        In the file, from 0.
+        The zero-based position in the file.
     name
-        The caller's name for it, or what the file says if nobody knows the column.
+        The column's name in the schema, or its header if it is unknown.
     unit
-        In which its cells stand; ``None`` for that of the format.
+        The unit of its cells, or ``None`` for the standard unit.
     is_known
-        Whether the caller wants it.
+        True if the column is in the schema.
     """
 
     position: int
@@ -164,68 +164,70 @@ EXACT, FOLDED, OTHER_UNIT, NO_UNIT = range(4)
 
 
 class Finder:
-    """Finds the columns that a caller wants among the cells of a header."""
+    """A matcher that locates the columns of a schema among the cells of a header."""
 
-    def __init__(self, wanted: Wanted) -> None:
-        self.wanted = wanted
-        self.names = {name: name for name in wanted.known()}
-        for column, others in wanted.also.items():
+    def __init__(self, schema: Wanted) -> None:
+        self.wanted = schema
+        self.names = {name: name for name in schema.known()}
+        for column, others in schema.also.items():
             self.names |= {other: column for other in others if other not in self.names}
         self.folded: dict[str, set[str]] = {}
         self.stems: dict[str, set[str]] = {}
         for name, column in self.names.items():
             self.folded.setdefault(folded(name), set()).add(column)
-            if column not in wanted.named and wanted.unit_of(column) is not None:
+            if column not in schema.named and schema.unit_of(column) is not None:
                 stem, unit = stem_and_unit(name)
                 if unit is not None:
                     self.stems.setdefault(folded(stem), set()).add(column)
 
-    def places(self, cell: str) -> list[Place]:
+    def places(self, cell: str) -> list[HeaderMatch]:
         """Return the known columns that match a header cell best."""
         if cell in self.names:
-            return [Place(self.names[cell])]
+            return [HeaderMatch(self.names[cell])]
         stem, unit = stem_and_unit(cell)
         short = folded(stem)
         if unit is not None:
-            named = self.folded.get(short, set()) | self.stems.get(short, set())
-            found = [
-                Place(one, unit, FOLDED if folded(cell) == folded(one) else OTHER_UNIT)
-                for one in named
-                if self._has_unit(one, unit, short)
+            candidates = self.folded.get(short, set()) | self.stems.get(short, set())
+            matches = [
+                HeaderMatch(column, unit, FOLDED if folded(cell) == folded(column) else OTHER_UNIT)
+                for column in candidates
+                if self._has_unit(column, unit, short)
             ]
-            if found:
-                return found
+            if matches:
+                return matches
         short = folded(cell)
-        for spelling in (short, *_restated(cell)):
+        for spelling in (short, *_names_with_unit(cell)):
             if spelling in self.folded:
-                return [Place(column, None, FOLDED) for column in self.folded[spelling]]
-        return [Place(column, None, NO_UNIT) for column in self.stems.get(short, ())]
+                return [HeaderMatch(column, None, FOLDED) for column in self.folded[spelling]]
+        return [HeaderMatch(column, None, NO_UNIT) for column in self.stems.get(short, ())]
 
     def _has_unit(self, column: str, unit: Unit, stem: str) -> bool:
         """Return whether a column accepts a unit that does not contradict its own name."""
-        own, said = self.wanted.unit_of(column), stem_and_unit(column)[1]
-        if self.wanted.is_text(column) or (stem == folded(column) and said not in (None, unit)):
+        target_unit, name_unit = self.wanted.unit_of(column), stem_and_unit(column)[1]
+        if self.wanted.is_text(column) or (
+            stem == folded(column) and name_unit not in (None, unit)
+        ):
             return False
-        return own is None or factor(unit, own, self.wanted.hours) is not None
+        return target_unit is None or factor(unit, target_unit, self.wanted.hours) is not None
 
     def header_row(self, rows: Sequence[Line]) -> tuple[int, tuple[int, int]]:
-        """Return which row is the header, and how many required and known columns it has."""
+        """Return the index of the header row, and its numbers of required and known columns."""
         best, counts = 0, (0, 0)
         for at, (_, cells) in enumerate(rows[:HEAD_ROWS]):
-            found = {place.column for cell in cells if cell for place in self.places(cell)}
-            required = sum(column in found for column in self.wanted.required)
-            own = required, len(found)
-            # A comment may name columns, too: the header is then the row below it.
-            if own > counts or (own == counts > (0, 0) and rows[best][1][0].startswith("#")):
-                best, counts = at, own
+            columns = {place.column for cell in cells if cell for place in self.places(cell)}
+            required = sum(column in columns for column in self.wanted.required)
+            score = required, len(columns)
+            # A comment may also name columns, in which case the header is the row below it.
+            if score > counts or (score == counts > (0, 0) and rows[best][1][0].startswith("#")):
+                best, counts = at, score
             filled = len(cells) - cells.count("")
-            is_whole = required == len(self.wanted.required) and 2 * len(found) > filled
-            if is_whole and not cells[0].startswith("#"):
+            is_complete = required == len(self.wanted.required) and 2 * len(columns) > filled
+            if is_complete and not cells[0].startswith("#"):
                 break
         return best, counts
 
     def units_below(self, header: Sequence[str], below: Sequence[str]) -> Sequence[str]:
-        """Return the row below a header if it holds units where numbers should be, else nothing."""
+        """Return the row below the header if it is a row of units, and an empty list otherwise."""
         numbers: list[str] = []
         names: list[str] = []
         for name, cell in zip(header, below, strict=False):
@@ -245,49 +247,53 @@ class Finder:
         body: Sequence[Line],
         notes: Notes,
     ) -> list[Column] | None:
-        """Name the columns of a table; ``None`` if that is not possible, which is noted.
+        """Identify the columns of a table, or report the errors and return ``None``.
 
-        ``here`` is file and row of the ``header``; ``units`` is the row of units below it, if any.
+        ``here`` is the file and row of the ``header``, and ``units`` is the row of units, if any.
         """
-        before = len(notes.findings)
-        found: dict[int, Column] = {}
+        error_count = len(notes.findings)
+        columns: dict[int, Column] = {}
         unitless: dict[str, str] = {}
-        for column, (at, place) in self._claims(here, header, notes).items():
+        for column, (at, place) in self._match_header(here, header, notes).items():
             below = units[at].strip("[]()") if at < len(units) else ""
             unit = self._unit(f"{here}, column {header[at]}", column, place, below, notes)
             if place.kind == NO_UNIT and unit is None:
                 unitless[column] = header[at]
                 continue
-            found[at] = Column(at, column, unit, is_known=True)
+            columns[at] = Column(at, column, unit, is_known=True)
             if folded(stem_and_unit(header[at])[0]) not in folded(column):
                 notes.remark(f"{here}, column {header[at]}", f"is read as {column}")
-        found |= {
-            at: Column(at, cell) for at, cell in enumerate(header) if cell and at not in found
+        columns |= {
+            at: Column(at, cell) for at, cell in enumerate(header) if cell and at not in columns
         }
-        is_complete = self._check_missing(here, found, unitless, notes)
+        is_complete = self._check_missing(here, columns, unitless, notes)
         _check_nameless(here, header, body, is_complete, notes)
-        return [found[at] for at in sorted(found)] if len(notes.findings) == before else None
+        return (
+            [columns[at] for at in sorted(columns)] if len(notes.findings) == error_count else None
+        )
 
-    def _unit(self, here: str, column: str, place: Place, below: str, notes: Notes) -> Unit | None:
-        """Return the unit of a column's cells, as the header, the row below or the caller says."""
-        own = None if column in self.wanted.named else stem_and_unit(column)[1]
-        said = place.unit or (None if place.kind == NO_UNIT else own)
-        under = unit_of(below)
-        if under and said and under != said:
+    def _unit(
+        self, here: str, column: str, place: HeaderMatch, below: str, notes: Notes
+    ) -> Unit | None:
+        """Return the unit of a column's cells from the header, the row of units or the schema."""
+        name_unit = None if column in self.wanted.named else stem_and_unit(column)[1]
+        header_unit = place.unit or (None if place.kind == NO_UNIT else name_unit)
+        row_unit = unit_of(below)
+        if row_unit and header_unit and row_unit != header_unit:
             problem = f"has one unit in its name and {below} below"
             notes.fault(here, problem, "correct one of the two")
             return None
-        written = self.wanted.written_unit_of(column) if place.unit in (None, own) else None
-        unit, wanted = under or written or place.unit, self.wanted.unit_of(column)
-        if unit and wanted and factor(unit, wanted, self.wanted.hours) is None:
+        written = self.wanted.written_unit_of(column) if place.unit in (None, name_unit) else None
+        unit, target_unit = row_unit or written or place.unit, self.wanted.unit_of(column)
+        if unit and target_unit and factor(unit, target_unit, self.wanted.hours) is None:
             notes.fault(here, f"is in a unit that {column} cannot have", "correct the unit")
         return unit
 
-    def _claims(
+    def _match_header(
         self, here: str, header: Sequence[str], notes: Notes
-    ) -> dict[str, tuple[int, Place]]:
-        """Return for each wanted column the cell that names it best."""
-        claims: dict[str, list[tuple[int, Place]]] = {}
+    ) -> dict[str, tuple[int, HeaderMatch]]:
+        """Return the best matching header cell for each column of the schema."""
+        claims: dict[str, list[tuple[int, HeaderMatch]]] = {}
         exact = {self.names[cell] for cell in header if cell in self.names}
         for at, cell in enumerate(header):
             places = self.places(cell) if cell else []
@@ -298,36 +304,37 @@ class Finder:
                 notes.fault(f"{here}, column {cell}", f"may be {names}", "write one of these names")
                 continue
             for place in places:
-                # A column of the format in two spellings is there twice; a name is itself only.
+                # Two spellings of a standard column are duplicates, but an exact member name
+                # excludes others.
                 if place.kind == EXACT or not {place.column} & exact & set(self.wanted.names):
                     claims.setdefault(place.column, []).append((at, place))
-        for column, found in claims.items():
-            kind = max(FOLDED, min(place.kind for _, place in found))
-            found[:] = [one for one in found if one[1].kind <= kind]
-            if len(found) > 1:
-                spelt = {header[at] for at, _ in found}
+        for column, candidates in claims.items():
+            kind = max(FOLDED, min(place.kind for _, place in candidates))
+            candidates[:] = [candidate for candidate in candidates if candidate[1].kind <= kind]
+            if len(candidates) > 1:
+                spelt = {header[at] for at, _ in candidates}
                 listed = f": {' and '.join(sorted(spelt))}" if len(spelt) > 1 else ""
                 problem = f"is listed more than once{listed}"
                 notes.fault(f"{here}, column {column}", problem, "keep one of them")
-        return {column: found[0] for column, found in claims.items()}
+        return {column: candidates[0] for column, candidates in claims.items()}
 
     def _check_missing(
-        self, here: str, found: Mapping[int, Column], unitless: Mapping[str, str], notes: Notes
+        self, here: str, columns: Mapping[int, Column], unitless: Mapping[str, str], notes: Notes
     ) -> bool:
-        """Note required columns that are not there; return whether all are."""
-        present = {column.name for column in found.values() if column.is_known}
-        strangers = [column.name for column in found.values() if not column.is_known]
+        """Report missing required columns, and return whether all are present."""
+        present = {column.name for column in columns.values() if column.is_known}
+        unknown = [column.name for column in columns.values() if not column.is_known]
         missing = [name for name in self.wanted.required if name not in present]
         if len(missing) > 2 and not present and not unitless:
-            problem = f"has none of the columns {', '.join(missing)}: {shown(' '.join(strangers))}"
+            problem = f"has none of the columns {', '.join(missing)}: {shown(' '.join(unknown))}"
             notes.fault(here, problem, "is this the right file?")
             return False
         for name in missing:
-            advice = meant(name, strangers).replace("did you mean", "is it written as column")
+            advice = meant(name, unknown).replace("did you mean", "is it written as column")
             advice = advice or IF_MISSING.get(name, "")
             if name in unitless:
                 advice = f"column {unitless[name]} says no unit: write {name}"
-            for other in strangers:
+            for other in unknown:
                 stem, unit = stem_and_unit(other)
                 if unit and folded(stem) in (folded(name), folded(stem_and_unit(name)[0])):
                     advice = f"column {other} is in a unit that {name} cannot have"
@@ -335,7 +342,7 @@ class Finder:
         return not missing
 
 
-def _restated(cell: str) -> list[str]:
+def _names_with_unit(cell: str) -> list[str]:
     """Return the folded names that a header can mean if its unit is part of the column's name.
 
     ``r (Ohm/km)`` and ``r_ohm_per_km (Ohm/km)`` both mean ``r_ohm_per_km``.

@@ -1,7 +1,7 @@
 """Parse numbers as people and spreadsheets write them, such as 1.234,5 or 1,234.5 kW.
 
-One mark may be a decimal mark or stand between thousands: ``1.250`` is 1.25 or 1250. Each number
-is therefore read both ways, and what has only one reading tells how the others are meant.
+A single mark may be a decimal mark or a thousands separator, so ``1.250`` is 1.25 or 1250. Each
+number is therefore parsed both ways, and the unambiguous ones determine how to read the others.
 """
 
 import re
@@ -34,9 +34,10 @@ class Numeral:
     Attributes
     ----------
     with_point, with_comma
-        What it is if decimals are written with a point, and with a comma; empty if it cannot be.
+        The number if the decimal mark is a point, and if it is a comma. An impossible reading is
+        empty.
     unit
-        That stands beside it.
+        The unit that is written in the cell.
     """
 
     with_point: str
@@ -45,33 +46,35 @@ class Numeral:
 
 
 def is_canonical(text: str) -> bool:
-    """Whether a text is a number with a decimal point that cannot be read otherwise."""
+    """Return whether a text is an unambiguous number with a decimal point."""
     return _CANONICAL.fullmatch(text) is not None
 
 
 def numeral_of(text: str) -> Numeral | None:
-    """Read a number that may have thousands marks, a sign behind or brackets, and a unit."""
+    """Parse a number with optional thousands separators, trailing sign, brackets and unit."""
     text = text.translate(_PLAIN)
     in_brackets = re.fullmatch(r"\((.*\d.*)\)", text)
-    found = _WRITTEN.fullmatch(in_brackets[1].strip() if in_brackets else text)
-    if found is None:
+    match = _WRITTEN.fullmatch(in_brackets[1].strip() if in_brackets else text)
+    if match is None:
         return None
-    beside = found["front"] + found["inner"] + (found["unit"] or "").strip()
-    unit = unit_of(beside) if beside else None
-    signs = (found["sign"] == "-") + bool(found["minus"]) + bool(in_brackets)
-    if (beside and unit is None) or signs > 1:
+    unit_text = match["front"] + match["inner"] + (match["unit"] or "").strip()
+    unit = unit_of(unit_text) if unit_text else None
+    signs = (match["sign"] == "-") + bool(match["minus"]) + bool(in_brackets)
+    if (unit_text and unit is None) or signs > 1:
         return None
-    sign, exponent = "-" * signs, found["exponent"] or ""
+    sign, exponent = "-" * signs, match["exponent"] or ""
     point, comma = (
-        one and f"{sign}{one}{exponent}"
-        for one in (_reading(rule, found["body"].rstrip()) for rule in (_WITH_POINT, _WITH_COMMA))
+        digits and f"{sign}{digits}{exponent}"
+        for digits in (
+            _reading(rule, match["body"].rstrip()) for rule in (_WITH_POINT, _WITH_COMMA)
+        )
     )
     return Numeral(point, comma, unit) if point or comma else None
 
 
 def _reading(rule: re.Pattern[str], body: str) -> str:
-    found = rule.fullmatch(body)
-    if found is None:
+    match = rule.fullmatch(body)
+    if match is None:
         return ""
-    whole = re.sub(r"\D", "", found["whole"] or "")
-    return f"{whole or '0'}.{found['decimals']}" if found["decimals"] else whole
+    whole = re.sub(r"\D", "", match["whole"] or "")
+    return f"{whole or '0'}.{match['decimals']}" if match["decimals"] else whole

@@ -158,22 +158,28 @@ def _scan_ods(archive: zipfile.ZipFile) -> dict[str, SheetDetails]:
 def _scan_ods_row(row: Element, lines: range, details: SheetDetails) -> None:
     columns = range(0)
     for cell in row:
-        given = _attributes(cell)
-        columns = range(columns.stop, columns.stop + int(given.get("number-columns-repeated", 1)))
-        if "value-type" not in given and "formula" not in given:
+        attributes = _attributes(cell)
+        columns = range(
+            columns.stop, columns.stop + int(attributes.get("number-columns-repeated", 1))
+        )
+        if "value-type" not in attributes and "formula" not in attributes:
             continue
         details.height, details.width = lines.stop - 1, max(details.width, columns.stop)
-        down, across = (int(given.get(f"number-{side}-spanned", 1)) for side in ("rows", "columns"))
+        down, across = (
+            int(attributes.get(f"number-{side}-spanned", 1)) for side in ("rows", "columns")
+        )
         if down > 1 or across > 1:
             details.merged.append(
                 (range(lines[0], lines[0] + down), range(columns[0], columns[0] + across))
             )
         text, shown = "", "".join(cell.itertext()).strip()
-        if "error" in given.values() or ("formula" in given and shown.startswith(("#", "Err:"))):
+        if "error" in attributes.values() or (
+            "formula" in attributes and shown.startswith(("#", "Err:"))
+        ):
             text = shown or "#VALUE!"
-        elif "value-type" not in given and not len(cell):
+        elif "value-type" not in attributes and not len(cell):
             text = NOT_COMPUTED
-        elif given.get("value-type") == "percentage":
-            text = _as_percent(given["value"], 100)
+        elif attributes.get("value-type") == "percentage":
+            text = _as_percent(attributes["value"], 100)
         if text and details.height * details.width <= CELLS_MAX:
             details.texts |= {(line, column): text for line in lines for column in columns}

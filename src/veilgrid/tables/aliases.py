@@ -20,7 +20,7 @@ DEVICE_WORDS: Final = {
     "generator": ("genset", "diesel", "diesel generator", "chp", "bhkw"),
     "inverter": ("wechselrichter",),
 }
-"""What people call kinds of devices."""
+"""Common synonyms of the kinds of devices."""
 BUS_WORDS: Final = {
     "slack": ("substation", "grid", "external grid", "ext grid", "source", "umspannwerk"),
     "customer": (
@@ -29,11 +29,11 @@ BUS_WORDS: Final = {
     ),
     "junction": ("node", "knoten"),
 }
-"""What people call kinds of buses."""
+"""Common synonyms of the kinds of buses."""
 _NUMBER: Final = re.compile(r"0*(\d+)(\.0)?")
 
 
-def take_spellings(
+def normalise_spellings(
     table: Table,
     column: str,
     known: Iterable[str],
@@ -42,24 +42,29 @@ def take_spellings(
 ) -> None:
     """Replace the cells of a column by the known names that they mean, with a warning.
 
-    A cell means a name if it differs in letter case, spaces and hyphens only, or in what programs
-    do to numbers (``7.0`` for ``007``), or is one of its ``words``, and no other name is like it.
+    A cell matches a name if it differs only in letter case, spaces and hyphens, or in number
+    formatting (``7.0`` for ``007``), or if it is one of the name's ``words``. The match must be
+    unique.
     """
     names = list(known)
-    odd = {row.cells[column] for row in table.rows}.difference(names, [""])
-    if not odd:
+    unknown = {row.cells[column] for row in table.rows}.difference(names, [""])
+    if not unknown:
         return
-    like: dict[str, set[str]] = {}
+    names_by_key: dict[str, set[str]] = {}
     for name in names:
-        for word in (name, *(words or {}).get(name, ())):
-            like.setdefault(_core(word), set()).add(name)
-    new = {text: min(like[_core(text)]) for text in odd if len(like.get(_core(text), ())) == 1}
-    if new:
-        table.rows[0].cells.respell(column, new)
-        told = several(f"{shown(text)} as {name}" for text, name in sorted(new.items()))
-        notes.remark(f"{table.file} column {column}", f"is read with {told}")
+        for spelling in (name, *(words or {}).get(name, ())):
+            names_by_key.setdefault(_match_key(spelling), set()).add(name)
+    replacements = {
+        text: min(names_by_key[_match_key(text)])
+        for text in unknown
+        if len(names_by_key.get(_match_key(text), ())) == 1
+    }
+    if replacements:
+        table.rows[0].cells.respell(column, replacements)
+        summary = several(f"{shown(text)} as {name}" for text, name in sorted(replacements.items()))
+        notes.remark(f"{table.file} column {column}", f"is read with {summary}")
 
 
-def _core(name: str) -> str:
+def _match_key(name: str) -> str:
     number = _NUMBER.fullmatch(name)
     return number[1] if number else folded(name)

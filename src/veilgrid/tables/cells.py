@@ -20,7 +20,7 @@ HEADER_MAX: Final = 100_000
 HEAD_ROWS: Final = 60
 """The header is searched for in this many rows."""
 UNPACKED_MAX: Final = 256 * 2**20
-"""Bytes to which a compressed file or workbook may unpack, so that it cannot fill the memory."""
+"""The largest unpacked size of a compressed file or workbook, in bytes, to bound memory use."""
 UNPACKED_ROWS_MAX: Final = 5_000_000
 UNPACKED_CELLS_MAX: Final = 50_000_000
 TOO_LARGE: Final = f"unpacks to more than {UNPACKED_MAX >> 20} MB"
@@ -38,12 +38,12 @@ Counts = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class Sheet:
-    """Rows that have anything in them, each with its number in the file, from 1.
+    """The non-empty rows of a table, each with its one-based row number in the file.
 
     Attributes
     ----------
     separator
-        Between cells; empty in a workbook.
+        The cell separator, which is empty for a workbook.
     """
 
     name: str
@@ -71,7 +71,7 @@ def unescape_formula(text: str) -> str:
     return text[2:-1] if text.startswith('="') and text.endswith('"') else text
 
 
-def unpacked(file: str, data: bytes, notes: Notes) -> bytes | None:
+def decompress(file: str, data: bytes, notes: Notes) -> bytes | None:
     """Return the contents of a file that may be compressed with gzip."""
     if not data.startswith(b"\x1f\x8b"):
         return data
@@ -126,36 +126,36 @@ def _lines(text: str) -> Iterator[str]:
 
 
 def sheet_of(file: str, text: str, separator: str, notes: Notes) -> Sheet | None:
-    """Read all rows of a text; ``None`` if a quote is never closed or the like, which is noted."""
-    before = len(notes.findings)
+    """Split a text into rows, or report a syntax error and return ``None``."""
+    error_count = len(notes.findings)
     rows = list(_rows(file, text, separator or ",", notes, is_strict=bool(separator)))
-    return Sheet("", separator, rows) if len(notes.findings) == before else None
+    return Sheet("", separator, rows) if len(notes.findings) == error_count else None
 
 
 def _rows(
     file: str, text: str, separator: str, notes: Notes, *, is_strict: bool = True
 ) -> Iterator[Line]:
     lines = csv.reader(_lines(text), delimiter=separator, strict=is_strict)
-    known, before = PlainCells(), 0
+    cache, previous_line = PlainCells(), 0
     while True:
-        first = before + 1
+        first = previous_line + 1
         try:
             cells = next(lines)
         except StopIteration:
             return
         except csv.Error as error:
-            notes.fault(f"{file} row {first}", *_why(str(error)))
+            notes.fault(f"{file} row {first}", *_explain_csv_error(str(error)))
             return
-        before = lines.line_num
-        if before > first and _takes_rows_in(cells, separator):
-            notes.fault(f"{file} row {first}", *_why("unexpected end of data"))
+        previous_line = lines.line_num
+        if previous_line > first and _swallows_rows(cells, separator):
+            notes.fault(f"{file} row {first}", *_explain_csv_error("unexpected end of data"))
             return
-        found = [known[cell] for cell in cells]
-        if any(found):
-            yield first, found
+        normalised = [cache[cell] for cell in cells]
+        if any(normalised):
+            yield first, normalised
 
 
-def _why(error: str) -> tuple[str, str]:
+def _explain_csv_error(error: str) -> tuple[str, str]:
     """Translate an error of the CSV parser into a problem and its remedy."""
     if "field limit" in error:
         return "has a cell of more than 100,000 characters", "is this a table?"
@@ -164,8 +164,8 @@ def _why(error: str) -> tuple[str, str]:
     return "has a quote in the middle of a cell", 'write "" for a quote in a text'
 
 
-def _takes_rows_in(cells: Sequence[str], separator: str) -> bool:
-    """Whether a cell with line breaks holds what looks like further rows."""
+def _swallows_rows(cells: Sequence[str], separator: str) -> bool:
+    """Return whether a multi-line cell appears to have swallowed the following rows."""
     return len(cells) > 1 and any(
         line.count(separator) >= len(cells) - 1 for cell in cells for line in cell.splitlines()[1:]
     )

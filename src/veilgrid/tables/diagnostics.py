@@ -29,23 +29,24 @@ class Notes:
 def told_once(findings: Iterable[Finding]) -> list[Finding]:
     """Merge errors that repeat within a column into one that lists the further rows.
 
-    They may differ in row and value. A few are told one by one; the order stays.
+    Errors are merged if they differ only in row and value. Small groups are listed individually,
+    and the order is preserved.
     """
     groups: dict[tuple[str, str, str], list[Finding]] = {}
-    for one in dict.fromkeys(findings):
-        where = re.sub(r" row \d+", " row", one.where)
-        problem = re.sub(r"'[^']*'|\"[^\"]*\"|-?\d[\d.e+-]*", "#", one.problem)
-        groups.setdefault((where, problem, one.advice), []).append(one)
-    told = []
+    for finding in dict.fromkeys(findings):
+        where = re.sub(r" row \d+", " row", finding.where)
+        problem = re.sub(r"'[^']*'|\"[^\"]*\"|-?\d[\d.e+-]*", "#", finding.problem)
+        groups.setdefault((where, problem, finding.advice), []).append(finding)
+    merged = []
     for group in groups.values():
         first, *others = group
-        rows = [row[1] for one in others if (row := re.search(r" row (\d+)", one.where))]
+        rows = [row[1] for other in others if (row := re.search(r" row (\d+)", other.where))]
         if len(group) < REPEATS_FROM or not rows:
-            told += group
+            merged += group
             continue
         problem = f"{first.problem}{likewise(len(others))}: {several(rows)}"
-        told.append(Finding(first.where, problem, first.advice))
-    return told
+        merged.append(Finding(first.where, problem, first.advice))
+    return merged
 
 
 def several(names: Iterable[object]) -> str:
@@ -64,7 +65,7 @@ def likewise(count: int, where: str = "") -> str:
 
 def meant(name: str, known: Iterable[str]) -> str:
     """Suggest the known name that is closest to ``name``; empty if none is close."""
-    lowered = {word.lower(): word for word in known}
+    lowered = {candidate.lower(): candidate for candidate in known}
     close = difflib.get_close_matches(name.lower(), list(lowered), n=1, cutoff=0.7)
     return f"did you mean {lowered[close[0]]}?" if close else ""
 

@@ -34,30 +34,34 @@ _INVISIBLE: Final = str.maketrans(dict.fromkeys("\u200b\u2060\ufeff\u00ad"))
 _OTHER_CODE_PAGE: Final = re.compile(
     r"[^\x00-\x7f’‘“”–—…€]{3}|[^\W\d_][\u00a1-\u00b6\u00b8-\u00bf\u00d7\u00f7]+[^\W\d_]"
 )
-"""What Western words never have: three letters with accents in a row, a sign between letters."""
+"""Patterns that Western European words lack: three accented letters in a row, or a symbol between
+letters.
+"""
 
 
-def decoded(file: str, data: bytes, notes: Notes) -> str | None:
+def decode_text(file: str, data: bytes, notes: Notes) -> str | None:
     """Return the text of a file, or report that it is binary or in an unknown encoding.
 
-    UTF-8 and UTF-16 are told from each other by their marks and zeros; what is neither counts as
-    Windows-1252, the code page of Western Europe, if its words can be that, with a remark.
+    UTF-8 and UTF-16 are distinguished by byte-order marks and zero bytes. Any other file is read as
+    Windows-1252 with a warning, provided that its words are plausible in that code page.
     """
     for head, kind in _KINDS.items():
         if data.startswith(head):
             notes.fault(file, f"is no text but {kind}", SAVE_AS_TEXT)
             return None
-    encoding = next((name for mark, name in _MARKS if data.startswith(mark)), _unmarked(data))
+    encoding = next(
+        (name for mark, name in _MARKS if data.startswith(mark)), _detect_without_bom(data)
+    )
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
         line = data[: error.start].count(b"\n") + 1
-        western = _western(data) if encoding == "utf-8" else "is not UTF-8 text"
+        western = _decode_windows_1252(data) if encoding == "utf-8" else "is not UTF-8 text"
         if isinstance(western, str):
             notes.fault(f"{file} row {line}", western, SAVE_AS_TEXT)
             return None
-        text, word = western
-        problem = f"is read as Windows-1252 text, {shown(word)} for example"
+        text, sample = western
+        problem = f"is read as Windows-1252 text, {shown(sample)} for example"
         notes.remark(f"{file} row {line}", problem, f"if that is not the word, {SAVE_AS_TEXT}")
     if "\0" in text:
         notes.fault(file, "holds NUL characters: it is not UTF-8 text", SAVE_AS_TEXT)
@@ -68,7 +72,7 @@ def decoded(file: str, data: bytes, notes: Notes) -> str | None:
     return text
 
 
-def _unmarked(data: bytes) -> str:
+def _detect_without_bom(data: bytes) -> str:
     """Detect UTF-16 without a byte-order mark by its zero bytes."""
     head = data[:400]
     if len(head) >= 4 and len(data) % 2 == 0:
@@ -81,16 +85,18 @@ def _unmarked(data: bytes) -> str:
     return "utf-8"
 
 
-def _western(data: bytes) -> tuple[str, str] | str:
+def _decode_windows_1252(data: bytes) -> tuple[str, str] | str:
     """Decode Windows-1252 and return the text with a sample word, or the reason for failure."""
     if re.search(rb"[A-Za-z][\xc3-\xc5][\x80-\xbf]([A-Za-z,;\s]|$)", data):
         return "is not UTF-8 text, other rows are"
     text = data.decode("cp1252", errors="replace")
-    has_signs = any(letter < " " and letter not in "\t\r\n\f" for letter in text[:10_000])
-    if "\ufffd" in text or has_signs or _OTHER_CODE_PAGE.search(text):
+    has_control_characters = any(
+        letter < " " and letter not in "\t\r\n\f" for letter in text[:10_000]
+    )
+    if "\ufffd" in text or has_control_characters or _OTHER_CODE_PAGE.search(text):
         return "is not UTF-8 text, and its code page cannot be told"
-    found = re.search(r"[^\s,;\t|\"]*[^\x00-\x7f][^\s,;\t|\"]*", text)
-    return text, found[0] if found else ""
+    match = re.search(r"[^\s,;\t|\"]*[^\x00-\x7f][^\s,;\t|\"]*", text)
+    return text, match[0] if match else ""
 
 
 def plain(text: str) -> str:
@@ -100,18 +106,18 @@ def plain(text: str) -> str:
     return " ".join(text.split())
 
 
-@lru_cache(maxsize=1 << 12)  # Headers are looked at once for each separator and file.
+@lru_cache(maxsize=1 << 12)  # Headers are examined once per separator and file.
 def folded(text: str) -> str:
     """Return a key for comparing spellings of a name: its letters and digits in lower case.
 
     Numbers stay apart: ``home 1-2`` is not ``home 12``.
     """
-    wide = unicodedata.normalize("NFKC", text).casefold()
-    joined = re.sub(r"(?<=\d)[\W_]+(?=\d)", "\0", wide)
+    normalised = unicodedata.normalize("NFKC", text).casefold()
+    joined = re.sub(r"(?<=\d)[\W_]+(?=\d)", "\0", normalised)
     return re.sub(r"[^\w%‰€$£\0]|_", "", joined)
 
 
 def keyword(text: str) -> str:
     """Return a word as the format writes it: ``EV charger`` is ``ev_charger``."""
-    wide = unicodedata.normalize("NFKC", text).casefold()
-    return re.sub(r"[\W_]+", "_", wide).strip("_")
+    normalised = unicodedata.normalize("NFKC", text).casefold()
+    return re.sub(r"[\W_]+", "_", normalised).strip("_")

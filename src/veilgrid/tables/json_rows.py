@@ -51,8 +51,8 @@ def sheet_of_json(file: str, text: str, notes: Notes) -> Sheet | None:
         notes.remark(file, f"has further lists that are not read: {several(unused)}")
     records = [
         record | ({"path": path} if len(used) > 1 else {})
-        for path, own in used.items()
-        for record in own
+        for path, series_records in used.items()
+        for record in series_records
     ]
     header = list(dict.fromkeys(key for record in records for key in record))
     if len(header) > _COLUMNS_MAX:
@@ -78,8 +78,8 @@ def _find_series(value: Any, path: str, depth: int) -> Iterator[tuple[str, _Reco
         yield path, [unit | record for record in records]
         return
     for key, inner in value.items():
-        for name, found in _find_series(inner, f"{path}.{key}".lstrip("."), depth + 1):
-            yield name, [unit | record for record in found] if unit else found
+        for name, nested_records in _find_series(inner, f"{path}.{key}".lstrip("."), depth + 1):
+            yield name, [unit | record for record in nested_records] if unit else nested_records
 
 
 def _is_record(item: Any) -> bool:

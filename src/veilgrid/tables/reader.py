@@ -19,20 +19,28 @@ import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.tables._columns import Column, Finder, Wanted
-from veilgrid.tables._normalise import Numbers, Unclear, canonical
+from veilgrid.tables._normalise import InvalidCell, Numbers, normalise_numbers
 from veilgrid.tables._numerals import numeral_of
 from veilgrid.tables.cells import (
     HEADER_MAX,
     SPREADSHEET_ERROR,
     Line,
     Sheet,
+    decompress,
     escape_formula,
     separator_of,
     sheet_of,
-    unpacked,
 )
-from veilgrid.tables.diagnostics import NAMED_MAX, Notes, likewise, meant, several, shown, told_once
-from veilgrid.tables.encoding import decoded, folded, keyword, plain
+from veilgrid.tables.diagnostics import (
+    NAMED_MAX,
+    Notes,
+    likewise,
+    meant,
+    several,
+    shown,
+    told_once,
+)
+from veilgrid.tables.encoding import decode_text, folded, keyword, plain
 from veilgrid.tables.json_rows import is_json, sheet_of_json
 from veilgrid.tables.units import Unit, in_kilo, is_kilo, stem_and_unit
 from veilgrid.tables.workbook import is_workbook, sheets_of
@@ -47,7 +55,7 @@ __all__ = [
     "Wanted",
     "check_strangers",
     "csv_text",
-    "decoded",
+    "decode_text",
     "figure",
     "likewise",
     "meant",
@@ -67,7 +75,7 @@ TOTALS = re.compile(
     r"mittelwert|durchschnitt|[\u03a3\u2211])\W*",
     re.IGNORECASE,
 )
-"""What rows of totals are called."""
+"""The labels of rows that hold totals."""
 
 
 class Cells(Mapping[str, str]):
@@ -79,19 +87,22 @@ class Cells(Mapping[str, str]):
         self._texts, self._columns = texts, columns
 
     def __getitem__(self, column: str) -> str:
-        """Return a cell in the form of the format."""
+        """Return a cell in its canonical form."""
         at, new = self._columns[column]
         text = self._texts[at]
         return new.get(text, text)
 
     def written(self, column: str) -> str:
-        """Return a cell as it stands in the file, for people who look for it there."""
+        """Return a cell as it is written in the file, for use in messages."""
         return self._texts[self._columns[column][0]]
 
     def respell(self, column: str, new: Mapping[str, str]) -> None:
         """Replace the given texts of a column in all rows of the table."""
-        own = self._columns[column][1]
-        own |= {**new, **{text: new[now] for text, now in own.items() if now in new}}
+        replacements = self._columns[column][1]
+        replacements |= {
+            **new,
+            **{text: new[now] for text, now in replacements.items() if now in new},
+        }
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._columns)
@@ -115,17 +126,17 @@ class Table:
     Attributes
     ----------
     header
-        Names of the format where the file means them, else what the file says.
+        The standard names of recognised columns, and the original headers of the others.
     rows
-        Those of data; what does not fit the header is left out and noted.
+        The data rows. Rows that do not fit the header are omitted and reported.
     head
         Number of the header's row.
     units
-        Of columns of numbers, where the format or the file says one.
+        The units of the numeric columns, where the format or the file defines one.
     in_kilo
-        Columns that the file has in kW, kWh or the like: so they are named to people.
+        The columns that the file gives in kW, kWh or similar. Messages use these units.
     energies
-        Columns that the file gives as energy per row and that are handed out as power.
+        The columns that the file gives as energy per row and that are returned as power.
     labels
         The file's own header of columns that were renamed, for use in messages.
     """
@@ -143,8 +154,8 @@ class Table:
         """Return the numbers of a column, (row,); NaN where a cell holds none."""
         texts = [row.cells[column] for row in self.rows]
         known = {text: number(text)[0] for text in set(texts)}
-        found = np.array([known[text] for text in texts], dtype=np.float64)
-        return np.where(np.isfinite(found), found, np.nan)
+        values = np.array([known[text] for text in texts], dtype=np.float64)
+        return np.where(np.isfinite(values), values, np.nan)
 
     def at(self, line: int, column: str) -> str:
         """Return the location of a cell for a message."""
@@ -162,14 +173,15 @@ def read_table(
 ) -> Table | None:
     """Read a table; ``None`` if not even the header is usable.
 
-    ``required`` and ``optional`` name the columns, or a :class:`Wanted` says all about them.
-    ``track`` is given the rows and hands them back one by one, so that it can show how far this is.
+    ``required`` and ``optional`` name the columns. Alternatively, ``required`` is a complete
+    :class:`Wanted` schema. ``track`` wraps the iteration over the rows, for example to show
+    progress.
     """
     if isinstance(required, Wanted):
-        wanted = required
+        schema = required
     else:
-        wanted = Wanted(required=required, optional=optional)
-    finder = Finder(wanted)
+        schema = Wanted(required=required, optional=optional)
+    finder = Finder(schema)
     sheet = read_sheet(file, data, finder, notes)
     return None if sheet is None else table_of(file, sheet, finder, notes, track=track)
 
@@ -189,7 +201,7 @@ def table_of(
     A table that ``is_dated`` may cover more than is needed. Its malformed rows are kept, with
     cells that report the error when they are read as numbers.
     """
-    wanted = finder.wanted
+    schema = finder.wanted
     at = finder.header_row(sheet.rows)[0] if header_at is None else header_at
     line, header = sheet.rows[at]
     _check_above(file, sheet.rows[: at + 1], notes)
@@ -205,41 +217,43 @@ def table_of(
     columns = finder.columns(f"{file} row {line}", header, units, body, notes)
     if columns is None:
         return None
-    names = [one.position for one in columns if one.is_known and wanted.is_text(one.name)]
+    names = [
+        column.position for column in columns if column.is_known and schema.is_text(column.name)
+    ]
     has_comments = any(not cells[0].startswith("#") for _, cells in body)
     data = _without_comments(file, header, track(body), notes, has_comments=has_comments)
     if is_dated:
         rows = list(_with_deferred_errors(columns, names, data))
     else:
         rows = list(_well_formed(file, columns, names, data, notes))
-    numbers = _numbers(columns, rows, wanted)
-    texts = canonical(file, list(numbers.values()), sheet.separator, notes)
+    numbers = _numbers(columns, rows, schema)
+    texts = normalise_numbers(file, list(numbers.values()), sheet.separator, notes)
     new = dict(zip(numbers, texts, strict=True))
-    for one in columns:
-        if one.is_known and wanted.is_keyword(one.name):
-            found = {cells[one.position] for _, cells in rows}
-            new[one.position] = {text: keyword(text) for text in found}
-    places = {one.name: (one.position, new.get(one.position, {})) for one in columns}
+    for column in columns:
+        if column.is_known and schema.is_keyword(column.name):
+            keywords = {cells[column.position] for _, cells in rows}
+            new[column.position] = {text: keyword(text) for text in keywords}
+    places = {column.name: (column.position, new.get(column.position, {})) for column in columns}
     return Table(
         file,
         tuple(column.name for column in columns),
         tuple(Row(line, Cells(cells, places)) for line, cells in rows),
         line,
-        {one.name: one.wanted for one in numbers.values() if one.wanted},
-        frozenset(one.name for one in columns if is_kilo(one.unit)),
-        frozenset(one.name for one in numbers.values() if one.is_energy_per_row()),
+        {column.name: column.wanted for column in numbers.values() if column.wanted},
+        frozenset(column.name for column in columns if is_kilo(column.unit)),
+        frozenset(column.name for column in numbers.values() if column.is_energy_per_row()),
     )
 
 
 def read_sheet(
     file: str, data: bytes, finder: Finder, notes: Notes, *, allows_json: bool = False
 ) -> Sheet | None:
-    """Return the cells of the file, of a workbook those of the sheet with the wanted columns."""
-    content = unpacked(file, data, notes)
+    """Return the cells of a file or, for a workbook, of the sheet that matches the schema."""
+    content = decompress(file, data, notes)
     if content is None:
         return None
     if not is_workbook(content):
-        text = decoded(file, content, notes)
+        text = decode_text(file, content, notes)
         if text is None:
             return None
         if allows_json and is_json(text):
@@ -270,8 +284,8 @@ def _check_above(file: str, rows: Sequence[Line], notes: Notes) -> None:
             notes.fault(f"{file} row {line}", problem, "move the header up")
             return
     if titles:
-        what = "the row" if len(titles) == 1 else f"{len(titles)} rows"
-        notes.remark(f"{file} row {head}", f"is the header; {what} above it is no data")
+        subject = "the row" if len(titles) == 1 else f"{len(titles)} rows"
+        notes.remark(f"{file} row {head}", f"is the header; {subject} above it is no data")
 
 
 def _without_comments(
@@ -337,48 +351,48 @@ def _with_deferred_errors(
             continue
         padded = [*cells, *[""] * width][:width]
         if not needed <= len(cells) < width:
-            cell = Unclear.of(f"<{error[0]}>", f"is in a row that {error[0]}: {error[1]}")
+            cell = InvalidCell.of(f"<{error[0]}>", f"is in a row that {error[0]}: {error[1]}")
             padded = [text if at in names else cell for at, text in enumerate(padded)]
         yield line, padded
 
 
-def _numbers(columns: Sequence[Column], rows: Sequence[Line], wanted: Wanted) -> dict[int, Numbers]:
+def _numbers(columns: Sequence[Column], rows: Sequence[Line], schema: Wanted) -> dict[int, Numbers]:
     """Return by position the columns that hold numbers."""
     return {
         column.position: Numbers(
             column.name,
             dict.fromkeys(cells[column.position] for _, cells in rows),
             column.unit,
-            wanted.unit_of(column.name),
-            "alike" if column.name in wanted.alike else column.name,
-            wanted.hours,
+            schema.unit_of(column.name),
+            "alike" if column.name in schema.alike else column.name,
+            schema.hours,
         )
         for column in columns
-        if column.is_known and not wanted.is_text(column.name)
+        if column.is_known and not schema.is_text(column.name)
     }
 
 
 def check_strangers(table: Table, known: Sequence[str], notes: Notes) -> None:
     """Report unknown columns: as an error if they seem to mean a known one, else as a warning."""
-    absent = [word for word in known if word not in table.header]
+    absent = [column for column in known if column not in table.header]
     for name in table.header:
         if name in known:
             continue
-        here, close = f"{table.file} row {table.head}, column {name}", meant(name, absent)
+        location, suggestion = f"{table.file} row {table.head}, column {name}", meant(name, absent)
         stem = folded(stem_and_unit(re.sub(r"\s*[\[(].*", "", name))[0])
-        same = [word for word in absent if folded(stem_and_unit(word)[0]) == stem]
+        same = [column for column in absent if folded(stem_and_unit(column)[0]) == stem]
         if same and stem != folded(name):
             problem = f"is unknown: {same[0]} cannot be converted from this unit"
-            notes.fault(here, problem, f"convert the values and call the column {same[0]}")
-        elif close:
-            notes.fault(here, "is unknown", close)
+            notes.fault(location, problem, f"convert the values and call the column {same[0]}")
+        elif suggestion:
+            notes.fault(location, "is unknown", suggestion)
         else:
-            notes.remark(here, "is ignored: the format knows no such column")
+            notes.remark(location, "is ignored: the format knows no such column")
 
 
 def number(text: str) -> tuple[float, str]:
     """Parse a finite number. The second result describes the error, and is empty without one."""
-    if isinstance(text, Unclear):
+    if isinstance(text, InvalidCell):
         return math.nan, text.problem
     try:
         value = math.nan if "_" in text else float(text)
@@ -404,7 +418,7 @@ def quantity(value: object) -> tuple[float, Unit | None]:
 
 
 def figure(value: float | None) -> str:
-    """Write a number so that it reads back the same; absent and unlimited are empty."""
+    """Format a number so that it round-trips. ``None`` and infinity give an empty string."""
     if value is None or math.isinf(value):
         return ""
     text = repr(float(value))

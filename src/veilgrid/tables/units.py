@@ -1,4 +1,4 @@
-"""Parse the units that stand beside names and numbers, and convert between them."""
+"""Parsing and conversion of the units in headers and cells."""
 
 import re
 from collections.abc import Mapping
@@ -37,7 +37,7 @@ _SIZES: Final[Mapping[str, tuple[str, str]]] = {
     **{"%/h": ("share", "1e-2"), "1/h": ("share", "1")},
     **{"pu": ("per-unit", "1"), "p.u.": ("per-unit", "1")},
 }
-"""What a unit measures, and its size among units of that kind."""
+"""The kind of quantity that each unit measures, and its size relative to the kind's base unit."""
 
 _KINDS_OF_POWER: Final = ("power", "reactive", "apparent", "energy")
 _POWER_OF_ENERGY: Final = {"energy": "power", "reactive energy": "reactive"}
@@ -74,11 +74,11 @@ class Unit:
     Attributes
     ----------
     kind
-        What it measures: only units of one kind are converted.
+        The kind of quantity. Only units of the same kind can be converted.
     size
-        Among units of its kind.
+        The size relative to the kind's base unit.
     currencies
-        Codes that its money can have; none if it has no money or does not say.
+        The possible currency codes. It is empty if the unit has no currency or leaves it open.
     """
 
     kind: str
@@ -88,13 +88,13 @@ class Unit:
 
 def unit_of(text: str) -> Unit | None:
     """Return the unit that a text names, in any letter case; ``None`` if it names none."""
-    word = re.sub(r"[\s_]+", "", text).casefold()
-    if word in _SIZES:
-        return Unit(_SIZES[word][0], Decimal(_SIZES[word][1]))
-    price = _PRICE.fullmatch(word)
+    symbol = re.sub(r"[\s_]+", "", text).casefold()
+    if symbol in _SIZES:
+        return Unit(_SIZES[symbol][0], Decimal(_SIZES[symbol][1]))
+    price = _PRICE.fullmatch(symbol)
     if price is None:
-        of_power = _PRICE_OF_POWER.fullmatch(word)
-        money = _money(of_power[1] if of_power else word)
+        of_power = _PRICE_OF_POWER.fullmatch(symbol)
+        money = _money(of_power[1] if of_power else symbol)
         if money is None or of_power is None:
             return money
         size = money.size / Decimal(_SIZES[of_power[2]][1])
@@ -108,10 +108,10 @@ def unit_of(text: str) -> Unit | None:
     return Unit("price by power" if price[3] else "price", size, money.currencies)
 
 
-def _money(word: str) -> Unit | None:
-    if word in _HUNDREDTHS:
-        return Unit("money", Decimal("0.01"), frozenset(_HUNDREDTHS[word].split()))
-    codes = word.upper() if _CODES.fullmatch(word) else _CURRENCIES.get(word)
+def _money(symbol: str) -> Unit | None:
+    if symbol in _HUNDREDTHS:
+        return Unit("money", Decimal("0.01"), frozenset(_HUNDREDTHS[symbol].split()))
+    codes = symbol.upper() if _CODES.fullmatch(symbol) else _CURRENCIES.get(symbol)
     return Unit("money", Decimal(1), frozenset(codes.split())) if codes else None
 
 
@@ -122,27 +122,27 @@ _WRITTEN: Final = {
 
 
 def written(unit: Unit | None) -> str:
-    """Return a unit of power or energy as people write it; empty for none and for others."""
+    """Return the conventional symbol of a unit of power or energy, or else an empty string."""
     return _WRITTEN.get(unit, "")
 
 
-def factor(found: Unit, wanted: Unit, hours: float = 0.0) -> Decimal | None:
-    """Return the factor from ``found`` to ``wanted``, or ``None`` if they are incompatible.
+def factor(source: Unit, target: Unit, hours: float = 0.0) -> Decimal | None:
+    """Return the factor from ``source`` to ``target``, or ``None`` if they are incompatible.
 
-    With the ``hours`` of an interval, energy in it counts as its average power.
+    If the interval length ``hours`` is given, energy is converted to average power.
     """
-    if found.currencies and wanted.currencies and not found.currencies & wanted.currencies:
+    if source.currencies and target.currencies and not source.currencies & target.currencies:
         return None
-    if found.kind == wanted.kind:
-        return found.size / wanted.size
-    if hours and _POWER_OF_ENERGY.get(found.kind) == wanted.kind:
-        return found.size / wanted.size / Decimal(repr(hours))
+    if source.kind == target.kind:
+        return source.size / target.size
+    if hours and _POWER_OF_ENERGY.get(source.kind) == target.kind:
+        return source.size / target.size / Decimal(repr(hours))
     return None
 
 
 @lru_cache(maxsize=1 << 12)
 def stem_and_unit(name: str) -> tuple[str, Unit | None]:
-    """Split a name from the unit behind it, in brackets or not: ``Capacity (kW)``, ``p_max_mw``."""
+    """Split a header such as ``Capacity (kW)`` or ``p_max_mw`` into its stem and its unit."""
     bracketed = re.fullmatch(r"(.*\S)\s*[\[(（]([^\])）]*)[\])）]", name)
     if bracketed:
         unit = unit_of(bracketed[2])
@@ -166,14 +166,14 @@ _FIGURE: Final = re.compile(r"(?<![\w.-])(?<!interval )-?\d+(?:\.\d+)?(?:e-?\d+)
 
 
 def is_kilo(unit: Unit | None) -> bool:
-    """Whether a column of power or energy is in kW, kWh or the like."""
+    """Return whether a unit is kW, kWh or a similar kilo unit of power or energy."""
     return unit is not None and unit.size == KILO and unit.kind in _KINDS_OF_POWER
 
 
 def in_kilo(text: str, *, has_figures: bool = False) -> str:
     """Rewrite MW and MWh in a text as kW and kWh, and its numbers too if ``has_figures``."""
     if has_figures:
-        text = _FIGURE.sub(lambda found: f"{float(found[0]) * 1e3:.6g}", text)
+        text = _FIGURE.sub(lambda match: f"{float(match[0]) * 1e3:.6g}", text)
     return _OF_MEGA.sub("k", text)
 
 

@@ -194,7 +194,7 @@ class EdgeAgreement:
     def terms_of(self, bus: int) -> LocalTerms:
         """Return the terms of one site's local problem."""
         return self.terms._replace(
-            junctions=self.terms.junctions.select(bus),
+            junctions=self.terms.junctions.one(bus),
             demand_penalty=np.zeros(1),
             charging=self.edges.charging[bus : bus + 1],
         )

@@ -108,7 +108,7 @@ class Junctions:
             reach=tree.rating_pu[bus] * np.cos(np.pi / POLYGON_SIDES),
         )
 
-    def select(self, k: int) -> "Junctions":
+    def one(self, k: int) -> "Junctions":
         """Return the constants of one site."""
         part = slice(k, k + 1)
         return Junctions(

@@ -113,9 +113,7 @@ class LocalProblems:
                 _store_solution(
                     solution,
                     int(k),
-                    junctions.select(int(k)).solve_with_limits(
-                        *_select_site(targets, demand, int(k))
-                    ),
+                    junctions.one(int(k)).solve_with_limits(*_select_site(targets, demand, int(k))),
                 )
         constrained = sorted(self._constrained - set(self._root))
 
@@ -129,7 +127,7 @@ class LocalProblems:
         ):
             setpoints[k] = x
             _store_solution(solution, k, site_solution)
-            if self._is_inside_limits(junctions.select(k), site_solution):
+            if self._is_inside_limits(junctions.one(k), site_solution):
                 self._constrained.discard(k)
         for k in self._root:
             setpoints[k] = self._exchange(k, targets, solution)
@@ -151,7 +149,7 @@ class LocalProblems:
             terms = self._terms
             self._limited[k] = LimitedProgram(
                 self._choices[k],
-                terms.junctions.select(k),
+                terms.junctions.one(k),
                 float(terms.demand_penalty[k]),
                 terms.tree.slack_voltage_pu**2,
                 terms.scale,

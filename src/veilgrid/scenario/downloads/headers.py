@@ -1,4 +1,4 @@
-"""The vocabulary of meter exports, forecasts and price lists: which column holds what."""
+"""Patterns that identify the columns of meter exports, forecasts and price lists."""
 
 import re
 import unicodedata
@@ -60,19 +60,19 @@ def unit_in(label: str) -> str:
     bracketed = re.findall(r"[\[(]([^\])]*)[\])]", label)
     spaced = re.sub(r"[\s_]*/[\s_]*|[\s_]per[\s_]", "/", label)
     tokens = [
-        re.sub(r"^\w{4,}/(?=[kM]?Wh?$)", "", word) for word in re.split(r"[\s_.,()\[\]]+", spaced)
+        re.sub(r"^\w{4,}/(?=[kM]?Wh?$)", "", token) for token in re.split(r"[\s_.,()\[\]]+", spaced)
     ]
     for text in (*bracketed, *tokens):
         unit = unit_of(text)
         if unit and unit.kind in ("power", "energy", "price", "reactive", "reactive energy"):
             return str(text)
     words = words_of(label)
-    return next((unit for form, unit in _IMPLIED_UNITS if re.fullmatch(form, words)), "")
+    return next((unit for pattern, unit in _IMPLIED_UNITS if re.fullmatch(pattern, words)), "")
 
 
 def currencies_in(label: str) -> list[str]:
     """Return the currency codes that are words of a header, as in ``SpotPriceDKK``."""
-    units = {word.upper(): unit_of(word) for word in words_of(label).split()}
+    units = {token.upper(): unit_of(token) for token in words_of(label).split()}
     return [code for code, unit in units.items() if unit and unit.currencies == {code}]
 
 
@@ -89,26 +89,30 @@ def load_columns(labels: Mapping[int, str]) -> list[int]:
     Total consumption is preferred to the import from the grid. Tariff registers and phases of the
     same quantity are summed.
     """
-    words = {at: words_of(label) for at, label in labels.items() if not is_auxiliary(label)}
     words = {
-        at: text
-        for at, text in words.items()
+        position: words_of(label) for position, label in labels.items() if not is_auxiliary(label)
+    }
+    words = {
+        position: text
+        for position, text in words.items()
         if not FEED_IN.search(text) and not PRODUCTION.search(text) and "batter" not in text
     }
     for pattern in (CONSUMPTION, IMPORT):
-        if matching := [at for at, text in words.items() if pattern.search(text)]:
-            stems = {words_of(re.sub(r"\(.*\)", "", labels[at])) for at in matching}
+        if matching := [position for position, text in words.items() if pattern.search(text)]:
+            stems = {words_of(re.sub(r"\(.*\)", "", labels[position])) for position in matching}
             stems = {"".join(_REGISTER_MARK.sub("", stem).split()).rstrip("12") for stem in stems}
-            units = {unit_in(labels[at]) for at in matching}
+            units = {unit_in(labels[position]) for position in matching}
             return matching if len(stems) == len(units) == 1 else []
     return list(words) if len(words) == 1 else []
 
 
 def forecast_columns(labels: Mapping[int, str]) -> list[int]:
     """Return the column with the expected generation; empty if that is ambiguous."""
-    words = {at: words_of(label) for at, label in labels.items() if not is_auxiliary(label)}
+    words = {
+        position: words_of(label) for position, label in labels.items() if not is_auxiliary(label)
+    }
     for pattern in (words_of(PERIOD_ENERGY), "^watts$", PRODUCTION.pattern, ""):
-        matching = [at for at, text in words.items() if re.search(pattern, text)]
+        matching = [position for position, text in words.items() if re.search(pattern, text)]
         if matching:
             is_load = CONSUMPTION.search(words[matching[0]]) or IMPORT.search(words[matching[0]])
             return matching if len(matching) == 1 and (pattern or not is_load) else []
@@ -117,9 +121,15 @@ def forecast_columns(labels: Mapping[int, str]) -> list[int]:
 
 def price_columns(labels: Mapping[int, str], currency: str) -> list[int]:
     """Return the column with the market price; empty if that is ambiguous."""
-    words = {at: words_of(label) for at, label in labels.items()}
-    found = [at for at in words if "/" in unit_in(labels[at]) or _PRICE.search(words[at])]
-    found = found or list(words)
+    words = {position: words_of(label) for position, label in labels.items()}
+    candidates = [
+        position
+        for position in words
+        if "/" in unit_in(labels[position]) or _PRICE.search(words[position])
+    ]
+    candidates = candidates or list(words)
     for preferred in ("day ahead", rf"\b{re.escape(currency.casefold())}\b"):
-        found = [at for at in found if re.search(preferred, words[at])] or found
-    return found if len(found) == 1 else []
+        candidates = [
+            position for position in candidates if re.search(preferred, words[position])
+        ] or candidates
+    return candidates if len(candidates) == 1 else []

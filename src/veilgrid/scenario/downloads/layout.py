@@ -64,19 +64,21 @@ def member_names(raw: RawTable) -> list[str] | None:
     """Return the members that a load table names, or ``None`` if it is the export of one meter."""
     rows = _selected_rows(raw)
     labels = raw.numeric_columns(rows)
-    for at in _distinguishing_columns(raw, rows):
-        if headers.IDENTIFIER.search(words_of(raw.header[at])):
-            return list(dict.fromkeys(filter(None, raw.cells(rows, at))))
+    for position in _distinguishing_columns(raw, rows):
+        if headers.IDENTIFIER.search(words_of(raw.header[position])):
+            return list(dict.fromkeys(filter(None, raw.cells(rows, position))))
     words = [words_of(label) for label in labels.values()]
     is_export = any(headers.FEED_IN.search(text) for text in words)
-    kept = [label for label in labels.values() if not headers.is_auxiliary(label)]
+    data_labels = [label for label in labels.values() if not headers.is_auxiliary(label)]
     if is_export and headers.load_columns(labels):
         return None
     quantities = (headers.CONSUMPTION, headers.IMPORT, headers.GENERIC, headers.PRODUCTION)
-    stems = [stem_and_unit(label)[0] for label in kept if not TOTALS.fullmatch(label)]
+    stems = [stem_and_unit(label)[0] for label in data_labels if not TOTALS.fullmatch(label)]
     is_quantity = [any(form.search(words_of(stem)) for form in quantities) for stem in stems]
     chosen = headers.load_columns(labels)
-    has_registers = all(headers.TARIFF_REGISTER.search(words_of(labels[at])) for at in chosen)
+    has_registers = all(
+        headers.TARIFF_REGISTER.search(words_of(labels[position])) for position in chosen
+    )
     if all(is_quantity) and chosen and (len(chosen) == 1 or has_registers):
         return None
     return list(dict.fromkeys(stems))
@@ -86,42 +88,44 @@ def _selected_rows(raw: RawTable) -> list[Line]:
     """Apply the setting ``where``, and keep the first auction of a file that has several."""
     rows = raw.body
     for label, values in raw.source.where.items():
-        at = raw.position(label, "where")
-        if at is None:
+        position = raw.position(label, "where")
+        if position is None:
             continue
-        raw.ignored.add(at)
-        cells = raw.cells(rows, at)
+        raw.ignored.add(position)
+        cells = raw.cells(rows, position)
         rows = [row for row, cell in zip(rows, cells, strict=True) if cell in values]
         if not rows:
             problem = f"has no row with {shown(values[0])}, only {several(dict.fromkeys(cells))}"
-            raw.notes.fault(raw.column(at), problem, raw.advice("correct where"))
-    for at, label in enumerate(raw.header):
+            raw.notes.fault(raw.column(position), problem, raw.advice("correct where"))
+    for position, label in enumerate(raw.header):
         if raw.table == TARIFF and headers.AUCTION.search(words_of(label)):
-            rows = _first_auction(raw, rows, at)
-            raw.ignored.add(at)
+            rows = _first_auction(raw, rows, position)
+            raw.ignored.add(position)
     return _without_other_commodities(raw, rows) if raw.table == LOADS and not raw.named else rows
 
 
 def _without_other_commodities(raw: RawTable, rows: list[Line]) -> list[Line]:
-    for at in raw.other_columns()[:_DESCRIPTIVE_COLUMNS_MAX]:
-        cells = raw.cells(rows, at)
+    for position in raw.other_columns()[:_DESCRIPTIVE_COLUMNS_MAX]:
+        cells = raw.cells(rows, position)
         others = {cell for cell in set(cells) if cell.casefold() in headers.OTHER_COMMODITIES}
         if others:
-            raw.notes.remark(raw.column(at), f"has rows of {several(sorted(others))}, not read")
+            raw.notes.remark(
+                raw.column(position), f"has rows of {several(sorted(others))}, not read"
+            )
             rows = [row for row, cell in zip(rows, cells, strict=True) if cell not in others]
     return rows
 
 
-def _first_auction(raw: RawTable, rows: list[Line], at: int) -> list[Line]:
-    pairs = list(zip(raw.time_labels(rows), raw.cells(rows, at), strict=True))
+def _first_auction(raw: RawTable, rows: list[Line], position: int) -> list[Line]:
+    pairs = list(zip(raw.time_labels(rows), raw.cells(rows, position), strict=True))
     first: dict[tuple[str, ...], str] = {}
     for time, auction in pairs:
         first[time] = min(auction, first.get(time, auction))
     others = [(time, auction) for time, auction in pairs if auction != first[time]]
     if others:
         problem = f"lists several auctions; the first, {shown(first[others[0][0]])}, is used"
-        setting = f'where = {{ "{raw.header[at]}" = "{others[0][1]}" }}'
-        raw.notes.remark(raw.column(at), problem, raw.advice(f"for another, write {setting}"))
+        setting = f'where = {{ "{raw.header[position]}" = "{others[0][1]}" }}'
+        raw.notes.remark(raw.column(position), problem, raw.advice(f"for another, write {setting}"))
     return [row for row, (time, auction) in zip(rows, pairs, strict=True) if auction == first[time]]
 
 
@@ -131,10 +135,11 @@ def _price_parts(raw: RawTable, rows: list[Line]) -> list[Part]:
         return []
     labels = raw.numeric_columns(rows)
     if raw.source.price:
-        at = raw.position(raw.source.price, "price")
-        return [] if at is None else [Part(rows, [_term(raw, rows, "buy", at)])]
+        position = raw.position(raw.source.price, "price")
+        return [] if position is None else [Part(rows, [_term(raw, rows, "buy", position)])]
     is_retail = any(
-        re.search("buy|import|purchase|bezug", words_of(raw.header[at])) for at in raw.named
+        re.search("buy|import|purchase|bezug", words_of(raw.header[position]))
+        for position in raw.named
     )
     if "sell" in raw.named.values() or is_retail or not labels:
         return [Part(rows)]
@@ -160,15 +165,17 @@ def _mapped_parts(raw: RawTable, rows: list[Line]) -> list[Part]:
         for entry in entries:
             is_negative = entry.startswith("-") and raw.find(entry, is_exact=True) is None
             label, sign = (entry[1:].strip(), -1.0) if is_negative else (entry, 1.0)
-            own = [row for row in rows if label in row[1]] if raw.find(label) is None else []
-            if own:
-                parts += _series_parts(raw, name, own, sign, is_identified=True)
-            elif (at := raw.position(label, "columns")) is not None:
-                terms.append(_term(raw, rows, name, at, sign))
+            selected_rows = (
+                [row for row in rows if label in row[1]] if raw.find(label) is None else []
+            )
+            if selected_rows:
+                parts += _series_parts(raw, name, selected_rows, sign, is_identified=True)
+            elif (position := raw.position(label, "columns")) is not None:
+                terms.append(_term(raw, rows, name, position, sign))
     if terms:
         _report_unused(raw, raw.numeric_columns(rows), [term.position for term in terms])
-        for own in _by_register(raw, rows):
-            parts.append(_part(raw, own, terms))
+        for selected_rows in _by_register(raw, rows):
+            parts.append(_part(raw, selected_rows, terms))
     elif parts and (unread := len(rows) - sum(len(part.rows) for part in parts)) > 0:
         raw.notes.remark(raw.file, f"has {unread} rows that no entry of columns selects")
     return parts
@@ -176,25 +183,27 @@ def _mapped_parts(raw: RawTable, rows: list[Line]) -> list[Part]:
 
 def _rows_by_name(raw: RawTable, rows: list[Line], needed: Sequence[str]) -> dict[str, list[Line]]:
     """Group the rows of a table in long form; empty if no column names members or devices."""
-    for at in raw.other_columns():
-        cells = raw.cells(rows, at)
+    for position in raw.other_columns():
+        cells = raw.cells(rows, position)
         places = {cell: raw.finder.places(cell) for cell in set(cells) if cell}
         names = {
-            cell: found[0].column
-            for cell, found in places.items()
-            if len(found) == 1 and found[0].column in raw.finder.wanted.named
+            cell: matches[0].column
+            for cell, matches in places.items()
+            if len(matches) == 1 and matches[0].column in raw.finder.wanted.named
         }
-        is_key = not raw.is_numeric(rows, at) or headers.IDENTIFIER.search(words_of(raw.header[at]))
+        is_key = not raw.is_numeric(rows, position) or headers.IDENTIFIER.search(
+            words_of(raw.header[position])
+        )
         if not is_key or not {*names.values()} & {*(needed or names.values())}:
             continue
         if unknown := sorted(places.keys() - names.keys()):
             problem = f"names {several(unknown)}, which the scenario does not have"
-            raw.notes.remark(raw.column(at), f"{problem}; these rows are not read")
+            raw.notes.remark(raw.column(position), f"{problem}; these rows are not read")
         groups: dict[str, list[Line]] = {}
         for row, cell in zip(rows, cells, strict=True):
             if cell in names:
                 groups.setdefault(names[cell], []).append(row)
-        raw.keys.add(at)
+        raw.keys.add(position)
         return groups
     return {}
 
@@ -205,8 +214,8 @@ def _series_parts(
     """Return the parts whose sum is the series of one member or device."""
     labels = raw.numeric_columns(rows)
     if raw.source.value:
-        at = raw.position(raw.source.value, "value")
-        chosen = [] if at is None else [at]
+        position = raw.position(raw.source.value, "value")
+        chosen = [] if position is None else [position]
     else:
         choose = {LOADS: headers.load_columns, FORECASTS: headers.forecast_columns}.get(raw.table)
         chosen = choose(labels) if choose else list(labels) if len(labels) == 1 else []
@@ -217,14 +226,18 @@ def _series_parts(
             problem = f"does not say which column holds the values: {several(labels.values())}"
             raw.notes.fault(f"{raw.file} row {raw.head}", problem, raw.advice(f"write {setting}"))
         elif not raw.keys and not is_identified:
-            columns = " + ".join(labels[at] for at in chosen)
+            columns = " + ".join(labels[position] for position in chosen)
             raw.notes.remark(f"{raw.file} row {raw.head}, column {columns}", f"is read as {name}")
     if not chosen:
         return []
     _report_unused(raw, labels, chosen)
     return [
-        _part(raw, own, [_term(raw, own, name, at, sign) for at in chosen])
-        for own in _by_register(raw, rows, is_identified=is_identified)
+        _part(
+            raw,
+            register_rows,
+            [_term(raw, register_rows, name, position, sign) for position in chosen],
+        )
+        for register_rows in _by_register(raw, rows, is_identified=is_identified)
     ]
 
 
@@ -233,19 +246,19 @@ def _by_register(
 ) -> list[list[Line]]:
     """Keep the rows of a meter's import registers; registers that run in parallel are separate."""
     groups = [rows]
-    for at in _distinguishing_columns(raw, rows) if raw.table == LOADS else ():
-        cells = raw.cells(rows, at)
+    for position in _distinguishing_columns(raw, rows) if raw.table == LOADS else ():
+        cells = raw.cells(rows, position)
         labels = dict(enumerate(dict.fromkeys(cells)))
-        drawn = [labels[index] for index in headers.load_columns(labels)]
-        if not drawn or (is_identified and len(drawn) == len(labels)):
+        import_labels = [labels[index] for index in headers.load_columns(labels)]
+        if not import_labels or (is_identified and len(import_labels) == len(labels)):
             continue
-        if others := [label for label in labels.values() if label not in drawn]:
-            problem = f"also has {several(others)}; only {several(drawn)} is read as load"
-            raw.notes.remark(raw.column(at), problem)
+        if others := [label for label in labels.values() if label not in import_labels]:
+            problem = f"also has {several(others)}; only {several(import_labels)} is read as load"
+            raw.notes.remark(raw.column(position), problem)
         pairs = list(zip(rows, cells, strict=True))
-        groups = [[row for row, cell in pairs if cell in drawn]]
+        groups = [[row for row, cell in pairs if cell in import_labels]]
         if _repeats_times(raw, groups[0]):
-            groups = [[row for row, cell in pairs if cell == label] for label in drawn]
+            groups = [[row for row, cell in pairs if cell == label] for label in import_labels]
         break
     return groups if all(_has_one_series(raw, group) for group in groups) else []
 
@@ -264,26 +277,27 @@ def _distinguishing_columns(raw: RawTable, rows: Sequence[Line]) -> list[int]:
         return []
     times = raw.time_labels(rows)
     return [
-        at
-        for at in raw.other_columns()
-        if not raw.is_numeric(rows, at) or headers.IDENTIFIER.search(words_of(raw.header[at]))
-        if len(set(zip(times, raw.cells(rows, at), strict=True))) > 1.2 * len(set(times))
+        position
+        for position in raw.other_columns()
+        if not raw.is_numeric(rows, position)
+        or headers.IDENTIFIER.search(words_of(raw.header[position]))
+        if len(set(zip(times, raw.cells(rows, position), strict=True))) > 1.2 * len(set(times))
     ]
 
 
 def _has_one_series(raw: RawTable, rows: Sequence[Line]) -> bool:
-    for at in _distinguishing_columns(raw, rows)[:1]:
-        values = list(dict.fromkeys(raw.cells(rows, at)))
-        setting = f'write where = {{ "{raw.header[at]}" = "{values[0]}" }}'
+    for position in _distinguishing_columns(raw, rows)[:1]:
+        values = list(dict.fromkeys(raw.cells(rows, position)))
+        setting = f'write where = {{ "{raw.header[position]}" = "{values[0]}" }}'
         problem = f"separates several series: {several(values)}"
-        raw.notes.fault(raw.column(at), problem, raw.advice(setting))
+        raw.notes.fault(raw.column(position), problem, raw.advice(setting))
         return False
     return True
 
 
-def _term(raw: RawTable, rows: Sequence[Line], name: str, at: int, sign: float = 1.0) -> Term:
+def _term(raw: RawTable, rows: Sequence[Line], name: str, position: int, sign: float = 1.0) -> Term:
     """Take the unit of a column from the settings, its header or a column of units."""
-    unit = raw.source.unit or headers.unit_in(raw.full_label(at))
+    unit = raw.source.unit or headers.unit_in(raw.full_label(position))
     for other, label in enumerate(raw.header):
         if not unit and headers.UNIT_COLUMN.fullmatch(words_of(label)):
             units = [cell for cell in dict.fromkeys(raw.cells(rows, other)) if cell]
@@ -291,11 +305,16 @@ def _term(raw: RawTable, rows: Sequence[Line], name: str, at: int, sign: float =
             if len(units) > 1 or (units and not unit):
                 problem = f"is {several(units)}; one unit of power, energy or price is needed"
                 raw.notes.fault(raw.column(other), problem, raw.advice("set where or unit"))
-    codes, own = headers.currencies_in(raw.header[at]), raw.finder.wanted.currency.upper()
-    if raw.table == TARIFF and own and codes and own not in codes:
-        problem = f"is in {codes[0]}, but the currency of the scenario is {own}"
-        raw.notes.fault(raw.column(at), problem, "correct currency, or download the other prices")
-    return Term(name, at, sign, unit)
+    codes, currency = (
+        headers.currencies_in(raw.header[position]),
+        raw.finder.wanted.currency.upper(),
+    )
+    if raw.table == TARIFF and currency and codes and currency not in codes:
+        problem = f"is in {codes[0]}, but the currency of the scenario is {currency}"
+        raw.notes.fault(
+            raw.column(position), problem, "correct currency, or download the other prices"
+        )
+    return Term(name, position, sign, unit)
 
 
 def _part(raw: RawTable, rows: list[Line], terms: Sequence[Term]) -> Part:
@@ -316,12 +335,18 @@ def _with_zeros(raw: RawTable, rows: list[Line], positions: set[int]) -> list[Li
     """Fill in 0 for an empty value if the settings or the status of its row say so."""
     filled, count = [], 0
     for line, cells in rows:
-        empty = {at for at in positions if at < len(cells) and not cells[at]} if "" in cells else ()
+        empty = (
+            {position for position in positions if position < len(cells) and not cells[position]}
+            if "" in cells
+            else ()
+        )
         is_marked = bool(empty) and any(map(headers.NO_CONSUMPTION.fullmatch, cells))
         is_idle = is_marked or (bool(empty) and raw.source.missing == "zero")
         count += is_idle
         zeroed = (
-            ["0" if at in empty else cell for at, cell in enumerate(cells)] if is_idle else cells
+            ["0" if position in empty else cell for position, cell in enumerate(cells)]
+            if is_idle
+            else cells
         )
         filled.append((line, zeroed))
     if count:
@@ -346,7 +371,7 @@ def _are_registers(raw: RawTable, rows: Sequence[Line], terms: Sequence[Term]) -
 
 def _report_unused(raw: RawTable, labels: Mapping[int, str], chosen: Iterable[int]) -> None:
     used = set(chosen)
-    unused = [label for at, label in labels.items() if at not in used]
+    unused = [label for position, label in labels.items() if position not in used]
     unused = [label for label in unused if not headers.IDENTIFIER.search(words_of(label))]
     if unused:
         problem = f"has columns that are not read: {several(unused)}"

@@ -16,7 +16,7 @@ UNUSUAL_PRICE_PER_KWH: Final = {
     **dict.fromkeys(("EUR", "USD", "GBP", "CHF", "AUD", "CAD"), 1.0),
     **dict.fromkeys(("CNY", "DKK", "SEK", "NOK", "PLN"), 8.0),
 }
-"""By currency, the fee or fixed price from which cents were probably meant."""
+"""For each currency, the fee or fixed price above which the user probably meant cents."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,18 +42,22 @@ def read_formula(
     values = {}
     terms = raw if isinstance(raw, dict) else {"factor": 0.0, "fees": raw}
     for key, value in terms.items():
-        here = f"{where}.{key}" if isinstance(raw, dict) else where
+        location = f"{where}.{key}" if isinstance(raw, dict) else where
         if key not in FORMULA_KEYS:
-            notes.fault(here, "is unknown", meant(key, FORMULA_KEYS) or f"for example {EXAMPLE}")
+            notes.fault(
+                location, "is unknown", meant(key, FORMULA_KEYS) or f"for example {EXAMPLE}"
+            )
             continue
         try:
             is_share = key in ("factor", "vat")
-            values[key] = _share(key, value) if is_share else _amount(value, settings)
+            values[key] = (
+                _parse_fraction(key, value) if is_share else _parse_amount(value, settings)
+            )
         except ValueError as expected:
             advice = f"for example {EXAMPLE}"
-            notes.fault(here, f"is {str(value)[:40]!r}, expected {expected}", advice)
+            notes.fault(location, f"is {str(value)[:40]!r}, expected {expected}", advice)
         if key in ("markup", "fees") and key in values:
-            warn_of_high_price(here, values[key] / 1000, settings.get("currency", "EUR"), notes)
+            warn_of_high_price(location, values[key] / 1000, settings.get("currency", "EUR"), notes)
     return PriceFormula(**values)
 
 
@@ -65,7 +69,7 @@ def warn_of_high_price(where: str, per_kwh: float, currency: str, notes: Notes) 
         notes.remark(where, problem, advice)
 
 
-def _share(key: str, raw: Any) -> float:
+def _parse_fraction(key: str, raw: Any) -> float:
     value, unit = quantity(raw)
     if unit is not None:
         value = value * float(unit.size) if unit.kind == "share" else math.nan
@@ -76,10 +80,10 @@ def _share(key: str, raw: Any) -> float:
     return value
 
 
-def _amount(raw: Any, settings: Mapping[str, Any]) -> float:
+def _parse_amount(raw: Any, settings: Mapping[str, Any]) -> float:
     """Return a price, or the sum of a list of prices, in currency/MWh."""
     if isinstance(raw, list):
-        return sum(_amount(entry, settings) for entry in raw)
+        return sum(_parse_amount(entry, settings) for entry in raw)
     value, unit = quantity(raw)
     unit = unit or unit_of(settings.get("price_unit", ""))
     currency = settings.get("currency", "EUR")

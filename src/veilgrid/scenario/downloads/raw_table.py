@@ -1,4 +1,4 @@
-"""A table by interval before its numbers are read: its header, time columns and time zone."""
+"""A time series table before its numbers are parsed: its header, time columns and time zone."""
 
 import re
 from collections import Counter
@@ -27,7 +27,8 @@ class RawTable:
     file, table
         Name of the file, and the standard name of the table that it holds.
     titles, head, header, units, body
-        Rows above the header; number and cells of the header; a row of units; rows of data.
+        The rows above the header, the header's row number and cells, an optional row of units, and
+        the data rows.
     named
         Columns, by position, whose header is the name of a member, a device or a price.
     keys
@@ -59,19 +60,19 @@ class RawTable:
         # A member may be called "Start" or "time"; a column of times is still not its load.
         holds_times = [at for at in self.named if any(map(_has_clock, self.cells(sample, at)))]
         self.named = {at: name for at, name in self.named.items() if at not in holds_times}
-        taken = {*self.named, *self.ignored}
-        self.times = time_columns.find_time_columns(self.header, sample, taken, stated)
+        reserved = {*self.named, *self.ignored}
+        self.times = time_columns.find_time_columns(self.header, sample, reserved, stated)
 
     def _data_columns(self, label: str) -> list[str]:
-        wanted = self.finder.wanted
+        schema = self.finder.wanted
         places = self.finder.places(label) if label else []
-        return [place.column for place in places if not wanted.is_text(place.column)]
+        return [place.column for place in places if not schema.is_text(place.column)]
 
     def _split(self, rows: list[Line]) -> None:
         """Locate the header: by known names, or else above the first rows with times."""
         at, (_, known) = self.finder.header_row(rows)
         first = None
-        # In long form, the known names stand in the rows of data.
+        # In long form, the known names appear in the data rows.
         if any(_has_clock(cell) or _SERIAL_DATE.fullmatch(cell) for cell in rows[at][1]):
             at, known = 0, 0
         if not known or not any(map(self._data_columns, rows[at][1])):
@@ -139,7 +140,7 @@ class RawTable:
         return at
 
     def full_label(self, at: int) -> str:
-        """Return the header of a column with what stands below it in a row of units."""
+        """Return the header of a column, followed by its entry in the row of units."""
         below = self.cells([self.units], at)[0] if self.units else ""
         return f"{self.header[at]} ({below.strip('[]()')})" if below else self.header[at]
 
@@ -194,7 +195,7 @@ def _header_rank(cells: Sequence[str]) -> tuple[int, int]:
 
 
 def _first_dated_row(rows: Sequence[Line]) -> int | None:
-    """Return the index at which rows of the usual width with a time in one column begin."""
+    """Return the index of the first run of full-width rows with a time in the same column."""
     start = [cells for _, cells in rows[:HEAD_ROWS]]
     width = Counter(map(len, start)).most_common(1)[0][0]
     dated = [

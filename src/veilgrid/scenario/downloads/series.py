@@ -1,4 +1,4 @@
-"""Read the files of one table by interval and put their rows on the horizon."""
+"""Read the files of one time series table and align their rows with the horizon."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -10,7 +10,7 @@ from veilgrid.scenario.downloads.layout import FORECASTS, Part
 from veilgrid.scenario.downloads.raw_table import RawTable
 from veilgrid.scenario.downloads.sources import TARIFF
 from veilgrid.scenario.downloads.time_columns import on_clock, words_of
-from veilgrid.scenario.resample import Placed, Timing, placed
+from veilgrid.scenario.resample import RowAlignment, Timing, align_rows
 from veilgrid.tables.cells import Sheet
 from veilgrid.tables.encoding import folded
 from veilgrid.tables.reader import Finder, Notes, Table, Wanted, table_of
@@ -21,10 +21,10 @@ _UNUSED = "unused column "
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column of numbers with the rows of each interval; ``placed`` is ``None`` after an error."""
+    """A numeric column and its row alignment. ``alignment`` is ``None`` after an error."""
 
     table: Table
-    placed: Placed | None
+    alignment: RowAlignment | None
     name: str
     sign: float = 1.0
 
@@ -42,7 +42,7 @@ class PartTable:
     """
 
     table: Table
-    placed: Placed | None
+    alignment: RowAlignment | None
     columns: Sequence[tuple[str, Column]]
     covered: int
 
@@ -54,13 +54,13 @@ def read_part(
     roles = dict(raw.times.positions)
     if part.has_ends and "time" in roles:
         roles["end"] = roles.pop("time")
-    named = raw.finder.wanted.named
-    titles = {role: f"{role} of row" if role in named else role for role in roles}
-    sheet, wanted, labels = _canonical(raw, part, {roles[role]: titles[role] for role in roles})
+    series_names = raw.finder.wanted.named
+    titles = {role: f"{role} of row" if role in series_names else role for role in roles}
+    sheet, schema, labels = _canonical(raw, part, {roles[role]: titles[role] for role in roles})
     is_dated = bool(roles.keys() - {"interval"})
 
     def interpret(hours: float, notes: Notes) -> Table | None:
-        finder = Finder(replace(wanted, hours=hours))
+        finder = Finder(replace(schema, hours=hours))
         at = len(raw.titles)
         table = table_of(raw.file, sheet, finder, notes, header_at=at, is_dated=is_dated)
         if table is None:
@@ -71,13 +71,13 @@ def read_part(
         ]
         return replace(table, header=tuple(shown), labels=labels)
 
-    table, where = interpret(wanted.hours, raw.notes), None
-    if table is None or not _has_units(raw, part, wanted):
+    table, alignment = interpret(schema.hours, raw.notes), None
+    if table is None or not _has_units(raw, part, schema):
         return None
     timing = Timing(
         columns=titles,
         values=[
-            name for name in table.header if name in wanted.known() and not wanted.is_text(name)
+            name for name in table.header if name in schema.known() and not schema.is_text(name)
         ],
         has_starts=raw.times.has_starts,
         is_price=is_price,
@@ -89,15 +89,19 @@ def read_part(
         advice=raw.advice,
     )
     if horizon is not None:
-        where = placed(table, on_clock(horizon, zone), timing, raw.notes)
-        if where is not None and where.minutes != horizon.interval_minutes and table.energies:
+        alignment = align_rows(table, on_clock(horizon, zone), timing, raw.notes)
+        if (
+            alignment is not None
+            and alignment.minutes != horizon.interval_minutes
+            and table.energies
+        ):
             # The energy of a row is converted to power over the row's own length.
-            table = interpret(where.minutes / 60.0, Notes()) or table
+            table = interpret(alignment.minutes / 60.0, Notes()) or table
     columns = [
-        (term.name, Column(table, where, title, term.sign))
+        (term.name, Column(table, alignment, title, term.sign))
         for term, title in zip(part.terms, _term_titles(part), strict=True)
     ]
-    return PartTable(table, where, columns, timing.covered)
+    return PartTable(table, alignment, columns, timing.covered)
 
 
 def _term_titles(part: Part) -> list[str]:
@@ -108,23 +112,23 @@ def _canonical(
     raw: RawTable, part: Part, times: dict[int, str]
 ) -> tuple[Sheet, Wanted, dict[str, str]]:
     """Return a part with canonical headers, its schema, and the original headers of its series."""
-    wanted = raw.finder.wanted
+    schema = raw.finder.wanted
     header = [times.get(at, label) for at, label in enumerate(raw.header)]
     unused = {*raw.times.redundant, *raw.ignored}
-    also = {name: others for name, others in wanted.also.items() if not wanted.is_text(name)}
-    optional = [name for name in wanted.optional if not wanted.is_text(name)]
-    wanted = replace(
-        wanted, also=also, optional=[*optional, *times.values()], texts=[*times.values()]
+    also = {name: others for name, others in schema.also.items() if not schema.is_text(name)}
+    optional = [name for name in schema.optional if not schema.is_text(name)]
+    schema = replace(
+        schema, also=also, optional=[*optional, *times.values()], texts=[*times.values()]
     )
     rows, labels = list(part.rows), {}
     if part.terms:
         titles = _term_titles(part)
-        unit = f"{wanted.currency or 'EUR'}/MWh" if raw.table == TARIFF else wanted.unit
-        common = wanted.written.get("*" if wanted.unit else "buy", "")
+        unit = f"{schema.currency or 'EUR'}/MWh" if raw.table == TARIFF else schema.unit
+        common = schema.written.get("*" if schema.unit else "buy", "")
         written = {
             title: term.unit or common for term, title in zip(part.terms, titles, strict=True)
         }
-        wanted = replace(wanted, required=(), also={}, names=titles, unit=unit, written=written)
+        schema = replace(schema, required=(), also={}, names=titles, unit=unit, written=written)
         unused = set(range(len(header))) - times.keys()
         rows, header = _with_term_columns(part, header, titles)
         labels = {
@@ -138,12 +142,12 @@ def _canonical(
     for at in range(len(header)):
         if at in unused and header[at] not in labels:
             header[at] = f"{_UNUSED}{at}"
-    return Sheet("", raw.separator, [*raw.titles, (raw.head, header), *rows]), wanted, labels
+    return Sheet("", raw.separator, [*raw.titles, (raw.head, header), *rows]), schema, labels
 
 
-def _has_units(raw: RawTable, part: Part, wanted: Wanted) -> bool:
+def _has_units(raw: RawTable, part: Part, schema: Wanted) -> bool:
     """Report powers whose unit is given neither by the file nor by its name nor by the settings."""
-    if not wanted.unit or "/" in wanted.unit or "*" in raw.finder.wanted.written:
+    if not schema.unit or "/" in schema.unit or "*" in raw.finder.wanted.written:
         return True
     labels = [term.unit for term in part.terms] or [unit_in(raw.full_label(at)) for at in raw.named]
     if not all(labels):

@@ -1,4 +1,4 @@
-"""Sections of ``scenario.toml`` that say which file and column is what, and the price formulas.
+"""The sections of ``scenario.toml`` that map files and columns to tables, and price formulas.
 
 A section is named after its table, such as ``[tariff]`` or ``[[load]]``. All keys are optional.
 """
@@ -43,9 +43,9 @@ class Source:
     ignore
         Columns that are not read.
     cumulative
-        Whether the numbers are readings of a register.
+        True if the numbers are cumulative register readings.
     missing
-        One of :data:`MISSING_RULES`: what to do about times without a value.
+        The rule for times without a value, one of :data:`MISSING_RULES`.
     buy, sell
         Formulas of the tariff.
     """

@@ -1,4 +1,4 @@
-"""Recognise the columns that say when a row applies, and the time zone that a file states."""
+"""Detection of a table's time columns and of the time zone that a file states."""
 
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -13,7 +13,7 @@ from veilgrid.tables.cells import Line
 from veilgrid.tables.encoding import folded
 
 ROW_COLUMNS: Final[tuple[str, ...]] = ("interval", "date", "time", "end")
-"""Roles of the columns that say when a row applies."""
+"""The roles that a time column can have."""
 ALIASES: Final = {
     "interval": (
         *("period", "hour", "quarter", "slot", "mtu", "stunde", "viertelstunde", "intervall"),
@@ -72,7 +72,7 @@ class TimeColumns:
     redundant
         Positions of further columns with times or durations.
     has_starts
-        Whether the header says that the times are the starts of the rows.
+        True if the header identifies the times as start times.
     """
 
     positions: Mapping[str, int] = field(default_factory=dict)
@@ -94,24 +94,27 @@ def is_time(text: str) -> bool:
 
 
 def find_time_columns(
-    header: Sequence[str], sample: Sequence[Line], taken: Collection[int], stated: Mapping[str, int]
+    header: Sequence[str],
+    sample: Sequence[Line],
+    reserved: Collection[int],
+    stated: Mapping[str, int],
 ) -> TimeColumns:
     """Assign roles to columns by their names and their cells.
 
-    Columns in ``taken`` belong to members or devices. ``stated`` has the roles that the settings
+    Columns in ``reserved`` belong to members or devices. ``stated`` has the roles that the settings
     give; if there are any, no others are assigned.
     """
     candidates: dict[str, list[int]] = {}
     redundant = set()
-    for at, label in enumerate(header):
-        cells = [row[at] for _, row in sample if at < len(row) and row[at]]
-        if at in taken:
+    for position, label in enumerate(header):
+        cells = [row[position] for _, row in sample if position < len(row) and row[position]]
+        if position in reserved:
             continue
         if cells and all(_DURATION.fullmatch(cell) for cell in cells):
-            redundant.add(at)
-        elif role := _role(label, cells, is_first=at == 0):
-            candidates.setdefault(role, []).append(at)
-            redundant.add(at)
+            redundant.add(position)
+        elif role := _role(label, cells, is_first=position == 0):
+            candidates.setdefault(role, []).append(position)
+            redundant.add(position)
     positions = dict(stated) or _choose(candidates, header, sample)
     label = words_of(header[positions["time"]]) if "time" in positions else ""
     has_starts = "time" in stated or "end" in candidates or bool(_START.search(label))
@@ -121,19 +124,21 @@ def find_time_columns(
 def _role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
     words = words_of(label)
     bare = re.sub(r"[(\[].*|\b(utc|gmt|local)\b.*", "", label.replace("_", " "), flags=re.I)
-    named = _ROLE_OF.get(folded(label)) or _ROLE_OF.get(folded(bare), "")
+    role_by_name = _ROLE_OF.get(folded(label)) or _ROLE_OF.get(folded(bare), "")
     if label in ("interval", "end") or 2 * sum(map(is_time, cells)) <= len(cells):
-        return named if cells or label in ROW_COLUMNS or is_first else ""
+        return role_by_name if cells or label in ROW_COLUMNS or is_first else ""
     is_numeric = all(cell.isdigit() for cell in cells)
-    if is_numeric and not (named or is_first or re.search("time|date|unix|epoch|start|end", words)):
+    if is_numeric and not (
+        role_by_name or is_first or re.search("time|date|unix|epoch|start|end", words)
+    ):
         return ""
     if _NOT_OF_ROW.search(words) and not is_first and "last" not in words:
         return "other"
     is_date = all(_DATE_ONLY.fullmatch(cell) and len(cell) != 13 for cell in cells)
-    is_date = is_date and not (is_numeric and len(cells[0]) > 8) and named != "interval"
+    is_date = is_date and not (is_numeric and len(cells[0]) > 8) and role_by_name != "interval"
     if _END.search(words) and not _START.search(words):
         return "end date" if is_date else "end"
-    return "date" if is_date and (named != "time" or cells[0][-1:].isdigit()) else "time"
+    return "date" if is_date and (role_by_name != "time" or cells[0][-1:].isdigit()) else "time"
 
 
 def _choose(
@@ -141,8 +146,15 @@ def _choose(
 ) -> dict[str, int]:
     """Choose one column for each role. Among several, times in UTC are the least ambiguous."""
     chosen = {
-        role: min(found, key=lambda at: (header[at] != role, "utc" not in header[at].lower(), at))
-        for role, found in candidates.items()
+        role: min(
+            positions,
+            key=lambda position: (
+                header[position] != role,
+                "utc" not in header[position].lower(),
+                position,
+            ),
+        )
+        for role, positions in candidates.items()
     }
 
     def cells(role: str) -> list[str]:
@@ -163,7 +175,7 @@ def _choose(
         chosen.pop("end", None)
     if clock and "interval" in chosen and header[chosen["interval"]] != "interval":
         del chosen["interval"]
-    return {role: at for role, at in chosen.items() if role in ROW_COLUMNS}
+    return {role: position for role, position in chosen.items() if role in ROW_COLUMNS}
 
 
 def zone_named(text: str) -> tzinfo | None:
@@ -177,11 +189,11 @@ def zone_named(text: str) -> tzinfo | None:
     if offset and int(offset[2]) <= 14:
         shift = timedelta(hours=int(offset[2]), minutes=int(offset[3] or 0))
         return timezone(-shift if offset[1] == "-" else shift)
-    words = [word for word in words_of(text).upper().split() if len(word) > 2 or word in text]
-    for word in words:
-        if word in _REGION_OF:
-            return ZoneInfo(_REGION_OF[word])
-    hours = [_FIXED_HOURS[word] for word in words if word in _FIXED_HOURS]
+    words = [token for token in words_of(text).upper().split() if len(token) > 2 or token in text]
+    for token in words:
+        if token in _REGION_OF:
+            return ZoneInfo(_REGION_OF[token])
+    hours = [_FIXED_HOURS[token] for token in words if token in _FIXED_HOURS]
     return timezone(timedelta(hours=hours[0])) if hours else None
 
 
@@ -197,9 +209,9 @@ def zone_of_file(
     """Return a zone that a title row or a column of its own states, with the text that does."""
     texts = [" ".join(cells) for _, cells in titles]
     texts = [text for text in texts if _ZONE_LABEL.search(text)]
-    for at, label in enumerate(header):
+    for position, label in enumerate(header):
         if folded(label) in ("timezone", "tz", "zeitzone"):
-            texts += [cells[at] for _, cells in sample[:1] if at < len(cells)]
+            texts += [cells[position] for _, cells in sample[:1] if position < len(cells)]
     return next(((zone, text) for text in texts if (zone := zone_named(text))), None)
 
 

@@ -1,4 +1,4 @@
-"""Rows of uneven length: how long each one lasts, and how much of each interval it covers.
+"""The durations of irregularly spaced rows, and their overlap with the intervals.
 
 All times are minutes after the start of the horizon.
 """
@@ -11,9 +11,10 @@ from scipy import sparse
 from veilgrid.grid.network import Floats
 
 _LONGER: Final = 1.5
-"""A step that is this much longer than the usual one is a gap, unless it is part of a run."""
+"""A step that exceeds the local resolution by this factor is a gap, unless it is part of a run."""
 _RUN: Final = 3
-"""Equal steps in a row that show a change of resolution rather than missing rows."""
+"""The number of consecutive equal steps that indicates a new resolution rather than missing rows.
+"""
 _IRREGULAR_HOLD_MINUTES: Final = 120.0
 """Longest time for which a value of a log without a regular step is held."""
 
@@ -21,12 +22,12 @@ _IRREGULAR_HOLD_MINUTES: Final = 120.0
 def durations(times: Floats) -> Floats:
     """Return how long each row lasts, given increasing start times.
 
-    A row lasts until the next one. Before a gap, and at the end, it lasts as long as rows usually
-    do at that place of the file.
+    A row lasts until the next one. Before a gap and at the end, it lasts for the local resolution
+    of the file.
     """
     steps = np.diff(times)
     values, counts = np.unique(steps, return_counts=True)
-    usual = float(values[counts.argmax()])
+    modal_step = float(values[counts.argmax()])
     starts = np.flatnonzero(np.diff(steps, prepend=np.nan) != 0.0)
     lengths = np.diff(starts, append=len(steps))
     is_in_run = np.repeat(lengths >= _RUN, lengths)
@@ -35,7 +36,7 @@ def durations(times: Floats) -> Floats:
         return np.append(np.minimum(steps, longest), np.median(steps))
     # The resolution at a row is the step of the latest run, or of the first one before that.
     latest = np.maximum.accumulate(np.where(is_in_run, np.arange(len(steps)), is_in_run.argmax()))
-    local = steps[latest] if is_in_run.any() else np.full(len(steps), usual)
+    local = steps[latest] if is_in_run.any() else np.full(len(steps), modal_step)
     return np.append(np.where(steps > _LONGER * local, local, steps), local[-1])
 
 

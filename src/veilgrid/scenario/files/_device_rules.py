@@ -1,4 +1,4 @@
-"""The cells of ``devices.csv`` that state windows, phases and shared equipment, and ``cop.csv``."""
+"""The columns of ``devices.csv`` for windows, phases and shared equipment, and ``cop.csv``."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -30,8 +30,10 @@ def read_phase(text: str) -> str | None:
     return PHASE_WORDS.get("".join(filter(str.isalnum, text.lower())))
 
 
-def settle_window(table: Table, row: Row, values: dict[str, Any], reading: PartialScenario) -> None:
-    """Let a window of times without dates recur every day, unless the row says otherwise."""
+def resolve_daily_window(
+    table: Table, row: Row, values: dict[str, Any], reading: PartialScenario
+) -> None:
+    """Make a window whose times have no date recur daily, unless the row sets ``window_daily``."""
     horizon, start, end = reading.horizon, values.get("window_start"), values.get("window_end")
     if row.cells["kind"] == Battery.kind and not start and not end:
         values.pop("window_start", None)  # Some tables fill unused cells with zeros.
@@ -54,18 +56,23 @@ def settle_window(table: Table, row: Row, values: dict[str, Any], reading: Parti
 
 
 def _is_time_of_day(text: str, horizon: Horizon) -> bool:
-    """Whether a cell is a time without a date, so that its meaning depends on the day."""
+    """Return whether a cell is a time of day without a date."""
     today, tomorrow = (horizon.local_time(horizon.days_later(0, day)).date() for day in (0, 1))
     return ":" in text and times_of(text, today)[0] != times_of(text, tomorrow)[0]
 
 
-def as_feeding_car(table: Table, row: Row, values: dict[str, Any], notes: Notes) -> None:
+def convert_bidirectional_charger(
+    table: Table, row: Row, values: dict[str, Any], notes: Notes
+) -> None:
     """Turn the values of an ``ev_charger`` that can discharge into those of a battery.
 
     Without ``energy_initial_mwh`` the content of the car's battery is unknown. Energy is then
     counted from its arrival, so that the car feeds back only what it has charged since.
     """
-    required, here = values.pop("energy_required_mwh", 0.0), table.at(row.line, "discharge_max_mw")
+    required, location = (
+        values.pop("energy_required_mwh", 0.0),
+        table.at(row.line, "discharge_max_mw"),
+    )
     if "energy_initial_mwh" in values:
         problem = "the car feeds back, so it is planned as a battery with a window"
         advice = ""
@@ -78,7 +85,7 @@ def as_feeding_car(table: Table, row: Row, values: dict[str, Any], notes: Notes)
         problem += "; its discharge_efficiency is taken to be its charge_efficiency"
     departure = values.get("energy_initial_mwh", 0.0) + required
     values["energy_final_min_mwh"] = max(values.get("energy_final_min_mwh", 0.0), departure)
-    notes.remark(here, problem, advice)
+    notes.remark(location, problem, advice)
 
 
 def read_cops(reading: PartialScenario) -> dict[str, Floats]:
@@ -89,12 +96,12 @@ def read_cops(reading: PartialScenario) -> dict[str, Floats]:
     if table is None:
         return {}
     for column in table.header:
-        here = table.at(table.head, column)
+        location = table.at(table.head, column)
         if column in pumps and rows[column].cells.get("cop"):
-            reading.notes.remark(here, "replaces the constant cop of devices.csv")
+            reading.notes.remark(location, "replaces the constant cop of devices.csv")
         elif column not in (*pumps, *ROW_COLUMNS):
             advice = meant(column, pumps) or "name each column after a heat_pump"
-            reading.notes.fault(here, f"devices.csv has no heat_pump {column}", advice)
+            reading.notes.fault(location, f"devices.csv has no heat_pump {column}", advice)
     present = [name for name in pumps if name in table.header]
     values = reading.values(table, present, _cop_problem)
     return {} if values is None else dict(zip(present, values, strict=True))
@@ -105,7 +112,7 @@ def _cop_problem(cop: float) -> str:
 
 
 def series_text(columns: Mapping[str, Floats]) -> str:
-    """Return the text of a table with one row an interval."""
+    """Return the CSV text of a table with one row per interval."""
     lines = zip(*(map(figure, series.tolist()) for series in columns.values()), strict=True)
     return csv_text(("interval", *columns), ((t, *line) for t, line in enumerate(lines)))
 
@@ -116,37 +123,39 @@ def check_site_rules(table: Table, devices: Sequence[Device], reading: PartialSc
     sites: dict[str, list[Device]] = {}
     for device in devices:
         sites.setdefault(device.bus, []).append(device)
-    for own in sites.values():
-        for device, finding in rule_findings(own):
-            here = table.at(lines[device.name], finding.where)
-            reading.notes.fault(here, finding.problem, finding.advice)
-        for inverter, members in behind_inverters(own).items():
-            here = table.at(lines[inverter.name], "kind")
-            _report_inverter(here, inverter.name, members, own, reading.notes)
+    for site_devices in sites.values():
+        for device, finding in rule_findings(site_devices):
+            location = table.at(lines[device.name], finding.where)
+            reading.notes.fault(location, finding.problem, finding.advice)
+        for inverter, members in behind_inverters(site_devices).items():
+            location = table.at(lines[inverter.name], "kind")
+            _report_inverter(location, inverter.name, members, site_devices, reading.notes)
     for device in devices if reading.horizon and not reading.notes.findings else ():
         if getattr(device, "window_daily", False) and reading.horizon:
-            here = table.at(lines[device.name], "window_end")
-            _report_cut_window(here, device, reading.horizon, reading.notes)
+            location = table.at(lines[device.name], "window_end")
+            _report_cut_window(location, device, reading.horizon, reading.notes)
 
 
 def _report_inverter(
-    here: str, name: str, members: Sequence[Device], site: Sequence[Device], notes: Notes
+    location: str, name: str, members: Sequence[Device], site: Sequence[Device], notes: Notes
 ) -> None:
     unstated = [device.name for device in site if getattr(device, "inverter", None) == ""]
     if members and members[0].name in unstated:
         problem = f"inverter {name} is taken as the hybrid inverter of "
         advice = f"column inverter says which devices are behind it, or {OWN_INVERTER}"
-        notes.remark(here, problem + several(device.name for device in members), advice)
+        notes.remark(location, problem + several(device.name for device in members), advice)
     elif not members and unstated:
         problem = f"inverter {name} supplies only reactive power and does not limit "
         advice = f"write {shown(name)} or {OWN_INVERTER} in their column inverter"
-        notes.remark(here, problem + several(unstated), advice)
+        notes.remark(location, problem + several(unstated), advice)
 
 
-def _report_cut_window(here: str, device: Any, horizon: Horizon, notes: Notes) -> None:
+def _report_cut_window(location: str, device: Any, horizon: Horizon, notes: Notes) -> None:
     if any(window.before or window.after for window in device.windows(horizon)):
         is_switched = isinstance(device, FlexibleLoad) and device.is_switched
         rule = "it runs in the larger part" if is_switched else "each part takes its share"
         problem = f"the horizon cuts the daily window of {device.name}: {rule}"
         problem += "" if is_switched else " of the energy"
-        notes.remark(here, problem, "a horizon that starts outside the window plans it as a whole")
+        notes.remark(
+            location, problem, "a horizon that starts outside the window plans it as a whole"
+        )

@@ -17,9 +17,11 @@ def read_zero_sequence(table: Table, row: Row, base_ohm: float, notes: Notes) ->
     filled = [column for column in ZERO_SEQUENCE_COLUMNS if row.cells.get(column)]
     if not filled:
         return None
-    unit, here = filled[0][3:], table.at(row.line, filled[0])
+    unit, location = filled[0][3:], table.at(row.line, filled[0])
     if filled != [f"r0_{unit}", f"x0_{unit}"]:
-        notes.fault(here, "needs one resistance and one reactance", f"fill r0_{unit} and x0_{unit}")
+        notes.fault(
+            location, "needs one resistance and one reactance", f"fill r0_{unit} and x0_{unit}"
+        )
         return None
     values = {"length_km": 1.0}
     for column in (*filled, "length_km") if unit == "ohm_per_km" else filled:

@@ -1,4 +1,4 @@
-"""``branches.csv``: the branches of a scenario folder, read and written."""
+"""The reader and writer of ``branches.csv``."""
 
 import math
 from dataclasses import replace
@@ -13,7 +13,7 @@ from veilgrid.scenario.files._zero_sequence import (
 )
 from veilgrid.scenario.files.line_types import LINE_TYPES, TRANSFORMER_TYPES, TYPE_WORDS
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.tables.aliases import take_spellings
+from veilgrid.tables.aliases import normalise_spellings
 from veilgrid.tables.reader import (
     Notes,
     Row,
@@ -30,11 +30,11 @@ IN_OHM = ("r_ohm", "x_ohm", "r_ohm_per_km", "x_ohm_per_km", "c_nf_per_km", "leng
 IN_AMPERE = ("rating_a", "rating_ka")
 DEFAULTS = {"rating_mva": math.inf, "b_pu": 0.0, "ratio": 1.0}
 FREQUENCY_HZ = 50.0
-"""At which lines have their reactance and charging."""
+"""The frequency at which the reactance and charging of lines are specified."""
 
 
 def read_branches(reading: PartialScenario) -> None:
-    """Read the branches and check that they form a tree; every fault is noted."""
+    """Read the branches, check that they form a tree, and report every error."""
     notes = reading.notes
     known_columns = (*BRANCH_COLUMNS, *IN_OHM, *IN_AMPERE, *ZERO_SEQUENCE_COLUMNS)
     table = reading.table("branches.csv", BRANCH_COLUMNS[:2], known_columns[2:])
@@ -49,24 +49,24 @@ def read_branches(reading: PartialScenario) -> None:
     check_strangers(table, known_columns, notes)
     known = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
     for column in ("from_bus", "to_bus"):
-        take_spellings(table, column, known or (), notes)
+        normalise_spellings(table, column, known or (), notes)
     if "type" in table.header:
-        take_spellings(table, "type", TYPE_WORDS, notes, TYPE_WORDS)
-    levels = _levels(reading, table)
+        normalise_spellings(table, "type", TYPE_WORDS, notes, TYPE_WORDS)
+    levels = _infer_nominal_voltages(reading, table)
     branches: list[tuple[int, Branch]] = []
     for row in table.rows:
         ends = [row.cells["from_bus"], row.cells["to_bus"]]
-        is_sound = True
+        is_valid = True
         for column, end in zip(("from_bus", "to_bus"), ends, strict=True):
             if known is not None and end not in known:
                 advice = meant(end, known) if end else ""
                 problem = f"bus {end} is not in buses.csv" if end else "is empty"
                 notes.fault(table.at(row.line, column), problem, advice)
-                is_sound = False
+                is_valid = False
         kilovolt = levels.get(ends[1], reading.settings.get("base_kv", 1.0))
-        values = _figures(table, row, kilovolt, reading, is_ideal=is_ideal)
+        values = _branch_parameters(table, row, kilovolt, reading, is_ideal=is_ideal)
         base_ohm = kilovolt**2 / reading.settings.get("base_mva", 1.0)
-        if is_sound:
+        if is_valid:
             branch = Branch(
                 parent=BusId(ends[0]),
                 child=BusId(ends[1]),
@@ -79,7 +79,7 @@ def read_branches(reading: PartialScenario) -> None:
             )
             branches.append((row.line, branch))
             reading.branch_rows[row.line] = row
-    slack, marked = reading.settings.get("slack_bus"), _marked(reading)
+    slack, marked = reading.settings.get("slack_bus"), _slack_buses(reading)
     if slack in reading.bus_lines and (slack in marked or not marked):
         is_complete = len(branches) == len(table.rows)
         topology.check_radial(reading.bus_lines, slack, branches, is_complete, notes)
@@ -91,19 +91,21 @@ def _has_impedances(table: Table, notes: Notes) -> bool:
         return True
     absent = [column for column in ("r_pu", "x_pu") if column not in table.header]
     for column in absent:
-        close = meant(column, [one for one in table.header if one not in BRANCH_COLUMNS])
-        advice = close.replace("did you mean", "is it written as column")
-        here = f"{table.file} row {table.head}, column {column}"
-        notes.fault(here, "is missing", advice or "or give r_ohm and x_ohm, or type and length_km")
+        suggestion = meant(column, [name for name in table.header if name not in BRANCH_COLUMNS])
+        advice = suggestion.replace("did you mean", "is it written as column")
+        location = f"{table.file} row {table.head}, column {column}"
+        notes.fault(
+            location, "is missing", advice or "or give r_ohm and x_ohm, or type and length_km"
+        )
     return not absent
 
 
-def _levels(reading: PartialScenario, table: Table) -> dict[str, float]:
-    """Return nominal voltages by bus, kV: types of transformers say them, and lines pass them on.
+def _infer_nominal_voltages(reading: PartialScenario, table: Table) -> dict[str, float]:
+    """Return nominal voltages in kV by bus, propagated from transformer types along the lines.
 
-    Buses that do not say theirs get it where it is not ``base_kv``.
+    A bus without a nominal voltage is assigned the result if that differs from ``base_kv``.
     """
-    own = {str(bus.name): bus.nominal_kv for bus in reading.buses or () if bus.nominal_kv}
+    stated = {str(bus.name): bus.nominal_kv for bus in reading.buses or () if bus.nominal_kv}
     levels = dict[str, float]()
     lines = []
     for row in table.rows:
@@ -117,10 +119,10 @@ def _levels(reading: PartialScenario, table: Table) -> dict[str, float]:
     before = -1
     while len(levels) > before:
         before = len(levels)
-        for one, other in lines:
-            if one in levels or other in levels:
-                levels.setdefault(one, levels.get(other, 0.0))
-                levels.setdefault(other, levels[one])
+        for start, end in lines:
+            if start in levels or end in levels:
+                levels.setdefault(start, levels.get(end, 0.0))
+                levels.setdefault(end, levels[start])
     base = reading.settings.get("base_kv")
     reading.buses = reading.buses and [
         bus
@@ -128,60 +130,62 @@ def _levels(reading: PartialScenario, table: Table) -> dict[str, float]:
         else replace(bus, nominal_kv=levels[str(bus.name)])
         for bus in reading.buses
     ]
-    return levels | own
+    return levels | stated
 
 
-def _figures(
+def _branch_parameters(
     table: Table, row: Row, kilovolt: float, reading: PartialScenario, *, is_ideal: bool
 ) -> dict[str, float]:
     """Return the per-unit data of a branch, given directly, in Ohm, per km or by its type."""
-    notes, given = reading.notes, {}
+    notes, stated = reading.notes, {}
     for column in (*BRANCH_COLUMNS[2:], *IN_OHM[:-1], *IN_AMPERE):
         if row.cells.get(column, ""):
-            given[column] = _branch_number(table, row, column, notes)
+            stated[column] = _branch_number(table, row, column, notes)
     base_mva = reading.settings.get("base_mva", 1.0)
-    ohm, length = kilovolt**2 / base_mva, given.get("length_km")
+    ohm, length = kilovolt**2 / base_mva, stated.get("length_km")
     kind, name = None, row.cells.get("type", "")
     if name in TRANSFORMER_TYPES:
-        made = TRANSFORMER_TYPES[name]
-        share = base_mva / made.rating_mva / 100.0
-        reactive = math.sqrt(made.vk_percent**2 - made.vkr_percent**2)
-        own = {"r_pu": made.vkr_percent * share, "x_pu": reactive * share}
-        return DEFAULTS | own | {"rating_mva": made.rating_mva} | given
+        transformer = TRANSFORMER_TYPES[name]
+        share = base_mva / transformer.rating_mva / 100.0
+        reactive = math.sqrt(transformer.vk_percent**2 - transformer.vkr_percent**2)
+        impedance = {"r_pu": transformer.vkr_percent * share, "x_pu": reactive * share}
+        return DEFAULTS | impedance | {"rating_mva": transformer.rating_mva} | stated
     if name:
         kind = LINE_TYPES.get(name)
         if kind is None:
             advice = meant(name, (*LINE_TYPES, *TRANSFORMER_TYPES)) or "give r_ohm and x_ohm"
             notes.fault(table.at(row.line, "type"), f"is {name!r}, no such type is known", advice)
-    found = DEFAULTS | ({"r_pu": 0.0, "x_pu": 0.0} if is_ideal else {})
-    for figure_, per_km in (("r", "r_ohm_per_km"), ("x", "x_ohm_per_km"), ("b", "c_nf_per_km")):
-        each = given.get(per_km, getattr(kind, per_km, None))
-        if f"{figure_}_ohm" in given:
-            found[f"{figure_}_pu"] = given[f"{figure_}_ohm"] / ohm
-        elif each is not None and length is not None:
-            siemens = 2e-9 * math.pi * FREQUENCY_HZ * each * length
-            found[f"{figure_}_pu"] = siemens * ohm if figure_ == "b" else each * length / ohm
-    ampere = given.get("rating_a", 1e3 * given.get("rating_ka", getattr(kind, "max_a", 0.0) / 1e3))
+    values = DEFAULTS | ({"r_pu": 0.0, "x_pu": 0.0} if is_ideal else {})
+    for symbol, per_km in (("r", "r_ohm_per_km"), ("x", "x_ohm_per_km"), ("b", "c_nf_per_km")):
+        value_per_km = stated.get(per_km, getattr(kind, per_km, None))
+        if f"{symbol}_ohm" in stated:
+            values[f"{symbol}_pu"] = stated[f"{symbol}_ohm"] / ohm
+        elif value_per_km is not None and length is not None:
+            siemens = 2e-9 * math.pi * FREQUENCY_HZ * value_per_km * length
+            values[f"{symbol}_pu"] = siemens * ohm if symbol == "b" else value_per_km * length / ohm
+    ampere = stated.get(
+        "rating_a", 1e3 * stated.get("rating_ka", getattr(kind, "max_a", 0.0) / 1e3)
+    )
     if ampere:
-        found["rating_mva"] = math.sqrt(3.0) * kilovolt * ampere / 1e3
-    found |= given
+        values["rating_mva"] = math.sqrt(3.0) * kilovolt * ampere / 1e3
+    values |= stated
     for column in ("r_pu", "x_pu"):
-        if column not in found:
-            needs_length = kind is not None or f"{column[0]}_ohm_per_km" in given
+        if column not in values:
+            needs_length = kind is not None or f"{column[0]}_ohm_per_km" in stated
             where = table.at(row.line, "length_km" if needs_length else column)
             if not name or kind is not None:
                 notes.fault(where, "is empty", "a line of a type needs its length" * needs_length)
-            found[column] = 0.0
-    return found
+            values[column] = 0.0
+    return values
 
 
-def _marked(reading: PartialScenario) -> list[str]:
-    """Buses of kind slack."""
+def _slack_buses(reading: PartialScenario) -> list[str]:
+    """Return the names of the buses of kind ``slack``."""
     return [str(bus.name) for bus in reading.buses or [] if bus.kind == "slack"]
 
 
 def _branch_number(table: Table, row: Row, column: str, notes: Notes) -> float:
-    """Read one figure of a branch, which is not negative."""
+    """Parse and validate one non-negative parameter of a branch."""
     value, problem = number(row.cells[column])
     if problem:
         advice = "leave the cell empty for an unlimited branch" if column == "rating_mva" else ""
@@ -200,9 +204,9 @@ def _branch_number(table: Table, row: Row, column: str, notes: Notes) -> float:
     return value
 
 
-def written_branches(scenario: Content) -> str:
-    """Return the text of the file."""
-    figures = {
+def format_branches(scenario: Content) -> str:
+    """Return the text of ``branches.csv``."""
+    field_by_column = {
         "r_pu": "resistance_pu",
         "x_pu": "reactance_pu",
         "rating_mva": "rating_mva",
@@ -210,16 +214,16 @@ def written_branches(scenario: Content) -> str:
         "ratio": "ratio",
     }
     branches = scenario.network.branches
-    written = {
+    columns = {
         column: field
-        for column, field in figures.items()
+        for column, field in field_by_column.items()
         if column in BRANCH_COLUMNS[:5]
         or any(getattr(branch, field) != DEFAULTS[column] for branch in branches)
     }
     rows = (
-        (branch.parent, branch.child, *(figure(getattr(branch, f)) for f in written.values()))
+        (branch.parent, branch.child, *(figure(getattr(branch, f)) for f in columns.values()))
         for branch in branches
     )
     further, cells = zero_sequence_cells(branches)
-    lines = ((*row, *own) for row, own in zip(rows, cells, strict=True))
-    return csv_text((*BRANCH_COLUMNS[:2], *written, *further), lines)
+    lines = ((*row, *extra_cells) for row, extra_cells in zip(rows, cells, strict=True))
+    return csv_text((*BRANCH_COLUMNS[:2], *columns, *further), lines)

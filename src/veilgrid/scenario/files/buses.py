@@ -1,10 +1,10 @@
-"""``buses.csv``: the buses of a scenario folder, read and written."""
+"""The reader and writer of ``buses.csv``."""
 
 from veilgrid.grid.network import BUS_KINDS, VOLTAGE_RANGE_PU, Branch, Bus, BusId, Network
 from veilgrid.scenario.content import Content
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
-from veilgrid.tables.aliases import BUS_WORDS, take_spellings
+from veilgrid.tables.aliases import BUS_WORDS, normalise_spellings
 from veilgrid.tables.reader import (
     Row,
     Table,
@@ -18,38 +18,42 @@ from veilgrid.tables.reader import (
 
 LIMITS = ("voltage_min_pu", "voltage_max_pu")
 _LIMIT_ADVICE = "per-unit of the bus's nominal voltage; an empty cell is the limit of scenario.toml"
-OWN_FIGURES = {
+OPTIONAL_COLUMNS = {
     "voltage_min_pu": ("voltage_min_pu", VOLTAGE_RANGE_PU, _LIMIT_ADVICE),
     "voltage_max_pu": ("voltage_max_pu", VOLTAGE_RANGE_PU, _LIMIT_ADVICE),
     "nominal_kv": ("nominal_kv", (0.05, 1500.0), "in kV, not V; an empty cell is base_kv"),
     "g_pu": ("conductance_pu", (-100.0, 100.0), "MW at nominal voltage divided by base_mva"),
     "b_pu": ("susceptance_pu", (-1e4, 1e4), "Mvar at nominal voltage divided by base_mva"),
 }
-"""Optional columns: field of :class:`Bus`, range, advice."""
+"""The field of :class:`Bus`, the valid range and the remedy for each optional column."""
 
 
 def read_buses(reading: PartialScenario, *, has_network: bool = True) -> None:
     """Read the buses. Without a network, the column ``kind`` and a slack bus are optional."""
     required = ("bus", "kind") if has_network else ("bus",)
-    table, notes = reading.table("buses.csv", required, ("kind", *OWN_FIGURES)), reading.notes
+    table, notes = reading.table("buses.csv", required, ("kind", *OPTIONAL_COLUMNS)), reading.notes
     if table is None:
         return
-    check_strangers(table, ("bus", "kind", *OWN_FIGURES), notes)
+    check_strangers(table, ("bus", "kind", *OPTIONAL_COLUMNS), notes)
     if "kind" in table.header:
-        take_spellings(table, "kind", BUS_KINDS, notes, BUS_WORDS)
+        normalise_spellings(table, "kind", BUS_KINDS, notes, BUS_WORDS)
     buses: list[Bus] = []
-    first: dict[str, int] = {}
+    first_line: dict[str, int] = {}
     for row in table.rows:
         name, kind = row.cells["bus"], row.cells.get("kind", "customer")
         if not name:
             notes.fault(table.at(row.line, "bus"), "is empty")
         elif name in ("interval", "key"):
             notes.fault(table.at(row.line, "bus"), f"'{name}' is reserved for the index column")
-        elif name in first:
-            notes.fault(table.at(row.line, "bus"), f"bus {name} is already in row {first[name]}")
+        elif name in first_line:
+            notes.fault(
+                table.at(row.line, "bus"), f"bus {name} is already in row {first_line[name]}"
+            )
         else:
-            first[name] = row.line
-            buses.append(Bus(name=BusId(name), kind=kind, **_own_figures(reading, table, row)))
+            first_line[name] = row.line
+            buses.append(
+                Bus(name=BusId(name), kind=kind, **_read_optional_values(reading, table, row))
+            )
         if kind not in BUS_KINDS:
             advice = meant(kind, BUS_KINDS) or f"one of {', '.join(BUS_KINDS)}"
             problem = f"is {shown(row.cells.written('kind'))}, not a kind of bus"
@@ -57,14 +61,14 @@ def read_buses(reading: PartialScenario, *, has_network: bool = True) -> None:
     if not table.rows:
         notes.fault(table.file, "lists no bus")
     if has_network or any(bus.kind == "slack" for bus in buses):
-        _check_slack(reading, table, first)
-    reading.buses, reading.bus_lines = buses, first
+        _check_slack(reading, table, first_line)
+    reading.buses, reading.bus_lines = buses, first_line
 
 
-def _own_figures(reading: PartialScenario, table: Table, row: Row) -> dict[str, float]:
-    """Read the optional figures of one bus; an empty cell is as if the column were absent."""
-    found = {}
-    for column, (field, (low, high), advice) in OWN_FIGURES.items():
+def _read_optional_values(reading: PartialScenario, table: Table, row: Row) -> dict[str, float]:
+    """Read the optional values of one bus. An empty cell is treated like an absent column."""
+    values = {}
+    for column, (field, (low, high), advice) in OPTIONAL_COLUMNS.items():
         text = row.cells.get(column, "")
         if not text:
             continue
@@ -74,61 +78,63 @@ def _own_figures(reading: PartialScenario, table: Table, row: Row) -> dict[str, 
         if problem:
             reading.notes.fault(table.at(row.line, column), problem, advice)
         else:
-            found[field] = value
-    _check_limits(reading, table, row, found)
-    return found
+            values[field] = value
+    _check_limits(reading, table, row, values)
+    return values
 
 
-def _check_limits(reading: PartialScenario, table: Table, row: Row, own: dict[str, float]) -> None:
-    """Note a bus whose limits, its own or those of all buses, leave nothing between them."""
-    low, high = (own.get(key, reading.settings.get(key)) for key in LIMITS)
-    column = next((key for key in LIMITS if key in own), None)
+def _check_limits(
+    reading: PartialScenario, table: Table, row: Row, values: dict[str, float]
+) -> None:
+    """Report a bus whose voltage limits, individual or common, leave no feasible range."""
+    low, high = (values.get(key, reading.settings.get(key)) for key in LIMITS)
+    column = next((key for key in LIMITS if key in values), None)
     if column is None or low is None or high is None:
         return
     margin = reading.settings.get("voltage_margin_pu", 0.0)
     if low + margin >= high - margin:
-        kept = f" with a margin of {margin:g}" if margin else ""
-        problem = f"leaves nothing between {low:g} and {high:g}{kept}"
+        margin_text = f" with a margin of {margin:g}" if margin else ""
+        problem = f"leaves nothing between {low:g} and {high:g}{margin_text}"
         reading.notes.fault(table.at(row.line, column), problem)
 
 
-def _check_slack(reading: PartialScenario, table: Table, first: dict[str, int]) -> None:
+def _check_slack(reading: PartialScenario, table: Table, first_line: dict[str, int]) -> None:
     notes, slack = reading.notes, reading.settings.get("slack_bus")
     marked = [row for row in table.rows if row.cells["kind"] == "slack"]
-    if slack is not None and table.rows and slack not in first:
-        here = f"{SETTINGS_FILE} key slack_bus"
-        notes.fault(here, f"bus {slack} is not in buses.csv", meant(slack, first))
+    if slack is not None and table.rows and slack not in first_line:
+        location = f"{SETTINGS_FILE} key slack_bus"
+        notes.fault(location, f"bus {slack} is not in buses.csv", meant(slack, first_line))
     if len(marked) > 1:
         lines = " and ".join(str(row.line) for row in marked)
         notes.fault(table.file, f"rows {lines} are of kind slack, one substation is needed")
     elif not marked and table.rows:
         notes.fault(table.file, "no bus is of kind slack", "mark the substation")
-    elif marked and slack is not None and slack in first and marked[0].cells["bus"] != slack:
-        here = table.at(marked[0].line, "kind")
+    elif marked and slack is not None and slack in first_line and marked[0].cells["bus"] != slack:
+        location = table.at(marked[0].line, "kind")
         advice = "correct one of the two"
-        notes.fault(here, f"is slack, but slack_bus in {SETTINGS_FILE} is {slack}", advice)
+        notes.fault(location, f"is slack, but slack_bus in {SETTINGS_FILE} is {slack}", advice)
 
 
-def network_of(
+def build_network(
     reading: PartialScenario, buses: list[Bus], branches: list[tuple[int, Branch]]
 ) -> Network:
-    """Put buses, branches and settings together."""
+    """Build the network from the buses, branches and settings."""
     names = ("base_mva", "base_kv", "slack_bus", "slack_voltage_pu")
     optional = ("voltage_min_pu", "voltage_max_pu", "voltage_margin_pu")
-    chosen = {key: reading.settings[key] for key in names}
-    chosen |= {key: reading.settings[key] for key in optional if key in reading.settings}
-    return Network(buses=tuple(buses), branches=tuple(b for _, b in branches), **chosen)
+    options = {key: reading.settings[key] for key in names}
+    options |= {key: reading.settings[key] for key in optional if key in reading.settings}
+    return Network(buses=tuple(buses), branches=tuple(b for _, b in branches), **options)
 
 
-def written_buses(scenario: Content) -> str:
-    """Return the text of the file; an optional column is there only if a bus needs it."""
+def format_buses(scenario: Content) -> str:
+    """Return the text of ``buses.csv``, with only those optional columns that a bus uses."""
     buses = scenario.network.buses
     columns = ["bus", "kind"]
     cells = [[bus.name, bus.kind] for bus in buses]
-    for column, (field, _, _) in OWN_FIGURES.items():
-        own = [getattr(bus, field) for bus in buses]
-        if any(own):
+    for column, (field, _, _) in OPTIONAL_COLUMNS.items():
+        values = [getattr(bus, field) for bus in buses]
+        if any(values):
             columns.append(column)
-            for row, value in zip(cells, own, strict=True):
+            for row, value in zip(cells, values, strict=True):
                 row.append(figure(value))
     return csv_text(columns, cells)

@@ -1,4 +1,4 @@
-"""``contracts.csv`` and the prices and limits of single sites by interval, read and written."""
+"""The reader and writer of ``contracts.csv`` and of the sites' price and limit time series."""
 
 from dataclasses import replace
 from typing import Any
@@ -13,18 +13,19 @@ from veilgrid.scenario.files._device_rules import PHASE_ADVICE, read_phase, seri
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import HARD_CURRENCIES, POWER_PER_KV
 from veilgrid.scenario.resample import ROW_COLUMNS
-from veilgrid.tables.aliases import take_spellings
+from veilgrid.tables.aliases import normalise_spellings
 from veilgrid.tables.reader import Table, check_strangers, csv_text, figure, meant, number, several
 
 FILE = "contracts.csv"
 PRICES = ("buy", "sell", "import_fee", "export_fee")
-"""Columns that may stand in a file of their own, ``buy.csv`` ..., where they differ by interval."""
+"""The columns that can also be time series in a separate file, such as ``buy.csv``."""
 CONTRACT_COLUMNS = (
     *("bus", *PRICES, "peak_price"),
     *("peak_reached_mw", "import_max_mw", "export_max_mw"),
 )
 PRICE_MIN, PEAK_PRICE_MIN = 1.0, 20.0
-"""Hard currency per MWh and per MW; lower prices may be meant per kWh and per kW."""
+"""In a hard currency, prices per MWh and per MW below these were probably meant per kWh and per kW.
+"""
 WIRING_COLUMNS = ("phase", "fuse_a")
 """Further columns, which are written only where a contract uses them."""
 LIMIT_FILES = {"import_max_mw.csv": "import_limits_mw", "export_max_mw.csv": "export_limits_mw"}
@@ -35,13 +36,13 @@ CONTRACT_FILES = (FILE, *(f"{price}.csv" for price in PRICES), *LIMIT_FILES, ENV
 
 
 def read_contracts(reading: PartialScenario) -> tuple[Contract, ...]:
-    """Read all contracts; every fault is noted."""
+    """Read all contracts and report every error."""
     fields: dict[str, dict[str, Any]] = {}
     table = reading.table(FILE, CONTRACT_COLUMNS[:1], (*CONTRACT_COLUMNS[1:], *WIRING_COLUMNS))
     if table is not None:
         check_strangers(table, (*CONTRACT_COLUMNS, *WIRING_COLUMNS), reading.notes)
         known = [str(bus.name) for bus in reading.buses or ()]
-        take_spellings(table, "bus", known, reading.notes)
+        normalise_spellings(table, "bus", known, reading.notes)
         _read_rows(reading, table, fields)
     for price in PRICES:
         _read_prices(reading, price, fields)
@@ -50,7 +51,9 @@ def read_contracts(reading: PartialScenario) -> tuple[Contract, ...]:
     _read_envelope(reading, fields)
     _check_units(reading, fields)
     _report_phase_limits(reading, fields)
-    return tuple(Contract(bus=BusId(bus), **own) for bus, own in fields.items())
+    return tuple(
+        Contract(bus=BusId(bus), **contract_fields) for bus, contract_fields in fields.items()
+    )
 
 
 def _read_rows(reading: PartialScenario, table: Table, fields: dict[str, dict[str, Any]]) -> None:
@@ -64,33 +67,36 @@ def _read_rows(reading: PartialScenario, table: Table, fields: dict[str, dict[st
         if not _is_known(reading, table.at(row.line, "bus"), bus):
             continue
         lines[bus] = row.line
-        own = fields.setdefault(bus, {})
+        contract_fields = fields.setdefault(bus, {})
         if row.cells.get("phase"):
             phase = read_phase(row.cells["phase"])
             if phase is None:
                 notes.fault(table.at(row.line, "phase"), f"is {row.cells['phase']}", PHASE_ADVICE)
             elif phase in PHASES:
-                own["phase"] = phase
+                contract_fields["phase"] = phase
         for column in (*CONTRACT_COLUMNS[1:], "fuse_a"):
-            text, here = row.cells.get(column, ""), table.at(row.line, column)
+            text, location = row.cells.get(column, ""), table.at(row.line, column)
             if not text:
                 continue
             value, problem = number(text)
             if problem:
-                notes.fault(here, problem)
+                notes.fault(location, problem)
             elif column not in PRICES and value < 0.0:
-                notes.fault(here, f"is {row.cells.written(column)}, must be >= 0")
+                notes.fault(location, f"is {row.cells.written(column)}, must be >= 0")
             else:
-                own[column] = np.full(count, value) if column in PRICES else value
+                contract_fields[column] = np.full(count, value) if column in PRICES else value
 
 
 def _check_units(reading: PartialScenario, fields: dict[str, dict[str, Any]]) -> None:
-    """Note prices that look like prices per kWh or kW, and powers that are in kW."""
+    """Report prices that appear to be per kWh or kW, and powers that appear to be in kW."""
     notes, currency = reading.notes, str(reading.settings.get("currency", ""))
     for column in (*PRICES, "peak_price") if currency.upper() in HARD_CURRENCIES else ():
-        least, unit = (PEAK_PRICE_MIN, "W") if column == "peak_price" else (PRICE_MIN, "Wh")
-        highest = {bus: float(np.max(np.abs(own.get(column, 0.0)))) for bus, own in fields.items()}
-        small = [bus for bus, price in highest.items() if 0.0 < price < least]
+        threshold, unit = (PEAK_PRICE_MIN, "W") if column == "peak_price" else (PRICE_MIN, "Wh")
+        highest = {
+            bus: float(np.max(np.abs(contract.get(column, 0.0))))
+            for bus, contract in fields.items()
+        }
+        small = [bus for bus, price in highest.items() if 0.0 < price < threshold]
         if small:
             problem = (
                 f"is never above {highest[small[0]]:g} {currency}/M{unit} for {several(small)}"
@@ -99,39 +105,41 @@ def _check_units(reading: PartialScenario, fields: dict[str, dict[str, Any]]) ->
                 f"{FILE} column {column}", problem, f"prices are per M{unit}, not per k{unit}"
             )
     limit = POWER_PER_KV * float(reading.settings.get("base_kv", np.inf))
-    for bus, own in fields.items():
+    for bus, contract in fields.items():
         for column in ("peak_reached_mw", "import_max_mw", "export_max_mw"):
-            if own.get(column, 0.0) > limit:
-                problem = f"is {own[column]:g} for bus {bus}, no site here has more than {limit:g}"
+            if contract.get(column, 0.0) > limit:
+                problem = (
+                    f"is {contract[column]:g} for bus {bus}, no site here has more than {limit:g}"
+                )
                 notes.fault(f"{FILE} column {column}", problem, "in MW, not kW")
 
 
-def _is_known(reading: PartialScenario, here: str, bus: str) -> bool:
-    known = None if reading.buses is None else {str(one.name) for one in reading.buses}
+def _is_known(reading: PartialScenario, location: str, bus: str) -> bool:
+    known = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
     if known is None or bus in known:
         return True
     problem = f"bus {bus} is not in buses.csv" if bus else "is empty"
-    reading.notes.fault(here, problem, meant(bus, known) if bus else "")
+    reading.notes.fault(location, problem, meant(bus, known) if bus else "")
     return False
 
 
 def _read_prices(reading: PartialScenario, price: str, fields: dict[str, dict[str, Any]]) -> None:
-    """Read the sites' prices by interval, one column a site that has some."""
+    """Read a price time series that has one column per site."""
     file, notes = f"{price}.csv", reading.notes
     names = [str(bus.name) for bus in reading.buses or ()]
     table = reading.by_interval(file, names, f"{reading.settings.get('currency', '')}/MWh")
     if table is None:
         return
     columns = [column for column in table.header if column not in ROW_COLUMNS]
-    heads = {column: table.at(table.head, column) for column in columns}
-    present = [column for column in columns if _is_known(reading, heads[column], column)]
+    locations = {column: table.at(table.head, column) for column in columns}
+    present = [column for column in columns if _is_known(reading, locations[column], column)]
     values = reading.values(table, present)
     for column, series in zip(present, [] if values is None else values, strict=False):
-        own = fields.setdefault(column, {})
-        if price in own:
+        contract_fields = fields.setdefault(column, {})
+        if price in contract_fields:
             advice = "leave one of the two empty"
-            notes.fault(heads[column], f"{price} of bus {column} is in {FILE} too", advice)
-        own[price] = series
+            notes.fault(locations[column], f"{price} of bus {column} is in {FILE} too", advice)
+        contract_fields[price] = series
 
 
 def _read_limits(
@@ -145,11 +153,11 @@ def _read_limits(
     present = [name for name in columns if _is_known(reading, table.at(table.head, name), name)]
     values = reading.values(table, present, lambda limit: "must be >= 0" * (limit < 0.0))
     for bus, series in zip(present, [] if values is None else values, strict=False):
-        own = fields.setdefault(bus, {})
-        if field in own:
+        contract_fields = fields.setdefault(bus, {})
+        if field in contract_fields:
             problem = f"the export limits of bus {bus} are in two files"
             reading.notes.fault(table.at(table.head, bus), problem, "keep one of them")
-        own[field] = series
+        contract_fields[field] = series
 
 
 def _read_envelope(reading: PartialScenario, fields: dict[str, dict[str, Any]]) -> None:
@@ -169,11 +177,13 @@ def _read_envelope(reading: PartialScenario, fields: dict[str, dict[str, Any]]) 
 
 def _report_phase_limits(reading: PartialScenario, fields: dict[str, dict[str, Any]]) -> None:
     """Report the connections whose limit on each phase is derived from their import limit."""
-    buses = {row.cells["bus"] for row, own in reading.devices if own.get("phase") in PHASES}
+    buses = {row.cells["bus"] for row, values in reading.devices if values.get("phase") in PHASES}
     derived = [
         bus
-        for bus, own in fields.items()
-        if bus in buses and "import_max_mw" in own and not {*WIRING_COLUMNS} & own.keys()
+        for bus, contract_fields in fields.items()
+        if bus in buses
+        and "import_max_mw" in contract_fields
+        and not {*WIRING_COLUMNS} & contract_fields.keys()
     ]
     if derived:
         problem = f"a third of it is taken as the limit of each phase for {several(derived)}"
@@ -181,12 +191,12 @@ def _report_phase_limits(reading: PartialScenario, fields: dict[str, dict[str, A
         reading.notes.remark(f"{FILE} column import_max_mw", problem, advice)
 
 
-def written_contracts(scenario: Content) -> dict[str, str]:
-    """Return the text of each file that is needed; none without contracts."""
+def format_contracts(scenario: Content) -> dict[str, str]:
+    """Return the text of each contract file by name. There are none without contracts."""
     if not scenario.contracts:
         return {}
     varying: dict[str, dict[str, Floats]] = {price: {} for price in PRICES}
-    is_wired = any(own.phase or own.fuse_a < np.inf for own in scenario.contracts)
+    is_wired = any(contract.phase or contract.fuse_a < np.inf for contract in scenario.contracts)
     rows = []
     for contract in scenario.contracts:
         cells: list[object] = [contract.bus]

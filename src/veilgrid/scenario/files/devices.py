@@ -1,4 +1,4 @@
-"""``devices.csv``: the devices of a scenario folder, read and written."""
+"""The reader and writer of ``devices.csv``."""
 
 import dataclasses
 from functools import cache
@@ -14,17 +14,17 @@ from veilgrid.scenario.content import Content
 from veilgrid.scenario.files._device_rules import (
     COP_FILE,
     PHASE_ADVICE,
-    as_feeding_car,
     check_site_rules,
+    convert_bidirectional_charger,
     read_cops,
     read_phase,
+    resolve_daily_window,
     series_text,
-    settle_window,
 )
 from veilgrid.scenario.files._soc_columns import ChargeColumn, charge_columns
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.timestamps import interval_at
-from veilgrid.tables.aliases import DEVICE_WORDS, take_spellings
+from veilgrid.tables.aliases import DEVICE_WORDS, normalise_spellings
 from veilgrid.tables.reader import (
     Notes,
     Row,
@@ -78,8 +78,8 @@ RULE_COLUMNS = (
 )
 """The columns of the household rules in docs/device-models.md."""
 KNOWN_COLUMNS = (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS, *RULE_COLUMNS)
-SPARED_COLUMNS = ("energy_min_mwh", "can_be_off")
-"""Further columns that are written only where a device makes use of them."""
+SPARSE_COLUMNS = ("energy_min_mwh", "can_be_off")
+"""The optional columns that are written only if a device uses them."""
 OPTIONAL_DEVICE_FILES = (COP_FILE,)
 YES_OR_NO = {"1": True, "yes": True, "true": True, "0": False, "no": False, "false": False}
 SERIES_OF_KIND = {"pv": "available_mw", "wind": "available_mw", "heat_pump": "heat_mw"}
@@ -87,9 +87,9 @@ SERIES_OF_KIND = {"pv": "available_mw", "wind": "available_mw", "heat_pump": "he
 
 @cache
 def _fields(kind: str) -> dict[str, "dataclasses.Field[Any]"]:
-    """Columns that a kind of device reads."""
-    apart = ("name", "bus", "cop_by_interval", *SERIES_OF_KIND.values())
-    return {f.name: f for f in dataclasses.fields(DEVICE_KINDS[kind]) if f.name not in apart}
+    """Return the dataclass fields of a kind of device that correspond to columns."""
+    excluded = ("name", "bus", "cop_by_interval", *SERIES_OF_KIND.values())
+    return {f.name: f for f in dataclasses.fields(DEVICE_KINDS[kind]) if f.name not in excluded}
 
 
 def _model_kind(row: Row) -> str:
@@ -99,28 +99,28 @@ def _model_kind(row: Row) -> str:
 
 
 def _row_fields(row: Row) -> dict[str, "dataclasses.Field[Any]"]:
-    """Return the columns that a row is read by."""
-    own, model = _fields(row.cells["kind"]), _fields(_model_kind(row))
-    return {column: own.get(column, rule) for column, rule in model.items()} | {
-        column: rule for column, rule in own.items() if column == "energy_required_mwh"
+    """Return the fields that apply to a row, by column."""
+    stated_fields, model = _fields(row.cells["kind"]), _fields(_model_kind(row))
+    return {column: stated_fields.get(column, field) for column, field in model.items()} | {
+        column: field for column, field in stated_fields.items() if column == "energy_required_mwh"
     }
 
 
 def read_device_rows(reading: PartialScenario) -> None:
-    """Read the rows of the file and note every fault."""
+    """Read the rows of ``devices.csv`` and report every error."""
     notes, known_columns = reading.notes, KNOWN_COLUMNS
     table = reading.table("devices.csv", known_columns[:3], known_columns[3:])
     if table is None:
         return
     reading.devices_table = table
     charges = charge_columns(table, known_columns, notes)
-    # A column that only resembles one of the rules, such as charger_type, is not a fault.
+    # A column that only resembles a rule column, such as charger_type, is not an error.
     rules = [column for column in RULE_COLUMNS if column in table.header]
     check_strangers(table, (*DEVICE_COLUMNS, *FURTHER_DEVICE_COLUMNS, *rules, *charges), notes)
-    take_spellings(table, "kind", DEVICE_KINDS, notes, DEVICE_WORDS)
+    normalise_spellings(table, "kind", DEVICE_KINDS, notes, DEVICE_WORDS)
     known = None if reading.buses is None else {str(bus.name) for bus in reading.buses}
-    take_spellings(table, "bus", known or (), notes)
-    first: dict[str, int] = {}
+    normalise_spellings(table, "bus", known or (), notes)
+    first_line: dict[str, int] = {}
     needed: dict[str, str] = {}
     for row in table.rows:
         name, bus, kind = (row.cells[column] for column in ("device", "bus", "kind"))
@@ -128,8 +128,8 @@ def read_device_rows(reading: PartialScenario) -> None:
             notes.fault(table.at(row.line, "device"), "is empty")
         elif name == "interval":
             notes.fault(table.at(row.line, "device"), "'interval' is reserved")
-        elif name in first:
-            problem = f"device {name} is already in row {first[name]}"
+        elif name in first_line:
+            problem = f"device {name} is already in row {first_line[name]}"
             notes.fault(table.at(row.line, "device"), problem)
         if known is not None and bus not in known:
             problem = f"bus {bus} is not in buses.csv" if bus else "is empty"
@@ -140,34 +140,36 @@ def read_device_rows(reading: PartialScenario) -> None:
             notes.fault(table.at(row.line, "kind"), problem, advice)
             continue
         values = _device_values(table, row, kind, needed, reading)
-        for column, meaning in charges.items():
-            if meaning is not None:
-                _add_charge(table, row, column, meaning, values, notes)
-        settle_window(table, row, values, reading)
+        for column, interpretation in charges.items():
+            if interpretation is not None:
+                _add_charge(table, row, column, interpretation, values, notes)
+        resolve_daily_window(table, row, values, reading)
         if _model_kind(row) != kind:
-            as_feeding_car(table, row, values, notes)
-        if name and name not in first:
+            convert_bidirectional_charger(table, row, values, notes)
+        if name and name not in first_line:
             reading.devices.append((row, values))
-        first.setdefault(name, row.line)
+        first_line.setdefault(name, row.line)
     for column, kind in needed.items():
         notes.fault(f"{table.file} row 1, column {column}", f"is missing, a {kind} needs it")
 
 
-def _read(text: str, wanted: object, horizon: Horizon | None, after: int) -> tuple[float, str, str]:
-    """Read a cell as what the device needs; the other results are problem and advice, if any.
+def _parse_cell(
+    text: str, value_type: object, horizon: Horizon | None, after: int
+) -> tuple[float, str, str]:
+    """Parse a cell as the given type, and return the value, the problem and the remedy.
 
-    A time is the interval that begins then, from ``after`` on.
+    A time is converted to the first interval from ``after`` on that begins at that time.
     """
-    wanted = int if wanted == int | None else wanted
-    if wanted is bool:
-        answer = YES_OR_NO.get(text.lower())
-        return bool(answer), "" if answer is not None else f"is {shown(text)}", "1 = yes, 0 = no"
-    if wanted is int and ":" in text:
-        found = 0 if horizon is None else interval_at(text, horizon, after)
+    value_type = int if value_type == int | None else value_type
+    if value_type is bool:
+        flag = YES_OR_NO.get(text.lower())
+        return bool(flag), "" if flag is not None else f"is {shown(text)}", "1 = yes, 0 = no"
+    if value_type is int and ":" in text:
+        interval = 0 if horizon is None else interval_at(text, horizon, after)
         advice = "write a time such as 18:00; a number without a colon counts intervals, not hours"
-        return (0, found, advice) if isinstance(found, str) else (found, "", "")
+        return (0, interval, advice) if isinstance(interval, str) else (interval, "", "")
     value, problem = number(text)
-    if not problem and wanted is int:
+    if not problem and value_type is int:
         if value != int(value):
             return value, f"is {value:g}, the number of an interval is needed", ""
         return int(value), "", ""
@@ -177,30 +179,30 @@ def _read(text: str, wanted: object, horizon: Horizon | None, after: int) -> tup
 def _device_values(
     table: Table, row: Row, kind: str, needed: dict[str, str], reading: PartialScenario
 ) -> dict[str, Any]:
-    """Read a device's own columns; columns that are absent altogether go to ``needed``."""
+    """Read the values of one device. Required columns that are absent are added to ``needed``."""
     notes, fields, values = reading.notes, _row_fields(row), dict[str, Any]()
-    for column, rule in fields.items():
-        has_default = rule.default is not dataclasses.MISSING
+    for column, field in fields.items():
+        has_default = field.default is not dataclasses.MISSING
         if column not in row.cells:
             if not has_default:
                 needed.setdefault(column, kind)
             continue
-        text, here = row.cells[column], table.at(row.line, column)
+        text, location = row.cells[column], table.at(row.line, column)
         if not text:
             if not has_default:
-                notes.fault(here, f"is empty, a {kind} needs it")
+                notes.fault(location, f"is empty, a {kind} needs it")
             continue
-        if rule.type is str:
+        if field.type is str:
             written = row.cells.written(column)
             values[column] = read_phase(written) if column == "phase" else written
             if values[column] is None:
-                notes.fault(here, f"is {shown(written)}", PHASE_ADVICE)
+                notes.fault(location, f"is {shown(written)}", PHASE_ADVICE)
                 del values[column]
             continue
         after = values.get("window_start", -1) + 1
-        value, problem, advice = _read(text, rule.type, reading.horizon, after)
+        value, problem, advice = _parse_cell(text, field.type, reading.horizon, after)
         if problem:
-            notes.fault(here, problem, advice)
+            notes.fault(location, problem, advice)
         else:
             values[column] = value
     _report_unused(table, row, notes)
@@ -214,11 +216,11 @@ def _report_unused(table: Table, row: Row, notes: Notes) -> None:
         text = row.cells.get(column, "")
         value, problem = number(text) if text else (0.0, "")
         if column not in fields and (problem or value != 0.0):
-            here = table.at(row.line, column)
+            location = table.at(row.line, column)
             if problem and ":" not in text:
-                notes.fault(here, problem)
+                notes.fault(location, problem)
             else:
-                notes.remark(here, f"is {row.cells.written(column)}, a {kind} does not use it")
+                notes.remark(location, f"is {row.cells.written(column)}, a {kind} does not use it")
     for column in RULE_COLUMNS:
         if column not in fields and row.cells.get(column, "") not in ("", "0"):
             problem = f"is {row.cells.written(column)}, a {kind} does not use it"
@@ -226,26 +228,31 @@ def _report_unused(table: Table, row: Row, notes: Notes) -> None:
 
 
 def _add_charge(
-    table: Table, row: Row, column: str, meaning: ChargeColumn, values: dict[str, Any], notes: Notes
+    table: Table,
+    row: Row,
+    column: str,
+    interpretation: ChargeColumn,
+    values: dict[str, Any],
+    notes: Notes,
 ) -> None:
-    """Take a battery's figure from a column of another name."""
-    text, here = row.cells[column], table.at(row.line, column)
+    """Read a battery's energy from an alternative state-of-charge column."""
+    text, location = row.cells[column], table.at(row.line, column)
     if not text:
         return
     value, problem = number(text)
     if _model_kind(row) != Battery.kind:
         written, kind = row.cells.written(column), row.cells["kind"]
-        notes.remark(here, f"is {written}, a {kind} does not use it")
+        notes.remark(location, f"is {written}, a {kind} does not use it")
     elif problem:
-        notes.fault(here, problem)
-    elif not meaning.is_share:
-        values[meaning.means] = value * meaning.factor
+        notes.fault(location, problem)
+    elif not interpretation.is_share:
+        values[interpretation.column] = value * interpretation.factor
     elif "energy_max_mwh" in values:
-        values[meaning.means] = value * meaning.factor * values["energy_max_mwh"]
+        values[interpretation.column] = value * interpretation.factor * values["energy_max_mwh"]
 
 
-def built_devices(reading: PartialScenario) -> list[Device]:
-    """Build all devices whose cells could be read, and note the rules that they break."""
+def build_devices(reading: PartialScenario) -> list[Device]:
+    """Build the devices whose cells could be parsed, and report their validation errors."""
     table, horizon, devices = reading.devices_table, reading.horizon, []
     if table is None or horizon is None:
         return []
@@ -255,27 +262,29 @@ def built_devices(reading: PartialScenario) -> list[Device]:
         fields = _fields(kind)
         if any(f.default is dataclasses.MISSING and c not in values for c, f in fields.items()):
             continue
-        own = values | ({"cop_by_interval": cops[name]} if name in cops else {})
+        arguments = values | ({"cop_by_interval": cops[name]} if name in cops else {})
         series = SERIES_OF_KIND.get(kind)
         if series is not None:
-            blank = np.zeros(horizon.interval_count)
-            own[series] = reading.series.get(series, {}).get(name, blank)
-        device = DEVICE_KINDS[kind](name=name, bus=BusId(row.cells["bus"]), **own)
+            zeros = np.zeros(horizon.interval_count)
+            arguments[series] = reading.series.get(series, {}).get(name, zeros)
+        device = DEVICE_KINDS[kind](name=name, bus=BusId(row.cells["bus"]), **arguments)
         findings = list(device.findings(horizon))
         if not findings and not getattr(reading, "is_best_effort", False):
             findings = list(device.unmet(horizon))
         for finding in findings:
-            here = table.at(row.line, finding.where)
+            location = table.at(row.line, finding.where)
             if finding.where == series:
-                here = f"{series}.csv column {name}"
-            reading.notes.fault(here, _as_written(table, row, finding), finding.advice)
+                location = f"{series}.csv column {name}"
+            reading.notes.fault(
+                location, _describe_in_file_units(table, row, finding), finding.advice
+            )
         devices.append(device)
     check_site_rules(table, devices, reading)
     return devices
 
 
-def _as_written(table: Table, row: Row, finding: Finding) -> str:
-    """Say what is wrong in the units and times of the file."""
+def _describe_in_file_units(table: Table, row: Row, finding: Finding) -> str:
+    """Describe a validation error in the units and times that the file uses."""
     if finding.where in table.in_kilo:
         return in_kilo(finding.problem, has_figures=True)
     is_window = finding.where in ("window_start", "window_end") and finding.where in row.cells
@@ -286,13 +295,13 @@ def _as_written(table: Table, row: Row, finding: Finding) -> str:
 
 
 def _is_set(device: Device, column: str) -> bool:
-    """Whether a device has a value in a column that differs from the default."""
-    rule = _fields(device.kind).get(column)
-    return rule is not None and bool(getattr(device, column) != rule.default)
+    """Return whether a device's value in a column differs from the default."""
+    field = _fields(device.kind).get(column)
+    return field is not None and bool(getattr(device, column) != field.default)
 
 
 def _is_blank_by_default(device: Device, column: str) -> bool:
-    """Whether the default is left out, which keeps the files of earlier versions as they were."""
+    """Return whether a default is written as an empty cell, as earlier versions wrote it."""
     kinds = {
         "p_min_mw": (ElectricVehicleCharger.kind, HeatPump.kind),
         "loss_per_hour": (Battery.kind,),
@@ -301,27 +310,27 @@ def _is_blank_by_default(device: Device, column: str) -> bool:
 
 
 def _is_written(device: Device, column: str) -> bool:
-    if column in SPARED_COLUMNS or _is_blank_by_default(device, column):
+    if column in SPARSE_COLUMNS or _is_blank_by_default(device, column):
         return _is_set(device, column)
     return getattr(device, column, None) is not None
 
 
-def _written(device: Device, column: str) -> str:
+def _format_cell(device: Device, column: str) -> str:
     if _is_blank_by_default(device, column) and not _is_set(device, column):
         return ""
     value = getattr(device, column, None)
     return value if isinstance(value, str) else figure(value)
 
 
-def written_cops(scenario: Content) -> dict[str, str]:
+def format_cops(scenario: Content) -> dict[str, str]:
     """Return the text of ``cop.csv`` by its name, if a heat pump has a COP by interval."""
     pumps = [device for device in scenario.devices if isinstance(device, HeatPump)]
     cops = {pump.name: pump.cop_by_interval for pump in pumps if pump.cop_by_interval is not None}
     return {COP_FILE: series_text(cops)} if cops else {}
 
 
-def written_devices(scenario: Content) -> str:
-    """Return the text of the file."""
+def format_devices(scenario: Content) -> str:
+    """Return the text of ``devices.csv``."""
     devices = scenario.devices
     further = [
         column
@@ -334,7 +343,7 @@ def written_devices(scenario: Content) -> str:
             device.name,
             device.bus,
             device.kind,
-            *(_written(device, column) for column in columns[3:]),
+            *(_format_cell(device, column) for column in columns[3:]),
         )
         for device in devices
     )

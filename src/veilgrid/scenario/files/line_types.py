@@ -1,7 +1,7 @@
-"""Cables, overhead lines and transformers by their usual names.
+"""The standard types of cables, overhead lines and transformers.
 
-Facts from the standard library of pandapower [pandapower std types], which took them from data
-sheets and handbooks; a test compares them with it.
+The data come from the standard type library of pandapower [pandapower std types], which took them
+from data sheets and handbooks. A test compares both tables.
 """
 
 from dataclasses import dataclass
@@ -10,7 +10,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class LineType:
-    """A cable or overhead line, for each km.
+    """The parameters of a cable or overhead line, per km.
 
     Attributes
     ----------
@@ -26,7 +26,7 @@ class LineType:
 
 @dataclass(frozen=True, slots=True)
 class TransformerType:
-    """A transformer: rating, voltages of both sides, short-circuit voltage and its active part."""
+    """A transformer's rating, nominal voltages, and total and resistive short-circuit voltage."""
 
     rating_mva: float
     high_kv: float
@@ -116,8 +116,8 @@ TYPE_WORDS: Final = {
         for name in LINE_TYPES
     },
     **{
-        name: (f"{1e3 * made.rating_mva:g} kVA {made.high_kv:g}/{made.low_kv:g} kV",)
-        for name, made in TRANSFORMER_TYPES.items()
+        name: (f"{1e3 * kind.rating_mva:g} kVA {kind.high_kv:g}/{kind.low_kv:g} kV",)
+        for name, kind in TRANSFORMER_TYPES.items()
     },
 }
-"""Other names of types."""
+"""Alternative spellings of the type names."""

@@ -1,4 +1,4 @@
-"""Read and write the tables by interval: loads, forecasts, heat demand and the tariff."""
+"""The readers and writers of the time series: loads, forecasts, heat demand and the tariff."""
 
 from collections.abc import Sequence
 from math import isfinite
@@ -30,7 +30,7 @@ LOAD_UNITS: Final = {"load_p_mw.csv": "MW", "load_q_mvar.csv": "Mvar"}
 
 
 def read_loads(reading: PartialScenario, file: str) -> Floats | None:
-    """Read the loads of all buses, (bus, interval); one that is no customer may have no column."""
+    """Read the loads of all buses, (bus, interval). Only customers need a column."""
     if file == "load_q_mvar.csv" and file not in reading.files:
         return None
     buses = reading.buses
@@ -39,16 +39,16 @@ def read_loads(reading: PartialScenario, file: str) -> Floats | None:
     table = reading.by_interval(file, names, LOAD_UNITS[file], needed=needed)
     if table is None or buses is None:
         return None
-    is_whole = _check_columns(table, file, names, needed, "bus", reading.notes)
+    is_complete = _check_columns(table, file, names, needed, "bus", reading.notes)
     header = set(table.header)
-    places = [place for place, name in enumerate(names) if name in header]
-    present = [names[place] for place in places]
+    indices = [index for index, name in enumerate(names) if name in header]
+    present = [names[index] for index in indices]
     rule = _not_negative_load if file == "load_p_mw.csv" else lambda value: ""  # noqa: ARG005
     values = reading.values(table, present, rule)
-    if values is None or not is_whole:
+    if values is None or not is_complete:
         return None
     loads = np.zeros((len(names), values.shape[1]))
-    loads[places] = values
+    loads[indices] = values
     return loads
 
 
@@ -63,44 +63,44 @@ def _not_negative(value: float) -> str:
 
 
 def _check_columns(
-    table: Table, file: str, names: list[str], needed: list[str], what: str, notes: Notes
+    table: Table, file: str, names: list[str], needed: list[str], entity: str, notes: Notes
 ) -> bool:
     """Report columns of unknown buses or devices, and return whether all ``needed`` have one."""
     header, known = set(table.header), {*names, *ROW_COLUMNS}
     absent = [name for name in needed if name not in header]
-    listed, section = "buses.csv" if what == "bus" else "devices.csv", section_header(file)
+    listed, section = "buses.csv" if entity == "bus" else "devices.csv", section_header(file)
     for column in table.header:
         if column in known:
             continue
-        here = f"{table.file} row {table.head}, column {column}"
+        location = f"{table.file} row {table.head}, column {column}"
         cells = [row.cells.get(column, "") for row in table.rows[:100]]
         if TOTALS.fullmatch(column):
-            notes.remark(here, "is not read: it holds totals")
+            notes.remark(location, "is not read: it holds totals")
         elif is_auxiliary(column) and not absent:
-            notes.remark(here, f"is not read: it is no {what}")
+            notes.remark(location, f"is not read: it is no {entity}")
         elif any(isfinite(quantity(cell)[0]) for cell in cells):
             advice = (
                 f'add it there, or write ignore = ["{column}"] under {section} in scenario.toml'
             )
             notes.fault(
-                here, f"{what} {column} is not in {listed}", meant(column, absent) or advice
+                location, f"{entity} {column} is not in {listed}", meant(column, absent) or advice
             )
         else:
-            notes.remark(here, "is not read: it holds no numbers")
+            notes.remark(location, "is not read: it holds no numbers")
     for name in absent:
-        here = f"{table.file} row {table.head}, column {name}"
+        location = f"{table.file} row {table.head}, column {name}"
         advice = (
             f'add it, or write columns = {{ "{name}" = "COLUMN" }} under {section} in scenario.toml'
         )
-        notes.fault(here, f"is missing for {what} {name}", advice)
+        notes.fault(location, f"is missing for {entity} {name}", advice)
     return not absent
 
 
 def read_device_series(reading: PartialScenario, file: str) -> None:
     """Read forecasts or heat demands; the file may be absent if no device needs it."""
-    what = file.removesuffix(".csv")
+    series_name = file.removesuffix(".csv")
     kinds = {row.cells["device"]: row.cells["kind"] for row, _ in reading.devices}
-    names = [name for name, kind in kinds.items() if SERIES_OF_KIND.get(kind) == what]
+    names = [name for name, kind in kinds.items() if SERIES_OF_KIND.get(kind) == series_name]
     notes = reading.notes
     if file not in reading.files:
         if names:
@@ -115,14 +115,14 @@ def read_device_series(reading: PartialScenario, file: str) -> None:
         return
     header, others = set(table.header), kinds.keys() - names
     for column in [column for column in table.header if column in others]:
-        here = f"{table.file} row {table.head}, column {column}"
-        notes.fault(here, f"device {column} is a {kinds[column]}, which has no {what}")
+        location = f"{table.file} row {table.head}, column {column}"
+        notes.fault(location, f"device {column} is a {kinds[column]}, which has no {series_name}")
     listed = [row.cells["device"] for row in reading.devices_table.rows]
     _check_columns(table, file, listed, names, "device", notes)
     present = [name for name in names if name in header]
     values = reading.values(table, present, _not_negative)
     if values is not None:
-        reading.series[what] = dict(zip(present, values, strict=True))
+        reading.series[series_name] = dict(zip(present, values, strict=True))
 
 
 def fixed_tariff(reading: PartialScenario) -> tuple[PriceFormula, PriceFormula] | None:
@@ -160,24 +160,28 @@ def read_tariff(reading: PartialScenario) -> tuple[Floats, Floats] | None:
     ) if source.sell else sell
 
 
-def written_series(scenario: Content) -> dict[str, str]:
-    """Return the text of each file; forecasts only where a device has some."""
+def format_time_series(scenario: Content) -> dict[str, str]:
+    """Return the text of each time series file. Forecasts are included only if a device has one."""
     names = [str(bus.name) for bus in scenario.network.buses]
     files = {
-        "load_p_mw.csv": _series(names, scenario.load_p_mw),
-        "load_q_mvar.csv": _series(names, scenario.load_q_mvar),
-        "tariff.csv": _series(("buy", "sell"), (scenario.buy, scenario.sell)),
+        "load_p_mw.csv": _format_series(names, scenario.load_p_mw),
+        "load_q_mvar.csv": _format_series(names, scenario.load_q_mvar),
+        "tariff.csv": _format_series(("buy", "sell"), (scenario.buy, scenario.sell)),
     }
-    for what in sorted(set(SERIES_OF_KIND.values())):
-        own = [device for device in scenario.devices if SERIES_OF_KIND.get(device.kind) == what]
-        if own:
-            values = [getattr(device, what) for device in own]
-            files[f"{what}.csv"] = _series([device.name for device in own], values)
+    for series_name in sorted(set(SERIES_OF_KIND.values())):
+        devices = [
+            device for device in scenario.devices if SERIES_OF_KIND.get(device.kind) == series_name
+        ]
+        if devices:
+            values = [getattr(device, series_name) for device in devices]
+            files[f"{series_name}.csv"] = _format_series(
+                [device.name for device in devices], values
+            )
     return files
 
 
-def _series(names: Sequence[str], values: Floats | Sequence[Floats]) -> str:
-    """Write (column, interval) values with an interval column in front."""
+def _format_series(names: Sequence[str], values: Floats | Sequence[Floats]) -> str:
+    """Format (column, interval) values as CSV text with a leading interval column."""
     columns = [list(map(figure, column.tolist())) for column in values]
     count = len(columns[0]) if columns else 0
     rows = ([str(t), *(column[t] for column in columns)] for t in range(count))

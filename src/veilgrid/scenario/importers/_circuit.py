@@ -1,8 +1,8 @@
-"""What pandapower makes of a net: nodes, the branches between them, and its power flow.
+"""The electrical model of a pandapower net: its nodes, branches and power flow.
 
-pandapower itself joins busbars, reads tap changers, half-open cables, three-winding transformers
-and couplers with an impedance, and puts all of it into one table of branches [MATPOWER 3.2]. That
-table is read here, so that a scenario has pandapower's own network.
+pandapower merges busbars and resolves tap changers, half-open cables, three-winding transformers
+and couplers with an impedance into one branch table [MATPOWER 3.2]. This module reads that table,
+so that a scenario has exactly the network that pandapower computes with.
 """
 
 import cmath
@@ -18,16 +18,16 @@ from veilgrid.tables.reader import Notes
 
 BASE_MVA = 1.0
 CURRENT_MAX_KA = 20.0
-"""A line of distribution carries less: a greater ``max_i_ka`` stands for "no limit"."""
+"""No distribution line carries this current, so a larger ``max_i_ka`` means "no limit"."""
 
 NET_FAULTS = (
     *(ValueError, LookupError, TypeError, AttributeError, ImportError, RecursionError),
     *(NotImplementedError, UserWarning, ArithmeticError),
 )
-"""What pandapower raises on texts and figures that it cannot use."""
+"""The exceptions that pandapower raises for invalid input."""
 
 OUT_OF_SERVICE = 4
-"""Type of a bus without supply in pandapower's table of buses."""
+"""The bus type that marks an unsupplied bus in pandapower's internal bus table."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,13 +37,13 @@ class PiBranch:
     Attributes
     ----------
     ratio
-        Voltage at the start over that at the end at no load, both per-unit of nominal.
+        The no-load ratio of the start voltage to the end voltage, both in per-unit.
     series
         Admittance between both ends, per-unit of the end's nominal voltage.
     shunts
         Admittances at start and end, each per-unit of its own node's nominal voltage.
     shift_degree
-        Plays no part in a radial network, but forbids parallel transformers that differ.
+        The phase shift. It has no effect in a radial network, but parallel transformers must agree.
     """
 
     names: tuple[str, ...]
@@ -56,7 +56,7 @@ class PiBranch:
     rating_mva: float = math.inf
 
     def turned(self) -> "PiBranch":
-        """Return the same branch, its ends exchanged."""
+        """Return the same branch with its ends swapped."""
         return replace(
             self,
             start=self.end,
@@ -68,36 +68,36 @@ class PiBranch:
         )
 
     def through(self, start: complex, end: complex) -> complex:
-        """Return the current through the impedance towards the end at two voltages, per-unit."""
+        """Return the series current towards the end at the given voltages, in per-unit."""
         return self.series * (start / cmath.rect(self.ratio, math.radians(self.shift_degree)) - end)
 
     def power(self, start: complex, end: complex) -> tuple[complex, complex]:
-        """Return what enters the branch at both ends at two voltages, MVA."""
-        through = self.through(start, end)
-        turned = cmath.rect(self.ratio, -math.radians(self.shift_degree))
-        near = through / turned + self.shunts[0] * start
-        far = self.shunts[1] * end - through
+        """Return the complex power that enters at each end at the given voltages, in MVA."""
+        current = self.through(start, end)
+        rotation = cmath.rect(self.ratio, -math.radians(self.shift_degree))
+        near = current / rotation + self.shunts[0] * start
+        far = self.shunts[1] * end - current
         return start * near.conjugate() * BASE_MVA, end * far.conjugate() * BASE_MVA
 
 
 @dataclass(frozen=True, kw_only=True)
 class Circuit:
-    """Nodes and branches of a net as pandapower computes with them.
+    """The nodes and branches of a net in pandapower's internal model.
 
     Attributes
     ----------
     node_of
         Node of each bus that has supply; busbars joined by closed switches are one node.
     nominal_kv
-        Of each node.
+        The nominal voltage of each node.
     shunts
         Admittance at each node that has one, per-unit of its nominal voltage.
     inner
-        Nodes that are no bus of the net: star points, open ends of cables. With their names.
+        The names of auxiliary nodes that are not buses: star points and open cable ends.
     voltage
-        Of each node, per-unit of nominal, if ``is_solved``.
+        The per-unit voltage of each node, valid if ``is_solved``.
     is_solved
-        Whether pandapower found a power flow; then the net's tables of results hold it.
+        True if the power flow converged, in which case the net's result tables hold it.
     """
 
     node_of: dict[int, int]
@@ -109,14 +109,14 @@ class Circuit:
     is_solved: bool
 
 
-def active(net: Any, table: str) -> Iterator[tuple[int, dict[str, Any]]]:
+def active_elements(net: Any, table: str) -> Iterator[tuple[int, dict[str, Any]]]:
     """Yield index and cells of the elements in service of one table."""
-    for index, row in listed(net, table):
+    for index, row in all_elements(net, table):
         if bool(row.get("in_service", True)):
             yield index, row
 
 
-def listed(net: Any, table: str) -> Iterator[tuple[int, dict[str, Any]]]:
+def all_elements(net: Any, table: str) -> Iterator[tuple[int, dict[str, Any]]]:
     """Yield index and cells of all elements of one table."""
     frame = net.get(table)
     if frame is None or not len(frame):
@@ -126,22 +126,22 @@ def listed(net: Any, table: str) -> Iterator[tuple[int, dict[str, Any]]]:
 
 
 def value(row: dict[str, Any], key: str, default: float) -> float:
-    """Return a number of a row; absent and NaN are the default."""
+    """Return a number from a row, or the default if it is absent or not finite."""
     try:
-        found = float(row.get(key, default))
+        number = float(row.get(key, default))
     except (TypeError, ValueError):
         return default
-    return found if math.isfinite(found) else default
+    return number if math.isfinite(number) else default
 
 
 def label(table: str, index: int, row: dict[str, Any]) -> str:
-    """Name an element as a person finds it in the net."""
+    """Return a label by which the user can find an element in the net."""
     name = row.get("name")
     return f"{table} {index}" + (f" ({name})" if isinstance(name, str) and name else "")
 
 
-def solved_circuit(net: Any, notes: Notes) -> Circuit | None:
-    """Let pandapower convert and solve a net; ``None`` on a fault. Fills the net's results."""
+def solve_circuit(net: Any, notes: Notes) -> Circuit | None:
+    """Convert and solve a net with pandapower, filling its results. Return ``None`` on error."""
     from pandapower import runpp
     from pandapower.powerflow import LoadflowNotConverged
 
@@ -159,9 +159,9 @@ def solved_circuit(net: Any, notes: Notes) -> Circuit | None:
         return None
     ppc, lookups = net._ppc, net._pd2ppc_lookups
     has_supply = ppc["bus"][:, 1] != OUT_OF_SERVICE
-    places = {bus: int(lookups["bus"][bus]) for bus, _ in active(net, "bus")}
+    places = {bus: int(lookups["bus"][bus]) for bus, _ in active_elements(net, "bus")}
     node_of = {bus: node for bus, node in places.items() if node >= 0 and has_supply[node]}
-    links = _links(net, ppc, has_supply)
+    links = _read_branches(net, ppc, has_supply)
     known = set(node_of.values())
     inner = {
         end: f"star of {link.names[0]}"
@@ -184,26 +184,27 @@ def solved_circuit(net: Any, notes: Notes) -> Circuit | None:
     )
 
 
-def _links(net: Any, ppc: dict[str, Any], has_supply: Any) -> list[PiBranch]:
-    """Read pandapower's table of branches, those in service with supply."""
+def _read_branches(net: Any, ppc: dict[str, Any], has_supply: Any) -> list[PiBranch]:
+    """Read the supplied, in-service branches from pandapower's internal branch table."""
     from pandapower.pypower import idx_brch as at
 
     branch = np.real(ppc["branch"])
     scale = float(ppc["baseMVA"]) / BASE_MVA
-    found = []
-    for row, (name, rating) in _rows(net).items():
-        own = branch[row]
-        start, end = int(own[at.F_BUS]), int(own[at.T_BUS])
-        if not (own[at.BR_STATUS] and has_supply[start] and has_supply[end]):
+    links = []
+    for row, (name, rating) in _branch_labels(net).items():
+        entry = branch[row]
+        start, end = int(entry[at.F_BUS]), int(entry[at.T_BUS])
+        if not (entry[at.BR_STATUS] and has_supply[start] and has_supply[end]):
             continue
-        # An impedance that differs by direction has no plain equivalent: its mean is taken.
+        # An asymmetric impedance has no symmetric equivalent, so the mean of both directions is
+        # used.
         impedance = complex(
-            own[at.BR_R] + own[at.BR_R_ASYM] / 2.0, own[at.BR_X] + own[at.BR_X_ASYM] / 2.0
+            entry[at.BR_R] + entry[at.BR_R_ASYM] / 2.0, entry[at.BR_X] + entry[at.BR_X_ASYM] / 2.0
         )
-        near = complex(own[at.BR_G], own[at.BR_B]) / 2.0
-        far = near + complex(own[at.BR_G_ASYM], own[at.BR_B_ASYM]) / 2.0
-        ratio = float(own[at.TAP]) or 1.0
-        found.append(
+        near = complex(entry[at.BR_G], entry[at.BR_B]) / 2.0
+        far = near + complex(entry[at.BR_G_ASYM], entry[at.BR_B_ASYM]) / 2.0
+        ratio = float(entry[at.TAP]) or 1.0
+        links.append(
             PiBranch(
                 names=(name,),
                 start=start,
@@ -211,36 +212,38 @@ def _links(net: Any, ppc: dict[str, Any], has_supply: Any) -> list[PiBranch]:
                 ratio=ratio,
                 series=scale / impedance,
                 shunts=(scale * near / ratio**2, scale * far),
-                shift_degree=float(own[at.SHIFT]),
+                shift_degree=float(entry[at.SHIFT]),
                 rating_mva=rating,
             )
         )
-    return found
+    return links
 
 
-def _rows(net: Any) -> dict[int, tuple[str, float]]:
-    """Name each row of pandapower's table of branches, with its rating in MVA."""
+def _branch_labels(net: Any) -> dict[int, tuple[str, float]]:
+    """Return the label and the rating in MVA of each row of the internal branch table."""
     places = net._pd2ppc_lookups["branch"]
-    found: dict[int, tuple[str, float]] = {}
+    labels: dict[int, tuple[str, float]] = {}
     for table in ("line", "trafo", "trafo3w", "impedance", "switch"):
         if table not in places:
             continue
-        elements = list(listed(net, table))
+        elements = list(all_elements(net, table))
         if table == "switch":
             has_impedance = np.asarray(net._impedance_bb_switches, dtype=bool)
             elements = [
-                each for each, is_one in zip(elements, has_impedance, strict=True) if is_one
+                element
+                for element, is_branch in zip(elements, has_impedance, strict=True)
+                if is_branch
             ]
         first, last = (int(place) for place in places[table])
         for row in range(first, last):
             winding, position = divmod(row - first, len(elements))
             index, cells = elements[position]
-            found[row] = (label(table, index, cells), _rating(net, table, cells, winding))
-    return found
+            labels[row] = (label(table, index, cells), _rating(net, table, cells, winding))
+    return labels
 
 
 def _rating(net: Any, table: str, row: dict[str, Any], winding: int) -> float:
-    """Return what a branch may carry, MVA at nominal voltage; infinite if nothing is said."""
+    """Return a branch's rating in MVA at nominal voltage, or infinity if none is given."""
     share = value(row, "df", 1.0) * value(row, "max_loading_percent", 100.0) / 100.0
     share *= value(row, "parallel", 1.0)
     size = 0.0

@@ -1,23 +1,26 @@
-"""What the elements of a pandapower net cost, from its tables ``poly_cost`` and ``pwl_cost``."""
+"""The costs of a pandapower net's elements, from its tables ``poly_cost`` and ``pwl_cost``."""
 
 from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
 
-from veilgrid.scenario.importers._circuit import listed, value
+from veilgrid.scenario.importers._circuit import all_elements, value
 from veilgrid.tables.reader import Notes, several
 
 OLD_PIECES = "piecewise_linear_cost"
-"""Table of pandapower 1.x; kept under this name with an underscore, because nobody converts it."""
+"""A table of pandapower 1.x that cannot be converted.
+
+It is kept under a name with an underscore.
+"""
 
 PLANNED = ("gen", "sgen", "ext_grid")
-"""Tables whose costs a scenario can hold."""
+"""The element tables whose costs a scenario can represent."""
 
 
 @dataclass(frozen=True, slots=True)
 class MarginalCost:
-    """Marginal cost ``linear + quadratic * p``: currency/MWh, and that per MW."""
+    """The marginal cost ``linear + quadratic * p``, in currency/MWh with ``p`` in MW."""
 
     linear: float
     quadratic: float = 0.0
@@ -25,22 +28,22 @@ class MarginalCost:
 
 @dataclass
 class CostTable:
-    """Costs by table and index of an element.
+    """The marginal costs of elements, by table and index.
 
     Attributes
     ----------
     otherwise
-        Of generators of which the net says nothing; ``None`` = these run as in the net.
+        The default cost of generators without one. If ``None``, they keep their output in the net.
     """
 
     known: dict[tuple[str, int], MarginalCost] = field(default_factory=dict)
-    otherwise: float | None = None
+    default_cost: float | None = None
 
     def of(self, table: str, index: int) -> MarginalCost | None:
-        """Return what an element costs; ``None`` if nobody says."""
+        """Return the cost of an element, or ``None`` if it is unknown."""
         if (table, index) in self.known:
             return self.known[table, index]
-        return None if self.otherwise is None else MarginalCost(self.otherwise)
+        return None if self.default_cost is None else MarginalCost(self.default_cost)
 
     def of_import(self, ext_grids: tuple[int, ...]) -> float | None:
         """Return the price of energy from external grids, currency/MWh."""
@@ -48,11 +51,11 @@ class CostTable:
         return next((cost.linear for cost in known if cost is not None and cost.linear), None)
 
 
-def read_costs(net: Any, otherwise: float | None, notes: Notes) -> CostTable:
-    """Read both tables; what has no place in a scenario is remarked."""
-    costs, unused, bent = CostTable(otherwise=otherwise), [], []
+def read_costs(net: Any, default_cost: float | None, notes: Notes) -> CostTable:
+    """Read both cost tables, with a warning for each cost that a scenario cannot represent."""
+    costs, unused, piecewise = CostTable(default_cost=default_cost), [], []
     for table in ("poly_cost", "pwl_cost"):
-        for index, row in listed(net, table):
+        for index, row in all_elements(net, table):
             element = str(row.get("et")), int(row["element"])
             name = f"{table} {index} of {element[0]} {element[1]}"
             if element[0] not in PLANNED or row.get("power_type", "p") != "p":
@@ -68,18 +71,18 @@ def read_costs(net: Any, otherwise: float | None, notes: Notes) -> CostTable:
                 pieces = np.array(row["points"], dtype=np.float64).reshape(-1, 3)
                 costs.known[element] = MarginalCost(_mean_slope(pieces))
                 if len(set(pieces[:, 2])) > 1:
-                    bent.append(name)
-    unused += [f"{OLD_PIECES} {index}" for index, _ in listed(net, f"_{OLD_PIECES}")]
+                    piecewise.append(name)
+    unused += [f"{OLD_PIECES} {index}" for index, _ in all_elements(net, f"_{OLD_PIECES}")]
     if unused:
         notes.remark("costs", f"{several(unused)}: not taken over")
-    if bent:
-        problem = f"{several(bent)}: one mean price instead of several pieces"
+    if piecewise:
+        problem = f"{several(piecewise)}: one mean price instead of several pieces"
         notes.remark("table pwl_cost", problem, "set cost_linear and cost_quadratic")
     return costs
 
 
 def _mean_slope(pieces: np.ndarray) -> float:
-    """Return the mean price over the powers > 0 of pieces (from MW, to MW, currency/MWh)."""
+    """Return the mean price at positive power of segments (from MW, to MW, currency/MWh)."""
     widths = np.maximum(pieces[:, 1], 0.0) - np.maximum(pieces[:, 0], 0.0)
     widths = np.where(np.isfinite(widths), widths, 0.0)
     return float(np.average(pieces[:, 2], weights=widths if widths.sum() > 0.0 else None))

@@ -9,7 +9,7 @@ from typing import Any
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.network import Branch, BusId, Network
 from veilgrid.grid.site import ALL_PHASES, PHASES
-from veilgrid.scenario.importers._circuit import active, value
+from veilgrid.scenario.importers._circuit import active_elements, value
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import Notes, several
 
@@ -20,14 +20,14 @@ def with_phases(
     """Put loads and generators on their phase where the net has them on a single one."""
     load_phases: dict[BusId, set[str]] = {}
     for table in ("asymmetric_load", "load", "motor", "ward", "xward"):
-        for _, row in active(net, table):
+        for _, row in active_elements(net, table):
             if int(row["bus"]) in bus_of:
                 phases = _phases_of(row) if table == "asymmetric_load" else {*PHASES}
                 load_phases.setdefault(bus_of[int(row["bus"])], set()).update(phases)
     single = {bus: min(phases) for bus, phases in load_phases.items() if len(phases) == 1}
     generators = {
         f"_asymmetric{index}": min(_phases_of(row))
-        for index, row in active(net, "asymmetric_sgen")
+        for index, row in active_elements(net, "asymmetric_sgen")
         if len(_phases_of(row)) == 1
     }
     if not (single or generators):
@@ -59,33 +59,33 @@ def _phases_of(row: dict[str, Any]) -> set[str]:
 def _with_zero_sequence(
     network: Network, net: Any, bus_of: Mapping[int, BusId], notes: Notes
 ) -> Network:
-    """Scale each branch's impedance by the zero- over the positive-sequence one of its element."""
+    """Derive each branch's zero-sequence impedance from its element's sequence ratio."""
     ratios: list[tuple[frozenset[BusId | None], complex]] = []
-    for _, row in active(net, "line"):
+    for _, row in active_elements(net, "line"):
         zero, positive = (
             complex(*(value(row, f"{part}{sequence}_ohm_per_km", math.nan) for part in "rx"))
             for sequence in ("0", "")
         )
         ends = frozenset(bus_of.get(int(row[end])) for end in ("from_bus", "to_bus"))
         ratios.append((ends, zero / positive))
-    for _, row in active(net, "trafo"):
+    for _, row in active_elements(net, "trafo"):
         ends = frozenset(bus_of.get(int(row[end])) for end in ("hv_bus", "lv_bus"))
         ratios.append((ends, _short_circuit(row, "0") / _short_circuit(row, "")))
-    groups = {str(row.get("vector_group")) for _, row in active(net, "trafo")}
+    groups = {str(row.get("vector_group")) for _, row in active_elements(net, "trafo")}
     others = sorted(group for group in groups if not group.startswith(("Dyn", "None", "nan")))
     if others:
         notes.remark("table trafo", f"vector group {several(others)} is modelled as Dyn")
     counts = Counter(ends for ends, _ in ratios)
     known = {ends: ratio for ends, ratio in ratios if counts[ends] == 1 and abs(ratio) > 0.0}
 
-    def extended(branch: Branch) -> Branch:
+    def add_zero_sequence(branch: Branch) -> Branch:
         ratio = known.get(frozenset((branch.parent, branch.child)))
         if ratio is None:
             return branch
         zero = ratio * complex(branch.resistance_pu, branch.reactance_pu)
         return replace(branch, zero_sequence_pu=complex(max(zero.real, 0.0), max(zero.imag, 0.0)))
 
-    return replace(network, branches=tuple(map(extended, network.branches)))
+    return replace(network, branches=tuple(map(add_zero_sequence, network.branches)))
 
 
 def _short_circuit(row: dict[str, Any], sequence: str) -> complex:

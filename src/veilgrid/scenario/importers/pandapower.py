@@ -1,6 +1,6 @@
 """A scenario from a pandapower net, with time series where they are given.
 
-Needs the extra ``pandapower``, whose own power flow says what the net is electrically.
+This needs the extra ``pandapower``, whose power flow defines the electrical model of the net.
 """
 
 import importlib
@@ -27,16 +27,16 @@ FLAT_BUY, FLAT_SELL = 100.0, 50.0
 
 @dataclass(frozen=True, kw_only=True)
 class ImportChoices:
-    """What a net does not say.
+    """The settings of a scenario that a pandapower net does not contain.
 
     Attributes
     ----------
     profiles : (table, column) -> element index -> (interval,), MW or Mvar
         Time series of ``load``, ``sgen`` and ``gen``; elements without one stay constant.
     buy, sell : (interval,) or one number for all, currency/MWh
-        ``None`` = the price of the net's external grid, or an assumption.
+        The tariff. If ``None``, the price of the net's external grid or a default is used.
     generator_cost : currency/MWh, None = such generators run as in the net
-        Of generators whose cost the net does not say.
+        The cost of generators that have none in the net.
     state_of_charge : in [0, 1], None = the net's ``soc_percent``
     """
 
@@ -65,7 +65,7 @@ def optional_package(module: str) -> ModuleType:
     """
     try:
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # Third parties warn about each other.
+            warnings.simplefilter("ignore")  # Third-party packages emit deprecation warnings.
             return importlib.import_module(module)
     except ImportError as error:
         name = module.partition(".")[0]
@@ -76,7 +76,7 @@ def optional_package(module: str) -> ModuleType:
 def read_net(text: str) -> Any:
     """Parse a pandapower net of any version from JSON; pandapower converts old ones itself.
 
-    Only parse nets whose origin you trust: the format names Python classes to load.
+    Parse only trusted nets, because the format names Python classes to load.
 
     Raises
     ------
@@ -106,31 +106,31 @@ def read_net(text: str) -> Any:
 def from_pandapower(net: Any, choices: ImportChoices) -> Scenario:
     """Build the scenario of a radial pandapower net with one external grid.
 
-    pandapower's power flow is computed on the way: the net's tables of results are filled anew.
+    This runs pandapower's power flow, which overwrites the net's result tables.
 
     Raises
     ------
     ScenarioError
-        If the net is meshed, has several external grids, has elements that a scenario cannot hold,
-        or breaks a rule of the format. What was simplified stands in the scenario's ``remarks``.
+        If the net is meshed, has several external grids, has unsupported elements, or violates a
+        rule of the format. Simplifications are reported in the scenario's ``remarks`` instead.
     """
-    found = all_from_pandapower(net, choices)
-    if len(found) > 1:
-        problem = f"{len(found)} external grids feed separate parts"
+    scenarios = all_from_pandapower(net, choices)
+    if len(scenarios) > 1:
+        problem = f"{len(scenarios)} external grids feed separate parts"
         advice = "all_from_pandapower gives a scenario for each"
         raise ScenarioError([Finding("table ext_grid", problem, advice)])
-    return found[0]
+    return scenarios[0]
 
 
 def all_from_pandapower(net: Any, choices: ImportChoices) -> list[Scenario]:
-    """Build a scenario for each external grid of a net that feeds a part of its own.
+    """Build one scenario for each separately fed part of a net.
 
-    Several are numbered: ``name-1``, ``name-2`` and so on.
+    If there are several, they are named ``name-1``, ``name-2`` and so on.
 
     Raises
     ------
     ScenarioError
-        As :func:`from_pandapower`.
+        As in :func:`from_pandapower`.
     """
     notes = Notes()
     imported = import_networks(net, notes)
@@ -138,7 +138,7 @@ def all_from_pandapower(net: Any, choices: ImportChoices) -> list[Scenario]:
     if notes.findings:
         raise ScenarioError(notes.findings)
     return [
-        _scenario(
+        _build_scenario(
             net,
             part,
             replace(
@@ -151,14 +151,14 @@ def all_from_pandapower(net: Any, choices: ImportChoices) -> list[Scenario]:
     ]
 
 
-def _scenario(
+def _build_scenario(
     net: Any,
     imported: ImportedNetwork,
     choices: ImportChoices,
     costs: CostTable,
     remarks: list[Finding],
 ) -> Scenario:
-    """Put one network and what hangs on it together."""
+    """Build the scenario of one network and its elements."""
     notes, count = Notes(), choices.horizon.interval_count
     elements = Elements(net, imported, choices.profiles, count, choices.state_of_charge, notes)
     devices = elements.devices(costs)
@@ -166,9 +166,9 @@ def _scenario(
     if buy is None or sell is None:
         price = costs.of_import(imported.ext_grids)
         flat = (FLAT_BUY, FLAT_SELL) if price is None else (price, price)
-        known = "are assumed" if price is None else "stand in the net for its external grid"
+        origin = "are assumed" if price is None else "stand in the net for its external grid"
         tariff = f"buy {flat[0]:g}, sell {flat[1]:g} {choices.currency}/MWh"
-        problem = f"flat prices {known}: {tariff}"
+        problem = f"flat prices {origin}: {tariff}"
         notes.remark("tariff.csv", problem, "write your own into the file")
         buy, sell = flat
     scenario = Scenario(

@@ -1,4 +1,4 @@
-"""Profiles from tables, laid over the loads and static generators of a pandapower net."""
+"""Time series for the loads and static generators of a pandapower net, read from tables."""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -11,7 +11,7 @@ from veilgrid.errors import ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import File, found_files
-from veilgrid.scenario.importers._circuit import active, value
+from veilgrid.scenario.importers._circuit import active_elements, value
 from veilgrid.scenario.importers._devices import Profiles
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.resample import COUNTED_MINUTES, ROW_COLUMNS
@@ -26,10 +26,12 @@ FILES: Final = {
     "sgen_p_mw.csv": ("sgen", "p_mw", "MW"),
     "sgen_q_mvar.csv": ("sgen", "q_mvar", "Mvar"),
 }
-"""Tables of a folder by the column of the net that they stand for."""
+"""The net's table, column and unit for each file of a profile folder."""
 
 ANY: Final = "profiles"
-"""A lone table of any name, with active power of loads and static generators."""
+"""The key of a single table with any name, which holds the active power of loads and static
+generators.
+"""
 
 DAY_MINUTES: Final = 24 * 60
 
@@ -37,86 +39,89 @@ DAY_MINUTES: Final = 24 * 60
 def read_profiles(
     net: Any, files: Mapping[str, bytes], time_zone: str
 ) -> tuple[Profiles, Horizon, Notes]:
-    """Read what elements of a net consume or feed in, and the day for which the tables have it.
+    """Read the power profiles of a net's elements, and the horizon that they cover.
 
     Parameters
     ----------
     net
         A pandapower net. Columns are named like its elements, or ``load 3`` and ``sgen 0``.
     files
-        Contents by name: some of :data:`FILES`, or one table of any other name.
+        The file contents by name: some of :data:`FILES`, or one table with any other name.
     time_zone
-        Whose clocks the tables show, where their times have no offset.
+        The time zone of timestamps that have no offset.
 
     Returns
     -------
-    Reactive power of loads without a profile of its own follows the active power.
+    The profiles, the horizon and the warnings. A load without a reactive power profile keeps its
+    power factor.
 
     Raises
     ------
     ScenarioError
-        With every fault of the tables.
+        If the tables are invalid. All validation errors are listed.
     """
     notes = Notes()
-    found = found_files(files, tuple(FILES), notes)
-    if not found and len(files) == 1:
+    tables = found_files(files, tuple(FILES), notes)
+    if not tables and len(files) == 1:
         ((name, data),) = files.items()
-        found = {ANY: File(name, data, "MW")}
-    if not found:
+        tables = {ANY: File(name, data, "MW")}
+    if not tables:
         notes.fault("profiles", "no table is there", f"one of {', '.join(FILES)}")
         raise ScenarioError(notes.findings)
-    horizon = _horizon(net, found, time_zone, notes)
+    horizon = _horizon(net, tables, time_zone, notes)
     profiles: dict[tuple[str, str], dict[int, Floats]] = {}
     if horizon is not None:
-        reading = PartialScenario(found, notes, horizon=horizon)
-        for file in found:
-            _read(reading, file, _columns(net, file), profiles)
+        reading = PartialScenario(tables, notes, horizon=horizon)
+        for file in tables:
+            _read_table(reading, file, _columns(net, file), profiles)
     if notes.findings or horizon is None:
         raise ScenarioError(notes.findings)
-    _follow(net, profiles)
+    _keep_power_factor(net, profiles)
     return profiles, horizon, notes
 
 
 def _columns(net: Any, file: str) -> dict[str, tuple[str, str, int]]:
-    """Return table, column and index in the net of each name that a file's column may have."""
+    """Map each accepted column name of a file to the net's table, column and element index."""
     kinds = [FILES[file][:2]] if file in FILES else [("load", "p_mw"), ("sgen", "p_mw")]
-    listed = [(kind, index, row) for kind in kinds for index, row in active(net, kind[0])]
+    listed = [(kind, index, row) for kind in kinds for index, row in active_elements(net, kind[0])]
     names = Counter(str(row.get("name")) for _, _, row in listed)
-    found = {}
+    columns = {}
     for (table, column), index, row in listed:
-        found[f"{table} {index}"] = (table, column, index)
+        columns[f"{table} {index}"] = (table, column, index)
         if file in FILES:
-            found[str(index)] = (table, column, index)
+            columns[str(index)] = (table, column, index)
         if isinstance(row.get("name"), str) and names[row["name"]] == 1:
-            found[row["name"].strip()] = (table, column, index)
-    return found
+            columns[row["name"].strip()] = (table, column, index)
+    return columns
 
 
-def _horizon(net: Any, found: Mapping[str, File], time_zone: str, notes: Notes) -> Horizon | None:
-    """Return the day that the first table begins with."""
-    file = next(iter(found))
-    table = PartialScenario(found, Notes()).by_interval(file, list(_columns(net, file)), "MW")
+def _horizon(net: Any, tables: Mapping[str, File], time_zone: str, notes: Notes) -> Horizon | None:
+    """Return the horizon of the first day in the first table."""
+    file = next(iter(tables))
+    table = PartialScenario(tables, Notes()).by_interval(file, list(_columns(net, file)), "MW")
     column = next((name for name in ROW_COLUMNS if table and name in table.header), "")
     if table is None or not column or len(table.rows) < 2:
         notes.fault(
-            found[file].name, "has no rows by interval", "a column interval or time says it"
+            tables[file].name, "has no rows by interval", "a column interval or time says it"
         )
         return None
     if not number(table.rows[1].cells[column])[1]:
         minutes = DAY_MINUTES / len(table.rows)
         if minutes not in COUNTED_MINUTES:
             problem = f"counts {len(table.rows)} intervals, which do not fill a day"
-            notes.fault(found[file].name, problem, "24 hours, 96 quarter hours, or times")
+            notes.fault(tables[file].name, problem, "24 hours, 96 quarter hours, or times")
             return None
         return Horizon(
             start="2016-01-01T00:00:00+01:00",
             interval_minutes=int(minutes),
             interval_count=len(table.rows),
         )
-    return _dated(table, column, time_zone, notes)
+    return _horizon_from_timestamps(table, column, time_zone, notes)
 
 
-def _dated(table: Table, column: str, time_zone: str, notes: Notes) -> Horizon | None:
+def _horizon_from_timestamps(
+    table: Table, column: str, time_zone: str, notes: Notes
+) -> Horizon | None:
     texts = [row.cells[column] for row in table.rows[:2]]
     if column == "date" and "time" in table.header:
         texts = [f"{row.cells['date']} {row.cells['time']}" for row in table.rows[:2]]
@@ -129,7 +134,7 @@ def _dated(table: Table, column: str, time_zone: str, notes: Notes) -> Horizon |
     return horizon_of(settings, notes)
 
 
-def _read(
+def _read_table(
     reading: PartialScenario,
     file: str,
     columns: dict[str, tuple[str, str, int]],
@@ -142,8 +147,8 @@ def _read(
         return
     for column in table.header:
         if column not in columns and column not in ROW_COLUMNS:
-            here = f"{table.file} row {table.head}, column {column}"
-            reading.notes.fault(here, "is no element of the net", meant(column, columns))
+            location = f"{table.file} row {table.head}, column {column}"
+            reading.notes.fault(location, "is no element of the net", meant(column, columns))
     present = [name for name in columns if name in table.header]
     values = reading.values(table, present)
     if values is not None:
@@ -152,11 +157,11 @@ def _read(
             profiles.setdefault((kind, column), {})[index] = series
 
 
-def _follow(net: Any, profiles: dict[tuple[str, str], dict[int, Floats]]) -> None:
-    """Let reactive power of loads keep its ratio to the active power."""
+def _keep_power_factor(net: Any, profiles: dict[tuple[str, str], dict[int, Floats]]) -> None:
+    """Derive missing reactive power profiles of loads at a constant power factor."""
     reactive = profiles.setdefault(("load", "q_mvar"), {})
-    own = profiles.get(("load", "p_mw"), {})
-    for index, row in active(net, "load"):
+    active_profiles = profiles.get(("load", "p_mw"), {})
+    for index, row in active_elements(net, "load"):
         rated = value(row, "p_mw", 0.0)
-        if index in own and index not in reactive and rated:
-            reactive[index] = np.asarray(own[index] * value(row, "q_mvar", 0.0) / rated)
+        if index in active_profiles and index not in reactive and rated:
+            reactive[index] = np.asarray(active_profiles[index] * value(row, "q_mvar", 0.0) / rated)

@@ -1,6 +1,6 @@
 """Scenarios from SimBench grids and their quarter-hourly year 2016. Needs the extra ``simbench``.
 
-SimBench data are under the Open Database License 1.0: what is passed on needs its notice.
+SimBench data are under the Open Database License 1.0, so redistribution requires its notice.
 """
 
 import warnings
@@ -24,8 +24,10 @@ from veilgrid.tables.reader import meant
 
 MINUTES = 15
 TIME_ZONE = "Europe/Berlin"
-"""Whose clocks the time column of the profiles shows: it skips 2:00 to 3:00 on 27 March 2016, and
-has it twice on 30 October."""
+"""The time zone of the profiles' time column.
+
+It skips 2:00 to 3:00 on 27 March 2016 and repeats that hour on 30 October.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -39,7 +41,7 @@ class SimbenchGrid:
     profiles
         (table, column) -> DataFrame (interval of the year, element), MW or Mvar.
     days
-        First interval of each day, by date ``yyyy-mm-dd``; days of 23 and 25 hours among them.
+        The first interval of each day, by date ``yyyy-mm-dd``. Some days have 23 or 25 hours.
     """
 
     code: str
@@ -113,8 +115,8 @@ def from_simbench(
     final = date.fromisoformat(day) + timedelta(days=day_count - 1)
     if final.isoformat() not in grid.days:
         raise ScenarioError([Finding(f"day {day}", f"{day_count} days reach beyond the year")])
-    whole = max(len(frame) for frame in grid.profiles.values())
-    count = grid.days.get((final + timedelta(days=1)).isoformat(), whole) - start
+    interval_total = max(len(frame) for frame in grid.profiles.values())
+    count = grid.days.get((final + timedelta(days=1)).isoformat(), interval_total) - start
     profiles: Profiles = {
         key: {
             int(element): np.asarray(frame[element].to_numpy()[start : start + count], dtype=float)
@@ -123,19 +125,19 @@ def from_simbench(
         for key, frame in grid.profiles.items()
         if key[0] != "storage"  # Batteries are planned, their profiles are not followed.
     }
-    changes = count * MINUTES != day_count * 24 * 60
+    has_clock_change = count * MINUTES != day_count * 24 * 60
     begin = datetime.fromisoformat(day).replace(tzinfo=ZoneInfo(TIME_ZONE))
-    given = choices or ImportChoices(name=f"{grid.code}-{day}")
+    options = choices or ImportChoices(name=f"{grid.code}-{day}")
     return from_pandapower(
         grid.net,
         replace(
-            given,
-            description=given.description or f"SimBench {grid.code}, {day}; ODbL 1.0",
+            options,
+            description=options.description or f"SimBench {grid.code}, {day}; ODbL 1.0",
             horizon=Horizon(
                 start=begin.isoformat(),
                 interval_minutes=MINUTES,
                 interval_count=count,
-                time_zone=TIME_ZONE if changes else "",
+                time_zone=TIME_ZONE if has_clock_change else "",
             ),
             profiles=profiles,
         ),
