@@ -9,10 +9,10 @@ T = TypeVar("T")
 
 
 class Secret(Generic[T]):
-    """Wrap a share, a mask, a key or a raw bid.
+    """A wrapper for a share, a mask, a key or a raw bid.
 
-    ``repr`` shows the type only, pickling raises and no encoder knows it. Sending it means calling
-    :meth:`reveal_to`, which is easy to search for.
+    Its ``repr`` shows only the type, and it cannot be pickled or encoded. The value is accessible
+    only through :meth:`reveal_to`, which is easy to search for.
     """
 
     __slots__ = ("_value",)
@@ -21,7 +21,7 @@ class Secret(Generic[T]):
         self._value = value
 
     def reveal_to(self, receiver: object) -> T:
-        """Return the value. ``receiver`` names who sees it; the caller vouches for the policy."""
+        """Return the value; ``receiver`` documents who will see it, and is not enforced."""
         if receiver is None:
             raise ValueError("name the receiver of a secret")
         return self._value
@@ -45,7 +45,7 @@ class Secret(Generic[T]):
 def _to_bytes(value: Any) -> bytes:
     if isinstance(value, bytes):
         return value
-    numpy = sys.modules.get("numpy")  # Who holds an array has loaded it; others need not.
+    numpy = sys.modules.get("numpy")  # NumPy is already loaded if the value is an array.
     if numpy is not None and isinstance(value, numpy.ndarray):
         data: bytes = value.tobytes()
         return str(value.dtype).encode() + str(value.shape).encode() + data
@@ -88,5 +88,5 @@ class SeededRandomness:
 
 
 def randomness_of(seed: int | None) -> Randomness:
-    """Return the system's randomness, or a seed's for a run that can be repeated."""
+    """Return the system's randomness, or a seeded source for a reproducible run."""
     return SystemRandomness() if seed is None else SeededRandomness(seed)

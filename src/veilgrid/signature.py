@@ -4,8 +4,8 @@ A message is never signed directly. The signed bytes are
 
     "veilgrid signature 1" 0x00 | length of domain u16 | domain | SHA-256 of the payload
 
-so that a signature made in one protocol says nothing in another. ``domain`` names the protocol,
-its version and the kind of statement, for example ``ledger/1/prepare``.
+so that a signature made in one protocol is invalid in any other. ``domain`` names the protocol, its
+version and the kind of statement, for example ``ledger/1/prepare``.
 """
 
 import hashlib
@@ -19,9 +19,9 @@ _PREFIX: Final = b"veilgrid signature 1\x00"
 SIGNATURE_LENGTH: Final = 64
 KEY_LENGTH: Final = 32
 
-_REMEMBERED: Final = 1 << 13
-_right: set[bytes] = set()
-"""Keys with what this process signed or found signed by them: its machines hear each other."""
+_CACHE_SIZE: Final = 1 << 13
+_verified: set[bytes] = set()
+"""Cache of key and signed bytes for the signatures that this process made or verified."""
 
 
 class Signs(Protocol):
@@ -36,11 +36,11 @@ class Signs(Protocol):
 
 def canonical(domain: str, payload: bytes) -> bytes:
     """Return the bytes that are signed for ``payload`` in ``domain``."""
-    return _head(domain) + hashlib.sha256(payload).digest()
+    return _domain_prefix(domain) + hashlib.sha256(payload).digest()
 
 
 @lru_cache(maxsize=256)
-def _head(domain: str) -> bytes:
+def _domain_prefix(domain: str) -> bytes:
     name = domain.encode()
     invariant(0 < len(name) < 256, "a domain has between 1 and 255 octets")
     return _PREFIX + len(name).to_bytes(2, "big") + name
@@ -69,14 +69,14 @@ class Signer:
 
     @property
     def seed(self) -> Secret[bytes]:
-        """The secret half, to be stored."""
+        """The private key, for storage."""
         return Secret(self._key.reveal_to("key file").encode())
 
     def sign(self, domain: str, payload: bytes) -> bytes:
-        """Return the signature of ``payload`` in ``domain``, 64 bytes."""
+        """Return the 64-byte signature of ``payload`` in ``domain``."""
         key = self._key.reveal_to("signing")
         signed = key.sign(canonical(domain, payload))
-        _remember(signed, self.verify_key)
+        _cache(signed, self.verify_key)
         return signed.signature
 
 
@@ -84,12 +84,12 @@ def verify(verify_key: bytes, domain: str, payload: bytes, signature: bytes) -> 
     """Return whether ``signature`` was made over ``payload`` in ``domain`` by that key."""
     if len(verify_key) != KEY_LENGTH or len(signature) != SIGNATURE_LENGTH:
         return False
-    return _opens(signature + canonical(domain, payload), verify_key)
+    return _verify_signed(signature + canonical(domain, payload), verify_key)
 
 
-def _opens(signed: bytes, verify_key: bytes) -> bool:
-    """Check signed bytes, unless they are known to be right."""
-    if verify_key + signed in _right:
+def _verify_signed(signed: bytes, verify_key: bytes) -> bool:
+    """Verify signed bytes, unless the cache already holds them."""
+    if verify_key + signed in _verified:
         return True
     import nacl.bindings
     import nacl.exceptions
@@ -98,11 +98,11 @@ def _opens(signed: bytes, verify_key: bytes) -> bool:
         nacl.bindings.crypto_sign_open(signed, verify_key)
     except (nacl.exceptions.CryptoError, ValueError):
         return False
-    _remember(signed, verify_key)
+    _cache(signed, verify_key)
     return True
 
 
-def _remember(signed: bytes, verify_key: bytes) -> None:
-    if len(_right) >= _REMEMBERED:
-        _right.clear()
-    _right.add(verify_key + signed)
+def _cache(signed: bytes, verify_key: bytes) -> None:
+    if len(_verified) >= _CACHE_SIZE:
+        _verified.clear()
+    _verified.add(verify_key + signed)

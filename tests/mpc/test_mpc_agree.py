@@ -10,7 +10,7 @@ from tests.support.mpc_committee import names_of, parties_of, run
 from veilgrid.machine import Machine, NodeId
 from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME_FIELD
 from veilgrid.mpc.messages import Aborted, Finished
-from veilgrid.mpc.multiplication_check import _OPENED, _width
+from veilgrid.mpc.multiplication_check import _OPEN_LENGTH_MAX, _block_count
 from veilgrid.mpc.party.party import Party
 from veilgrid.mpc.rounds import Round, together
 
@@ -120,7 +120,7 @@ def test_the_folds_of_a_check_keep_their_error_bound(field: Any) -> None:
     worst = 0
     for length in lengths:
         degrees, left = 2 * 2 * (8 - 1), length
-        while (width := _width(field, left)) * _OPENED[field.name] < left:
+        while (width := _block_count(field, left)) * _OPEN_LENGTH_MAX[field.name] < left:
             assert 2 <= width <= 64
             degrees, left = degrees + 2 * (width - 1), -(-left // width)
         assert 1 <= width <= 64

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.mpc_committee import Bending, names_of, on_shares, parties_of, run
 from veilgrid.mpc import Aborted, Engine, Shares, Steps
-from veilgrid.mpc.boolean import lost_max, signs_of_parts
+from veilgrid.mpc.boolean import dropped_error_max, signs_of_parts
 from veilgrid.mpc.inputs.range_proofs import not_negative
 
 BOUND = 2**20 - 1
@@ -28,7 +28,7 @@ def test_each_part_has_its_own_bound_and_dropped_bits(large: int) -> None:
     narrow, wide = [5, -5, BOUND, -BOUND, 0, -1], [2**60, -(2**60), 2**34, -(2**34), large + 2**34]
 
     def both(mpc: Engine, x: Shares) -> Steps[list[list[int]]]:
-        assert lost_max(mpc, 32) < 2**34
+        assert dropped_error_max(mpc, 32) < 2**34
         parts = [(x[: len(narrow)], 0), (x[len(narrow) :].claim(2**60), 32)]
         return (yield from mpc.open_signs(*(yield from signs_of_parts(mpc, parts))))
 

@@ -28,8 +28,8 @@ from veilgrid.mpc.field.fields import (
     octal_times,
 )
 from veilgrid.mpc.field.lagrange import (
-    in_a_row,
     lagrange,
+    lagrange_consecutive,
     octal_spike,
     octal_weights,
     spike,
@@ -114,7 +114,9 @@ def test_small_multiples_of_any_words_are_exact(pairs: list[tuple[int, int]], ti
 @pytest.mark.parametrize("field", [PRIME_FIELD, BINARY_FIELD], ids=lambda field: field.name)
 @given(count=st.integers(1, 20), at=st.one_of(st.integers(0, 25), large))
 def test_factors_of_points_in_a_row_are_lagranges(field: Field, count: int, at: int) -> None:
-    assert field.numbers(in_a_row(field, count, at)) == lagrange(field, range(count), at)
+    assert field.numbers(lagrange_consecutive(field, count, at)) == lagrange(
+        field, range(count), at
+    )
 
 
 @given(counts=st.lists(st.sampled_from([0, 1, 7, 2047, 2048, 2049, 40_001]), min_size=1))

@@ -41,7 +41,7 @@ def test_bit_planes_hold_the_bits_of_each_number(first: int, count: int) -> None
 def test_a_check_in_pieces_finds_one_wrong_gate_wherever_it_is(
     monkeypatch: pytest.MonkeyPatch, wrong: int | None
 ) -> None:
-    monkeypatch.setattr(multiplication_check, "_IN_PIECES", 1000)
+    monkeypatch.setattr(multiplication_check, "_BYTE_FOLD_MIN", 1000)
     monkeypatch.setattr(multiplication_check, "_PIECE", 64)
 
     def gates(mpc: Engine) -> Steps[None]:

@@ -41,13 +41,13 @@ class Bent(Engine):
         self.drawn.append(words)
         return words
 
-    def summed(self, field: Field, local: Words) -> Any:
+    def reduce_degree(self, field: Field, local: Words) -> Any:
         self.calls += 1
         zero = self.source.zero
         if self.calls == 1:
             more = field.vector([self.by] * len(local))
             self.source.zero = lambda *args: field.add(zero(*args), more)  # type: ignore[method-assign]
-        steps = super().summed(field, local)
+        steps = super().reduce_degree(field, local)
         spoken = next(steps)
         self.source.zero = zero  # type: ignore[method-assign]
         while True:

@@ -13,7 +13,12 @@ from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import PRIME_FIELD
 from veilgrid.mpc.inputs import client
 from veilgrid.mpc.inputs.batch import bulk_intake
-from veilgrid.mpc.inputs.private_output import carried, open_padded, read_padded, taken_up
+from veilgrid.mpc.inputs.private_output import (
+    mask_for_later,
+    open_padded,
+    read_padded,
+    recover_masked,
+)
 from veilgrid.mpc.messages import Aborted, Finished
 from veilgrid.mpc.prss import derive_keys, keyring_of
 from veilgrid.mpc.session.workload import lockstep
@@ -111,7 +116,7 @@ def test_a_wrong_product_of_one_vector_with_many_is_found() -> None:
         plainly = party.program
 
         def bent(mpc: Any, plainly: Any = plainly) -> Any:
-            real = mpc.summed
+            real = mpc.reduce_degree
 
             def summed(field: Any, local: Any) -> Any:
                 if len(local) == COUNT and not seen:
@@ -120,7 +125,7 @@ def test_a_wrong_product_of_one_vector_with_many_is_found() -> None:
                     local[3, 0] ^= np.uint64(1)
                 return (yield from real(field, local))
 
-            mpc.summed = summed
+            mpc.reduce_degree = summed
             return (yield from plainly(mpc))
 
         party.program = bent
@@ -141,12 +146,16 @@ def test_what_is_carried_over_opens_again_under_the_same_keys_alone(n: int, degr
         return lockstep([program(Engine(ring, lambda: bytes(32))) for ring in rings])[0]
 
     def keep(mpc: Engine) -> Any:
-        return (yield from mpc.open_words(carried(mpc, mpc.constant(values).data, b"step 1")))
+        return (
+            yield from mpc.open_words(mask_for_later(mpc, mpc.constant(values).data, b"step 1"))
+        )
 
     opened = computed(keep, sets, b"first").tobytes()
 
     def read(keys: Any, purpose: bytes) -> Any:
-        return computed(lambda mpc: mpc.open_elements(taken_up(mpc, opened, purpose)), keys, b"2")
+        return computed(
+            lambda mpc: mpc.open_elements(recover_masked(mpc, opened, purpose)), keys, b"2"
+        )
 
     assert read(sets, b"step 1") == values
     guesses = [read({**sets, lacking: bytes(32)}, b"step 1") for lacking in sets]

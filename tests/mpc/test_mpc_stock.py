@@ -18,7 +18,7 @@ computed = partial(on_shares, bound=WIDEST)
 
 def from_stock(function: Callable[[Engine, Shares], Steps[Any]]) -> Callable[..., Steps[Any]]:
     def steps(mpc: Engine, x: Shares) -> Steps[Any]:
-        yield from mpc.stock_up(len(x), 5)
+        yield from mpc.preprocess(len(x), 5)
         made = mpc.gate_count, mpc.product_count
         found = yield from function(mpc, x)
         assert (mpc.gate_count, mpc.product_count) == made, "nothing is multiplied any more"
@@ -60,7 +60,9 @@ def test_truncation_is_the_exact_floor(n: int, shift: int) -> None:
 def test_no_element_of_the_field_that_is_far_below_zero_passes_for_above() -> None:
     def anyhow(mpc: Engine, x: Shares) -> Steps[list[int]]:
         return (
-            yield from mpc.open_signs((yield from mpc.signs_anyhow(x, preprocessing.UNSEEN_BITS)))
+            yield from mpc.open_signs(
+                (yield from mpc.signs_unbounded(x, preprocessing.UNSEEN_BITS))
+            )
         )[0]
 
     values = [one for one in numbers(125) if not -(2**47) < one < 0] + [-(PRIME // 2)] * 20
@@ -69,7 +71,7 @@ def test_no_element_of_the_field_that_is_far_below_zero_passes_for_above() -> No
 
 def test_five_parties_make_no_stock_and_find_the_same() -> None:
     def signs(mpc: Engine, x: Shares) -> Steps[Any]:
-        yield from mpc.stock_up(len(x), 2)
+        yield from mpc.preprocess(len(x), 2)
         return len(mpc.stock), (yield from mpc.open((yield from mpc.truncate_bounded(x, 1))))
 
     assert computed(signs, [-1, 0, 5], 5) == (0, [-1, 0, 2])
@@ -115,9 +117,9 @@ def test_what_opens_is_uniform_and_no_mask_serves_twice(value: int) -> None:
 
 def test_wires_without_masks_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
     """The control of the test above."""
-    usual = preprocessing._terms
+    usual = preprocessing._wire_masks
     monkeypatch.setattr(
-        preprocessing, "_terms", lambda *given: (yield from usual(*given)) * np.uint64(0)
+        preprocessing, "_wire_masks", lambda *given: (yield from usual(*given)) * np.uint64(0)
     )
     assert np.abs(ones_by_wire(opened_by_equal_numbers(0)[1]) - 0.5).max() > 0.3
 
@@ -125,7 +127,7 @@ def test_wires_without_masks_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.parametrize("number", [None, *range(7)])
 def test_a_wrong_opening_in_a_later_session_aborts(number: int | None) -> None:
     def first(mpc: Engine) -> Steps[list[int]]:
-        yield from mpc.stock_up(64, 3)
+        yield from mpc.preprocess(64, 3)
         return (yield from mpc.open_negative(mpc.constant([1])))
 
     def second(mpc: Engine) -> Steps[list[int]]:

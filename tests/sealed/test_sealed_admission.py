@@ -25,7 +25,7 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
-from veilgrid.sealed.attestation import HELD_MAX, Admitting, asked_of
+from veilgrid.sealed.attestation import BUFFERED_MAX, Admitting, asked_of
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 from veilgrid.sealed.messages import DayEnded, Stopped
 from veilgrid.sealed.site.journal_records import SiteOutcome
@@ -130,11 +130,11 @@ def test_nobody_fills_the_slack_for_words_that_come_before_the_day(tmp_path: Pat
     """Admitted or not asked at all: who sends without end is cut off, the others are heard."""
     world = World(tmp_path, {})
     machine: Any = world.machines[NodeId("party-1")]
-    for _ in range(HELD_MAX + 7):
+    for _ in range(BUFFERED_MAX + 7):
         machine.handle(Received(AGENT_NODE, Stopped(b"", 0, "", [])))
     machine.handle(Received(NodeId("validator-1"), Stopped(b"", 0, "", [])))
     senders = [event.sender for event in machine._early]
-    assert senders.count(AGENT_NODE) == HELD_MAX
+    assert senders.count(AGENT_NODE) == BUFFERED_MAX
     assert senders.count(NodeId("validator-1")) == 1
 
 

@@ -17,11 +17,11 @@ from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.public_parameters import Register
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
-from veilgrid.mpc.engine import OTHER_NUMBERS
+from veilgrid.mpc.engine import PUBLIC_MISMATCH
 from veilgrid.mpc.messages import Said
 from veilgrid.scenario.folders import open_scenario
-from veilgrid.sealed.iteration.active_set import ActiveSet, changed
-from veilgrid.sealed.iteration.dual import public_of
+from veilgrid.sealed.iteration.active_set import ActiveSet, next_active_set
+from veilgrid.sealed.iteration.dual import coefficients_digest
 
 KERNELS = ("Haswell", "Sandybridge", "Nehalem")
 """Of the library that multiplies matrices: each stands for another processor."""
@@ -37,8 +37,8 @@ def digest_of_many_steps() -> str:
         active = ActiveSet.start(register)
         for _ in range(4):
             rows = [("row", t, int(random.integers(count + 1, 2 * count))) for t in range(times)]
-            active = changed(register, active, rows, [], set(), is_single=False)
-            found.update(public_of(register, active))
+            active = next_active_set(register, active, rows, [], set(), is_single=False)
+            found.update(coefficients_digest(register, active))
     return found.hexdigest()
 
 
@@ -99,7 +99,7 @@ def test_a_party_with_other_public_numbers_is_found_out_before_they_meet_shares(
     schedule.register = (_Late if is_late else _Early)(**own)
     ended: Ended = run_cast(cast)
     told = {str(name): (one.reason, one.culprits) for name, one in ended.stopped.items()}
-    assert told["party-2"] == told["party-3"] == told["sites"] == (OTHER_NUMBERS, ["party-1"])
+    assert told["party-2"] == told["party-3"] == told["sites"] == (PUBLIC_MISMATCH, ["party-1"])
     said = [message for _, _, message in ended.sent if isinstance(message, Said)]
     last = {one.round for one in said if one.session == said[-1].session}
     assert is_late or last == {0}, "a share was said under other numbers"

@@ -25,7 +25,7 @@ from veilgrid.sealed.proofs.bid import bid_of, parts_of, proof_of
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.proofs.optimality import SealedCertificate, certify
 from veilgrid.sealed.proofs.proof_layout import Stack
-from veilgrid.sealed.site._local_solver import cheapest
+from veilgrid.sealed.site._local_solver import solve_best_responses
 
 
 @dataclass
@@ -104,7 +104,9 @@ def prepared_of(scenario: Scenario) -> Prepared:
     prices = prices_of(step)
     price_p, price_q = prices[: len(day.sites)], prices[len(day.sites) :]
     members = list(public.flexible)
-    found = cheapest([day.sites[bus] for bus in members], price_p[members], price_q[members])
+    found = solve_best_responses(
+        [day.sites[bus] for bus in members], price_p[members], price_q[members]
+    )
     unit, alone = register.unit, plans_alone(day)
     bids = {bus: bid_of(site, unit, alone[bus]) for bus, site in enumerate(day.sites)}
     proofs = {
@@ -142,7 +144,7 @@ def test_cost_gap_payments_and_costs_equal_those_in_floating_point(prepared: Pre
         if bus not in prepared.proofs:
             least.append(own[bus] + paid[bus])
             continue
-        best = cheapest([site], price_p[[bus]], price_q[[bus]]).setpoints[0]
+        best = solve_best_responses([site], price_p[[bus]], price_q[[bus]]).setpoints[0]
         bill = price_p[bus] @ site.demand_p(best) + price_q[bus] @ site.demand_q(best)
         least.append(site.cost(best) + float(bill))
     exchange = day.exchange_cost(demand_p.sum(axis=0))

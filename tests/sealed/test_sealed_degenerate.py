@@ -73,8 +73,8 @@ def test_rows_that_all_but_span_each_other_keep_the_signs_of_their_shadow_prices
     mpc = Plain()
     states = mpc.constant([2**31] * (register.bus_count * register.interval_count))
     duals = Duals(mpc, register, states, states)
-    found = duals.rough(ActiveSet([FREE, FREE], [{lower: FREE, upper: FREE}, {}]))
-    dual = duals.ready[0].dual
+    found = duals.free_variables(ActiveSet([FREE, FREE], [{lower: FREE, upper: FREE}, {}]))
+    dual = duals.encoded[0].dual
     exact = 0.5 * (dual.map_p.sum(axis=1) + dual.map_q.sum(axis=1)) + dual.offset
     assert np.abs(exact[1:]).min() > ENTRY_MAX * register.unit
     signs = [1 if value > 0 else -1 for value in decode(found)[:3]]

@@ -7,7 +7,7 @@ from veilgrid.mpc.messages import Said, Submission
 from veilgrid.sealed.iteration.inputs import AGENT, BID, client_of
 from veilgrid.sealed.keys import AGENT_NODE
 from veilgrid.sealed.messages import Agreement
-from veilgrid.sealed.party._early_messages import Early
+from veilgrid.sealed.party._early_messages import EarlyMessages
 
 PARTIES = tuple(NodeId(f"party-{k}") for k in (1, 2, 3))
 HOMES = {0: NodeId("site-1"), 1: NodeId("site-2"), 2: NodeId("site-2")}
@@ -21,7 +21,7 @@ def sent(home: str, client: str, session: bytes) -> Received:
 @pytest.mark.parametrize("is_ahead", [False, True])
 def test_a_site_cannot_fill_the_room_that_others_need(is_ahead: bool) -> None:
     """Else one party lacks honest messages in every task, and all wait until its time is over."""
-    early = Early()
+    early = EarlyMessages()
     session = AGREEMENT.session(5)
     if is_ahead:
         session = Agreement(**{**vars(AGREEMENT), "attempt": 1}).session(0)
@@ -46,9 +46,9 @@ def test_a_site_cannot_fill_the_room_that_others_need(is_ahead: bool) -> None:
 
 
 def test_room_is_free_again_when_a_task_begins() -> None:
-    early = Early()
+    early = EarlyMessages()
     for task in range(3):
         session = AGREEMENT.session(task + 1)
         early.keep(sent("site-2", client_of(1, "state"), session), session, AGREEMENT, task)
         assert len(early.of_task(task + 1)) == 1
-    assert early._taken == {}
+    assert early._counts == {}

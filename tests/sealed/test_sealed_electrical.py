@@ -15,7 +15,7 @@ from veilgrid.mpc.cleartext import Plain
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.ledger.record import is_sound, verdict_of
 from veilgrid.sealed.proofs import settlement
-from veilgrid.sealed.proofs.ac_power_flow import electrical_check, out_of_reach
+from veilgrid.sealed.proofs.ac_power_flow import electrical_check, find_out_of_reach
 
 
 def impeded(factor: float) -> Scenario:
@@ -66,7 +66,7 @@ def looked_at(scenario: Scenario, demand: tuple[np.ndarray, np.ndarray]) -> dict
     day = scenario.day()
     mpc, register = Plain(), PublicDay.of(day, Limits.of(scenario.network)).register
     shared = [mpc.constant(power_steps(part).ravel().tolist()) for part in demand]
-    far = mpc.run(out_of_reach(mpc, register, *shared))
+    far = mpc.run(find_out_of_reach(mpc, register, *shared))
     if far:
         return {"untried": far}
     return mpc.run(electrical_check(mpc, register, *shared))  # type: ignore[return-value]

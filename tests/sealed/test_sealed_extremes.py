@@ -49,11 +49,11 @@ def test_claims_move_the_distance_from_limits_within_public_bounds_only() -> Non
     """Set by claimed costs, one lie kept limits out of reach for good, or let plans touch them."""
     now = TaskSchedule.of(PublicDay.of(DAY, LIMITS))
     assert now.register.inner == schedule.INNER_PU
-    still = schedule.Seen(4, 0.0, 1e9, 0.0, 1)
-    now._come_nearer(schedule.Seen(4, 0.0, 1e9, 1.0, 1))
+    still = schedule.IterationOutput(4, 0.0, 1e9, 0.0, 1)
+    now._shrink_margin(schedule.IterationOutput(4, 0.0, 1e9, 1.0, 1))
     assert now.register.inner == schedule.INNER_PU, "sites still move"
     for _ in range(9):
-        now._come_nearer(still)
+        now._shrink_margin(still)
     assert now.register.inner == schedule.INNER_MIN_PU
 
 
@@ -63,12 +63,15 @@ def test_a_gap_that_stays_too_wide_brings_limits_nearer_once() -> None:
     first_at = {}
     for iteration in range(1, 120):
         # Within the tolerance once, too late for a first look back.
-        gap = 0.0 if iteration == schedule.DEAR_FROM - 2 else 1e9
-        now.history.append(schedule.Seen(iteration, 0.0, gap, 1.0, 1))
-        now._come_nearer(now.history[-1])
+        gap = 0.0 if iteration == schedule.SLOW_GAP_FROM - 2 else 1e9
+        now.history.append(schedule.IterationOutput(iteration, 0.0, gap, 1.0, 1))
+        now._shrink_margin(now.history[-1])
         first_at.setdefault(now.register.inner, iteration)
-    nearer = schedule.NEARER * schedule.INNER_PU
-    assert first_at == {schedule.INNER_PU: 1, nearer: schedule.DEAR_FROM - 2 + schedule.DEAR_FOR}
+    nearer = schedule.MARGIN_SHRINK * schedule.INNER_PU
+    assert first_at == {
+        schedule.INNER_PU: 1,
+        nearer: schedule.SLOW_GAP_FROM - 2 + schedule.SLOW_GAP_COUNT,
+    }
 
 
 def test_sums_over_thousands_of_sites_without_choice_are_let_pass() -> None:

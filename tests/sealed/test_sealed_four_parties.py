@@ -13,14 +13,14 @@ from veilgrid.mpc.session import elimination
 from veilgrid.sealed.keys import SITES
 from veilgrid.sealed.messages import Rejoined
 from veilgrid.sealed.party.attempt_log import FAILURES_MAX, Abort, AttemptRules, Finish, LogState
-from veilgrid.sealed.restart import RETURNS_MAX, sign_restart
-from veilgrid.sealed.scheme import Cast
+from veilgrid.sealed.restart import RESTARTS_MAX, sign_restart
+from veilgrid.sealed.scheme import DayMachines
 
 DAY = small(1).day()
 LIMITS = Limits.of(DAY.network)
 
 
-def four() -> Cast:
+def four() -> DayMachines:
     return cast_for(DAY, LIMITS, party_count=4)
 
 
@@ -86,7 +86,7 @@ def test_a_day_with_one_faulty_party_ends_with_the_right_plan(seed: int) -> None
 # -- the replicated rules -------------------------------------------------------------------------
 
 
-def applied(cast: Cast, *reports: tuple[int, Abort | Finish]) -> LogState:
+def applied(cast: DayMachines, *reports: tuple[int, Abort | Finish]) -> LogState:
     rules, state = AttemptRules(cast.group.agreement), LogState()
     for party, report in reports:
         context = Context(f"party-{party}", 0, 0, b"")
@@ -125,7 +125,7 @@ def test_every_party_sits_out_within_four_attempts_whoever_is_accused(accused: i
 def test_a_restart_counts_once_and_only_if_the_site_signed_it() -> None:
     cast = four()
     day, signer = cast.group.agreement.day, cast.group._keys[0].signer
-    requests = [Rejoined(day, 0, group=SITES, nonce=bytes([k])) for k in range(RETURNS_MAX + 1)]
+    requests = [Rejoined(day, 0, group=SITES, nonce=bytes([k])) for k in range(RESTARTS_MAX + 1)]
     signed = [sign_restart(request, signer) for request in requests]
     assert applied(cast, (1, Abort(0, restart=requests[0]))).restarts == ()
     replayed = applied(cast, *((1, Abort(k, restart=signed[0])) for k in range(2)))
@@ -133,5 +133,5 @@ def test_a_restart_counts_once_and_only_if_the_site_signed_it() -> None:
     state = applied(
         cast, *((1, Abort(k, restart=request)) for k, request in enumerate(signed[:-1]))
     )
-    assert (state.attempt, state.spare, state.failure_count) == (RETURNS_MAX, 4, 0)
-    assert not state.may_return(SITES)
+    assert (state.attempt, state.spare, state.failure_count) == (RESTARTS_MAX, 4, 0)
+    assert not state.may_restart(SITES)

@@ -19,7 +19,7 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import Effect
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.iteration import dual
-from veilgrid.sealed.iteration.active_set_check import EVERYTHING
+from veilgrid.sealed.iteration.active_set_check import ALL_CONSTRAINTS
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.scheme import step_in_memory
 from veilgrid.sealed.site.site import SiteGroup
@@ -43,8 +43,8 @@ class Compared(SiteGroup):
             }
         return super()._submit(vectors, name)
 
-    def _read(self, own: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
-        super()._read(own, result)
+    def _read_outputs(self, own: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
+        super()._read_outputs(own, result)
         register, times = self.schedule.register, self.schedule.register.interval_count
         if self.schedule.task.kind != STATE:
             return
@@ -82,10 +82,10 @@ def test_prices_are_those_of_the_plain_step_in_every_iteration(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """With limits that bind, a refused plan, narrowed limits and penalties that change."""
-    monkeypatch.setattr(TaskSchedule, "looks", property(lambda _: EVERYTHING))
+    monkeypatch.setattr(TaskSchedule, "check_scope", property(lambda _: ALL_CONSTRAINTS))
     monkeypatch.setattr(dual, "FRESH_GRAIN", 0)
     monkeypatch.setattr(
-        TaskSchedule, "_grain", 0
+        TaskSchedule, "_hidden_price_bits", 0
     )  # Prices as exact as they are before they are rounded.
     group = compared(small(5, rating=0.45, low=0.975).day())
     assert group.schedule.status == "converged"

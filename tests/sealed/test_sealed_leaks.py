@@ -30,15 +30,15 @@ from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD
 from veilgrid.mpc.messages import Submission
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed import schedule
-from veilgrid.sealed.ephemeral_keys import KEYS
+from veilgrid.sealed.ephemeral_keys import KEYS_TIMER
 from veilgrid.sealed.iteration import dual as step_dual
 from veilgrid.sealed.iteration.active_set import FREE, ActiveSet
 from veilgrid.sealed.iteration.inputs import BID, client_of
-from veilgrid.sealed.iteration.program import NOT_BID
+from veilgrid.sealed.iteration.program import OUTSIDE_BID
 from veilgrid.sealed.messages import Began, BidsCommitted, DayEnded, DayKey, Notice
 from veilgrid.sealed.party.party import SealedParty
 from veilgrid.sealed.proofs.bid import parts_of
-from veilgrid.sealed.schedule import COARSEST, TaskSchedule
+from veilgrid.sealed.schedule import PRICE_STEP_INITIAL, TaskSchedule
 from veilgrid.sealed.stall_watch import StallWatch
 from veilgrid.sealed.task_kinds import SITE_GAP, STATE
 from veilgrid.secret import SeededRandomness
@@ -76,13 +76,13 @@ def test_a_sites_prices_tell_what_all_others_draw_no_finer_than_they_open(
     is_lying = at > 1
     day = small(6).day() if is_lying else open_scenario("six-bus").day()
     if is_exact:
-        monkeypatch.setattr(TaskSchedule, "_grain", 0)
+        monkeypatch.setattr(TaskSchedule, "_hidden_price_bits", 0)
         monkeypatch.setattr(step_dual, "FRESH_GRAIN", 0)
     limits = Limits.of(day.network)
     found = attack_total(day, limits, 4, SeededRandomness(1), at=at, is_lying=is_lying)
     assert found, "the price lies between the tariffs somewhere"
     register = register_of(day)
-    least = COARSEST if at == 1 else 2.0 ** (step_dual.FRESH_GRAIN - POWER_BITS)
+    least = PRICE_STEP_INITIAL if at == 1 else 2.0 ** (step_dual.FRESH_GRAIN - POWER_BITS)
     step = least * register.unit * float(register.inverse_penalty_p.sum()) * day.network.base_mva
     if is_exact:
         assert found[0].max_error < EXACT
@@ -146,8 +146,8 @@ def test_a_first_state_that_its_bid_cannot_draw_is_named_before_prices_open() ->
     register = register_of(day)
     lie = between(register, me, np.full(6, 0.5), 1)
     ended = run_day(day, Limits.of(day.network), {me: lie})
-    assert ended.excluded == {me: NOT_BID}
-    assert all_results(ended)[1] == {"missing": [[me, NOT_BID]]}
+    assert ended.excluded == {me: OUTSIDE_BID}
+    assert all_results(ended)[1] == {"missing": [[me, OUTSIDE_BID]]}
     assert ended.public["status"] == "converged"
 
 
@@ -166,7 +166,7 @@ def test_a_site_that_lies_once_reads_its_neighbour_no_finer_than_prices_open(
     step = least * register.unit * float(register.inverse_penalty_p[[me, neighbour]].sum())
     monkeypatch.setattr(schedule, "RATINGS_INTERVAL", 2)
     assert neighbour_read(day, me, neighbour) > 0.05 * step
-    monkeypatch.setattr(TaskSchedule, "_grain", 0)
+    monkeypatch.setattr(TaskSchedule, "_hidden_price_bits", 0)
     monkeypatch.setattr(step_dual, "FRESH_GRAIN", 0)
     assert neighbour_read(day, me, neighbour) < EXACT
 
@@ -185,7 +185,7 @@ def neighbour_read(day: Day, me: int, neighbour: int, at: int = 3) -> float:
     price = np.stack([own.price_p, own.price_q])[:, own.own.index(me)]
     state = np.array(group.shared[at][neighbour][: 2 * times]).reshape(2, -1) / 2.0**POWER_BITS
     for t in range(times):
-        dual = step_dual._dual_of(group.schedule.registers[at], active, t)
+        dual = step_dual._build_dual(group.schedule.registers[at], active, t)
         places = list(dual.free)
         if not places or places[-1] == 0:
             continue
@@ -208,7 +208,7 @@ def neighbour_read(day: Day, me: int, neighbour: int, at: int = 3) -> float:
 def giant(register: Register, at: int, guess: float, me: int) -> tuple[Change, int]:
     """Ask for what makes a price of ``-2**17 a`` look like one between the tariffs."""
     times = register.interval_count
-    ready = step_dual._ready(register, ActiveSet([0] * times, [{} for _ in range(times)]), at)
+    ready = step_dual._encode_dual(register, ActiveSet([0] * times, [{} for _ in range(times)]), at)
     slope = PRIME_FIELD.numbers(ready.factors.reshape(-1, 2))[0]
 
     def looks_negative(value: int, bits: int = 78) -> bool:
@@ -238,8 +238,8 @@ def test_a_state_out_of_range_is_named_before_a_gap_opens_under_its_prices() -> 
     day, me = case.day(), 3
     lie, _ = giant(register_of(day), 0, 0.75, me)
     ended = run_day(day, Limits.of(day.network), {me: lie})
-    assert ended.excluded == {me: NOT_BID}
-    assert all_results(ended)[1] == {"missing": [[me, NOT_BID]]}
+    assert ended.excluded == {me: OUTSIDE_BID}
+    assert all_results(ended)[1] == {"missing": [[me, OUTSIDE_BID]]}
     assert ended.public["status"] == "converged"
 
 
@@ -313,7 +313,7 @@ def test_no_site_seals_its_bid_for_lasting_keys_of_more_than_may_be_corrupt() ->
     group = cast.group
     assert any(isinstance(one, SetTimer) for one in group.handle(TimerFired(START)))
     for count, party in enumerate(group.agreement.parties):
-        said = group.handle(TimerFired(KEYS))
+        said = group.handle(TimerFired(KEYS_TIMER))
         sent = [one.message for one in said if isinstance(one, Send)]
         assert any(isinstance(one, Submission) for one in sent) == (count >= 2)
         if count < 2:

@@ -47,7 +47,7 @@ from veilgrid.sealed.ledger.messages import (
     Word,
     Words,
     is_genuine,
-    pledged,
+    sign_pledge,
 )
 from veilgrid.sealed.ledger.payment_check import AS_PAID, NOT_SHOWN, OTHERWISE, PayingOperator
 from veilgrid.sealed.ledger.record import commitment_of, verdict_of
@@ -58,7 +58,7 @@ from veilgrid.sealed.ledger.roles import (
     TellingParty,
 )
 from veilgrid.sealed.messages import Stopped
-from veilgrid.sealed.quorum import WORDS
+from veilgrid.sealed.quorum import ABORT_TIMER
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.scheme import AGENT_NODE, SITES
 from veilgrid.sealed.site.journal_records import Proved, SiteOutcome
@@ -141,7 +141,7 @@ class World:
             cast_for(DAY, LIMITS).group.agreement,
             TaskSchedule.of(self.public),
             former._sites,
-            former._alone,
+            former._standalone_plans,
             keys=former._keys,
             randomness=SeededRandomness(6),
             executor=former._executor,
@@ -374,7 +374,7 @@ def test_who_shows_what_one_site_pays_shows_nobody_elses() -> None:
 @pytest.mark.parametrize("length", [0, 31, 64])
 def test_a_commitment_that_is_no_digest_is_not_pledged(length: int) -> None:
     """Digests are recorded one behind the other: where each ends must not be a site's choice."""
-    plain = pledged("small", "a", 7, b"salt", SIGNERS["sites"])
+    plain = sign_pledge("small", "a", 7, b"salt", SIGNERS["sites"])
     assert is_genuine(plain, agreement())
     other = msgspec.structs.replace(plain, commitment=bytes(length))
     payload = msgspec.msgpack.encode((other.day, other.site, other.commitment))
@@ -425,7 +425,7 @@ def test_the_operator_of_a_day_that_stopped_is_told_by_whom(
         if name:
             effects += operator.handle(Received(party, Stopped(day, 3, "cheated", [name])))
         effects += operator.handle(Received(party, Word.without_result("small")))
-    effects += operator.handle(TimerFired(WORDS))
+    effects += operator.handle(TimerFired(ABORT_TIMER))
     ends = [one.outcome for one in effects if isinstance(one, Decide)]
     assert [one.culprits for one in ends if isinstance(one, Stopped)] == [named]
     assert len(ends) == 1
@@ -490,7 +490,7 @@ def test_a_site_that_pledges_another_amount_is_told_to_the_operator(lie: str) ->
             return Openings(message.day, {k: v for k, v in message.salts.items() if k != "b"})
         if isinstance(message, Pledges) and lie == OTHERWISE:
             salt = world.group.salts()[2]
-            other = pledged(message.day, "b", 7, salt, SIGNERS["sites"])
+            other = sign_pledge(message.day, "b", 7, salt, SIGNERS["sites"])
             own = [other if one.site == "b" else one for one in message.pledges]
             return Pledges(message.day, own)
         return message
@@ -556,15 +556,15 @@ def test_sites_that_start_again_pledge_what_they_would_have(after: type) -> None
 def test_what_is_said_of_another_day_counts_in_none() -> None:
     """Yesterday's pledge is genuine, under the same key; so is what parties said then."""
     told, words = agreement(), Words("small", [NodeId("party-1"), NodeId("party-2")], 1)
-    own = pledged("small", "a", 7, b"salt", SIGNERS["sites"])
+    own = sign_pledge("small", "a", 7, b"salt", SIGNERS["sites"])
     assert is_genuine(own, told)
-    former = pledged("small run 0", "a", 7, b"salt", SIGNERS["sites"])
+    former = sign_pledge("small run 0", "a", 7, b"salt", SIGNERS["sites"])
     for other in (
         former,
         msgspec.structs.replace(former, day="small"),
         msgspec.structs.replace(own, site="b"),
         msgspec.structs.replace(own, site="nobody"),
-        pledged("small", "a", 7, b"salt", SIGNERS[OPERATOR]),
+        sign_pledge("small", "a", 7, b"salt", SIGNERS[OPERATOR]),
     ):
         assert not is_genuine(other, told)
     word = Word("small run 0", {}, [], FALSE, 0.0, is_accepted=True)
@@ -607,7 +607,7 @@ def test_validators_that_start_again_miss_nobody_whose_pledge_they_heard() -> No
 
     def is_ready(name: NodeId) -> bool:
         machine = world.machines[name]
-        return machine.view.iteration == 2 and len(machine._heard) == len(DAY.sites)
+        return machine.view.iteration == 2 and len(machine._received) == len(DAY.sites)
 
     world.meddle = lambda sender, _to, message: (
         None if sender == OPERATOR and isinstance(message, Pledges) else message

@@ -142,7 +142,7 @@ class Pretender(LiarGroup):
         ]
         mine, nothing = self._mine, np.zeros(len(members))
         mine.alone_steps = SiteSteps(members, nothing, nothing, self._executor)
-        mine.reweigh(mine.register)
+        mine.update_penalties(mine.register)
 
 
 def test_a_plan_that_is_feasible_but_not_the_cheapest_is_named(

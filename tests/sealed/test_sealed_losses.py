@@ -31,7 +31,7 @@ from veilgrid.sealed.messages import (
     Rejoined,
     Stopped,
 )
-from veilgrid.sealed.restart import RETURNS_MAX
+from veilgrid.sealed.restart import RESTARTS_MAX
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
 
@@ -178,7 +178,7 @@ def test_sites_that_start_again_take_part_in_another_attempt(
 def test_a_process_that_starts_again_and_again_does_not_stop_the_others() -> None:
     """A site must not be able to keep a day from ending by being lost."""
     world = World(11)
-    for _ in range(RETURNS_MAX + 1):
+    for _ in range(RESTARTS_MAX + 1):
         world.run(until=world.handled + 800)
         lose_sites(world, is_idle=False)
     world.run()
@@ -190,7 +190,7 @@ def test_a_process_that_starts_again_and_again_does_not_stop_the_others() -> Non
     assert isinstance(ended, DayEnded)
     assert set(ended.public["excluded"]) == {"1", "2", "3", "4"}
     began = [one for one in world.journals[VICTIM] if isinstance(one, Began)]
-    assert [one.attempt for one in began] == list(range(RETURNS_MAX + 1))
+    assert [one.attempt for one in began] == list(range(RESTARTS_MAX + 1))
 
 
 def test_sites_and_a_party_that_are_lost_together_come_back_together(honest: Ended) -> None:

@@ -14,7 +14,7 @@ from veilgrid.mpc.field.fields import decode
 from veilgrid.plan.settlement import MICRO, make_whole, micro
 from veilgrid.sealed.proofs.bid import parts_of
 from veilgrid.sealed.proofs.kkt import COST_BITS
-from veilgrid.sealed.proofs.make_whole import AMOUNT_BITS, Paid, made_whole
+from veilgrid.sealed.proofs.make_whole import AMOUNT_BITS, Payments, apply_make_whole
 
 UP = 2 ** (COST_BITS + 1 - AMOUNT_BITS)
 """From steps of payments to the scale of the certificate."""
@@ -22,13 +22,13 @@ UP = 2 ** (COST_BITS + 1 - AMOUNT_BITS)
 AMOUNTS = st.integers(-(2**36), 2**36) | st.integers(-3, 3)
 
 
-def made(paid: list[int], gains: list[int], rent: int) -> Paid:
+def made(paid: list[int], gains: list[int], rent: int) -> Payments:
     mpc = Plain()
     shared = [mpc.constant([v * UP for v in one]) for one in (paid, gains, [rent])]
-    return mpc.run(made_whole(mpc, *shared))  # type: ignore[return-value]
+    return mpc.run(apply_make_whole(mpc, *shared))  # type: ignore[return-value]
 
 
-def told(found: Paid) -> list[int]:
+def told(found: Payments) -> list[int]:
     return [value // UP for value in decode(found.payments.data)]
 
 
@@ -77,7 +77,7 @@ def test_a_day_is_settled_as_by_the_open_rule_on_the_opened_data(tight: Prepared
     mpc, day = Plain(), tight.day
     saved = found.costs_alone - found.own_costs - found.payments
     collected = found.payments.claim(2**70).sum() - found.exchanged
-    paid: Paid = mpc.run(made_whole(mpc, found.payments, saved, collected))  # type: ignore[assignment]
+    paid: Payments = mpc.run(apply_make_whole(mpc, found.payments, saved, collected))  # type: ignore[assignment]
 
     def amounts(shared: object) -> list[int]:
         return [micro(v / 2.0 ** (COST_BITS + 1) * unit) for v in decode(shared.data)]  # type: ignore[attr-defined]

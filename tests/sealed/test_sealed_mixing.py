@@ -32,8 +32,8 @@ class Mixer:
     def next_point(self, point: np.ndarray, step: np.ndarray) -> np.ndarray:
         rule, now = self.rule, len(self.points) + 1
         self.points[now], self.images[now] = point, point + step
-        if rule.is_judged:
-            rule.judge(float(step @ step))
+        if rule.is_safeguard_due:
+            rule.apply_safeguard(float(step @ step))
         is_due, mixture = rule.is_next_due, rule.begin(now)
         if is_due:
             images = np.array([self.images[k] for k in rule.window])
@@ -105,7 +105,7 @@ def test_what_judges_a_mixing_is_the_step_after_it() -> None:
             result = {"cost": 1.0, "gap": 1.0, "fits": False} | (rows if task.iteration > 1 else {})
         else:
             result = {"binding": msgspec.to_builtins(schedule.binding), "passes": 1, "kept": b""}
-            if schedule.is_judged:
+            if schedule.is_safeguard_due:
                 judged.append(task.iteration)
                 result["square"] = 1e4
         schedule.advance(result)

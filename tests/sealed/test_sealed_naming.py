@@ -7,7 +7,7 @@ from tests.support.sealed_fuzz import trial
 from tests.support.sealed_world import World
 from veilgrid.machine import Decide, Effect, NodeId, Received, Send, TimerFired
 from veilgrid.sealed.messages import Stopped
-from veilgrid.sealed.party.abort import author_of, signed
+from veilgrid.sealed.party.abort import author_of, sign_abort
 from veilgrid.sealed.party.party import SealedParty
 
 SEEDS = (2025, 2030, 2091, 2111, 2116)
@@ -43,7 +43,7 @@ def word(world: World, name: NodeId, *culprits: str, **more: bool) -> Stopped:
     liar = party(world, name)
     task = liar.schedule.task.number
     plain = Stopped(liar.agreement.day, task, "silence in a round", list(culprits), **more)
-    return signed(plain, liar._signer)
+    return sign_abort(plain, liar._signer)
 
 
 def said(effects: list[Effect], to: NodeId) -> list[Stopped]:
@@ -69,7 +69,7 @@ def test_a_made_up_cause_has_nobody_else_blamed() -> None:
     lie = word(world, TWO, "party-2", is_lost=True)  # Says so of itself, and signs for another.
     forged = msgspec.msgpack.encode(msgspec.structs.replace(lie, culprits=["party-1"]))
     told = msgspec.structs.replace(word(world, TWO, "party-1", is_lost=True), cause=forged)
-    told = signed(told, party(world, TWO)._signer)
+    told = sign_abort(told, party(world, TWO)._signer)
     assert said(party(world, THREE).handle(Received(TWO, told)), ONE)[0].culprits == ["party-2"]
 
 

@@ -11,7 +11,7 @@ from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.public_parameters import POWER_BITS, PRICE_ACCEPTED_MAX, STATE_MAX
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.sealed.anderson import Mixture
-from veilgrid.sealed.site._private_state import OwnSites
+from veilgrid.sealed.site._private_state import LocalSites
 from veilgrid.sealed.task_kinds import STATE
 
 SCENARIO = small(2, rating=0.55, low=0.97)
@@ -25,17 +25,17 @@ FAR = Mixture(2, ((2, 0, 10**6 << 30),))
 
 
 @pytest.fixture
-def mine() -> Iterator[OwnSites]:
+def mine() -> Iterator[LocalSites]:
     """The flexible sites of the day."""
     public = PublicDay.of(DAY, LIMITS)
     with ThreadPoolExecutor(1) as pool:
-        yield OwnSites(dict(enumerate(DAY.sites)), list(public.flexible), public.register, pool)
+        yield LocalSites(dict(enumerate(DAY.sites)), list(public.flexible), public.register, pool)
 
 
-def test_an_honest_state_stays_within_range_wherever_a_mixing_leads(mine: OwnSites) -> None:
+def test_an_honest_state_stays_within_range_wherever_a_mixing_leads(mine: LocalSites) -> None:
     """Else the committee refuses it as out of range and names its honest site."""
     mine.demand = np.ones((2, len(mine.own), 2))
-    mine.state_first()
+    mine.set_first_state()
     mine.demand = mine.demand + 1.0
     mine.update(2, 1.6)
     vectors = mine.next_states(FAR)
@@ -50,11 +50,11 @@ def test_an_honest_state_stays_within_range_wherever_a_mixing_leads(mine: OwnSit
 
 @pytest.mark.parametrize("price", [1e30, -1e30])
 def test_an_impossible_price_leads_no_honest_site_to_numbers_that_cannot_be_shared(
-    mine: OwnSites, price: float
+    mine: LocalSites, price: float
 ) -> None:
     """Its process stopped on them, and with it all sites in it."""
     for bus in mine.own:
-        mine.hear(bus, np.full(TIMES, price), is_ray=False)
+        mine.store_prices(bus, np.full(TIMES, price), is_ray=False)
     mine.demand = np.ones((2, len(mine.own), 2))
     mine.setpoints = [0.5 * (site.lower + site.upper) for site in mine.members]
     mine.update(2, 1.6)

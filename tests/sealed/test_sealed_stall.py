@@ -130,8 +130,8 @@ def test_products_and_balance_on_shares_are_those_of_the_sites_own_numbers(
     class Comparing(SiteGroup):
         past: ClassVar[dict[int, tuple[np.ndarray, np.ndarray, np.ndarray]]] = {}
 
-        def _read(self, own: Any, result: Any) -> None:
-            super()._read(own, result)
+        def _read_outputs(self, own: Any, result: Any) -> None:
+            super()._read_outputs(own, result)
             schedule, mine = self.schedule, self._mine
             inverses = inverse_penalties(schedule.register, mine.own)
             if "products" in result:

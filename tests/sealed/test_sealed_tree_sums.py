@@ -6,7 +6,7 @@ from veilgrid.coordination.public.public_parameters import factors
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.mpc.field.fields import Words, decode, encode_words
 from veilgrid.scenario.folders import open_scenario
-from veilgrid.sealed.iteration.tree_sums import downwards, lossless_drops, upwards
+from veilgrid.sealed.iteration.tree_sums import lossless_drops, path_sums, subtree_sums
 
 TREE = Limits.of(open_scenario().network).tree
 BEHIND = TREE.subtree.toarray().astype(np.int64).astype(object)
@@ -30,7 +30,7 @@ def test_a_branch_carries_all_that_is_drawn_behind_it() -> None:
     expected = BEHIND @ demands
     expected[TREE.root] = demands.sum(axis=0)
     given = words(demands)
-    assert numbers(upwards(TREE, given)) == expected.tolist()
+    assert numbers(subtree_sums(TREE, given)) == expected.tolist()
     assert numbers(given) == demands.tolist()
 
 
@@ -38,7 +38,7 @@ def test_drops_add_up_along_the_path_from_the_substation() -> None:
     active, reactive = drawn(2), drawn(3)
     paths = BEHIND.T.copy()
     paths[:, TREE.root] = 0
-    assert numbers(downwards(TREE, words(active))) == (paths @ active).tolist()
+    assert numbers(path_sums(TREE, words(active))) == (paths @ active).tolist()
     r, x = (
         factors(2.0 * own).astype(object)[:, np.newaxis]
         for own in (TREE.resistance_pu, TREE.reactance_pu)

@@ -17,7 +17,7 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.mpc import Shares, Steps
 from veilgrid.mpc.cleartext import Plain
 from veilgrid.scenario.folders import save_scenario
-from veilgrid.sealed.iteration.network_step import UNMET_BITS, excess_of
+from veilgrid.sealed.iteration.network_step import UNMET_BITS, reveal_excess
 from veilgrid.sealed.proofs.ac_power_flow import electrical_check
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.leakage.ground_truth import final_demands, is_unmet, relieved
@@ -136,7 +136,7 @@ def test_only_coarse_numbers_open() -> None:
         register = PublicDay.of(day, limits).register
         if scenario is UNMET:
             places = [(GAS, 0), (GAS + 1, 1)]
-            mpc.run(excess_of(mpc, register, *shared(mpc, demands), places))  # type: ignore[arg-type]
+            mpc.run(reveal_excess(mpc, register, *shared(mpc, demands), places))  # type: ignore[arg-type]
         else:
             mpc.run(electrical_check(mpc, register, *shared(mpc, demands)))
         assert mpc.opened

@@ -21,7 +21,7 @@ from veilgrid.mpc.field.fields import decode
 from veilgrid.sealed.proofs.bid import bid_of, parts_of, proof_of
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.proofs.optimality import SealedCertificate
-from veilgrid.sealed.site._local_solver import cheapest
+from veilgrid.sealed.site._local_solver import solve_best_responses
 
 SUN, STORE, GAS, OIL = 1, 2, 3, 4
 """The buses with the sun, the battery and two generators."""
@@ -65,7 +65,7 @@ def prices_at(prepared: Prepared, bus: int) -> tuple[np.ndarray, np.ndarray]:
 def site_gap_of(prepared: Prepared, bus: int, x: np.ndarray) -> float:
     """Return what a plan costs above the cheapest one at the agreed prices, price units."""
     site, (price_p, price_q) = prepared.day.sites[bus], prices_at(prepared, bus)
-    best = cheapest([site], price_p[np.newaxis], price_q[np.newaxis]).setpoints[0]
+    best = solve_best_responses([site], price_p[np.newaxis], price_q[np.newaxis]).setpoints[0]
 
     def bill(plan: np.ndarray) -> float:
         paid = price_p @ site.demand_p(plan) + price_q @ site.demand_q(plan)
@@ -161,7 +161,7 @@ def too_large(found: SealedCertificate) -> set[int]:
     """Return whose numbers are beyond what the windows let pass."""
     return {
         int(owner)
-        for values, owners, bound, group in found.windows
+        for values, owners, bound, group in found.assumed_ranges
         for value, owner in zip(decode(values), owners, strict=True)
         if abs(value) > 2 * bound * group
     }

@@ -229,7 +229,7 @@ def _not_carried(deviant: Deviant, effect: Send, how: str) -> list[Effect]:
     if how == "nonsense" and deviant.rng.random() < 0.5:
         octets = deviant.rng.randbytes(100)
         inside = SealedBox(PublicKey(sealed.box)).encrypt(octets)
-    text = _relay._text(b"sealed", party.session, sealed, inside)
+    text = _relay._signed_bytes(b"sealed", party.session, sealed, inside)
     return [
         Send(
             effect.to,
@@ -250,7 +250,7 @@ def false_ask(deviant: Deviant) -> Change:
         for sender in range(party.n + 2):
             box = rng.choice([bytes(32), rng.randbytes(32), b"", b"short"])
             plain = AskAgain(party.session, number + shift, sender, party.number, box)
-            text = _relay._text(b"ask", party.session, plain, b"")
+            text = _relay._signed_bytes(b"ask", party.session, plain, b"")
             ask = msgspec.structs.replace(plain, signature=party.sign(text))
             out += [Send(name, ask) for name in sorted(whom)]
         return out
@@ -407,13 +407,13 @@ def _more(field_vector: Any) -> Any:
 
 
 def _wrong_operand(mpc: Any, call: int, _: random.Random) -> None:
-    usual = mpc.summed
+    usual = mpc.reduce_degree
     count = iter(range(10**9))
 
     def summed(field: Any, local: Any) -> Any:
         return usual(field, _more(local) if next(count) == call else local)
 
-    mpc.summed = summed
+    mpc.reduce_degree = summed
 
 
 def _of_source(name: str) -> Callable[[Any, int, random.Random], None]:

@@ -60,7 +60,7 @@ def compare(mpc: Engine, x: Shares) -> Steps[list[int]]:
 
 
 def stocked(mpc: Engine, x: Shares) -> Steps[list[int]]:
-    yield from mpc.stock_up(64, 2)
+    yield from mpc.preprocess(64, 2)
     eighth = yield from mpc.truncate_bounded(x, 3)
     return (yield from mpc.open(concatenate([eighth, (yield from mpc.is_negative(x))])))
 

@@ -112,7 +112,7 @@ def clients(mpc: Any, mailbox: Mailbox | None) -> Any:
 
 
 def stocked(mpc: Any, _: Mailbox | None) -> Any:
-    yield from mpc.stock_up(64, 2)
+    yield from mpc.preprocess(64, 2)
     below = yield from mpc.is_negative(mpc.constant([3, -3]))
     return (yield from mpc.open_negative(-below))
 

@@ -32,7 +32,7 @@ from veilgrid.machine import (
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed import stall_watch
 from veilgrid.sealed.messages import Collected, DayEnded, Stopped
-from veilgrid.sealed.scheme import SITES, Cast, cast_of
+from veilgrid.sealed.scheme import SITES, DayMachines, cast_of
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.attacks.sealed_adversaries import Change, DeviantGroup
@@ -144,7 +144,7 @@ class Ended:
         return {int(bus): reason for bus, reason in self.public["excluded"].items()}
 
 
-def cast_for(day: Day, limits: Limits, *, seed: int = 1, **more: Any) -> Cast:
+def cast_for(day: Day, limits: Limits, *, seed: int = 1, **more: Any) -> DayMachines:
     settings: ExchangeSettings = more.pop("settings", SETTINGS)
     public = PublicDay.of(day, limits, settings)
     return cast_of(
@@ -167,7 +167,9 @@ def run_day(
     return run_cast(cast, meddle)
 
 
-def run_cast(cast: Cast, meddle: Callable[[NodeId, NodeId, Any], Any] | None = None) -> Ended:
+def run_cast(
+    cast: DayMachines, meddle: Callable[[NodeId, NodeId, Any], Any] | None = None
+) -> Ended:
     """Run machines that are there."""
     ended, machines = Ended(), cast.machines
     queue: deque[tuple[NodeId, Event]] = deque((name, TimerFired(START)) for name in machines)
@@ -218,7 +220,7 @@ def _carry_out(
 def check_every_cycle(monkeypatch: pytest.MonkeyPatch) -> None:
     """Have the sites prove every cycle of iterations, whatever the progress."""
     monkeypatch.setattr(stall_watch, "REVIEW_INTERVAL", 3)
-    monkeypatch.setattr(stall_watch, "SETTLED", np.inf)
+    monkeypatch.setattr(stall_watch, "SETTLED_RESIDUAL", np.inf)
 
 
 def setpoints_of(day: Day, ended: Ended) -> list[np.ndarray]:

@@ -35,7 +35,7 @@ from veilgrid.mpc.field.fields import PRIME
 from veilgrid.mpc.messages import Said, Sealed
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 from veilgrid.sealed.messages import DayEnded, Stopped
-from veilgrid.sealed.party.abort import signed
+from veilgrid.sealed.party.abort import sign_abort
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
 HOURS_MAX = 12
@@ -223,7 +223,7 @@ class Storm(World):
         )
         for party in parties:
             if party != name and rng.random() < 0.7:
-                told = Received(name, signed(word, liar._signer))  # type: ignore[attr-defined]
+                told = Received(name, sign_abort(word, liar._signer))  # type: ignore[attr-defined]
                 self._later(NodeId(party), told, round(rng.expovariate(1.0 / self.mean_ns)))
 
     def set_timer(self, name: NodeId, timer: str, delay_ns: int) -> None:

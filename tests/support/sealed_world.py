@@ -24,7 +24,7 @@ from veilgrid.machine import (
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 from veilgrid.sealed.messages import SplittingStates
 from veilgrid.sealed.party.task_runner import TaskRunner
-from veilgrid.sealed.scheme import Cast
+from veilgrid.sealed.scheme import DayMachines
 from veilgrid.sealed.site.settlement_agent import SettlementAgent
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.secret import SeededRandomness
@@ -56,7 +56,7 @@ class World:
         for name in self.machines:
             self.post(name, TimerFired(START))
 
-    def _fresh_cast(self) -> Cast:
+    def _fresh_cast(self) -> DayMachines:
         return cast_for(self.day, self.limits, seed=self.seed, party_count=self.party_count)
 
     def step(self) -> bool:
@@ -117,7 +117,7 @@ class World:
             fresh.agreement,
             fresh.schedule,
             victim._sites,
-            victim._alone,
+            victim._standalone_plans,
             keys=victim._keys,
             randomness=SeededRandomness(98 + self.handled),
             executor=victim._executor,
@@ -145,7 +145,7 @@ class World:
             self._fresh_cast().machines[victim.me].agreement,  # type: ignore[attr-defined]
             self._fresh_cast().machines[victim.me].schedule,  # type: ignore[attr-defined]
             victim._shapes,
-            victim._limits,
+            victim._tolerances,
             box_key=victim._box_key,
             signer=victim._signer,
             verify_keys=victim._keys,

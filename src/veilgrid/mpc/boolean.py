@@ -5,7 +5,7 @@ that their bits can be shared without communication. Adding the summands in a Bo
 the bits of the number. Comparison, equality and truncation are built on this.
 
 Bit planes have shape (plane, word, 3): a word holds 64 numbers, and a share in GF(8) has three
-bits.
+bits. Names that contain *octal* refer to such shares over GF(8).
 """
 
 from collections.abc import Sequence
@@ -20,7 +20,7 @@ from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc.field import binary
 from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, Words, encode, encode_words
 from veilgrid.mpc.field.lagrange import key_sets
-from veilgrid.mpc.interface import Arithmetic, multiplied
+from veilgrid.mpc.interface import Arithmetic, multiply_pairwise
 from veilgrid.mpc.prss import Stream
 from veilgrid.mpc.rounds import Steps, together
 from veilgrid.mpc.shares import Shares, concatenate
@@ -31,7 +31,7 @@ MASK_BITS: Final = 119
 HIDING_BITS: Final = 40
 """Statistical security of a short mask: its opening leaks with probability at most 2**-40."""
 
-WHOLE: Final = np.uint64(2**63 - 1)
+UNIFORM_HIGH_WORD: Final = np.uint64(2**63 - 1)
 """High word of the largest summand of a mask that is uniform in the field."""
 
 COMPARABLE_BITS: Final = MASK_BITS - HIDING_BITS - 1
@@ -54,12 +54,12 @@ class _Split:
 
     def part(self, first: int, count: int) -> "_Split":
         """Return the split of a range of the numbers."""
-        chosen = slice(first, first + count)
+        span = slice(first, first + count)
         summands, masks = (
-            {members: words[chosen] for members, words in one.items()}
-            for one in (self.summands, self.masks)
+            {members: words[span] for members, words in by_set.items()}
+            for by_set in (self.summands, self.masks)
         )
-        return _Split(summands, count, self.opened[chosen], masks)
+        return _Split(summands, count, self.opened[span], masks)
 
 
 def magnitude_bits(x: Shares) -> int:
@@ -83,7 +83,7 @@ def spare_bits(engine: Arithmetic) -> int:
 
 
 def _split(engine: Arithmetic, x: Shares, offset: int) -> Steps[_Split]:
-    """Open the non-negative ``x + offset`` under a mask that is uniform in the field.
+    """Reveal the non-negative ``x + offset`` under a mask that is uniform in the field.
 
     Modulo ``2**127``, the summands add up to ``(x + offset) * 2**spare`` plus a remainder below
     ``2**spare``. Their sums in the field and in the integers differ by a multiple of the prime that
@@ -91,11 +91,11 @@ def _split(engine: Arithmetic, x: Shares, offset: int) -> Steps[_Split]:
     """
     spare = spare_bits(engine)
     lifted = (x + offset) * 2**spare + (2**spare - 1)
-    return (yield from _opened(engine, lifted, 0, WHOLE))
+    return (yield from _reveal_masked(engine, lifted, 0, UNIFORM_HIGH_WORD))
 
 
 def _split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> Steps[_Split]:
-    """Open ``x + offset`` under a short mask; the summands add up to it and ``shift`` exactly.
+    """Reveal ``x + offset`` under a short mask; the summands add up to it plus ``shift``.
 
     A short mask hides only numbers within their bounds. By falsifying one product, a party could
     make a number as large as the field and learn what it was multiplied with. All pending
@@ -103,11 +103,11 @@ def _split_short(engine: Arithmetic, x: Shares, offset: int, shift: int) -> Step
     """
     yield from engine.settle()
     top = np.uint64(2 ** (MASK_BITS - 64) - 1)
-    return (yield from _opened(engine, x + offset, len(_all_sets(engine)) - 1 + shift, top))
+    return (yield from _reveal_masked(engine, x + offset, len(_all_sets(engine)) - 1 + shift, top))
 
 
-def _opened(engine: Arithmetic, x: Shares, extra: int, top: np.uint64) -> Steps[_Split]:
-    """Open ``x`` masked; return summands of ``x + extra`` minus one for each but the first.
+def _reveal_masked(engine: Arithmetic, x: Shares, extra: int, top: np.uint64) -> Steps[_Split]:
+    """Reveal ``x`` masked; return summands of ``x + extra`` less one for each but the first.
 
     The high words of masks stay within ``top``.
     """
@@ -117,12 +117,12 @@ def _opened(engine: Arithmetic, x: Shares, extra: int, top: np.uint64) -> Steps[
         masks[members] = source.raw(members, 2 * count).reshape(count, 2).copy()
         masks[members][:, 1] &= top
     revealed = yield from engine.reveal(source.with_known(x.data, list(masks.values())))
-    everyone = _all_sets(engine)
-    more = np.repeat(encode([extra]), count, axis=0)
-    opened = PRIME_FIELD.from_words(PRIME_FIELD.add(revealed, more))
+    all_sets = _all_sets(engine)
+    offsets = np.repeat(encode([extra]), count, axis=0)
+    opened = PRIME_FIELD.from_words(PRIME_FIELD.add(revealed, offsets))
     summands: dict[tuple[int, ...], Words] = {}
     for members in source.sets:
-        if members == everyone[0]:
+        if members == all_sets[0]:
             rest = PRIME_FIELD.subtract(opened, masks[members])
             summands[members] = PRIME_FIELD.from_words(rest)
         else:
@@ -139,16 +139,16 @@ def _planes(
 ) -> list[Words]:
     """Return shares of some bits of each summand, for all sets: (plane, word, 3) each."""
     width = (split.count + 63) // 64
-    out = []
+    terms = []
     for members in _all_sets(engine):
         planes = np.zeros((count + padding, width), np.uint64)
         if members in split.summands:
             planes[:count] = binary.slice_bits(split.summands[members], first, count)
-        out.append(engine.source.known_octal(members, planes))
-    return out
+        terms.append(engine.source.known_octal(members, planes))
+    return terms
 
 
-def save_carry(engine: Arithmetic, terms: list[Words]) -> Steps[tuple[Words, Words]]:
+def carry_save_add(engine: Arithmetic, terms: list[Words]) -> Steps[tuple[Words, Words]]:
     """Reduce the terms to two of the same sum with carry-save adders; this consumes the list."""
     while len(terms) > 2:
         groups = len(terms) // 3
@@ -173,8 +173,8 @@ def _block_carries(engine: Arithmetic, u: Words, v: Words) -> Steps[tuple[Words,
     size = _block_size(len(u))
     generate = yield from engine.both(u[::size], v[::size])
     propagate = u[::size] ^ v[::size]
-    for place in range(1, size):
-        a, b = u[place::size], v[place::size]
+    for position in range(1, size):
+        a, b = u[position::size], v[position::size]
         count, carry = len(a), generate[: len(a)]
         # The propagate bit of the lowest block is never used.
         left = np.concatenate([a ^ carry, propagate[1:count]])
@@ -209,28 +209,28 @@ def top_carry(engine: Arithmetic, generate: Words, propagate: Words) -> Steps[Wo
     return carry
 
 
-def _add_all(engine: Arithmetic, terms: list[Words], wanted: Sequence[int]) -> Steps[Words]:
-    """Return the bits of the sum at the ``wanted`` positions."""
-    u, v = yield from save_carry(engine, terms)
+def _add_all(engine: Arithmetic, terms: list[Words], positions: Sequence[int]) -> Steps[Words]:
+    """Return the bits of the sum at the ``positions`` positions."""
+    u, v = yield from carry_save_add(engine, terms)
     total = u ^ v
     generate = yield from engine.both(u[:-1], v[:-1])
     # The generate bits of all positions, then their propagate bits.
     wires, count = np.concatenate([generate, total[:-1]]), len(generate)
-    for left, right, into in _prefix_levels(count, tuple(wanted)):
+    for left, right, into in _prefix_levels(count, tuple(positions)):
         joined = yield from engine.both(wires[left], wires[right])
         wires[into[into >= count]] = 0
         wires[into] ^= joined
     total[1:] ^= wires[:count]
-    return total[list(wanted)]
+    return total[list(positions)]
 
 
 @cache
-def _prefix_levels(count: int, wanted: tuple[int, ...]) -> list[npt.NDArray[np.int64]]:
-    """Return the gates of Sklansky's adder on which the carries into ``wanted`` depend.
+def _prefix_levels(count: int, positions: tuple[int, ...]) -> list[npt.NDArray[np.int64]]:
+    """Return the gates of Sklansky's adder on which the carries into ``positions`` depend.
 
     Each level has shape (3, gate): the two input wires and the output wire of each gate.
     """
-    needed, levels = {place - 1 for place in wanted if place}, []
+    needed, levels = {position - 1 for position in positions if position}, []
     for level in reversed(range((count - 1).bit_length())):
         span = 1 << level
         gates = [
@@ -244,9 +244,9 @@ def _prefix_levels(count: int, wanted: tuple[int, ...]) -> list[npt.NDArray[np.i
     return levels[::-1]
 
 
-def _ones(like: Words) -> Words:
-    """Return shares of ones in the shape of ``like``."""
-    ones = np.zeros(like.shape, np.uint64)
+def _ones(template: Words) -> Words:
+    """Return shares of ones in the shape of ``template``."""
+    ones = np.zeros(template.shape, np.uint64)
     ones[..., 0] = np.uint64(2**64 - 1)
     return ones
 
@@ -255,9 +255,12 @@ def negative_bits(engine: Arithmetic, x: Shares, dropped: int = 0, added: int = 
     """Return bit-sliced shares (word, 3) of whether each element is negative [mpc 5.3].
 
     Dropping the lowest ``dropped`` bits rounds every summand down, so an element appears smaller by
-    less than :func:`lost_max`. It appears larger by ``added``.
+    less than :func:`dropped_error_max`. It appears larger by ``added``.
     """
-    bits, spare = magnitude_bits(x.claim(x.bound + lost_max(engine, dropped))), spare_bits(engine)
+    bits, spare = (
+        magnitude_bits(x.claim(x.bound + dropped_error_max(engine, dropped))),
+        spare_bits(engine),
+    )
     invariant(0 <= dropped < bits, "some bits are left to compare")
     first = dropped + spare if dropped else 0
     split = yield from _split(engine, x, 2**bits + added)
@@ -266,14 +269,14 @@ def negative_bits(engine: Arithmetic, x: Shares, dropped: int = 0, added: int = 
     return (yield from _top_bits(engine, terms))
 
 
-def lost_max(engine: Arithmetic, dropped: int) -> int:
+def dropped_error_max(engine: Arithmetic, dropped: int) -> int:
     """Return the maximum error of a sum whose summands lack their lowest ``dropped`` bits."""
     return len(_all_sets(engine)) << dropped if dropped else 0
 
 
 def _top_bits(engine: Arithmetic, terms: list[Words]) -> Steps[Words]:
     """Return the complement of the highest bit of a sum, bit-sliced (word, 3)."""
-    u, v = yield from save_carry(engine, terms)
+    u, v = yield from carry_save_add(engine, terms)
     top: Words = u[-1] ^ v[-1] ^ _ones(u[-1])
     blocks = yield from _block_carries(engine, u[:-1], v[:-1])
     del u, v
@@ -302,9 +305,9 @@ class SignBits:
 
     def without_padding(self) -> Words:
         """Return the shares with the unused bits of the last word set to zero."""
-        out = self.hidden.copy()
-        out[-1:] &= np.uint64(2**64 - 1) >> np.uint64(-len(self.known) % 64)
-        return out
+        shares = self.hidden.copy()
+        shares[-1:] &= np.uint64(2**64 - 1) >> np.uint64(-len(self.known) % 64)
+        return shares
 
 
 def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[SignBits]:
@@ -315,42 +318,43 @@ def signs(engine: Arithmetic, x: Shares, dropped: int) -> Steps[SignBits]:
     """
     if not len(x):
         return SignBits.public([])
-    top = yield from negative_bits(engine, x, dropped, lost_max(engine, dropped) // 2)
+    top = yield from negative_bits(engine, x, dropped, dropped_error_max(engine, dropped) // 2)
     return SignBits(top, np.zeros(len(x), bool))
 
 
-def open_signs(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[list[list[int]]]:
-    """Open several vectors of signs directly in GF(8), after one common multiplication check."""
-    hidden = np.concatenate([one.hidden for one in found])
+def open_signs(engine: Arithmetic, vectors: Sequence[SignBits]) -> Steps[list[list[int]]]:
+    """Reveal several vectors of signs directly in GF(8), after one multiplication check."""
+    hidden = np.concatenate([vector.hidden for vector in vectors])
     if len(hidden):
         yield from engine.agree()
         hidden = yield from engine.reveal_octal(hidden)
-    octets = np.ascontiguousarray(hidden[:, 0], "<u8").view(np.uint8)
-    bits, at, out = np.unpackbits(octets, bitorder="little"), 0, []
-    for one in found:
-        opened = bits[at : at + len(one.known)] if len(one.hidden) else 0
-        out.append((one.known.astype(np.uint8) | opened).tolist())
-        at += 64 * len(one.hidden)
-    return out
+    data = np.ascontiguousarray(hidden[:, 0], "<u8").view(np.uint8)
+    bits, at, results = np.unpackbits(data, bitorder="little"), 0, []
+    for vector in vectors:
+        opened = bits[at : at + len(vector.known)] if len(vector.hidden) else 0
+        results.append((vector.known.astype(np.uint8) | opened).tolist())
+        at += 64 * len(vector.hidden)
+    return results
 
 
-def is_any_negative(engine: Arithmetic, found: Sequence[SignBits]) -> Steps[bool]:
-    """Open whether any element is negative, without revealing which [mpc 5.2].
+def is_any_negative(engine: Arithmetic, vectors: Sequence[SignBits]) -> Steps[bool]:
+    """Reveal whether any element is negative, but not which one [mpc 5.2].
 
     If one is, each of 64 sums over random subsets of the signs is one with probability 1/2. The
     sums are multiplied by secret uniform values and added, so the opened total is zero or uniform.
     """
-    if any(one.known.any() for one in found):
+    if any(vector.known.any() for vector in vectors):
         return True
-    hidden = np.concatenate([one.without_padding() for one in found])
+    hidden = np.concatenate([vector.without_padding() for vector in vectors])
     if not len(hidden):
         return False
     stream = Stream((yield from engine.coin()).to_bytes(16, "little"), b"any")
     planes = np.ascontiguousarray(hidden.T)
-    chosen = (planes & stream.words(len(hidden)) for _ in range(64))
-    sums = np.array([np.bitwise_xor.reduce(one, axis=1) for one in chosen])
-    for turn in np.array([32, 16, 8, 4, 2, 1], np.uint64):  # Each place gets the sum of all.
-        sums ^= (sums << turn) | (sums >> (np.uint64(64) - turn))
+    subsets = (planes & stream.words(len(hidden)) for _ in range(64))
+    sums = np.array([np.bitwise_xor.reduce(subset, axis=1) for subset in subsets])
+    # After these rotations, every bit position holds the sum of all.
+    for rotation in np.array([32, 16, 8, 4, 2, 1], np.uint64):
+        sums ^= (sums << rotation) | (sums >> (np.uint64(64) - rotation))
     blinded = yield from engine.both(sums, engine.source.octal_random(64))
     yield from engine.agree()
     opened = yield from engine.reveal_octal(np.bitwise_xor.reduce(blinded, keepdims=True))
@@ -367,32 +371,34 @@ def truncate_nearly(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     size = max(magnitude_bits(x), shift)
     split = yield from _split_short(engine, x, 2**size, 0)
     sets = len(_all_sets(engine))
-    quotient: Shares = _upper_places(engine, split, shift) - (2 ** (size - shift) + sets // 2)
+    quotient: Shares = _high_bits(engine, split, shift) - (2 ** (size - shift) + sets // 2)
     return quotient.claim((x.bound >> shift) + 1 + sets)
 
 
-def _upper_places(engine: Arithmetic, split: _Split, shift: int) -> Shares:
+def _high_bits(engine: Arithmetic, split: _Split, shift: int) -> Shares:
     """Divide a number that was opened under a short mask by ``2**shift``.
 
     The result is too large by the carry out of the masks' low bits, which is at most the number of
     masks.
     """
     opened = PRIME_FIELD.from_words(split.opened)
-    total = _shifted(opened[:, 0], opened[:, 1], shift)
-    masks = [_shifted(one[:, 0], one[:, 1], shift) for one in split.masks.values()]
+    total = _shift_right(opened[:, 0], opened[:, 1], shift)
+    masks = [_shift_right(mask[:, 0], mask[:, 1], shift) for mask in split.masks.values()]
     known = engine.source.with_known(PRIME_FIELD.zeros(split.count), masks)
     return engine.wrap(PRIME_FIELD.subtract(total, known), 0)
 
 
-def _shifted(low: Words, high: Words, shift: int) -> Words:
-    """Return numbers of two words divided by two to the ``shift``, in two words."""
+def _shift_right(low: Words, high: Words, shift: int) -> Words:
+    """Shift two-word numbers right by ``shift`` bits."""
     if shift >= 64:
         return np.stack([high >> np.uint64(shift - 64), np.zeros_like(high)], axis=1)
     rest = high << np.uint64(64 - shift)
     return np.stack([(low >> np.uint64(shift)) | rest, high >> np.uint64(shift)], axis=1)
 
 
-def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -> Steps[SignBits]:
+def signs_unbounded(
+    engine: Arithmetic, x: Shares, honest_max: int, dropped: int
+) -> Steps[SignBits]:
     """Compute signs like :func:`signs`, but correctly for arbitrary field elements.
 
     An element above about ``2**125`` publicly counts as negative, because no honest element could
@@ -407,26 +413,26 @@ def signs_anyhow(engine: Arithmetic, x: Shares, honest_max: int, dropped: int) -
 def signs_of_parts(
     engine: Arithmetic, parts: Sequence[tuple[Shares, int]]
 ) -> Steps[list[SignBits]]:
-    """Apply :func:`signs_anyhow` to vectors that each have their own bound and dropped bits."""
+    """Apply :func:`signs_unbounded` to vectors that each have their own bound and dropped bits."""
     honest_max = max(x.bound for x, _ in parts)
     invariant(honest_max.bit_length() <= COMPARABLE_BITS, "honest elements can be hidden")
     sets = len(_all_sets(engine))
     bits = MASK_BITS + sets.bit_length()
-    centred = [x + lost_max(engine, dropped) // 2 for x, dropped in parts]
+    centred = [x + dropped_error_max(engine, dropped) // 2 for x, dropped in parts]
     split = yield from _split_short(engine, concatenate(centred), 2**bits, 0)
     first, outside, circuits = 0, [], []
     for x, dropped in parts:
-        own, offset = split.part(first, len(x)), 2**bits + lost_max(engine, dropped) // 2
+        part, offset = split.part(first, len(x)), 2**bits + dropped_error_max(engine, dropped) // 2
         low, high = offset - honest_max, offset + sets * 2**MASK_BITS + honest_max
-        outside.append(_is_below(own.opened, low) | ~_is_below(own.opened, high))
-        circuits.append(_bit_is_zero(engine, own, dropped, bits))
+        outside.append(_is_below(part.opened, low) | ~_is_below(part.opened, high))
+        circuits.append(_bit_is_zero(engine, part, dropped, bits))
         first += len(x)
     return list(map(SignBits, (yield from together(*circuits)), outside))
 
 
-def _bit_is_zero(engine: Arithmetic, split: _Split, dropped: int, place: int) -> Steps[Words]:
+def _bit_is_zero(engine: Arithmetic, split: _Split, dropped: int, position: int) -> Steps[Words]:
     """Return whether one bit of a sum is zero, from the summands without their lowest bits."""
-    return _top_bits(engine, _planes(engine, split, place + 1 - dropped, first=dropped))
+    return _top_bits(engine, _planes(engine, split, position + 1 - dropped, first=dropped))
 
 
 def _is_below(elements: Words, limit: int) -> npt.NDArray[np.bool_]:
@@ -441,7 +447,7 @@ def zero_bits(engine: Arithmetic, x: Shares) -> Steps[Words]:
     bits = magnitude_bits(x)
     split = yield from _split_short(engine, x, 2**bits, 2**bits - 1)
     terms = _planes(engine, split, bits + 1)
-    u, v = yield from save_carry(engine, terms)
+    u, v = yield from carry_save_add(engine, terms)
     return (yield from all_ones(engine, u ^ v))
 
 
@@ -456,7 +462,7 @@ def all_ones(engine: Arithmetic, planes: Words) -> Steps[Words]:
 
 
 @dataclass(frozen=True, slots=True)
-class TwinBits:
+class DaBits:
     """Random bits shared in both fields (daBits), embedded in uniform elements of GF(8) [mpc 5.2].
 
     Attributes
@@ -471,8 +477,8 @@ class TwinBits:
     sign: Words
 
 
-def twin_bits(engine: Arithmetic, planes: int, count: int) -> Steps[TwinBits]:
-    """Make random bits in both fields; the only messages are those of multiplications."""
+def generate_dabits(engine: Arithmetic, planes: int, count: int) -> Steps[DaBits]:
+    """Generate random bits in both fields; only the multiplications need communication."""
     source = engine.source
     width = (count + 63) // 64
     octal = np.zeros((planes, width, 3), np.uint64)
@@ -484,32 +490,32 @@ def twin_bits(engine: Arithmetic, planes: int, count: int) -> Steps[TwinBits]:
         raw = source.raw(members, planes * width * 3).reshape(planes, width, 3)
         octal ^= source.known_elements(members, raw)
         signs.append(source.known(PRIME_FIELD, members, _signs(raw[..., 0], count)))
-    (sign,) = yield from multiplied(engine, signs, 1)
-    return TwinBits(octal, sign)
+    (sign,) = yield from multiply_pairwise(engine, signs, 1)
+    return DaBits(octal, sign)
 
 
 def _signs(planes: Words, count: int) -> Words:
     """Return 1 - 2 b for the first ``count`` bits of each packed plane (plane, word)."""
-    octets = np.ascontiguousarray(planes, "<u8").view(np.uint8)
-    bits = np.unpackbits(octets, axis=1, count=count, bitorder="little")
+    data = np.ascontiguousarray(planes, "<u8").view(np.uint8)
+    bits = np.unpackbits(data, axis=1, count=count, bitorder="little")
     return encode_words(1 - 2 * bits.astype(np.int64))
 
 
-def _repeated(value: int, count: int) -> Words:
+def _repeat_constant(value: int, count: int) -> Words:
     return np.repeat(encode([value]), count, axis=0)
 
 
-def numbers_of(engine: Arithmetic, planes: Words, count: int, twins: TwinBits) -> Steps[Shares]:
+def bits_to_numbers(engine: Arithmetic, planes: Words, count: int, twins: DaBits) -> Steps[Shares]:
     """Turn bit-sliced bits (plane, word, 3) into numbers 0 and 1, plane by plane [mpc 5.2]."""
     sign = yield from _opened_signs(engine, planes, count, twins)
     product = PRIME_FIELD.multiply(sign, twins.sign)
-    one = _repeated(1, sign.shape[0])
+    ones = _repeat_constant(1, sign.shape[0])
     half = PRIME_FIELD.vector([_HALF])
-    return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(one, product)), 1)
+    return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(ones, product)), 1)
 
 
-def _opened_signs(engine: Arithmetic, planes: Words, count: int, twins: TwinBits) -> Steps[Words]:
-    """Open the bits masked by the random bits: 1 where they are equal, -1 where they differ."""
+def _opened_signs(engine: Arithmetic, planes: Words, count: int, twins: DaBits) -> Steps[Words]:
+    """Reveal the bits masked by the random bits: 1 where they are equal, -1 where they differ."""
     invariant(planes.shape == twins.octal.shape, "one random bit hides one bit")
     flat = (planes ^ twins.octal).reshape(-1, 3)
     opened = yield from engine.reveal_octal(flat)
@@ -517,11 +523,11 @@ def _opened_signs(engine: Arithmetic, planes: Words, count: int, twins: TwinBits
 
 
 def is_negative(engine: Arithmetic, x: Shares, dropped: int = 0) -> Steps[Shares]:
-    """Return 1 for negative elements, else 0; elements below :func:`lost_max` may also give 1."""
+    """Return 1 where negative, else 0; values below :func:`dropped_error_max` may also give 1."""
     bits, twins = yield from together(
-        negative_bits(engine, x, dropped), twin_bits(engine, 1, len(x))
+        negative_bits(engine, x, dropped), generate_dabits(engine, 1, len(x))
     )
-    return (yield from numbers_of(engine, bits[np.newaxis], len(x), twins))
+    return (yield from bits_to_numbers(engine, bits[np.newaxis], len(x), twins))
 
 
 def where_negative(engine: Arithmetic, x: Shares, values: Shares) -> Steps[Shares]:
@@ -533,11 +539,11 @@ def where_negative(engine: Arithmetic, x: Shares, values: Shares) -> Steps[Share
     bits, (twins, signed) = yield from together(
         negative_bits(engine, x), signed_values(engine, values)
     )
-    return (yield from chosen(engine, bits, values, twins, signed))
+    return (yield from select_by_bits(engine, bits, values, twins, signed))
 
 
-def chosen(
-    engine: Arithmetic, bits: Words, values: Shares, twins: TwinBits, signed: Words
+def select_by_bits(
+    engine: Arithmetic, bits: Words, values: Shares, twins: DaBits, signed: Words
 ) -> Steps[Shares]:
     """Return ``values`` where a bit is one, given their products with the hiding signs."""
     sign = yield from _opened_signs(engine, bits[np.newaxis], len(values), twins)
@@ -546,17 +552,17 @@ def chosen(
     return engine.wrap(PRIME_FIELD.scale(half, rest), values.bound)
 
 
-def signed_values(engine: Arithmetic, values: Shares) -> Steps[tuple[TwinBits, Words]]:
+def signed_values(engine: Arithmetic, values: Shares) -> Steps[tuple[DaBits, Words]]:
     """Return random bits and the products of their signs with ``values``."""
-    twins = yield from twin_bits(engine, 1, len(values))
+    twins = yield from generate_dabits(engine, 1, len(values))
     signed = yield from engine.product(PRIME_FIELD, twins.sign, values.data, 1)
     return twins, signed
 
 
 def is_zero(engine: Arithmetic, x: Shares) -> Steps[Shares]:
     """Return 1 where an element is zero, else 0."""
-    bits, twins = yield from together(zero_bits(engine, x), twin_bits(engine, 1, len(x)))
-    return (yield from numbers_of(engine, bits[np.newaxis], len(x), twins))
+    bits, twins = yield from together(zero_bits(engine, x), generate_dabits(engine, 1, len(x)))
+    return (yield from bits_to_numbers(engine, bits[np.newaxis], len(x), twins))
 
 
 def decompose_planes(engine: Arithmetic, x: Shares, bits: int) -> Steps[Words]:
@@ -570,9 +576,9 @@ def decompose_planes(engine: Arithmetic, x: Shares, bits: int) -> Steps[Words]:
 def decompose(engine: Arithmetic, x: Shares, bits: int) -> Steps[list[Shares]]:
     """Return the low ``bits`` bits of non-negative elements as numbers, lowest first."""
     planes, twins = yield from together(
-        decompose_planes(engine, x, bits), twin_bits(engine, bits, len(x))
+        decompose_planes(engine, x, bits), generate_dabits(engine, bits, len(x))
     )
-    flat = yield from numbers_of(engine, planes, len(x), twins)
+    flat = yield from bits_to_numbers(engine, planes, len(x), twins)
     return [flat[k * len(x) : (k + 1) * len(x)] for k in range(bits)]
 
 
@@ -585,34 +591,34 @@ def truncate(engine: Arithmetic, x: Shares, shift: int) -> Steps[Shares]:
     invariant(0 < shift <= COMPARABLE_BITS, "the number of dropped bits is in range")
     size, spare = max(magnitude_bits(x), shift), spare_bits(engine)
     split = yield from _split(engine, x, 2**size)
-    everyone, places = _all_sets(engine), shift + spare
-    extra = (len(everyone) - 1).bit_length()
-    wanted = [*range(spare), *range(places, places + extra)]
-    chosen, twins = yield from together(
-        _add_all(engine, _planes(engine, split, places, extra), wanted),
-        twin_bits(engine, spare + extra, len(x)),
+    all_sets, low_bits = _all_sets(engine), shift + spare
+    extra = (len(all_sets) - 1).bit_length()
+    positions = [*range(spare), *range(low_bits, low_bits + extra)]
+    sum_bits, twins = yield from together(
+        _add_all(engine, _planes(engine, split, low_bits, extra), positions),
+        generate_dabits(engine, spare + extra, len(x)),
     )
-    numbers = yield from numbers_of(engine, chosen, len(x), twins)
+    numbers = yield from bits_to_numbers(engine, sum_bits, len(x), twins)
     low = PRIME_FIELD.zeros(len(x))
-    keep = np.array([(2**places - 1) & (2**64 - 1), (2**places - 1) >> 64], np.uint64)
+    low_mask = np.array([(2**low_bits - 1) & (2**64 - 1), (2**low_bits - 1) >> 64], np.uint64)
     for members, summand in split.summands.items():
-        low = PRIME_FIELD.add(low, engine.source.known(PRIME_FIELD, members, summand & keep))
-    for k, place in enumerate(wanted):
+        low = PRIME_FIELD.add(low, engine.source.known(PRIME_FIELD, members, summand & low_mask))
+    for k, position in enumerate(positions):
         part = numbers[k * len(x) : (k + 1) * len(x)]
-        low = PRIME_FIELD.subtract(low, (part * 2**place).data)
+        low = PRIME_FIELD.subtract(low, (part * 2**position).data)
     shifted = PRIME_FIELD.subtract(((x + 2**size) * 2**spare).data, low)
-    inverse = PRIME_FIELD.vector([pow(2**places, -1, PRIME)])
+    inverse = PRIME_FIELD.vector([pow(2**low_bits, -1, PRIME)])
     quotient = engine.wrap(PRIME_FIELD.scale(inverse, shifted), 2 ** (size - shift + 1))
-    moved: Shares = quotient - 2 ** (size - shift)
-    return moved.claim((x.bound >> shift) + 1)
+    result: Shares = quotient - 2 ** (size - shift)
+    return result.claim((x.bound >> shift) + 1)
 
 
 def random_bits(engine: Arithmetic, count: int) -> Steps[Shares]:
     """Return prime-field shares of secret random bits."""
-    twins = yield from twin_bits(engine, 1, count)
-    one = _repeated(1, count)
+    twins = yield from generate_dabits(engine, 1, count)
+    ones = _repeat_constant(1, count)
     half = PRIME_FIELD.vector([_HALF])
-    return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(one, twins.sign)), 1)
+    return engine.wrap(PRIME_FIELD.scale(half, PRIME_FIELD.subtract(ones, twins.sign)), 1)
 
 
 def below_public(
@@ -627,20 +633,22 @@ def below_public(
     """
     width = (len(thresholds) + 63) // 64
     limits = np.zeros((bits, width), np.uint64)
-    for place, limit in enumerate(thresholds):
+    for index, limit in enumerate(thresholds):
         for bit in range(bits):
             if limit >> bit & 1:
-                limits[bit, place // 64] |= np.uint64(1 << (place % 64))
-    drawn = _spread_bits(engine, bits * count, width).reshape(bits, count * width, 3)
-    public = np.zeros_like(drawn)
+                limits[bit, index // 64] |= np.uint64(1 << (index % 64))
+    samples = _spread_bits(engine, bits * count, width).reshape(bits, count * width, 3)
+    public = np.zeros_like(samples)
     public[..., 0] = np.tile(limits, count)
-    inverted = drawn ^ _ones(drawn)
+    inverted = samples ^ _ones(samples)
     propagate = inverted ^ public
     generate = inverted & public[..., :1]
     below, twins = yield from together(
-        top_carry(engine, generate, propagate), twin_bits(engine, count, len(thresholds))
+        top_carry(engine, generate, propagate), generate_dabits(engine, count, len(thresholds))
     )
-    return (yield from numbers_of(engine, below.reshape(count, width, 3), len(thresholds), twins))
+    return (
+        yield from bits_to_numbers(engine, below.reshape(count, width, 3), len(thresholds), twins)
+    )
 
 
 def _spread_bits(engine: Arithmetic, count: int, width: int) -> Words:
@@ -649,7 +657,7 @@ def _spread_bits(engine: Arithmetic, count: int, width: int) -> Words:
     total = np.zeros((count, width, 3), np.uint64)
     for members in source.sets:
         raw = source.raw(members, (count + 63) // 64)
-        chosen = (raw[np.arange(count) // 64] >> (np.arange(count) % 64).astype(np.uint64)) & 1
-        words = np.repeat((np.uint64(0) - chosen.astype(np.uint64))[:, np.newaxis], width, axis=1)
+        bits = (raw[np.arange(count) // 64] >> (np.arange(count) % 64).astype(np.uint64)) & 1
+        words = np.repeat((np.uint64(0) - bits.astype(np.uint64))[:, np.newaxis], width, axis=1)
         total ^= source.known_octal(members, words)
     return total

@@ -53,7 +53,7 @@ class Plain:
         return self._vector(sums, bound)
 
     def inner_each(self, a: Shares, b: Shares) -> Steps[Shares]:
-        """Return the inner product of ``a`` with each part of ``b`` that is as long."""
+        """Return the inner product of ``a`` with each part of ``b`` that is as long as ``a``."""
         return (yield from self.inner(a.tile(len(b) // len(a)), b, len(a)))
 
     def is_negative(self, x: Shares, dropped: int = 0) -> Steps[Shares]:  # noqa: ARG002
@@ -86,7 +86,7 @@ class Plain:
         return self._vector([int(value == 0) for value in decode(x.data)], 1)
 
     def truncate_nearly(self, x: Shares, shift: int) -> Steps[Shares]:
-        """Divide by two to the ``shift`` and round down."""
+        """Divide by ``2**shift`` and round down."""
         return (yield from self.truncate(x, shift))
 
     def open_negative(self, x: Shares, dropped: int = 0) -> Steps[list[int]]:  # noqa: ARG002
@@ -99,12 +99,12 @@ class Plain:
         """Return which elements are below zero, for :meth:`open_signs`."""
         return SignBits.public((yield from self.open_negative(x, dropped)))
 
-    signs_anyhow = signs
+    signs_unbounded = signs
 
-    def open_signs(self, *found: SignBits) -> Steps[list[list[int]]]:
+    def open_signs(self, *vectors: SignBits) -> Steps[list[list[int]]]:
         """Return which elements are below zero, for several vectors."""
         yield from ()
-        return [one.known.astype(int).tolist() for one in found]
+        return [vector.known.astype(int).tolist() for vector in vectors]
 
     def is_any_negative(self, *parts: tuple[Shares, int]) -> Steps[bool]:
         """Return whether any element of some vectors is below zero."""
@@ -112,13 +112,13 @@ class Plain:
         return any(value < 0 for x, _ in parts for value in decode(x.data))
 
     def truncate(self, x: Shares, shift: int) -> Steps[Shares]:
-        """Divide by two to the ``shift`` and round down."""
+        """Divide by ``2**shift`` and round down."""
         yield from ()
         return self._vector([value >> shift for value in decode(x.data)], (x.bound >> shift) + 1)
 
     truncate_bounded = truncate
 
-    def stock_up(self, count: int, times: int) -> Steps[None]:  # noqa: ARG002
+    def preprocess(self, count: int, times: int) -> Steps[None]:  # noqa: ARG002
         """Do nothing: cleartext comparisons need no preprocessing."""
         yield from ()
 

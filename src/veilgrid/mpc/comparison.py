@@ -25,7 +25,7 @@ Mpc = Engine | Plain
 Indices = npt.NDArray[np.int64]
 
 SHUFFLED_MIN: Final = 64
-_COMPARED: Final = 36_000
+_PARTITION_COST: Final = 36_000
 """Number of comparisons times key sets that costs about as much as one more partition step."""
 
 
@@ -59,9 +59,9 @@ def clip(mpc: Mpc, x: Shares, lower: Shares, upper: Shares) -> Steps[Shares]:
 def minimum_maximum(
     mpc: Mpc, x: Shares, masks: Sequence[Masks] | Sequence[None] = ()
 ) -> Steps[tuple[Shares, Shares]]:
-    """Return the smallest and the largest element; ``masks`` as for two groups."""
-    found = yield from maxima(mpc, concatenate([-x, x]), 2, masks)
-    return -found[:1], found[1:]
+    """Return the smallest and the largest element; ``masks`` are those for two groups."""
+    extremes = yield from maxima(mpc, concatenate([-x, x]), 2, masks)
+    return -extremes[:1], extremes[1:]
 
 
 def maxima(
@@ -72,12 +72,12 @@ def maxima(
     ``masks`` are those that ``mpc.prepare`` made for :func:`tournament`, if any.
     """
     for mask in masks or [None] * len(tournament(len(x) // groups)):
-        places = np.arange(len(x)).reshape(groups, -1)
-        size = places.shape[1] // 2 * 2
-        first, second = x[places[:, 0:size:2].ravel()], x[places[:, 1:size:2].ravel()]
-        moved = yield from mpc.where_negative(first - second, second - first, mask)
-        kept = place_at(x, places[:, 0:size:2].ravel(), (first + moved).claim(x.bound))
-        x = kept[places[:, 0::2].ravel()]
+        indices = np.arange(len(x)).reshape(groups, -1)
+        size = indices.shape[1] // 2 * 2
+        first, second = x[indices[:, 0:size:2].ravel()], x[indices[:, 1:size:2].ravel()]
+        increase = yield from mpc.where_negative(first - second, second - first, mask)
+        updated = place_at(x, indices[:, 0:size:2].ravel(), (first + increase).claim(x.bound))
+        x = updated[indices[:, 0::2].ravel()]
     return x
 
 
@@ -124,29 +124,29 @@ def sample_sort(mpc: Engine, x: Shares) -> Steps[Shares]:
     """
     count = len(x)
     x, keys = yield from shuffle(mpc, [x, x * count + range(count)])
-    budget = max(_COMPARED // len(key_sets(mpc.n, mpc.degree)), 2 * count)
+    budget = max(_PARTITION_COST // len(key_sets(mpc.n, mpc.degree)), 2 * count)
     buckets = np.zeros(count, np.int64)
     while buckets.max() < count - 1:
-        pivots, others = _with_pivots(buckets, budget)
+        pivots, others = _pivot_pairs(buckets, budget)
         is_below = np.array((yield from mpc.open_negative(keys[pivots] - keys[others])), bool)
         is_pivot = np.isin(np.arange(count), pivots)
-        above_one = np.concatenate([others[is_below], pivots[~is_below & is_pivot[others]]])
-        within = 2 * np.bincount(above_one, minlength=count) + is_pivot
+        larger = np.concatenate([others[is_below], pivots[~is_below & is_pivot[others]]])
+        within = 2 * np.bincount(larger, minlength=count) + is_pivot
         buckets = np.unique(2 * count * buckets + within, return_inverse=True)[1]
     return x[np.argsort(buckets)]
 
 
-def _with_pivots(buckets: Indices, budget: int) -> tuple[Indices, Indices]:
+def _pivot_pairs(buckets: Indices, budget: int) -> tuple[Indices, Indices]:
     """Pair the first elements of each bucket with all later ones, in about ``budget`` pairs."""
     order, sizes = np.argsort(buckets, kind="stable"), np.bincount(buckets)
-    places = np.arange(len(order))
-    later = np.repeat(sizes.cumsum(), sizes) - places - 1
+    indices = np.arange(len(order))
+    later = np.repeat(sizes.cumsum(), sizes) - indices - 1
     if 2 * later.sum() > 3 * budget:
         earlier = np.repeat(sizes, sizes) - later - 1
         later[earlier >= budget // np.count_nonzero(later)] = 0
-    first = np.repeat(places, later)
-    apart = np.arange(len(first)) - np.repeat(later.cumsum() - later, later) + 1
-    return order[first], order[first + apart]
+    first = np.repeat(indices, later)
+    distance = np.arange(len(first)) - np.repeat(later.cumsum() - later, later) + 1
+    return order[first], order[first + distance]
 
 
 def merge_sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
@@ -155,9 +155,9 @@ def merge_sort(mpc: Mpc, x: Shares) -> Steps[Shares]:
     masks = yield from mpc.prepare([len(first) for first, _ in stages], x - x)
     for (first, second), mask in zip(stages, masks, strict=True):
         a, b = x[first], x[second]
-        moved = yield from mpc.where_negative(b - a, b - a, mask)
-        x = place_at(x, first, (a + moved).claim(x.bound))
-        x = place_at(x, second, (b - moved).claim(x.bound))
+        difference = yield from mpc.where_negative(b - a, b - a, mask)
+        x = place_at(x, first, (a + difference).claim(x.bound))
+        x = place_at(x, second, (b - difference).claim(x.bound))
     return x
 
 
@@ -172,25 +172,25 @@ def by_rank(
     the bits of each result are then found from the top down. Nothing is opened.
     """
     count = len(x)
-    whole = count if weights is None else sum(weights)
-    invariant(all(1 <= rank <= whole for rank in ranks), "a rank exists")
+    total = count if weights is None else sum(weights)
+    invariant(all(1 <= rank <= total for rank in ranks), "a rank exists")
     planes = yield from mpc.decompose(x, bits)
     active = mpc.constant([1] * (count * len(ranks)))
-    wanted = mpc.constant(ranks)
+    remaining_ranks = mpc.constant(ranks)
     answer = mpc.constant([0] * len(ranks))
-    for place in range(bits - 1, -1, -1):
-        bit = planes[place].tile(len(ranks))
+    for position in range(bits - 1, -1, -1):
+        bit = planes[position].tile(len(ranks))
         ones = yield from mpc.multiply(active, bit)
         zeros = (active - ones).claim(1)
         counted = zeros if weights is None else zeros * (weights * len(ranks))
-        below = counted.sum(count).claim(whole)
+        below = counted.sum(count).claim(total)
         # The answer's bit is one if fewer elements than the rank have a zero here.
-        chosen = yield from mpc.is_negative(below - wanted)
-        spread = chosen.repeat(count)
+        result_bit = yield from mpc.is_negative(below - remaining_ranks)
+        spread = result_bit.repeat(count)
         both = yield from mpc.multiply(
-            concatenate([spread, chosen]), concatenate([ones - zeros, below])
+            concatenate([spread, result_bit]), concatenate([ones - zeros, below])
         )
         active = (zeros + both[: len(spread)]).claim(1)
-        wanted = (wanted - both[len(spread) :]).claim(whole)
-        answer = answer + chosen * 2**place
+        remaining_ranks = (remaining_ranks - both[len(spread) :]).claim(total)
+        answer = answer + result_bit * 2**position
     return answer.claim(2**bits - 1)

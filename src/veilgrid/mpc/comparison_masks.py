@@ -49,7 +49,7 @@ class Masks:
     products: Words
 
     def part(self, first: int, words: int) -> "Masks":
-        """Return the masks of some words."""
+        """Return the masks of a range of words."""
         last = first + words
         return Masks(
             self.bits,
@@ -64,16 +64,16 @@ def prepare(engine: Arithmetic, sizes: Sequence[int], bits: int) -> Steps[list[M
     words = [(size + 63) // 64 for size in sizes]
     width, top = sum(words), bits + boolean.spare_bits(engine)
     total, terms = draw(engine, width, top + 1)
-    u, v = yield from boolean.save_carry(engine, terms)
-    planes = yield from _ripple(engine, u, v)
+    u, v = yield from boolean.carry_save_add(engine, terms)
+    planes = yield from _ripple_add(engine, u, v)
     low = np.zeros((-(-top // _GROUP) * _GROUP, width, 3), np.uint64)
     low[:top] = planes[:top]
-    masks = Masks(bits, total, planes[top], (yield from grouped(engine, low)))
+    masks = Masks(bits, total, planes[top], (yield from group_products(engine, low)))
     starts = np.cumsum([0, *words])
     return [masks.part(int(start), count) for start, count in zip(starts, words, strict=False)]
 
 
-def grouped(engine: Arithmetic, planes: Words) -> Steps[Words]:
+def group_products(engine: Arithmetic, planes: Words) -> Steps[Words]:
     """Return bits in groups of three with their products, as :attr:`Masks.products`."""
     r0, r1, r2 = (planes[k::_GROUP] for k in range(_GROUP))
     pairs = yield from engine.both(np.concatenate([r0, r0, r1]), np.concatenate([r1, r2, r2]))
@@ -85,28 +85,28 @@ def draw(engine: Arithmetic, width: int, planes: int, first: int = 0) -> tuple[W
     """Sample each set's summand of every mask; share it and its bits from ``first`` upwards."""
     source, count = engine.source, 64 * width
     total = PRIME_FIELD.zeros(count)
-    nothing = np.zeros((planes, width), np.uint64)
+    zeros = np.zeros((planes, width), np.uint64)
     terms = []
     for members in key_sets(engine.n, engine.degree):
-        bits = nothing
+        bits = zeros
         if members in source.sets:
             raw = source.raw(members, 2 * count).reshape(count, 2).copy()
-            raw[:, 1] &= boolean.WHOLE
+            raw[:, 1] &= boolean.UNIFORM_HIGH_WORD
             total = PRIME_FIELD.add(total, source.known(PRIME_FIELD, members, raw))
             bits = binary.slice_bits(raw, first, planes)
         terms.append(source.known_octal(members, bits))
     return total, terms
 
 
-def _ripple(engine: Arithmetic, u: Words, v: Words) -> Steps[Words]:
+def _ripple_add(engine: Arithmetic, u: Words, v: Words) -> Steps[Words]:
     """Add with a ripple-carry adder (one gate per bit), for all masks in the same rounds."""
     carry = np.zeros_like(u[0])
-    out = [u[0] ^ v[0]]
-    for place in range(u.shape[0] - 1):
-        joined = yield from engine.both(u[place] ^ carry, v[place] ^ carry)
+    sum_bits = [u[0] ^ v[0]]
+    for position in range(u.shape[0] - 1):
+        joined = yield from engine.both(u[position] ^ carry, v[position] ^ carry)
         carry = joined ^ carry
-        out.append(u[place + 1] ^ v[place + 1] ^ carry)
-    return np.stack(out)
+        sum_bits.append(u[position + 1] ^ v[position + 1] ^ carry)
+    return np.stack(sum_bits)
 
 
 def negative_bits(engine: Arithmetic, x: Shares, masks: Masks) -> Steps[Words]:
@@ -124,15 +124,16 @@ def negative_bits(engine: Arithmetic, x: Shares, masks: Masks) -> Steps[Words]:
     planes = binary.slice_bits(PRIME_FIELD.from_words(opened.reshape(-1)), 0, bits + 1)
     public[:bits] = planes[:bits]
     inverted = ~public
-    generate, propagate = groups_of(masks.products, inverted)
+    generate, propagate = compare_groups(masks.products, inverted)
     borrow = yield from boolean.top_carry(engine, generate, propagate)
-    # The opened bit, the mask's bit and the borrow make the number's bit; it is one from zero up.
+    # The number's bit is the sum of the revealed bit, the mask's bit and the borrow. It is one for
+    # non-negative numbers.
     known = np.zeros_like(masks.top)
     known[:, 0] = ~planes[bits]
     return masks.top ^ borrow ^ known
 
 
-def groups_of(products: Words, inverted: Words) -> tuple[Words, Words]:
+def compare_groups(products: Words, inverted: Words) -> tuple[Words, Words]:
     """Return where a group of the mask exceeds, and where it equals, that of the opened number."""
     n0, n1, n2 = (inverted[k::_GROUP, :, np.newaxis] for k in range(_GROUP))
     r0, r1, r2, r01, r02, r12, r012 = products
@@ -150,4 +151,4 @@ def where_negative(engine: Arithmetic, x: Shares, values: Shares, masks: Masks) 
     """Return ``values`` where ``x`` is below zero, else 0."""
     comparison = negative_bits(engine, x, masks)
     bits, (twins, signed) = yield from together(comparison, boolean.signed_values(engine, values))
-    return (yield from boolean.chosen(engine, bits, values, twins, signed))
+    return (yield from boolean.select_by_bits(engine, bits, values, twins, signed))

@@ -18,7 +18,7 @@ from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME_FIELD, Field, Words, d
 from veilgrid.mpc.field.lagrange import constants, key_sets, octal_parity, octal_weights, weights
 from veilgrid.mpc.interface import CheckFailed, ShareSource, canonical, read_elements
 from veilgrid.mpc.multiplication_check import ProductClaim, verify_all
-from veilgrid.mpc.rounds import EMPTY, Round, Steps, others_than_most, together
+from veilgrid.mpc.rounds import EMPTY, Round, Steps, dissenting_parties, together
 from veilgrid.mpc.shamir import open_shares
 from veilgrid.mpc.shares import Shares, check_bound, concatenate
 
@@ -28,22 +28,22 @@ KING_WORDS: Final = 1 << 13
 PENDING_MAX: Final = {"products": 1 << 22, "gates": 1 << 23}
 """Unverified multiplications of one kind at which a check is forced; 10 MB of gates."""
 
-_STEP: Final = 1 << 13
+_CHUNK: Final = 1 << 13
 
-OTHER_NUMBERS: Final = (
+PUBLIC_MISMATCH: Final = (
     "the parties compute with different public numbers: all have to run the same version of "
     "veilgrid, with the same register"
 )
 """Abort reason if public parameters differ; nothing that depends on a share was sent by then."""
 
 
-def same_public(public: bytes, degree: int) -> Steps[None]:
+def check_same_public(public: bytes, degree: int) -> Steps[None]:
     """Check in one round that all parties hold the same public parameters [mpc 3.2]."""
-    own = np.frombuffer(hashlib.sha256(public).digest(), "<u8").astype(np.uint64)
-    incoming = yield Round(own, label="public numbers")
-    others = others_than_most([one.shared for one in incoming], degree)
+    digest = np.frombuffer(hashlib.sha256(public).digest(), "<u8").astype(np.uint64)
+    incoming = yield Round(digest, label="public numbers")
+    others = dissenting_parties([message.shared for message in incoming], degree)
     if others is not None:
-        raise CheckFailed(OTHER_NUMBERS, others)
+        raise CheckFailed(PUBLIC_MISMATCH, others)
 
 
 class Engine:
@@ -120,10 +120,10 @@ class Engine:
         invariant(width > 0 and len(b) % width == 0, "every part is as long as the vector")
         bound = check_bound(a.bound * b.bound * width, "product")
         rows = [PRIME_FIELD.inner(a.data, part) for part in b.data.reshape(-1, width, 2)]
-        result = yield from self.summed(PRIME_FIELD, np.concatenate(rows))
+        result = yield from self.reduce_degree(PRIME_FIELD, np.concatenate(rows))
         self.products.append((a.data, b.data, result))
         self.product_count += len(rows)
-        yield from self._checked_in_time("products", width)
+        yield from self._check_if_due("products", width)
         return self.wrap(result, bound)
 
     def product(self, field: Field, a: Words, b: Words, width: int) -> Steps[Words]:
@@ -131,7 +131,7 @@ class Engine:
         result = yield from self.inner_unchecked(field, a, b, width)
         self.products.append((a, b, result))
         self.product_count += result.shape[0]
-        yield from self._checked_in_time("products", a.shape[0])
+        yield from self._check_if_due("products", a.shape[0])
         return result
 
     def permuted(
@@ -150,10 +150,10 @@ class Engine:
             return source.known(PRIME_FIELD, members, back)
 
         local = source.known(PRIME_FIELD, members, data[sources])
-        result = yield from self.summed(PRIME_FIELD, local)
+        result = yield from self.reduce_degree(PRIME_FIELD, local)
         self.products.append((transposed, data, result))
         self.product_count += len(result)
-        yield from self._checked_in_time("products", len(result))
+        yield from self._check_if_due("products", len(result))
         return result
 
     def inner_unchecked(self, field: Field, a: Words, b: Words, width: int) -> Steps[Words]:
@@ -163,45 +163,45 @@ class Engine:
         else:
             shape = (-1, width, *a.shape[1:])
             local = field.rows(a.reshape(shape), b.reshape(shape))
-        return (yield from self.summed(field, local))
+        return (yield from self.reduce_degree(field, local))
 
-    def summed(self, field: Field, local: Words) -> Steps[Words]:
+    def reduce_degree(self, field: Field, local: Words) -> Steps[Words]:
         """Turn products of shares into shares of products (degree reduction) [mpc 4.3].
 
         Each party's product, masked, is a summand of the masked result, which is opened.
         """
         invariant(2 * self.degree < self.n, "multiplication needs 2 degree + 1 <= parties")
-        if len(local) <= _STEP:
-            mask, said = self._masked(field, local)
-        else:  # In pieces that stay in the processor's cache.
-            mask, said = np.empty_like(local), np.empty_like(local)
-            for first in range(0, len(local), _STEP):
-                part = slice(first, first + _STEP)
-                mask[part], said[part] = self._masked(field, local[part])
-        opened = yield from self._gather(field, said)
+        if len(local) <= _CHUNK:
+            mask, summands = self._masked(field, local)
+        else:  # Work in pieces that fit in the processor's cache.
+            mask, summands = np.empty_like(local), np.empty_like(local)
+            for first in range(0, len(local), _CHUNK):
+                part = slice(first, first + _CHUNK)
+                mask[part], summands[part] = self._masked(field, local[part])
+        opened = yield from self._gather(field, summands)
         return field.subtract(opened, mask)
 
     def _masked(self, field: Field, local: Words) -> tuple[Words, Words]:
         """Return shares of the masks and this party's summands of the masked products."""
-        mask, said = self.source.random(field, len(local)), self.source.zero(field, len(local))
-        field.accumulate(said, self._weights[field.name], field.add(local, mask))
-        return mask, said
+        mask, summands = self.source.random(field, len(local)), self.source.zero(field, len(local))
+        field.accumulate(summands, self._weights[field.name], field.add(local, mask))
+        return mask, summands
 
-    def _gather(self, field: Field, said: Words) -> Steps[Words]:
+    def _gather(self, field: Field, summands: Words) -> Steps[Words]:
         """Open an additively shared vector: by broadcast if it is short, else through kings."""
-        flat = canonical(field, said)
+        flat = canonical(field, summands)
         if not self.by_kings(flat.size):
             incoming = yield Round(flat, label="product")
-            return self._total(field, [one.shared for one in incoming])
+            return self._total(field, [message.shared for message in incoming])
         private = self.slices(flat, field.words)
         size = private[0].size
         incoming = yield Round(
             EMPTY, private=private, private_length=size, label="product to kings"
         )
-        total = self._total(field, [one.private for one in incoming])
+        total = self._total(field, [message.private for message in incoming])
         incoming = yield Round(canonical(field, total), label="product from kings")
-        totals = read_elements(field, [one.shared for one in incoming])
-        return totals.reshape(-1, *said.shape[1:])[: len(said)]
+        totals = read_elements(field, [message.shared for message in incoming])
+        return totals.reshape(-1, *summands.shape[1:])[: len(summands)]
 
     @staticmethod
     def by_kings(words: int) -> bool:
@@ -216,8 +216,8 @@ class Engine:
         size = -(-flat.size // (width * self.n)) * width
         parts = (flat[king * size : (king + 1) * size] for king in range(self.n))
         return tuple(
-            one if one.size == size else np.append(one, np.zeros(size - one.size, np.uint64))
-            for one in parts
+            part if part.size == size else np.append(part, np.zeros(size - part.size, np.uint64))
+            for part in parts
         )
 
     @staticmethod
@@ -232,27 +232,27 @@ class Engine:
         right = np.ascontiguousarray(b).reshape(-1, 3)
         count = left.shape[0]
         mask = self.source.octal_random(count)
-        said = self.source.octal_zero(count)
-        binary.octal_accumulate(said, self._octal_weight, left, right, mask)
-        if not self.by_kings(said.size):
-            incoming = yield Round(said.reshape(-1), label="and")
-            opened = self._xor([one.shared for one in incoming])
+        summands = self.source.octal_zero(count)
+        binary.octal_accumulate(summands, self._octal_weight, left, right, mask)
+        if not self.by_kings(summands.size):
+            incoming = yield Round(summands.reshape(-1), label="and")
+            opened = self._xor([message.shared for message in incoming])
         else:
-            opened = yield from self._xor_by_kings(said.reshape(-1))
+            opened = yield from self._xor_by_kings(summands.reshape(-1))
         result = np.bitwise_xor(opened.reshape(-1, 3), mask, out=mask)
-        del said, opened, mask  # A check may follow, which takes memory.
+        del summands, opened, mask  # Free the memory, because a check may follow.
         self.gates.append((left, right, result))
         self.gate_count += 64 * count
-        yield from self._checked_in_time("gates", 64 * count)
+        yield from self._check_if_due("gates", 64 * count)
         return result.reshape(shape)
 
     def _xor_by_kings(self, flat: Words) -> Steps[Words]:
         private = self.slices(flat, 3)
         size = private[0].size
         incoming = yield Round(EMPTY, private=private, private_length=size, label="and to kings")
-        total = self._xor([one.private for one in incoming])
+        total = self._xor([message.private for message in incoming])
         incoming = yield Round(total, label="and from kings")
-        return np.concatenate([one.shared for one in incoming])[: flat.size]
+        return np.concatenate([message.shared for message in incoming])[: flat.size]
 
     @staticmethod
     def _xor(parts: list[Words]) -> Words:
@@ -261,37 +261,39 @@ class Engine:
             total ^= part
         return total
 
-    def _checked_in_time(self, kind: str, size: int) -> Steps[None]:
+    def _check_if_due(self, kind: str, size: int) -> Steps[None]:
+        """Count unverified multiplications, and verify them once there are too many."""
         self._pending[kind] += size
         if self._pending[kind] >= PENDING_MAX[kind]:
             yield from self.check()
 
-    # -- bits -----------------------------------------------------------------------------------
+    # -- comparison, truncation and bits -----------------------------------------------------------
 
     def is_negative(self, x: Shares, dropped: int = 0) -> Steps[Shares]:
         """Return 1 for negative elements; with ``dropped`` bits, maybe also just above zero."""
-        if drawn := self._drawn(len(x)):
-            bits = yield from preprocessing.negative_bits(self, x, drawn)
-            return (yield from boolean.numbers_of(self, bits[np.newaxis], len(x), drawn.twins))
+        if batch := self._take_preprocessing(len(x)):
+            bits = yield from preprocessing.negative_bits(self, x, batch)
+            return (yield from boolean.bits_to_numbers(self, bits[np.newaxis], len(x), batch.twins))
         return (yield from boolean.is_negative(self, x, dropped))
 
-    def stock_up(self, count: int, times: int) -> Steps[None]:
-        """Ensure preprocessing for ``count`` comparisons; a refill makes ``times`` that many.
+    def preprocess(self, count: int, times: int) -> Steps[None]:
+        """Preprocess ``count * times`` comparisons unless at least ``count`` are left.
 
-        The next small batches of comparisons consume it. This must not run concurrently with other
-        operations.
+        The next small batches of comparisons consume them. This must not run concurrently with
+        other operations.
         """
         if (
             self.n <= preprocessing.PARTIES_MAX
             and len(self.stock) < count <= preprocessing.BATCH_MAX
         ):
-            self.stock = yield from preprocessing.made(self, count * times)
+            self.stock = yield from preprocessing.preprocess(self, count * times)
 
-    def _drawn(self, count: int) -> preprocessing.Drawn | None:
+    def _take_preprocessing(self, count: int) -> preprocessing.PreprocessedBatch | None:
+        """Take the preprocessing for ``count`` comparisons, if there is enough and it pays off."""
         if not 0 < count <= min(len(self.stock), preprocessing.BATCH_MAX):
             return None
-        drawn, self.stock = self.stock.drawn(count)
-        return drawn
+        batch, self.stock = self.stock.take(count)
+        return batch
 
     def where_negative(
         self, x: Shares, values: Shares, masks: "comparison_masks.Masks | None" = None
@@ -317,7 +319,7 @@ class Engine:
         return (yield from boolean.is_zero(self, x))
 
     def truncate(self, x: Shares, shift: int) -> Steps[Shares]:
-        """Divide by two to the ``shift`` and round down."""
+        """Divide by ``2**shift`` and round down."""
         return (yield from boolean.truncate(self, x, shift))
 
     def truncate_bounded(self, x: Shares, shift: int) -> Steps[Shares]:
@@ -325,45 +327,45 @@ class Engine:
         sets = len(key_sets(self.n, self.degree))
         if sets * len(x) > min(len(self.stock), preprocessing.BATCH_MAX):
             return (yield from self.truncate(x, shift))
-        most = (yield from self.truncate_nearly(x, shift)) + sets // 2
-        rests = [x - (most - step) * 2**shift for step in range(sets)]
-        too_high = yield from self.is_negative(concatenate(rests).claim(sets << shift))
-        steps = [too_high[step * len(x) : (step + 1) * len(x)] for step in range(sets)]
-        return (most - sum(steps)).claim((x.bound >> shift) + 1)
+        upper = (yield from self.truncate_nearly(x, shift)) + sets // 2
+        rests = [x - (upper - step) * 2**shift for step in range(sets)]
+        is_too_high = yield from self.is_negative(concatenate(rests).claim(sets << shift))
+        corrections = [is_too_high[step * len(x) : (step + 1) * len(x)] for step in range(sets)]
+        return (upper - sum(corrections)).claim((x.bound >> shift) + 1)
 
     def truncate_nearly(self, x: Shares, shift: int) -> Steps[Shares]:
         """Divide by ``2**shift`` in one round, with an error of a few units."""
         return (yield from boolean.truncate_nearly(self, x, shift))
 
     def open_negative(self, x: Shares, dropped: int = 0) -> Steps[list[int]]:
-        """Open which elements are negative; ``dropped`` bits make this inexact near zero."""
+        """Reveal which elements are negative; ``dropped`` bits make this inexact near zero."""
         return (yield from self.open_signs((yield from self.signs(x, dropped))))[0]
 
     def signs(self, x: Shares, dropped: int = 0) -> Steps[boolean.SignBits]:
         """Compute shared signs, to be opened together with others by :meth:`open_signs`."""
-        if drawn := self._drawn(len(x)):
-            bits = yield from preprocessing.negative_bits(self, x, drawn)
+        if batch := self._take_preprocessing(len(x)):
+            bits = yield from preprocessing.negative_bits(self, x, batch)
             return boolean.SignBits(bits, np.zeros(len(x), bool))
         return (yield from boolean.signs(self, x, dropped))
 
-    def signs_anyhow(self, x: Shares, dropped: int = 0) -> Steps[boolean.SignBits]:
+    def signs_unbounded(self, x: Shares, dropped: int = 0) -> Steps[boolean.SignBits]:
         """Compute shared signs of elements that a malicious client may put out of bounds."""
-        if dropped >= preprocessing.UNSEEN_BITS and (drawn := self._drawn(len(x))):
-            bits = yield from preprocessing.upper_half(self, x.data, drawn)
+        if dropped >= preprocessing.UNSEEN_BITS and (batch := self._take_preprocessing(len(x))):
+            bits = yield from preprocessing.upper_half(self, x.data, batch)
             return boolean.SignBits(bits, np.zeros(len(x), bool))
-        return (yield from boolean.signs_anyhow(self, x, x.bound, dropped))
+        return (yield from boolean.signs_unbounded(self, x, x.bound, dropped))
 
-    def open_signs(self, *found: boolean.SignBits) -> Steps[list[list[int]]]:
-        """Open which elements are below zero, for several vectors after one check."""
-        return (yield from boolean.open_signs(self, found))
+    def open_signs(self, *vectors: boolean.SignBits) -> Steps[list[list[int]]]:
+        """Reveal which elements are negative, for several vectors after one check."""
+        return (yield from boolean.open_signs(self, vectors))
 
     def is_any_negative(self, *parts: tuple[Shares, int]) -> Steps[bool]:
-        """Open whether :meth:`is_negative` finds any element, in vectors with dropped bits each."""
+        """Reveal whether any element is negative; each part is a vector and its dropped bits."""
         used = [(x, dropped) for x, dropped in parts if len(x)]
-        bits = yield from together(*(boolean.negative_bits(self, *one) for one in used))
-        nobody = [np.zeros(len(x), bool) for x, _ in used]
-        found = [boolean.SignBits.public([]), *map(boolean.SignBits, bits, nobody)]
-        return (yield from boolean.is_any_negative(self, found))
+        bits = yield from together(*(boolean.negative_bits(self, *part) for part in used))
+        no_flags = [np.zeros(len(x), bool) for x, _ in used]
+        vectors = [boolean.SignBits.public([]), *map(boolean.SignBits, bits, no_flags)]
+        return (yield from boolean.is_any_negative(self, vectors))
 
     def decompose(self, x: Shares, bits: int) -> Steps[list[Shares]]:
         """Return the low bits of non-negative elements, lowest first."""
@@ -381,7 +383,7 @@ class Engine:
 
     def same(self, public: bytes) -> Steps[None]:
         """Check that all parties hold the same public values before using them [mpc 3.2]."""
-        yield from same_public(public, self.degree)
+        yield from check_same_public(public, self.degree)
 
     # -- opening --------------------------------------------------------------------------------
 
@@ -392,23 +394,23 @@ class Engine:
         """
         was_agreed = self._is_agreed
         incoming = yield Round(canonical(PRIME_FIELD, data), label="masked")
-        shares = read_elements(PRIME_FIELD, [one.shared for one in incoming])
+        shares = read_elements(PRIME_FIELD, [message.shared for message in incoming])
         opening = open_shares(PRIME_FIELD, shares, self.degree)
         if not opening.is_consistent or opening.values is None:
             raise CheckFailed("shares of a masked opening contradict each other", opening.cheaters)
-        self._stays_agreed(was_agreed)
+        self._preserve_agreement(was_agreed)
         return opening.values
 
     def reveal_octal(self, data: Words) -> Steps[Words]:
         """Open bit-sliced shares (word, 3) that are masked by a secret uniform element."""
         was_agreed = self._is_agreed
         incoming = yield Round(np.ascontiguousarray(data).reshape(-1), label="masked bits")
-        shares = np.array([one.shared for one in incoming])
+        shares = np.array([message.shared for message in incoming])
         rows = np.array(octal_parity(self.n, self.degree), np.uint64)
         totals = [binary.octal_combine(row, shares) for row in rows]
         if any(map(np.count_nonzero, totals[1:])):
             raise CheckFailed("shares of a masked opening of bits contradict each other")
-        self._stays_agreed(was_agreed)
+        self._preserve_agreement(was_agreed)
         return totals[0].reshape(data.shape)
 
     def coin(self) -> Steps[int]:
@@ -439,7 +441,7 @@ class Engine:
         if self.products or self.gates or self._running or not self._is_settled:
             yield from self.agree()
 
-    def _others(self) -> Steps[bool]:
+    def _wait_for_checks(self) -> Steps[bool]:
         """Wait for concurrent checks, which have taken over the pending multiplications."""
         has_waited = False
         while self._running:
@@ -452,16 +454,16 @@ class Engine:
 
         This takes no round if both are already known.
         """
-        has_compared = yield from self.check(self._compare())
-        has_waited = yield from self._others()
+        has_compared = yield from self.check(self._compare_transcripts())
+        has_waited = yield from self._wait_for_checks()
         if (has_waited or not has_compared) and not self._is_agreed:
-            yield from self._compare()
+            yield from self._compare_transcripts()
 
-    def _compare(self) -> Steps[None]:
+    def _compare_transcripts(self) -> Steps[None]:
         """Compare the parties' digests of all earlier broadcasts."""
-        own = np.frombuffer(self.digest(), "<u8").astype(np.uint64)
-        incoming = yield Round(own, label="agree")
-        if any(not np.array_equal(one.shared, own) for one in incoming):
+        digest = np.frombuffer(self.digest(), "<u8").astype(np.uint64)
+        incoming = yield Round(digest, label="agree")
+        if any(not np.array_equal(message.shared, digest) for message in incoming):
             raise CheckFailed("the parties received different messages")
         self._agreed = self.digest()
         # One running check is the current one; any other will add to the transcript.
@@ -469,10 +471,10 @@ class Engine:
 
     @property
     def _is_agreed(self) -> bool:
-        """Whether the transcript is verified and known to be the same for all parties."""
+        """True if the transcript is verified and known to be the same for all parties."""
         return self._agreed == self.digest() and not self.products and not self.gates
 
-    def _stays_agreed(self, was_agreed: bool) -> None:
+    def _preserve_agreement(self, was_agreed: bool) -> None:
         """Record that a consistent opening preserves agreement on the transcript.
 
         If the honest parties outnumber the degree, their shares fix the polynomial. A party that
@@ -490,7 +492,7 @@ class Engine:
         return values
 
     def open_elements(self, data: Words) -> Steps[list[int]]:
-        """Open field elements as unsigned integers, after all verification."""
+        """Reveal field elements as signed integers of any size, after all verification."""
         return decode((yield from self.open_words(data)))
 
     def open_words(self, data: Words) -> Steps[Words]:
@@ -498,9 +500,9 @@ class Engine:
         yield from self.agree()
         was_agreed = self._is_agreed
         incoming = yield Round(canonical(PRIME_FIELD, data), label="output")
-        shares = read_elements(PRIME_FIELD, [one.shared for one in incoming])
+        shares = read_elements(PRIME_FIELD, [message.shared for message in incoming])
         opening = open_shares(PRIME_FIELD, shares, self.degree)
         if opening.cheaters or opening.values is None:
             raise CheckFailed("shares of an output contradict each other", opening.cheaters)
-        self._stays_agreed(was_agreed)
+        self._preserve_agreement(was_agreed)
         return opening.values

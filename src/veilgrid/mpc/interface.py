@@ -23,9 +23,9 @@ class CheckFailed(Exception):
         The parties whose own signed message proves that they deviated.
     """
 
-    def __init__(self, what: str, cheaters: tuple[int, ...] = ()) -> None:
-        self.what, self.cheaters = what, cheaters
-        super().__init__(what)
+    def __init__(self, reason: str, cheaters: tuple[int, ...] = ()) -> None:
+        self.what, self.cheaters = reason, cheaters
+        super().__init__(reason)
 
 
 def canonical(field: Field, vector: Words) -> Words:
@@ -94,7 +94,7 @@ class Arithmetic(Protocol):
     def permuted(
         self, members: tuple[int, ...], data: Words, sources: npt.NDArray[np.intp]
     ) -> Steps[Words]: ...
-    def summed(self, field: Field, local: Words) -> Steps[Words]: ...
+    def reduce_degree(self, field: Field, local: Words) -> Steps[Words]: ...
     def both(self, a: Words, b: Words) -> Steps[Words]: ...
     def reveal(self, data: Words) -> Steps[Words]: ...
     def reveal_octal(self, data: Words) -> Steps[Words]: ...
@@ -103,7 +103,7 @@ class Arithmetic(Protocol):
     def settle(self) -> Steps[None]: ...
 
 
-def multiplied(engine: Arithmetic, factors: list[Words], count: int) -> Steps[list[Words]]:
+def multiply_pairwise(engine: Arithmetic, factors: list[Words], count: int) -> Steps[list[Words]]:
     """Multiply vectors of the prime field in pairs, level by level, until ``count`` are left."""
     while len(factors) > count:
         pairs = len(factors) // 2

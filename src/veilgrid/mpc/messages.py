@@ -54,7 +54,7 @@ class Alarm(msgspec.Struct, frozen=True, tag=True):
     Attributes
     ----------
     round
-        The last round in which the sender spoke.
+        The last round in which the sender sent a message.
     receipts
         The signatures that it holds on the other parties' latest broadcasts. Two different ones
         for the same round and sender prove equivocation.
@@ -163,9 +163,9 @@ class Aborted(msgspec.Struct, frozen=True, tag=True):
 Outcome = Finished | Aborted
 
 
-def fingerprint(said: Said) -> bytes:
+def fingerprint(message: Said) -> bytes:
     """Return the transcript hash of a broadcast, followed by the digest of its words."""
-    return said.transcript + hashlib.sha256(said.shared).digest()
+    return message.transcript + hashlib.sha256(message.shared).digest()
 
 
 def statement(session: bytes, round_number: int, sender: int, broadcast: bytes) -> bytes:
@@ -181,16 +181,16 @@ def private_statement(
     return head + hashlib.sha256(private).digest()
 
 
-def sign_broadcast(said: Said, sender: int, signer: Signs, digest: bytes | None = None) -> Said:
+def sign_broadcast(message: Said, sender: int, signer: Signs, digest: bytes | None = None) -> Said:
     """Sign the broadcast part of a message. ``digest`` is its fingerprint, if already known."""
-    text = statement(said.session, said.round, sender, digest or fingerprint(said))
-    return msgspec.structs.replace(said, signature=signer.sign(DOMAIN, text))
+    text = statement(message.session, message.round, sender, digest or fingerprint(message))
+    return msgspec.structs.replace(message, signature=signer.sign(DOMAIN, text))
 
 
-def sign_private(said: Said, sender: int, receiver: int, signer: Signs) -> Said:
+def sign_private(message: Said, sender: int, receiver: int, signer: Signs) -> Said:
     """Sign the private part of a message."""
-    text = private_statement(said.session, said.round, sender, receiver, said.private)
-    return msgspec.structs.replace(said, private_signature=signer.sign(DOMAIN, text))
+    text = private_statement(message.session, message.round, sender, receiver, message.private)
+    return msgspec.structs.replace(message, private_signature=signer.sign(DOMAIN, text))
 
 
 def party_names(parties: tuple[NodeId, ...], numbers: tuple[int, ...]) -> list[str]:

@@ -14,7 +14,7 @@ import numpy as np
 
 from veilgrid.mpc import gate_check
 from veilgrid.mpc.field.fields import BINARY_FIELD, PRIME_FIELD, Field, Words, octal_basis
-from veilgrid.mpc.field.lagrange import constants, in_a_row
+from veilgrid.mpc.field.lagrange import constants, lagrange_consecutive
 from veilgrid.mpc.interface import Arithmetic, CheckFailed, canonical, read_elements
 from veilgrid.mpc.prss import Stream
 from veilgrid.mpc.rounds import Round, Steps, together
@@ -26,22 +26,22 @@ ProductClaim = tuple[Words | Callable[[Words], Words], Words, Words]
 
 _Folded = tuple[Field, Claim]
 
-_IN_PIECES: Final = (1 << 13) + 1
+_BYTE_FOLD_MIN: Final = (1 << 13) + 1
 _PIECE: Final = 1 << 10
-"""Number of gate words from which the second fold is by bytes, since one more would not do.
+"""Number of gate words from which the second fold is by bytes, because one fold would not do.
 
 It is also the number of words that are processed at a time, which fit in the processor's cache.
 """
 
-_OPENED: Final = {"prime": 128, "binary": 1024}
+_OPEN_LENGTH_MAX: Final = {"prime": 128, "binary": 1024}
 """Vectors of at most this length are opened instead of folded further."""
 
-_LAST: Final = {"prime": 16, "binary": 24}
+_LAST_FOLD_BLOCKS: Final = {"prime": 16, "binary": 24}
 """Number of blocks of the last fold, even if fewer would do: more blocks mean less is opened."""
 
 _WIDE: Final = 64
 _NARROW: Final = 4
-_CHEAP: Final = {"prime": 1 << 18, "binary": 1 << 22}
+_CHEAP_PRODUCTS: Final = {"prime": 1 << 18, "binary": 1 << 22}
 """Number of products that cost no more than the two rounds of another fold (a few ms)."""
 
 
@@ -56,17 +56,19 @@ def verify_all(
     stream = Stream(seed.to_bytes(16, "little"), b"weights")
     checks = []
     if products:
-        checks.append(_folded(engine, PRIME_FIELD, *_combined(PRIME_FIELD, products, stream)))
+        checks.append(
+            _fold_until_short(engine, PRIME_FIELD, *_combine_claims(PRIME_FIELD, products, stream))
+        )
     if gates:
-        checks.append(_gates_checked(engine, gates, stream))
+        checks.append(_fold_gates(engine, gates, stream))
     folded = yield from together(*checks)
-    yield from together(*(_compared(engine, *one) for one in folded), *last)
+    yield from together(*(_open_and_check(engine, *claim) for claim in folded), *last)
 
 
-def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> Steps[_Folded]:
+def _fold_gates(engine: Arithmetic, gates: list[Claim], stream: Stream) -> Steps[_Folded]:
     """Run the first folds of the gates on packed bits, then continue as for products."""
     field, width = BINARY_FIELD, 8
-    # A check is when a party needs most memory: each array goes as soon as it has been used.
+    # A check is the peak of a party's memory use, so each array is freed once it has been used.
     columns = list(zip(*gates, strict=True))
     gates.clear()
     x, y, z = (np.concatenate(columns.pop(0)) for _ in range(3))
@@ -76,38 +78,47 @@ def _gates_checked(engine: Arithmetic, gates: list[Claim], stream: Stream) -> St
     delta = field.from_words(stream.words(8).copy())
     sums = gate_check.gram(x, y, z, alpha, beta, basis)
     del z
-    own = field.multiply(sums[0], delta)[: width - 1]
-    local = np.concatenate([own, gate_check.at_points(sums, delta, _beyond(field, width))])
-    near, c = yield from _point(engine, field, local, field.inner(sums[-1], delta))
-    weighed = field.multiply(near, delta)
-    of_x = gate_check.tables(weighed, beta, basis)
-    of_y = gate_check.tables(near, constants(field, (1,)), basis)
-    if len(x) < _IN_PIECES:
+    diagonal = field.multiply(sums[0], delta)[: width - 1]
+    local = np.concatenate(
+        [diagonal, gate_check.at_points(sums, delta, _extrapolation_rows(field, width))]
+    )
+    coefficients, c = yield from _evaluate_at_challenge(
+        engine, field, local, field.inner(sums[-1], delta)
+    )
+    weights = field.multiply(coefficients, delta)
+    x_table = gate_check.tables(weights, beta, basis)
+    y_table = gate_check.tables(coefficients, constants(field, (1,)), basis)
+    if len(x) < _BYTE_FOLD_MIN:
         a, b = (
-            gate_check.weighted(x, alpha, of_x).reshape(-1),
-            gate_check.spread(y, of_y).reshape(-1),
+            gate_check.weighted(x, alpha, x_table).reshape(-1),
+            gate_check.spread(y, y_table).reshape(-1),
         )
     else:
-        octets, c = yield from _point(engine, field, _by_octets(x, y, alpha, of_x, of_y), c)
-        of_x = gate_check.tables(weighed, field.multiply(octets, beta), basis)
-        a = field.multiply(gate_check.joined(x, of_x), alpha)
-        b = gate_check.joined(y, gate_check.tables(near, octets, basis))
-    steps = _folded(engine, field, a, b, c)
+        byte_coefficients, c = yield from _evaluate_at_challenge(
+            engine, field, _byte_fold_products(x, y, alpha, x_table, y_table), c
+        )
+        x_table = gate_check.tables(weights, field.multiply(byte_coefficients, beta), basis)
+        a = field.multiply(gate_check.joined(x, x_table), alpha)
+        b = gate_check.joined(y, gate_check.tables(coefficients, byte_coefficients, basis))
+    steps = _fold_until_short(engine, field, a, b, c)
     del x, y, alpha, a, b
     return (yield from steps)
 
 
-def _by_octets(x: Words, y: Words, alpha: Words, of_x: Words, of_y: Words) -> Words:
+def _byte_fold_products(x: Words, y: Words, alpha: Words, x_table: Words, y_table: Words) -> Words:
     """Return this party's products for the fold whose blocks are the bytes of the gate words."""
     local = BINARY_FIELD.zeros(2 * 8 - 2)
     for first in range(0, len(x), _PIECE):
         part = slice(first, first + _PIECE)
-        a, b = gate_check.weighted(x[part], alpha[part], of_x), gate_check.spread(y[part], of_y)
-        local ^= BINARY_FIELD.curve(a, b, _beyond(BINARY_FIELD, 8))
+        a, b = (
+            gate_check.weighted(x[part], alpha[part], x_table),
+            gate_check.spread(y[part], y_table),
+        )
+        local ^= BINARY_FIELD.curve(a, b, _extrapolation_rows(BINARY_FIELD, 8))
     return local
 
 
-def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim:
+def _combine_claims(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim:
     """Combine the claims with random coefficients; all terms of a row share one coefficient.
 
     Claims about one vector and many others become a single claim about it and their weighted sum.
@@ -134,25 +145,27 @@ def _combined(field: Field, claims: list[ProductClaim], stream: Stream) -> Claim
     return np.concatenate(left), np.concatenate(right), total
 
 
-def _folded(engine: Arithmetic, field: Field, a: Words, b: Words, c: Words) -> Steps[_Folded]:
+def _fold_until_short(
+    engine: Arithmetic, field: Field, a: Words, b: Words, c: Words
+) -> Steps[_Folded]:
     """Reduce an inner-product claim to one about short vectors that can be opened [mpc 6.2]."""
-    while (width := _width(field, len(a))) * _OPENED[field.name] < len(a):
+    while (width := _block_count(field, len(a))) * _OPEN_LENGTH_MAX[field.name] < len(a):
         a, b = _blocks(field, a, width), _blocks(field, b, width)
         a, b, c = yield from _fold(engine, field, a, b, c)
-    a, b = (_blinded(engine, field, _blocks(field, one, width)) for one in (a, b))
+    a, b = (_blind(engine, field, _blocks(field, vector, width)) for vector in (a, b))
     return field, (yield from _fold(engine, field, a, b, c, is_blinded=True))
 
 
-def _blinded(engine: Arithmetic, field: Field, blocks: Words) -> Words:
+def _blind(engine: Arithmetic, field: Field, blocks: Words) -> Words:
     """Prepend a secret random block, so that the value at any other point is uniform."""
     return np.concatenate([engine.source.random(field, blocks.shape[1])[np.newaxis], blocks])
 
 
-def _compared(engine: Arithmetic, field: Field, claim: Claim) -> Steps[None]:
+def _open_and_check(engine: Arithmetic, field: Field, claim: Claim) -> Steps[None]:
     """Open two blinded vectors and their claimed inner product, and check the claim."""
     incoming = yield Round(canonical(field, np.concatenate(claim)), label=f"check {field.name}")
     opened = open_shares(
-        field, read_elements(field, [one.shared for one in incoming]), engine.degree
+        field, read_elements(field, [message.shared for message in incoming]), engine.degree
     )
     if not opened.is_consistent or opened.values is None:
         raise CheckFailed("shares of a check contradict each other", opened.cheaters)
@@ -162,14 +175,17 @@ def _compared(engine: Arithmetic, field: Field, claim: Claim) -> Steps[None]:
         raise CheckFailed("a multiplication was wrong")
 
 
-def _width(field: Field, length: int) -> int:
+def _block_count(field: Field, length: int) -> int:
     """Return the number of blocks that gives the fewest folds at an acceptable cost."""
-    if length <= _LAST[field.name] * _OPENED[field.name]:
-        return min(isqrt(length - 1) + 1, _LAST[field.name])
-    folds, last = 1, _OPENED[field.name]
+    if length <= _LAST_FOLD_BLOCKS[field.name] * _OPEN_LENGTH_MAX[field.name]:
+        return min(isqrt(length - 1) + 1, _LAST_FOLD_BLOCKS[field.name])
+    folds, last = 1, _OPEN_LENGTH_MAX[field.name]
     while True:
-        width = next((one for one in range(2, _WIDE + 1) if last * one**folds >= length), _WIDE + 1)
-        is_cheap = length * (width - 1) <= _CHEAP[field.name] and width <= _WIDE
+        width = next(
+            (candidate for candidate in range(2, _WIDE + 1) if last * candidate**folds >= length),
+            _WIDE + 1,
+        )
+        is_cheap = length * (width - 1) <= _CHEAP_PRODUCTS[field.name] and width <= _WIDE
         if is_cheap or width <= _NARROW:
             return width
         folds += 1
@@ -184,21 +200,23 @@ def _blocks(field: Field, vector: Words, width: int) -> Words:
 
 
 @cache
-def _beyond(field: Field, width: int) -> Words:
+def _extrapolation_rows(field: Field, width: int) -> Words:
     """Return the coefficients that extrapolate blocks at points 0..width-1 to the next points."""
-    return np.array([in_a_row(field, width, at) for at in range(width, 2 * width - 1)])
+    return np.array([lagrange_consecutive(field, width, at) for at in range(width, 2 * width - 1)])
 
 
 def _fold(
     engine: Arithmetic, field: Field, a: Words, b: Words, c: Words, *, is_blinded: bool = False
 ) -> Steps[Claim]:
     """Replace a claim about two vectors of blocks by one about a random point between them."""
-    local = field.curve(a, b, _beyond(field, len(a)))
-    near, c = yield from _point(engine, field, local, c, is_blinded=is_blinded)
-    return field.combine(near, a), field.combine(near, b), c
+    local = field.curve(a, b, _extrapolation_rows(field, len(a)))
+    coefficients, c = yield from _evaluate_at_challenge(
+        engine, field, local, c, is_blinded=is_blinded
+    )
+    return field.combine(coefficients, a), field.combine(coefficients, b), c
 
 
-def _point(
+def _evaluate_at_challenge(
     engine: Arithmetic, field: Field, local: Words, c: Words, *, is_blinded: bool = False
 ) -> Steps[tuple[Words, Words]]:
     """Return the coefficients that interpolate blocks at a random point, and the claim there.
@@ -207,14 +225,16 @@ def _point(
     ``local`` holds products of shares for all but one of its values, and the claim gives the last.
     """
     width = len(local) // 2 + 1
-    values = yield from engine.summed(field, local)
+    values = yield from engine.reduce_degree(field, local)
     first, rest = values[: width - 1], values[width - 1 :]
     known = first[1:] if is_blinded else first
     last = field.subtract(c, field.inner(constants(field, (1,) * len(known)), known))
     curve = np.concatenate([first, last, rest])
     at = yield from _challenge(engine, field)
-    far = in_a_row(field, 2 * width - 1, at)
-    return in_a_row(field, width, at), field.combine(far, curve[:, np.newaxis])
+    curve_coefficients = lagrange_consecutive(field, 2 * width - 1, at)
+    return lagrange_consecutive(field, width, at), field.combine(
+        curve_coefficients, curve[:, np.newaxis]
+    )
 
 
 def _challenge(engine: Arithmetic, field: Field) -> Steps[int]:

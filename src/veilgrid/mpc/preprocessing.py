@@ -29,21 +29,21 @@ BATCH_MAX: Final = 4096
 UNSEEN_BITS: Final = 48
 """Number of low bits of an element that are ignored when computing its top bit."""
 
-_FIRST: Final = 45
-_PLACES: Final = 81
+_FIRST_BIT: Final = 45
+_MASK_BITS: Final = 81
 """Number of mask bits that are added: four levels of groups of three, and the top bit."""
 
 _BLOCK: Final = 9
 _GROUPS: Final = (9, 3, 1)
 """Number of groups of three adjacent wires at each level above the first."""
 
-_PRODUCTS: Final = 7 * _PLACES // 3
+_PRODUCTS: Final = 7 * _MASK_BITS // 3
 _TERMS: Final = 13
 _PLANES: Final = 2 + _PRODUCTS + _TERMS * sum(_GROUPS)
 
 
 @dataclass(frozen=True, slots=True)
-class Drawn:
+class PreprocessedBatch:
     """One party's preprocessing for a batch of comparisons, in whole words of 64.
 
     Attributes
@@ -53,14 +53,14 @@ class Drawn:
     top, products
         The bits of the masks, as in :class:`veilgrid.mpc.comparison_masks.Masks`.
     terms : (13, group, word, 3)
-        For the upper levels, masks of wires and their products: see :func:`_terms`.
+        For the upper levels, masks of wires and their products: see :func:`_wire_masks`.
     """
 
     masks: Words
     top: Words
     products: Words
     terms: Words
-    twins: boolean.TwinBits
+    twins: boolean.DaBits
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,16 +83,18 @@ class Stock:
         """Return how many comparisons are left."""
         return 64 * (len(self.bits) - self.used)
 
-    def drawn(self, count: int) -> "tuple[Drawn, Stock]":
-        """Return the preprocessing for ``count`` comparisons, and the remaining stock."""
+    def take(self, count: int) -> "tuple[PreprocessedBatch, Stock]":
+        """Return the preprocessing for ``count`` comparisons, and the remaining material."""
         words = -(-count // 64)
         part = slice(self.used, self.used + words)
         bits, numbers = self.bits[part].transpose(1, 0, 2), self.numbers[part]
         masks, signs = numbers.reshape(words, 2, 64, 2).transpose(1, 0, 2, 3).reshape(2, -1, 2)
         products = bits[2 : 2 + _PRODUCTS].reshape(7, -1, words, 3)
         terms = bits[2 + _PRODUCTS :].reshape(_TERMS, -1, words, 3)
-        twins = boolean.TwinBits(bits[1:2], signs[:count])
-        return Drawn(masks[:count], bits[0], products, terms, twins), replace(self, used=part.stop)
+        twins = boolean.DaBits(bits[1:2], signs[:count])
+        return PreprocessedBatch(masks[:count], bits[0], products, terms, twins), replace(
+            self, used=part.stop
+        )
 
 
 NO_STOCK: Final = Stock(np.zeros((0, _PLANES, 3), np.uint64), np.zeros((0, 2, 64, 2), np.uint64))
@@ -101,26 +103,28 @@ NO_STOCK: Final = Stock(np.zeros((0, _PLANES, 3), np.uint64), np.zeros((0, 2, 64
 # -- offline phase --------------------------------------------------------------------------------
 
 
-def made(engine: Arithmetic, count: int) -> Steps[Stock]:
+def preprocess(engine: Arithmetic, count: int) -> Steps[Stock]:
     """Run the offline phase for at least ``count`` comparisons."""
     words = -(-count // 64)
-    masks, summands = comparison_masks.draw(engine, words, _PLACES + 1, _FIRST)
+    masks, summands = comparison_masks.draw(engine, words, _MASK_BITS + 1, _FIRST_BIT)
     (top, products), terms, twins = yield from together(
-        _bits(engine, summands), _terms(engine, words), boolean.twin_bits(engine, 1, 64 * words)
+        _mask_bits(engine, summands),
+        _wire_masks(engine, words),
+        boolean.generate_dabits(engine, 1, 64 * words),
     )
-    planes = [one.reshape(-1, words, 3) for one in (top, twins.octal, products, terms)]
-    numbers = np.stack([one.reshape(words, 64, 2) for one in (masks, twins.sign)], axis=1)
+    planes = [array.reshape(-1, words, 3) for array in (top, twins.octal, products, terms)]
+    numbers = np.stack([array.reshape(words, 64, 2) for array in (masks, twins.sign)], axis=1)
     yield from engine.agree()
     return Stock(np.concatenate(planes).transpose(1, 0, 2), numbers)
 
 
-def _bits(engine: Arithmetic, summands: list[Words]) -> Steps[tuple[Words, Words]]:
+def _mask_bits(engine: Arithmetic, summands: list[Words]) -> Steps[tuple[Words, Words]]:
     """Return the top bit of a sum, and the other bits with their products in groups of three.
 
     Carries ripple within all blocks at once, then from block to block.
     """
-    u, v = yield from boolean.save_carry(engine, summands)
-    a, b = (one[:-1].reshape(-1, _BLOCK, *one.shape[1:]).swapaxes(0, 1) for one in (u, v))
+    u, v = yield from boolean.carry_save_add(engine, summands)
+    a, b = (term[:-1].reshape(-1, _BLOCK, *term.shape[1:]).swapaxes(0, 1) for term in (u, v))
     generate, propagate = [(yield from engine.both(a[0], b[0]))], [a[0] ^ b[0]]
     for left, right in zip(a[1:], b[1:], strict=True):
         carry = generate[-1]
@@ -129,17 +133,21 @@ def _bits(engine: Arithmetic, summands: list[Words]) -> Steps[tuple[Words, Words
         )
         generate.append(joined[0] ^ carry)
         propagate.append(joined[1])
-    into = [generate[-1][0]]
+    block_carries = [generate[-1][0]]
     for block in range(1, len(a[0]) - 1):
-        into.append(generate[-1][block] ^ (yield from engine.both(propagate[-1][block], into[-1])))
+        block_carries.append(
+            generate[-1][block] ^ (yield from engine.both(propagate[-1][block], block_carries[-1]))
+        )
     carries = np.array(generate)
-    carries[:, 1:] ^= yield from engine.both(np.array(propagate)[:, 1:], np.array([into] * _BLOCK))
+    carries[:, 1:] ^= yield from engine.both(
+        np.array(propagate)[:, 1:], np.array([block_carries] * _BLOCK)
+    )
     total = u ^ v
     total[1:] ^= carries.swapaxes(0, 1).reshape(total[1:].shape)
-    return total[-1], (yield from comparison_masks.grouped(engine, total[:-1]))
+    return total[-1], (yield from comparison_masks.group_products(engine, total[:-1]))
 
 
-def _terms(engine: Arithmetic, words: int) -> Steps[Words]:
+def _wire_masks(engine: Arithmetic, words: int) -> Steps[Words]:
     """Return random masks for the wires of all upper groups, and the products that they need.
 
     Let ``a0, a1, a2`` mask the propagate bits of three adjacent wires and ``b0, b1`` the generate
@@ -157,33 +165,35 @@ def _terms(engine: Arithmetic, words: int) -> Steps[Words]:
 # -- online phase ---------------------------------------------------------------------------------
 
 
-def negative_bits(engine: Arithmetic, x: Shares, drawn: Drawn) -> Steps[Words]:
+def negative_bits(engine: Arithmetic, x: Shares, batch: PreprocessedBatch) -> Steps[Words]:
     """Return bit-sliced shares (word, 3) of whether each element is below zero, exactly."""
     boolean.magnitude_bits(x)
-    return (yield from upper_half(engine, (x.claim(0) * 2**UNSEEN_BITS).data, drawn))
+    return (yield from upper_half(engine, (x.claim(0) * 2**UNSEEN_BITS).data, batch))
 
 
-def upper_half(engine: Arithmetic, elements: Words, drawn: Drawn) -> Steps[Words]:
+def upper_half(engine: Arithmetic, elements: Words, batch: PreprocessedBatch) -> Steps[Words]:
     """Return shares of the top bit of arbitrary elements, each increased by less than ``2**47``.
 
     The increase is the sum of the ignored low bits of the mask's summands.
     """
-    opened = yield from engine.reveal(PRIME_FIELD.add(elements, drawn.masks))
-    planes = binary.slice_bits(PRIME_FIELD.from_words(opened.reshape(-1)), _FIRST, _PLACES + 1)
-    generate, propagate = comparison_masks.groups_of(drawn.products, ~planes[:-1])
+    opened = yield from engine.reveal(PRIME_FIELD.add(elements, batch.masks))
+    planes = binary.slice_bits(
+        PRIME_FIELD.from_words(opened.reshape(-1)), _FIRST_BIT, _MASK_BITS + 1
+    )
+    generate, propagate = comparison_masks.compare_groups(batch.products, ~planes[:-1])
     first = 0
     for count in _GROUPS:
-        terms = drawn.terms[:, first : first + count]
-        generate, propagate = yield from _joined(engine, generate, propagate, terms)
+        terms = batch.terms[:, first : first + count]
+        generate, propagate = yield from _combine_groups(engine, generate, propagate, terms)
         first += count
-    # The opened bit, the mask's bit and the borrow make the element's.
+    # The element's bit is the sum of the revealed bit, the mask's bit and the borrow.
     known = np.zeros_like(generate[0])
     known[:, 0] = planes[-1]
-    top: Words = drawn.top ^ generate[0] ^ known
+    top: Words = batch.top ^ generate[0] ^ known
     return top
 
 
-def _joined(
+def _combine_groups(
     engine: Arithmetic, generate: Words, propagate: Words, terms: Words
 ) -> Steps[tuple[Words, Words]]:
     """Return the generate and propagate bits of groups of three wires, using one opening."""
@@ -193,7 +203,7 @@ def _joined(
     p0, p1, g0, g1, p2 = opened.reshape(masked.shape)[..., :1]
     # Each wire is its mask plus the opened bit. The highest wire is a factor of every term.
     a0, a1, b0, b1, a0a1, b0a1 = terms[7:] ^ (p2 & terms[:6])
-    one = wires[4]
-    second = a1 ^ (p1 & one)
+    p2_wire = wires[4]
+    second = a1 ^ (p1 & p2_wire)
     through = b0a1 ^ (p1 & b0) ^ (g0 & second)
-    return generate[2::3] ^ b1 ^ (g1 & one) ^ through, a0a1 ^ (p1 & a0) ^ (p0 & second)
+    return generate[2::3] ^ b1 ^ (g1 & p2_wire) ^ through, a0a1 ^ (p1 & a0) ^ (p0 & second)

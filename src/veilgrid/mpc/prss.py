@@ -21,7 +21,7 @@ Members = tuple[int, ...]
 
 _FROM_ZERO: Final = modes.CTR(bytes(16))
 _ZEROS: Final = memoryview(bytes(1 << 18))
-_AHEAD: Final = 1 << 11
+_BUFFER_WORDS: Final = 1 << 11
 """Number of words that are generated ahead and buffered."""
 
 
@@ -48,9 +48,9 @@ class Stream:
     def words(self, count: int) -> Words:
         """Return the next ``count`` words."""
         if count <= self._ahead.size:
-            taken, self._ahead = self._ahead[:count], self._ahead[count:]
-            return taken
-        out = np.empty(count + _AHEAD, np.uint64)
+            buffered, self._ahead = self._ahead[:count], self._ahead[count:]
+            return buffered
+        out = np.empty(count + _BUFFER_WORDS, np.uint64)
         self.fill(out)
         self._ahead = out[count:].copy()
         return out[:count]
@@ -119,14 +119,16 @@ class Keyring:
             pair: Stream(key, b"pair" + bytes(pair) + session) for pair, key in pair_keys.items()
         }
         invariant(len(self._pairs) == n - 1, "a party shares one key with each other party")
-        self._octal_spikes = np.array([octal_spike(n, one, me) for one in self.sets], np.uint64)
+        self._octal_spikes = np.array(
+            [octal_spike(n, members, me) for members in self.sets], np.uint64
+        )
 
     def for_session(self, session: bytes) -> "Keyring":
         """Return the same keys for another session, in which they expand to other numbers."""
         return Keyring(self.me, self.n, self.degree, self._set_keys, self._pair_keys, session)
 
     def known(self, field: Field, members: Members, vector: Words) -> Words:
-        """Return this party's share of a vector that ``members`` know; others pass anything."""
+        """Return this party's share of a vector that ``members`` know; non-members ignore it."""
         if self.me not in members:
             return field.zeros(vector.shape[0])
         factor = constants(field, (spike(field, self.n, members, self.me),))
@@ -134,17 +136,17 @@ class Keyring:
 
     def with_known(self, shares: Words, known: Sequence[Words]) -> Words:
         """Add prime-field shares of the vector of each of this party's sets, given as words."""
-        blocks = np.array([one.reshape(-1, 2) for one in (shares, *known)])
-        return PRIME_FIELD.combine(_beside_one(self.n, self.degree, self.me), blocks)
+        blocks = np.array([vector.reshape(-1, 2) for vector in (shares, *known)])
+        return PRIME_FIELD.combine(_known_share_factors(self.n, self.degree, self.me), blocks)
 
     def known_octal(self, members: Members, planes: Words) -> Words:
         """Return this party's bit-sliced share of packed bits that exactly ``members`` know."""
         out = np.zeros((*planes.shape, 3), np.uint64)
         if self.me in members:
             factor = octal_spike(self.n, members, self.me)
-            for place in range(3):
-                if factor >> place & 1:
-                    out[..., place] = planes
+            for bit in range(3):
+                if factor >> bit & 1:
+                    out[..., bit] = planes
         return out
 
     def known_elements(self, members: Members, elements: Words) -> Words:
@@ -162,27 +164,27 @@ class Keyring:
 
     def random(self, field: Field, count: int) -> Words:
         """Return shares of ``count`` secret uniform elements."""
-        words = field.blocks(_next_of(self._sets, count * field.words))
+        words = field.blocks(_next_words(self._sets, count * field.words))
         return field.combine(spikes(field, self.n, self.degree, self.me), words)
 
     def zero(self, field: Field, count: int) -> Words:
         """Return this party's additive share of a vector of zeros."""
-        words = field.blocks(_next_of(self._pairs, count * field.words))
+        words = field.blocks(_next_words(self._pairs, count * field.words))
         return field.combine(_signs(field, self.me, tuple(self._pairs)), words)
 
     def octal_random(self, count: int) -> Words:
         """Return bit-sliced shares of ``64 count`` uniform elements of GF(8)."""
-        return binary.octal_combine(self._octal_spikes, _next_of(self._sets, 3 * count))
+        return binary.octal_combine(self._octal_spikes, _next_words(self._sets, 3 * count))
 
     def octal_zero(self, count: int) -> Words:
         """Return this party's bit-sliced additive share of zeros."""
-        total: Words = np.bitwise_xor.reduce(_next_of(self._pairs, 3 * count))
+        total: Words = np.bitwise_xor.reduce(_next_words(self._pairs, 3 * count))
         return total.reshape(count, 3)
 
 
-def _next_of(streams: Mapping[Members, Stream], count: int) -> Words:
+def _next_words(streams: Mapping[Members, Stream], count: int) -> Words:
     """Return the next words of each stream: (stream, word)."""
-    if count < _AHEAD:
+    if count < _BUFFER_WORDS:
         return np.array([stream.words(count) for stream in streams.values()])
     out = np.empty((len(streams), count), np.uint64)
     for row, stream in zip(out, streams.values(), strict=True):
@@ -191,7 +193,8 @@ def _next_of(streams: Mapping[Members, Stream], count: int) -> Words:
 
 
 @cache
-def _beside_one(n: int, degree: int, me: int) -> Words:
+def _known_share_factors(n: int, degree: int, me: int) -> Words:
+    """Return one, followed by the factors with which this party shares its sets' values."""
     return np.concatenate([PRIME_FIELD.vector([1]), spikes(PRIME_FIELD, n, degree, me)])
 
 

@@ -35,7 +35,7 @@ class Round(msgspec.Struct, frozen=True):
     label: str = "open"
 
 
-class Spoken(Protocol):
+class EncodedMessage(Protocol):
     """One party's message in a round, as bytes."""
 
     @property
@@ -44,15 +44,17 @@ class Spoken(Protocol):
     def private(self) -> bytes: ...
 
 
-def misshapen(spoken: Round | None, said: Mapping[int, Spoken], me: int) -> tuple[int, ...]:
+def wrong_length_senders(
+    outgoing: Round | None, messages: Mapping[int, EncodedMessage], me: int
+) -> tuple[int, ...]:
     """Return the parties whose message has the wrong length for this round."""
-    wrong = []
-    for number, one in said.items() if spoken is not None else ():
-        size = spoken.shared.size if spoken.lengths is None else spoken.lengths[number - 1]  # type: ignore[union-attr]
-        is_private_right = number == me or len(one.private) == 8 * spoken.private_length  # type: ignore[union-attr]
-        if len(one.shared) != 8 * size or not is_private_right:
-            wrong.append(number)
-    return tuple(wrong)
+    senders = []
+    for number, message in messages.items() if outgoing is not None else ():
+        size = outgoing.shared.size if outgoing.lengths is None else outgoing.lengths[number - 1]  # type: ignore[union-attr]
+        is_private_right = number == me or len(message.private) == 8 * outgoing.private_length  # type: ignore[union-attr]
+        if len(message.shared) != 8 * size or not is_private_right:
+            senders.append(number)
+    return tuple(senders)
 
 
 class Incoming(msgspec.Struct, frozen=True):
@@ -68,18 +70,18 @@ Steps = Generator[Round, list[Incoming], T]
 EMPTY = np.empty(0, np.uint64)
 
 
-def others_than_most(said: Sequence[Words], degree: int) -> tuple[int, ...] | None:
+def dissenting_parties(values: Sequence[Words], degree: int) -> tuple[int, ...] | None:
     """Return the parties that differ from the value sent by more than ``degree`` parties.
 
     The result is ``None`` if all agree, and empty if there is no unique such value.
     """
-    octets = [words.tobytes() for words in said]
-    if len(set(octets)) == 1:
+    encodings = [words.tobytes() for words in values]
+    if len(set(encodings)) == 1:
         return None
-    believed = [one for one in octets if octets.count(one) > degree]
-    if len(set(believed)) != 1:
+    quorum = [encoding for encoding in encodings if encodings.count(encoding) > degree]
+    if len(set(quorum)) != 1:
         return ()
-    return tuple(number for number, one in enumerate(octets, 1) if one != believed[0])
+    return tuple(number for number, encoding in enumerate(encodings, 1) if encoding != quorum[0])
 
 
 def together(*steps: Steps[Any]) -> Steps[tuple[Any, ...]]:
@@ -90,12 +92,12 @@ def together(*steps: Steps[Any]) -> Steps[tuple[Any, ...]]:
         _advance(steps, index, None, waiting, results)
     while waiting:
         if len(waiting) == 1:
-            index, spoken = waiting.popitem()
-            _advance(steps, index, (yield spoken), waiting, results)
+            index, outgoing = waiting.popitem()
+            _advance(steps, index, (yield outgoing), waiting, results)
             continue
         order = sorted(waiting)
         rounds = [waiting[index] for index in order]
-        incoming = yield _merged(rounds)
+        incoming = yield _merge(rounds)
         waiting.clear()
         for index, part in zip(order, _split(rounds, incoming), strict=True):
             _advance(steps, index, part, waiting, results)
@@ -115,38 +117,39 @@ def _advance(
         results[index] = stop.value
 
 
-def _merged(rounds: list[Round]) -> Round:
-    n = next((len(one.lengths) for one in rounds if one.lengths is not None), 0)
-    sizes = [one.lengths or (one.shared.size,) * n for one in rounds]
+def _merge(rounds: list[Round]) -> Round:
+    n = next((len(outgoing.lengths) for outgoing in rounds if outgoing.lengths is not None), 0)
+    sizes = [outgoing.lengths or (outgoing.shared.size,) * n for outgoing in rounds]
     lengths = tuple(map(sum, zip(*sizes, strict=True))) if n else None
     private: tuple[Words, ...] | None = None
-    telling = [one for one in rounds if one.private is not None]
-    if telling:
-        n = len(telling[0].private or ())
+    with_private = [outgoing for outgoing in rounds if outgoing.private is not None]
+    if with_private:
+        n = len(with_private[0].private or ())
         private = tuple(
-            np.concatenate([(one.private or ())[i] for one in telling]) for i in range(n)
+            np.concatenate([(outgoing.private or ())[i] for outgoing in with_private])
+            for i in range(n)
         )
     return Round(
-        np.concatenate([one.shared for one in rounds]),
+        np.concatenate([outgoing.shared for outgoing in rounds]),
         lengths,
         private,
-        sum(one.private_length for one in rounds),
-        "+".join(one.label for one in rounds),
+        sum(outgoing.private_length for outgoing in rounds),
+        "+".join(outgoing.label for outgoing in rounds),
     )
 
 
 def _split(rounds: list[Round], incoming: list[Incoming]) -> list[list[Incoming]]:
     parts: list[list[Incoming]] = [[] for _ in rounds]
-    for party, one in enumerate(incoming):
+    for party, message in enumerate(incoming):
         at, private_at = 0, 0
-        for part, spoken in zip(parts, rounds, strict=True):
-            size = spoken.shared.size if spoken.lengths is None else spoken.lengths[party]
+        for part, outgoing in zip(parts, rounds, strict=True):
+            size = outgoing.shared.size if outgoing.lengths is None else outgoing.lengths[party]
             part.append(
                 Incoming(
-                    one.shared[at : at + size],
-                    one.private[private_at : private_at + spoken.private_length],
+                    message.shared[at : at + size],
+                    message.private[private_at : private_at + outgoing.private_length],
                 )
             )
             at += size
-            private_at += spoken.private_length
+            private_at += outgoing.private_length
     return parts

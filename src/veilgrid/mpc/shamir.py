@@ -13,7 +13,7 @@ import numpy.typing as npt
 
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc.field.fields import PRIME_FIELD, Field, Words
-from veilgrid.mpc.field.lagrange import constants, lagrange, parity, place
+from veilgrid.mpc.field.lagrange import constants, evaluation_point, lagrange, parity
 from veilgrid.secret import Randomness
 
 PARTY_COUNT_MIN, PARTY_COUNT_MAX = 3, 7
@@ -28,8 +28,8 @@ class Reconstruction:
     values
         The secrets, or None where the shares contradict each other beyond correction.
     cheaters
-        Parties (1-based) whose shares are provably wrong, if no more than the correctable number
-        of parties lie.
+        Parties (1-based) whose shares are provably wrong, provided that no more than the
+        correctable number of parties are malicious.
     is_consistent
         Whether all shares lie on polynomials of the degree.
     """
@@ -49,8 +49,8 @@ def check_degree(n: int, degree: int) -> None:
     """
     findings = []
     if not PARTY_COUNT_MIN <= n <= PARTY_COUNT_MAX:
-        where = f"{PARTY_COUNT_MIN}..{PARTY_COUNT_MAX}"
-        findings.append(Finding("parties", f"found {n}, expected {where}"))
+        allowed = f"{PARTY_COUNT_MIN}..{PARTY_COUNT_MAX}"
+        findings.append(Finding("parties", f"found {n}, expected {allowed}"))
     elif not 1 <= degree < n:
         findings.append(Finding("degree", f"found {degree}, expected 1..{n - 1} for {n} parties"))
     if findings:
@@ -108,12 +108,16 @@ def _correct(
     chosen = np.flatnonzero(suspects)
     columns = [field.numbers(block[chosen]) for block in blocks]
     for size in range(1, (n - degree - 1) // 2 + 1):
-        for liars in combinations(range(1, n + 1), size):
-            honest = [i for i in range(1, n + 1) if i not in liars]
+        for corrupt in combinations(range(1, n + 1), size):
+            honest = [i for i in range(1, n + 1) if i not in corrupt]
             if _agree(field, columns, honest, degree):
-                factors = lagrange(field, [place(field, i) for i in honest[: degree + 1]], 0)
-                kept = np.stack([blocks[i - 1] for i in honest[: degree + 1]])
-                return Reconstruction(field.combine(field.vector(factors), kept), liars, False)
+                factors = lagrange(
+                    field, [evaluation_point(field, i) for i in honest[: degree + 1]], 0
+                )
+                honest_shares = np.stack([blocks[i - 1] for i in honest[: degree + 1]])
+                return Reconstruction(
+                    field.combine(field.vector(factors), honest_shares), corrupt, False
+                )
     invariant(values.shape[0] == blocks.shape[1], "one value a column")
     return Reconstruction(None, (), False)
 
@@ -123,9 +127,9 @@ def _agree(
 ) -> bool:
     """Return whether the shares of ``parties`` lie on polynomials of the degree."""
     first, rest = parties[: degree + 1], parties[degree + 1 :]
-    points = [place(field, i) for i in first]
+    points = [evaluation_point(field, i) for i in first]
     for party in rest:
-        factors = lagrange(field, points, place(field, party))
+        factors = lagrange(field, points, evaluation_point(field, party))
         for index, claimed in enumerate(columns[party - 1]):
             value = 0
             for factor, i in zip(factors, first, strict=True):

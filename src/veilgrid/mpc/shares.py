@@ -11,7 +11,7 @@ from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, Words, encode, enc
 from veilgrid.mpc.field.prime import apply_matrix, row_sums
 
 
-def check_bound(bound: int, what: str) -> int:
+def check_bound(bound: int, operation: str) -> int:
     """Return ``bound`` if numbers of that size fit the field.
 
     Raises
@@ -20,7 +20,10 @@ def check_bound(bound: int, what: str) -> int:
         They could overflow; nothing has been computed yet.
     """
     if bound > BOUND_MAX:
-        where, problem = what, f"numbers of up to {bound.bit_length()} bits do not fit 126 bits"
+        where, problem = (
+            operation,
+            f"numbers of up to {bound.bit_length()} bits do not fit 126 bits",
+        )
         raise InputError([Finding(where, problem, "truncate first, or use a coarser scale")])
     return bound
 
@@ -48,7 +51,7 @@ class Shares:
     def __repr__(self) -> str:
         return f"Shares({len(self)} elements, bound {self.bound})"
 
-    def _spread(self, other: "Shares | int | Sequence[int]") -> "Shares":
+    def _broadcast(self, other: "Shares | int | Sequence[int]") -> "Shares":
         """Return ``other`` as shares as long as this vector."""
         if isinstance(other, Shares):
             if len(other) == 1 < len(self):
@@ -62,7 +65,7 @@ class Shares:
         return Shares(encode(numbers), bound)
 
     def __add__(self, other: "Shares | int | Sequence[int]") -> "Shares":
-        right = self._spread(other)
+        right = self._broadcast(other)
         left = self.repeat(len(right)) if len(self) == 1 < len(right) else self
         invariant(len(left) == len(right), "vectors of one length are added")
         bound = check_bound(left.bound + right.bound, "sum")
@@ -71,14 +74,14 @@ class Shares:
     __radd__ = __add__
 
     def __sub__(self, other: "Shares | int | Sequence[int]") -> "Shares":
-        right = self._spread(other)
+        right = self._broadcast(other)
         left = self.repeat(len(right)) if len(self) == 1 < len(right) else self
         invariant(len(left) == len(right), "vectors of one length are subtracted")
         bound = check_bound(left.bound + right.bound, "difference")
         return Shares(PRIME_FIELD.subtract(left.data, right.data), bound)
 
     def __rsub__(self, other: "int | Sequence[int]") -> "Shares":
-        return self._spread(other) - self
+        return self._broadcast(other) - self
 
     def __neg__(self) -> "Shares":
         return Shares(PRIME_FIELD.subtract(PRIME_FIELD.zeros(len(self)), self.data), self.bound)
@@ -110,7 +113,7 @@ class Shares:
         return Shares(np.tile(self.data, (count, 1)), self.bound)
 
     def sum(self, columns: int | None = None) -> "Shares":
-        """Return the sum of all, or of each row of ``columns`` elements."""
+        """Return the sum of all elements, or of each row of ``columns`` elements."""
         width = len(self) if columns is None else columns
         bound = check_bound(self.bound * width, "sum")
         if width == 0:
@@ -135,7 +138,7 @@ class Shares:
 
 
 def concatenate(parts: Iterable[Shares]) -> Shares:
-    """Return one vector of several."""
+    """Concatenate several vectors."""
     listed = list(parts)
     invariant(len(listed) > 0, "at least one vector")
     bound = max(part.bound for part in listed)
@@ -144,9 +147,9 @@ def concatenate(parts: Iterable[Shares]) -> Shares:
 
 def place_at(target: Shares, index: Any, values: Shares) -> Shares:
     """Return ``target`` with the elements at ``index`` replaced by ``values``."""
-    out = target.data.copy()
-    out[index] = values.data
-    return Shares(out, max(target.bound, values.bound))
+    data = target.data.copy()
+    data[index] = values.data
+    return Shares(data, max(target.bound, values.bound))
 
 
 def public_matrix(

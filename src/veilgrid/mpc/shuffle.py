@@ -17,7 +17,7 @@ from veilgrid.mpc.shares import Shares
 
 def shuffle(engine: Arithmetic, vectors: Sequence[Shares]) -> Steps[list[Shares]]:
     """Apply the same secret permutation to vectors of equal length."""
-    count, data = len(vectors[0]), np.concatenate([one.data for one in vectors])
+    count, data = len(vectors[0]), np.concatenate([vector.data for vector in vectors])
     starts = count * np.arange(len(vectors))[:, np.newaxis]
     for members in key_sets(engine.n, engine.degree):
         sources = np.arange(count)
@@ -25,4 +25,4 @@ def shuffle(engine: Arithmetic, vectors: Sequence[Shares]) -> Steps[list[Shares]
             sources = np.lexsort(engine.source.raw(members, 2 * count).reshape(2, count))
         data = yield from engine.permuted(members, data, (starts + sources).ravel())
     parts = np.split(data, len(vectors))
-    return [engine.wrap(part, one.bound) for part, one in zip(parts, vectors, strict=True)]
+    return [engine.wrap(part, vector.bound) for part, vector in zip(parts, vectors, strict=True)]

@@ -5,8 +5,9 @@ the inner products on shares, and every site applies the resulting public coeffi
 past. The parties use the same coefficients to check the sites, so all arithmetic here gives the
 same bits on every processor.
 
-Iteration ``k`` starts at a *point*, usually the state of the iteration before. One plain ADMM
-update maps it to the *image* ``u[k]``, and the difference is the *step*.
+Terms: iteration ``k`` starts at an iterate ``x[k]``, called its *point*, which is usually the state
+of the iteration before. One plain ADMM update ``g`` maps it to the *image* ``u[k] = g(x[k])``.
+Their difference, the fixed-point residual, is the *step*.
 """
 
 import math
@@ -80,17 +81,17 @@ class MixingRule:
 
     @property
     def is_next_due(self) -> bool:
-        """Whether the next iteration is mixed."""
+        """True if the next iteration is mixed."""
         return (self._count + 1) % self._interval == 0 and self._undo_to is None
 
     @property
     def is_striding(self) -> bool:
-        """Whether the iteration drifts and steps along the drift are stretched."""
+        """True if the iteration drifts, so that steps along the drift are extrapolated."""
         return self._stretch > 1.0
 
     @property
-    def is_judged(self) -> bool:
-        """Whether the next step shows if the mixing before it went too far."""
+    def is_safeguard_due(self) -> bool:
+        """True if the next step decides whether the safeguard undoes the last mixing."""
         return self._mixed_at is not None
 
     @property
@@ -109,14 +110,14 @@ class MixingRule:
             self.window = [*self.window, iteration][-self._memory :]
         return Mixture(iteration)
 
-    def judge(self, square: float) -> None:
-        """Take the squared step after a mixing; a much longer step undoes the mixing."""
+    def apply_safeguard(self, square: float) -> None:
+        """Apply the safeguard: undo the last mixing if the squared step after it is much longer."""
         if math.sqrt(max(square, 0.0)) > GROWTH_MAX * self._residual:
             self._undo_to = self._mixed_at
         self._mixed_at = None
 
     def learn(self, steps: Sequence[Sequence[float]], hops: Sequence[Sequence[float]]) -> None:
-        """Take one row of inner products for each iteration of :attr:`unmeasured`.
+        """Record one row of inner products for each iteration of :attr:`unmeasured`.
 
         A row of ``steps`` pairs that iteration with the window up to itself. A *hop* is the
         difference of an image from the one before, so rows of ``hops`` lack the window's first.
@@ -130,18 +131,23 @@ class MixingRule:
         """Return the next state of a due iteration whose inner products have been learned."""
         if self._memory == 1 or not self.window or self._undo_to is not None:
             return Mixture(iteration)
-        gram = _matrix(self._steps, self.window)
+        gram = _gram_matrix(self._steps, self.window)
         weights = _mixing_weights(gram)
         self._mixed_at, self._residual = iteration, math.sqrt(max(float(gram[-1, -1]), 0.0))
-        # The way from the newest image to the mixed one takes each hop by the weights before it.
-        way = _norm(_matrix(self._hops, self.window[1:]), np.add.accumulate(weights)[:-1])
-        reach, self._stretch = guarded(way, _norm(gram, weights), self._residual, self._stretch)
+        # The move from the newest image to the mixed one weighs each hop by the sum of the weights
+        # before it.
+        distance = _norm(_gram_matrix(self._hops, self.window[1:]), np.add.accumulate(weights)[:-1])
+        damping, self._stretch = guarded(
+            distance, _norm(gram, weights), self._residual, self._stretch
+        )
         stride = self._stretch if self.is_striding else 0.0
-        of_images, of_steps = (factors(scale * weights).tolist() for scale in (reach, stride))
-        return Mixture(iteration, tuple(zip(self.window, of_images, of_steps, strict=True)))
+        image_weights, step_weights = (
+            factors(scale * weights).tolist() for scale in (damping, stride)
+        )
+        return Mixture(iteration, tuple(zip(self.window, image_weights, step_weights, strict=True)))
 
 
-def _matrix(products: Mapping[tuple[int, int], float], iterations: Sequence[int]) -> Floats:
+def _gram_matrix(products: Mapping[tuple[int, int], float], iterations: Sequence[int]) -> Floats:
     rows = [[products[min(j, k), max(j, k)] for j in iterations] for k in iterations]
     return np.array(rows, dtype=np.float64).reshape(len(iterations), len(iterations))
 

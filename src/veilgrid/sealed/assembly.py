@@ -117,7 +117,7 @@ def build_party(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> TaskRunner:
-    """Make one party; a factory for processes."""
+    """Build one party; this is the factory that a party's process calls."""
     from veilgrid.mpc.session.workload import warm_up
 
     warm_up()
@@ -146,9 +146,9 @@ def build_sites(
     signer: Signs,  # noqa: ARG001 - every site signs with its own key
     verify_keys: Mapping[NodeId, bytes],  # noqa: ARG001 - the transport knows the parties
 ) -> SiteGroup:
-    """Make the sites of one process; a factory for processes."""
+    """Build the sites of one process; this is the factory that the process calls."""
     public = unpack_public(arguments.public)
-    sites = {bus: unpack_site(octets) for bus, octets in arguments.sites.items()}
+    sites = {bus: unpack_site(data) for bus, data in arguments.sites.items()}
     keys = {
         bus: SiteKeys(Signer(Secret(seed)), Secret(arguments.salt_keys[bus]))
         for bus, seed in arguments.signing_seeds.items()
@@ -175,7 +175,7 @@ def build_agent(
     signer: Signs,  # noqa: ARG001 - the day's agreement names another key
     verify_keys: Mapping[NodeId, bytes],  # noqa: ARG001 - the transport knows the parties
 ) -> SettlementAgent:
-    """Make the settlement agent; a factory for processes."""
+    """Build the settlement agent; this is the factory that its process calls."""
     return SettlementAgent(
         me,
         arguments.agreed.agreement(),

@@ -23,10 +23,10 @@ from veilgrid.machine import (
     TimerFired,
 )
 
-_AGAIN: Final = "admission again"
-_OVER: Final = "admission over"
-AGAIN_NS: Final = 2_000_000_000
-HELD_MAX: Final = 10_000
+_RETRY_TIMER: Final = "admission again"
+_TIMEOUT_TIMER: Final = "admission over"
+RETRY_NS: Final = 2_000_000_000
+BUFFERED_MAX: Final = 10_000
 """Messages buffered per sender until it is admitted and the day starts; more are dropped."""
 
 
@@ -60,8 +60,8 @@ class Admitting:
         invariant(me in keys, "a process's own key is among those of the day")
         self.machine, self._me, self._key = machine, me, keys[me]
         self._keys = {name: key for name, key in keys.items() if name != me}
-        self._quote, self._assessor, self._patience_ns = quote, assessor, patience_ns
-        self._held: dict[NodeId, list[Event]] = {name: [] for name in self._keys}
+        self._quote, self._assessor, self._timeout_ns = quote, assessor, patience_ns
+        self._buffered: dict[NodeId, list[Event]] = {name: [] for name in self._keys}
         self.admitted: set[NodeId] = set()
         self.refused: dict[NodeId, str] = {}
         self._early: list[Event] = []
@@ -72,65 +72,65 @@ class Admitting:
         """Advance by one event."""
         match event:
             case TimerFired(name) if name == START:
-                return [*self._ask(), SetTimer(_OVER, self._patience_ns)]
-            case TimerFired(name) if name == _AGAIN:
-                return self._ask()
-            case TimerFired(name) if name == _OVER:
+                return [*self._send_challenges(), SetTimer(_TIMEOUT_TIMER, self._timeout_ns)]
+            case TimerFired(name) if name == _RETRY_TIMER:
+                return self._send_challenges()
+            case TimerFired(name) if name == _TIMEOUT_TIMER:
                 return self._begin()
             case Received(sender, Challenge() as challenge) if sender in self._keys:
-                return self._show(sender, challenge)
+                return self._answer_challenge(sender, challenge)
             case Received(sender, Shown() as shown) if sender in self._keys:
-                return self._on_shown(sender, shown)
+                return self._on_evidence(sender, shown)
             case Received(sender, _) if sender in self._keys and sender not in self.admitted:
-                if sender not in self.refused and len(self._held[sender]) < HELD_MAX:
-                    self._held[sender].append(event)
+                if sender not in self.refused and len(self._buffered[sender]) < BUFFERED_MAX:
+                    self._buffered[sender].append(event)
                 return []
         if not self._has_begun:
-            whose = event.sender if isinstance(event, Received) else None
-            self._early_counts[whose] += 1
-            if whose is None or self._early_counts[whose] <= HELD_MAX:
+            source = event.sender if isinstance(event, Received) else None
+            self._early_counts[source] += 1
+            if source is None or self._early_counts[source] <= BUFFERED_MAX:
                 self._early.append(event)
             return []
         return self.machine.handle(event)
 
-    def _ask(self) -> list[Effect]:
+    def _send_challenges(self) -> list[Effect]:
         effects: list[Effect] = []
         for name, key in self._keys.items():
             if name not in self.admitted and name not in self.refused:
                 nonce = self._assessor.ask(name, key)
                 if nonce is not None:
                     effects.append(Send(name, Challenge(name, nonce)))
-        return [*effects, SetTimer(_AGAIN, AGAIN_NS)] if effects else []
+        return [*effects, SetTimer(_RETRY_TIMER, RETRY_NS)] if effects else []
 
-    def _show(self, sender: NodeId, challenge: Challenge) -> list[Effect]:
-        is_sound = 16 <= len(challenge.nonce) <= NONCE_LENGTH_MAX
-        if challenge.who != self._me or not is_sound:
+    def _answer_challenge(self, sender: NodeId, challenge: Challenge) -> list[Effect]:
+        is_valid = 16 <= len(challenge.nonce) <= NONCE_LENGTH_MAX
+        if challenge.who != self._me or not is_valid:
             return []
         evidence = self._quote(self._key, challenge.nonce)
         return [Send(sender, Shown(challenge.who, challenge.nonce, evidence))]
 
-    def _on_shown(self, sender: NodeId, shown: Shown) -> list[Effect]:
-        is_open = sender not in self.admitted and sender not in self.refused
-        is_sound = shown.who == sender and len(shown.evidence) <= EVIDENCE_LENGTH_MAX
-        if not is_open or not is_sound:
+    def _on_evidence(self, sender: NodeId, shown: Shown) -> list[Effect]:
+        is_pending = sender not in self.admitted and sender not in self.refused
+        is_valid = shown.who == sender and len(shown.evidence) <= EVIDENCE_LENGTH_MAX
+        if not is_pending or not is_valid:
             return []
-        judgement = self._assessor.judge(sender, shown.nonce, shown.evidence)
-        if judgement is None:
+        verdict = self._assessor.judge(sender, shown.nonce, shown.evidence)
+        if verdict is None:
             return []
-        if not judgement.is_accepted:
-            self.refused[sender] = judgement.reason
-            self._held[sender].clear()
-            return self._begin_if_known()
+        if not verdict.is_accepted:
+            self.refused[sender] = verdict.reason
+            self._buffered[sender].clear()
+            return self._begin_if_all_verified()
         self.admitted.add(sender)
-        waiting, self._held[sender] = self._held[sender], []
+        waiting, self._buffered[sender] = self._buffered[sender], []
         if self._has_begun:
             return [effect for event in waiting for effect in self.machine.handle(event)]
         self._early += waiting
-        return self._begin_if_known()
+        return self._begin_if_all_verified()
 
-    def _begin_if_known(self) -> list[Effect]:
-        known = len(self.admitted) + len(self.refused)
-        return self._begin() if known == len(self._keys) else []
+    def _begin_if_all_verified(self) -> list[Effect]:
+        verified_count = len(self.admitted) + len(self.refused)
+        return self._begin() if verified_count == len(self._keys) else []
 
     def _begin(self) -> list[Effect]:
         if self._has_begun:

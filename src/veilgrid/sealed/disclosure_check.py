@@ -13,7 +13,7 @@ from veilgrid.grid.lindistflow import INNER_RADIUS
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 
-FEWEST: Final = 3
+GROUP_SIZE_MIN: Final = 3
 """Minimum number of sites behind a branch for its rating to reveal only an aggregate."""
 
 
@@ -36,41 +36,41 @@ class SmallGroup(NamedTuple):
 
     def __str__(self) -> str:
         """Return the warning for the sites' owners."""
-        most = f"they can load it to {self.loading:.0%}"
+        peak = f"they can load it to {self.loading:.0%}"
         if len(self.sites) == 1:
-            told = "everybody learns what this site draws"
+            leak = "everybody learns what this site draws"
         else:
-            told = "everybody learns what they draw together, and each of them the other's part"
+            leak = "everybody learns what they draw together, and each of them the other's part"
         names = " and ".join(self.sites)
         return (
-            f"branch to {self.branch}, behind it {names} ({most}): where its rating binds, {told}"
+            f"branch to {self.branch}, behind it {names} ({peak}): where its rating binds, {leak}"
         )
 
 
-def small_groups(day: Day, fewest: int = FEWEST) -> list[SmallGroup]:
+def small_groups(day: Day, fewest: int = GROUP_SIZE_MIN) -> list[SmallGroup]:
     """Return the ratings that could bind and that cover fewer than ``fewest`` sites."""
-    limits, found = day.network.tree, []
-    drawing = [bool(site.load_p.any()) or len(site.linear) > 0 for site in day.sites]
-    for branch in np.flatnonzero(np.isfinite(limits.rating_pu)).tolist():
-        behind = limits.subtree[[branch]].indices.tolist()
-        members = sorted(bus for bus in behind if drawing[bus])
+    tree, groups = day.network.tree, []
+    has_demand = [bool(site.load_p.any()) or len(site.linear) > 0 for site in day.sites]
+    for branch in np.flatnonzero(np.isfinite(tree.rating_pu)).tolist():
+        behind = tree.subtree[[branch]].indices.tolist()
+        members = sorted(bus for bus in behind if has_demand[bus])
         if not 0 < len(members) < fewest:
             continue
-        ranges = np.sum([_range(day.sites[bus]) for bus in members], axis=0)
-        most = np.abs(ranges).max(axis=0)
-        loading = float(np.hypot(*most).max()) / float(limits.rating_pu[branch])
+        ranges = np.sum([_demand_range(day.sites[bus]) for bus in members], axis=0)
+        peak = np.abs(ranges).max(axis=0)
+        loading = float(np.hypot(*peak).max()) / float(tree.rating_pu[branch])
         if loading > INNER_RADIUS:
             names = tuple(str(day.sites[bus].name) for bus in members)
-            found.append(SmallGroup(str(day.sites[branch].name), names, loading))
-    return found
+            groups.append(SmallGroup(str(day.sites[branch].name), names, loading))
+    return groups
 
 
-def _range(site: Site) -> Floats:
+def _demand_range(site: Site) -> Floats:
     """Return a site's lowest and highest demand, (end, active or reactive, interval)."""
     ends = []
     for load, inject in ((site.load_p, site.inject_p), (site.load_q, site.inject_q)):
         up, down = inject.maximum(0.0), inject.minimum(0.0)
-        least = load - up @ site.upper - down @ site.lower
-        most = load - up @ site.lower - down @ site.upper
-        ends.append([least, most])
+        lowest = load - up @ site.upper - down @ site.lower
+        highest = load - up @ site.lower - down @ site.upper
+        ends.append([lowest, highest])
     return np.swapaxes(np.array(ends), 0, 1)

@@ -16,18 +16,18 @@ from veilgrid.machine import NodeId
 from veilgrid.sealed.messages import Agreement, DayKey
 from veilgrid.secret import Secret
 
-KEYS: Final = "day keys"
-KEYS_NS: Final = 2_000_000_000
-"""Name and duration of the timer for which sites wait for ephemeral keys before bidding."""
+KEYS_TIMER: Final = "day keys"
+KEYS_TIMEOUT_NS: Final = 2_000_000_000
+"""Name and duration of the timer with which sites wait for ephemeral keys before bidding."""
 
 
-def public_key(own: Secret[bytes]) -> bytes:
+def public_key(private_key: Secret[bytes]) -> bytes:
     """Return the public encryption key of a private key."""
-    return bytes(PrivateKey(own.reveal_to("public key")).public_key)
+    return bytes(PrivateKey(private_key.reveal_to("public key")).public_key)
 
 
 def _is_usable(key: bytes) -> bool:
-    """Whether a public key can be used; low-order points of the curve give no shared secret."""
+    """Return whether a public key is usable; low-order points give no shared secret."""
     try:
         SealedBox(PublicKey(key)).encrypt(b"")
     except (CryptoError, TypeError, ValueError):
@@ -40,32 +40,34 @@ class DayKeys:
 
     def __init__(self, agreement: Agreement) -> None:
         self._agreement = agreement
-        self._said: dict[str, dict[NodeId, bytes]] = {party: {} for party in agreement.parties}
+        self._reports: dict[str, dict[NodeId, bytes]] = {party: {} for party in agreement.parties}
 
-    def take(self, sender: NodeId, told: DayKey) -> None:
+    def take(self, sender: NodeId, announcement: DayKey) -> None:
         """Record a key that a party announced for itself or forwarded for another."""
-        if told.day == self._agreement.day and _is_usable(told.key):
-            self._said.get(told.party, {})[sender] = told.key
+        if announcement.day == self._agreement.day and _is_usable(announcement.key):
+            self._reports.get(announcement.party, {})[sender] = announcement.key
 
-    def _known(self, party: NodeId) -> bytes | None:
+    def _accepted_key(self, party: NodeId) -> bytes | None:
         """Return the key that a party announced itself, else one that a quorum forwarded."""
-        said = self._said[party]
-        told = list(said.values())
-        common = (key for key in told if told.count(key) > self._agreement.degree)
-        return said.get(party) or next(common, None)
+        reports = self._reports[party]
+        keys = list(reports.values())
+        common = (key for key in keys if keys.count(key) > self._agreement.degree)
+        return reports.get(party) or next(common, None)
 
     @property
     def are_known(self) -> bool:
-        """Whether the key of every party is known."""
-        return all(self._known(party) is not None for party in self._agreement.parties)
+        """True if the key of every party is known."""
+        return all(self._accepted_key(party) is not None for party in self._agreement.parties)
 
     @property
     def are_enough(self) -> bool:
-        """Whether the keys of at most ``degree`` parties are missing.
+        """True if the keys of at most ``degree`` parties are missing.
 
         If more long-term keys were used and later stolen, the bids could be decrypted.
         """
-        known = [party for party in self._agreement.parties if self._known(party) is not None]
+        known = [
+            party for party in self._agreement.parties if self._accepted_key(party) is not None
+        ]
         return len(known) >= len(self._agreement.parties) - self._agreement.degree
 
     @property
@@ -73,4 +75,4 @@ class DayKeys:
         """The parties' keys in order."""
         agreement = self._agreement
         pairs = zip(agreement.parties, agreement.box_keys, strict=True)
-        return tuple(self._known(party) or lasting for party, lasting in pairs)
+        return tuple(self._accepted_key(party) or long_term_key for party, long_term_key in pairs)

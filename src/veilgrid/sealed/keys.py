@@ -28,8 +28,8 @@ class SiteKeys:
 
         Sites of one process may share a key: revealing one site's salt reveals no other.
         """
-        own = self.salt_key.reveal_to("own salt")
-        return hashlib.sha256(b"sealed salt 2 " + own + bus.to_bytes(4, "big") + day).digest()
+        key = self.salt_key.reveal_to("own salt")
+        return hashlib.sha256(b"sealed salt 2 " + key + bus.to_bytes(4, "big") + day).digest()
 
 
 @dataclass(frozen=True)
@@ -45,21 +45,21 @@ class Keys:
     @classmethod
     def drawn(cls, party_count: int, site_count: int, randomness: Randomness) -> "Keys":
         """Generate fresh keys."""
-        draw = randomness.octets
-        seeds = {bus: Secret(draw(32)) for bus in range(site_count)}
+        random_bytes = randomness.octets
+        seeds = {bus: Secret(random_bytes(32)) for bus in range(site_count)}
         return cls(
-            tuple(PrivateKey(draw(32)) for _ in range(party_count)),
-            tuple(Signer(Secret(draw(32))) for _ in range(party_count)),
-            {bus: SiteKeys(Signer(seed), Secret(draw(32))) for bus, seed in seeds.items()},
+            tuple(PrivateKey(random_bytes(32)) for _ in range(party_count)),
+            tuple(Signer(Secret(random_bytes(32))) for _ in range(party_count)),
+            {bus: SiteKeys(Signer(seed), Secret(random_bytes(32))) for bus, seed in seeds.items()},
             seeds,
-            Signer(Secret(draw(32))),
+            Signer(Secret(random_bytes(32))),
         )
 
     def agreement(self, name: bytes, degree: int, group: NodeId = SITES) -> Agreement:
         """Return the public agreement on these keys."""
         return Agreement(
             name,
-            tuple(NodeId(f"party-{place}") for place in range(1, len(self.boxes) + 1)),
+            tuple(NodeId(f"party-{number}") for number in range(1, len(self.boxes) + 1)),
             degree,
             tuple(bytes(box.public_key) for box in self.boxes),
             {bus: keys.signer.verify_key for bus, keys in self.sites.items()},

@@ -22,7 +22,8 @@ class Notice(msgspec.Struct, frozen=True, tag=True):
     result
         The encoded public output.
     own
-        The padded private output of each of the receiver's sites, by bus [sealed 3.4].
+        The private output of each of the receiver's sites, by bus, masked with that site's one-time
+        pad [sealed 3.4].
     """
 
     day: bytes
@@ -33,16 +34,16 @@ class Notice(msgspec.Struct, frozen=True, tag=True):
 
 
 class Rejoined(msgspec.Struct, frozen=True, tag=True):
-    """A process of sites, or the settlement agent, has started and asks for the state of the day.
+    """A request for the state of the day by a site process or settlement agent that started.
 
     Attributes
     ----------
     attempt
         The attempt in which it took part before the restart; it asks for a later one.
     is_new
-        Whether it has not bid yet, and only lacks the parties' keys of the day.
+        Whether it has not bid yet, and only lacks the parties' ephemeral keys.
     group, nonce, signature
-        After a restart of a process of sites: its name, a fresh random number, and its signature
+        After a restart of a site process: its name, a fresh random number, and its signature
         (:mod:`veilgrid.sealed.restart`).
     """
 
@@ -71,7 +72,7 @@ class Stopped(msgspec.Struct, frozen=True, tag=True):
     signature
         The party's signature on all other fields.
     restart
-        The signed request of the process of sites whose restart is the reason, if any.
+        The signed request of the site process whose restart is the reason, if any.
     """
 
     day: bytes
@@ -113,7 +114,7 @@ class DayOver(msgspec.Struct, frozen=True, tag="Over"):
     task
         The number of the last task plus one.
     own
-        The padded private outputs of the last task for the receiver's sites.
+        The masked private outputs of the last task for the receiver's sites.
     """
 
     day: bytes
@@ -155,7 +156,7 @@ class Began(msgspec.Struct, frozen=True, tag=True):
     submissions
         At sites that bid to four parties: the bids, which are sent again after a restart.
     is_given_up
-        At a party: whether the day ended without a result, so that the key of the day is erased.
+        At a party: whether the day ended without a result, so that its ephemeral key is erased.
     """
 
     attempt: int
@@ -174,7 +175,7 @@ class Collecting(msgspec.Struct, frozen=True, tag=True):
     Attributes
     ----------
     seeds
-        The seeds from which its pads derive. Secret.
+        The seeds from which its one-time pads are derived. Secret.
     submission
         The submission, which is resent unchanged after a restart.
     """
@@ -263,7 +264,7 @@ class AttemptResult(msgspec.Struct, frozen=True, tag=True):
 
 
 class FetchResult(msgspec.Struct, frozen=True, tag=True):
-    """A party asks the others for the :class:`AttemptResult` with this digest."""
+    """A party's request for the :class:`AttemptResult` with this digest."""
 
     digest: bytes
 

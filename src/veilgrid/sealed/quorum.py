@@ -8,20 +8,20 @@ import msgspec
 from veilgrid.machine import NodeId
 from veilgrid.sealed.messages import Agreement, Stopped
 
-_Word = TypeVar("_Word")
+_Report = TypeVar("_Report")
 
-WORDS: Final = "words"
-WORDS_NS: Final = 60_000_000_000
+ABORT_TIMER: Final = "words"
+ABORT_TIMEOUT_NS: Final = 60_000_000_000
 """Name and duration of the timer for a further abort notice if the first ones disagree."""
 
 
-def agreed(words: Mapping[NodeId, _Word], agreement: Agreement) -> _Word | None:
+def quorum_value(reports: Mapping[NodeId, _Report], agreement: Agreement) -> _Report | None:
     """Return the value that more than ``degree`` parties report identically, or None."""
-    said = list(words.values())
-    return next((one for one in said if said.count(one) > agreement.degree), None)
+    values = list(reports.values())
+    return next((value for value in values if values.count(value) > agreement.degree), None)
 
 
-class Stops:
+class AbortNotices:
     """Collects the parties' notices that a day was aborted.
 
     Attributes
@@ -32,7 +32,7 @@ class Stops:
 
     def __init__(self) -> None:
         self.last: Stopped | None = None
-        self._said: dict[NodeId, Stopped] = {}
+        self._notices: dict[NodeId, Stopped] = {}
 
     def take(self, sender: NodeId, stopped: Stopped, agreement: Agreement) -> bool:
         """Record a notice; return whether further notices can no longer change the culprits.
@@ -42,13 +42,19 @@ class Stops:
         """
         if stopped.day != agreement.day or stopped.is_lost:
             return False
-        self._said[sender] = stopped
-        said, degree = list(self._said.values()), agreement.degree
-        if len(said) <= degree:
+        self._notices[sender] = stopped
+        notices, degree = list(self._notices.values()), agreement.degree
+        if len(notices) <= degree:
             return False
-        blamed = [name for one in said for name in set(one.culprits)]
-        culprits = sorted({name for name in blamed if blamed.count(name) > degree})
-        reason = next((one.reason for one in said if culprits == one.culprits), stopped.reason)
+        accused = [name for notice in notices for name in set(notice.culprits)]
+        culprits = sorted({name for name in accused if accused.count(name) > degree})
+        reason = next(
+            (notice.reason for notice in notices if culprits == notice.culprits), stopped.reason
+        )
         self.last = msgspec.structs.replace(stopped, reason=reason, culprits=culprits)
-        silent = [one for one in said if not one.culprits]
-        return bool(culprits) or len(silent) > degree or len(said) == len(agreement.parties)
+        without_culprit = [notice for notice in notices if not notice.culprits]
+        return (
+            bool(culprits)
+            or len(without_culprit) > degree
+            or len(notices) == len(agreement.parties)
+        )

@@ -23,7 +23,7 @@ from veilgrid.sealed.size_limits import check_size
 
 FORMAT: Final = 1
 
-_PARTS: Final = {
+_PART_DESCRIPTIONS: Final = {
     "rows": "constraints of devices",
     "columns": "constraints of devices",
     "is_equality": "constraints of devices",
@@ -66,6 +66,7 @@ class Registered:
         ------
         ConfigError
             Nothing is to be planned.
+        The scenario has no flexible devices, so there is nothing to plan.
         """
         day = scenario.day()
         check_size(day)
@@ -86,7 +87,7 @@ class Registered:
         return msgspec.msgpack.encode(_File(FORMAT, self.day, self.base_mva, packed))
 
     @classmethod
-    def read(cls, octets: bytes, where: str) -> "Registered":
+    def read(cls, data: bytes, source: str) -> "Registered":
         """Parse the contents of a file whose digest has been verified.
 
         Raises
@@ -96,57 +97,61 @@ class Registered:
         """
         advice = "the operator makes it anew with `veilgrid init --scheme sealed`"
         try:
-            file = msgspec.msgpack.decode(octets, type=_File)
+            file = msgspec.msgpack.decode(data, type=_File)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            raise ConfigError([Finding(where, "is no register of a day", advice)]) from None
+            raise ConfigError([Finding(source, "is no register of a day", advice)]) from None
         if file.format != FORMAT:
             problem = f"has format {file.format}; this version of veilgrid reads {FORMAT}"
-            raise ConfigError([Finding(where, problem, advice)])
+            raise ConfigError([Finding(source, problem, advice)])
         return cls(file.day, file.base_mva, unpack_public(file.public))
 
 
-def unfit(scenario: Scenario, day: Day, own: Collection[str], known: Registered) -> Iterator[str]:
+def unfit(
+    scenario: Scenario, day: Day, own_buses: Collection[str], registered: Registered
+) -> Iterator[str]:
     """Yield each difference between a site owner's scenario and the public parameters.
 
     Names, times, the tariff and the kinds of devices are public and must match. Costs, sizes,
     forecasts and loads are private to the owner.
     """
     names = tuple(str(site.name) for site in day.sites)
-    register = known.public.register
-    if names != known.buses:
+    params = registered.public.register
+    if names != registered.buses:
         yield "its buses are not those of the register, or stand in another order"
         return
-    if day.horizon.interval_count != register.interval_count:
+    if day.horizon.interval_count != params.interval_count:
         count = day.horizon.interval_count
-        yield f"it has {count} intervals, the register {register.interval_count}"
+        yield f"it has {count} intervals, the register {params.interval_count}"
         return
-    if scenario.network.base_mva != known.base_mva:
-        yield f"base_mva is {scenario.network.base_mva:g}, in the register {known.base_mva:g}"
+    if scenario.network.base_mva != registered.base_mva:
+        yield f"base_mva is {scenario.network.base_mva:g}, in the register {registered.base_mva:g}"
         return
-    if day.name != known.day:
-        yield f"it is called {day.name!r}, the registered day {known.day!r}"
-    for name, here, there in (("buy", day.buy, register.buy), ("sell", day.sell, register.sell)):
-        apart = np.flatnonzero(~np.isclose(here, there, rtol=1e-9, atol=0.0))
-        if len(apart):
-            yield f"tariff.csv, column {name}: other than registered in interval {apart[0]}"
-    for site, shape in zip(day.sites, known.public.shapes, strict=True):
-        if str(site.name) in own:
-            for part in _other_parts(Shape.of(site), shape):
+    if day.name != registered.day:
+        yield f"it is called {day.name!r}, the registered day {registered.day!r}"
+    for name, local, published in (("buy", day.buy, params.buy), ("sell", day.sell, params.sell)):
+        mismatches = np.flatnonzero(~np.isclose(local, published, rtol=1e-9, atol=0.0))
+        if len(mismatches):
+            yield f"tariff.csv, column {name}: other than registered in interval {mismatches[0]}"
+    for site, shape in zip(day.sites, registered.public.shapes, strict=True):
+        if str(site.name) in own_buses:
+            for part in _differing_parts(Shape.of(site), shape):
                 yield f"devices.csv, bus {site.name}: other than registered: {part}"
 
 
-def _other_parts(here: Shape, there: Shape) -> list[str]:
-    sizes = [(s.row_count, s.variable_count, s.interval_count) for s in (here, there)]
-    if sizes[0] != sizes[1] or _entries(here) != _entries(there):
+def _differing_parts(local: Shape, published: Shape) -> list[str]:
+    sizes = [(s.row_count, s.variable_count, s.interval_count) for s in (local, published)]
+    if sizes[0] != sizes[1] or _entries(local) != _entries(published):
         return ["number or kinds of devices"]
     parts = [
-        words
-        for name, words in _PARTS.items()
-        if not np.array_equal(getattr(here, name), getattr(there, name))
+        description
+        for name, description in _PART_DESCRIPTIONS.items()
+        if not np.array_equal(getattr(local, name), getattr(published, name))
     ]
     return list(dict.fromkeys(parts))
 
 
 def _entries(shape: Shape) -> list[tuple[int, int, float]]:
-    own = shape.inject_p.tocoo()
-    return sorted(zip(own.row.tolist(), own.col.tolist(), own.data.tolist(), strict=True))
+    entries = shape.inject_p.tocoo()
+    return sorted(
+        zip(entries.row.tolist(), entries.col.tolist(), entries.data.tolist(), strict=True)
+    )

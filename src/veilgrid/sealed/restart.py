@@ -1,4 +1,4 @@
-"""The signed request by which a restarted process of sites begins a new attempt [sealed 4.6].
+"""The signed request by which a restarted site process begins a new attempt [sealed 4.6].
 
 Parties pass the request on as evidence. Because it is signed and carries a nonce, a corrupt party
 can neither invent nor replay one to use up an honest site's restarts.
@@ -11,15 +11,15 @@ import msgspec
 from veilgrid.sealed.messages import Agreement, Rejoined
 from veilgrid.signature import Signs, verify
 
-RETURNS_MAX: Final = 2
-"""How often one process of sites may begin a new attempt by restarting."""
+RESTARTS_MAX: Final = 2
+"""The number of new attempts that one site process may cause by restarting."""
 
 _DOMAIN: Final = "sealed/1/restart"
 
 
 def signing_bus(agreement: Agreement, group: str) -> int | None:
-    """Return the bus whose key signs for a process of sites: its lowest one."""
-    return min((bus for bus, home in agreement.groups.items() if home == group), default=None)
+    """Return the bus whose key signs for a site process, which is its lowest one."""
+    return min((bus for bus, process in agreement.groups.items() if process == group), default=None)
 
 
 def sign_restart(request: Rejoined, signer: Signs) -> Rejoined:

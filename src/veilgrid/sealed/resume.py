@@ -21,7 +21,7 @@ from veilgrid.sealed.site.settlement_agent import AgentRecord
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signer
 
-_KEEPER: Final = "own encrypted journal"
+_JOURNAL: Final = "own encrypted journal"
 
 
 class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
@@ -63,15 +63,15 @@ class DayBegun(msgspec.Struct, frozen=True, tag="Opened"):
             digest,
             Incarnation.name(randomness),
             [bytes(box) for box in keys.boxes],
-            [one.seed.reveal_to(_KEEPER) for one in keys.signers],
-            {bus: seed.reveal_to(_KEEPER) for bus, seed in keys.site_seeds.items()},
-            {bus: one.salt_key.reveal_to(_KEEPER) for bus, one in keys.sites.items()},
-            keys.agent.seed.reveal_to(_KEEPER),
+            [signer.seed.reveal_to(_JOURNAL) for signer in keys.signers],
+            {bus: seed.reveal_to(_JOURNAL) for bus, seed in keys.site_seeds.items()},
+            {bus: site_keys.salt_key.reveal_to(_JOURNAL) for bus, site_keys in keys.sites.items()},
+            keys.agent.seed.reveal_to(_JOURNAL),
             site_processes,
         )
 
     def keys(self) -> Keys:
-        """Return everybody's keys."""
+        """Return the keys of all participants."""
         seeds = {bus: Secret(seed) for bus, seed in self.sites.items()}
         return Keys(
             tuple(PrivateKey(box) for box in self.boxes),
@@ -105,25 +105,25 @@ Kept = DayBegun | MachineRecord
 
 def bid_count(record: BidsCommitted) -> int:
     """Return the number of bids in a party's record, not counting the settlement agent."""
-    return sum(sent.client != client_of(AGENT, BID) for sent in record.submissions)
+    return sum(submission.client != client_of(AGENT, BID) for submission in record.submissions)
 
 
-def bids_kept(opened: DayBegun, records: Mapping[NodeId, Sequence[Any]]) -> int:
+def bids_kept(begun: DayBegun, records: Mapping[NodeId, Sequence[Any]]) -> int:
     """Return the number of committed bids that all parties hold; 0 if the day cannot resume.
 
     The result is also 0 if the day has used up its attempts [sealed 4.6].
     """
     committed: dict[NodeId, int] = {}
-    for place in range(1, len(opened.boxes) + 1):
-        node = NodeId(f"party-{place}")
-        for one in records.get(node, ()):
-            if isinstance(one, BidsCommitted):
-                committed[node] = bid_count(one)
-            elif isinstance(one, Began) and one.is_from_bids:
+    for number in range(1, len(begun.boxes) + 1):
+        node = NodeId(f"party-{number}")
+        for record in records.get(node, ()):
+            if isinstance(record, BidsCommitted):
+                committed[node] = bid_count(record)
+            elif isinstance(record, Began) and record.is_from_bids:
                 committed.pop(node, None)
-    everything = [one for own in records.values() for one in own]
-    attempts = [one.attempt for one in everything if isinstance(one, Began)]
-    if len(committed) < len(opened.boxes):
+    all_records = [record for journal in records.values() for record in journal]
+    attempts = [record.attempt for record in all_records if isinstance(record, Began)]
+    if len(committed) < len(begun.boxes):
         return 0
-    is_over = any(isinstance(one, DayEnded) for one in everything)
+    is_over = any(isinstance(record, DayEnded) for record in all_records)
     return min(committed.values()) if is_over or max(attempts) + 1 < ATTEMPTS_MAX else 0

@@ -1,6 +1,10 @@
 """The public schedule of a sealed day, which derives each task from public outputs [sealed 4].
 
-Parties and sites each keep a copy. The copies agree because they depend on opened results alone.
+Parties and sites each keep a copy. The copies agree because they depend only on revealed results.
+
+The *working set* of a network step holds the constraints that have been found violated so far; the
+*active set* says which of them bind. :mod:`veilgrid.sealed.anderson` defines points and images, and
+:class:`~veilgrid.sealed.iteration.inputs.Pads` the one-time pads.
 """
 
 import math
@@ -18,11 +22,11 @@ from veilgrid.coordination.public.public_parameters import POWER_BITS, Register
 from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.errors import invariant
 from veilgrid.sealed.anderson import MixingRule, Mixture
-from veilgrid.sealed.iteration.active_set import AT_LOW, ActiveSet, changes
-from veilgrid.sealed.iteration.active_set_check import Looks
+from veilgrid.sealed.iteration.active_set import AT_LOW, ActiveSet, changed_intervals
+from veilgrid.sealed.iteration.active_set_check import CheckScope
 from veilgrid.sealed.iteration.inputs import AGENT
 from veilgrid.sealed.iteration.program import Binding, Tolerances
-from veilgrid.sealed.proofs.loss_margins import REFUSALS_MAX, narrowed
+from veilgrid.sealed.proofs.loss_margins import REPLANS_MAX, narrowed
 from veilgrid.sealed.stall_watch import (
     FIRST_PROVABLE,
     JUMP_COUNT_MAX,
@@ -43,40 +47,40 @@ from veilgrid.sealed.task_kinds import (
     Task,
 )
 
-COARSEST: Final = 2.0**-5
+PRICE_STEP_INITIAL: Final = 2.0**-5
 """The initial quantisation step of prices, in price units."""
 
-FINER: Final = 64.0
+PRICE_STEP_RATIO: Final = 64.0
 """Ratio of the prices' last change to their quantisation step; coarser steps cost iterations."""
 
 FRESH_STEPS: Final = 3
 """Network steps, including this one, for which a change of the active set counts as recent."""
 
-SUSPICION: Final = (4, 8, 16, 32, 64, 128)
-"""First iteration at which a dual bound far above the cost suggests an infeasible day."""
+INFEASIBILITY_CHECKS: Final = (4, 8, 16, 32, 64, 128)
+"""Iterations from which a dual bound far above the cost triggers a test for infeasibility."""
 
 VOLTAGES_INTERVAL: Final = 4
 RATINGS_INTERVAL: Final = 12
 """Network steps between two checks for violated constraints outside the working set."""
 
 QUIET_AFTER: Final = 8
-RARER: Final = 4
+QUIET_FACTOR: Final = 4
 """After this many steps without a new constraint, such checks become this many times rarer."""
 
 INNER_PU: Final = 5e-6
-"""Safety margin to the limits while the sites' answers still differ from targets, per-unit.
+"""Safety margin to the limits while the sites' solutions still differ from targets, per-unit.
 
 It starts at the same value every day, because adapting it would reveal the shadow prices.
 """
 
-NEARER: Final = 0.125
+MARGIN_SHRINK: Final = 0.125
 """Factor that shrinks the safety margin once it alone prevents convergence."""
 
-INNER_MIN_PU: Final = INNER_PU * NEARER**2
+INNER_MIN_PU: Final = INNER_PU * MARGIN_SHRINK**2
 
-DEAR_FROM: Final = 64
-DEAR_FOR: Final = 12
-"""From which iteration, and after how many with too wide a gap, the margin is also shrunk."""
+SLOW_GAP_FROM: Final = 64
+SLOW_GAP_COUNT: Final = 12
+"""The margin also shrinks from this iteration on, once the gap was too wide for so many."""
 
 BALANCED_MOVES: Final = 5
 """Number of recent moves of prices and targets from which penalties are balanced."""
@@ -90,7 +94,7 @@ INFEASIBLE: Final = "infeasible"
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class IterationOutput:
     """The public outputs of an iteration: cost and network gap in price units, and the residual."""
 
     iteration: int
@@ -115,8 +119,8 @@ class TaskSchedule:
     refused
         Cost, iterations and public outputs of the plans that the AC power flow rejected.
     bindings, registers, state_tasks, kept
-        For each network step: its active set, its public parameters, its task, and its prices under
-        pads that no party knows.
+        For each network step: its active set, its public parameters, its task, and its prices,
+        masked with one-time pads that no party knows.
     answer_tasks, site_gap_tasks
         By iteration, the task of that kind if there was one.
     mixtures
@@ -125,7 +129,7 @@ class TaskSchedule:
         Iterations that do not start at the states of the one before, so that sites share their
         points as well.
     spot_check
-        The proofs that the present or the last challenge asks for.
+        The proofs that the current or the last spot check requires.
     """
 
     register: Register
@@ -138,7 +142,7 @@ class TaskSchedule:
     registers: dict[int, Register] = field(default_factory=dict)
     state_tasks: dict[int, int] = field(default_factory=dict)
     kept: dict[int, bytes] = field(default_factory=dict)
-    history: list[Seen] = field(default_factory=list)
+    history: list[IterationOutput] = field(default_factory=list)
     mixtures: dict[int, Mixture] = field(default_factory=dict)
     rebased: set[int] = field(default_factory=set)
     spot_check: SpotCheck = field(default_factory=SpotCheck)
@@ -154,11 +158,11 @@ class TaskSchedule:
 
     def __post_init__(self) -> None:
         self.rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
-        self.register = self._opening = self.register.tightened(INNER_PU)
+        self.register = self._initial_params = self.register.tightened(INNER_PU)
         self._passes, self._residual = 0, math.inf
         self._changed_at: dict[int, int] = {}
         self._suspected = 0
-        self._claimed = (0.0, 0.0)
+        self._reported = (0.0, 0.0)
         self._watch = StallWatch(self.register.interval_count)
         self._coin: int | None = None
         self._moves: list[int] = []
@@ -189,7 +193,7 @@ class TaskSchedule:
         return self.hint or self.bindings[max(self.bindings)]
 
     @property
-    def looks(self) -> Looks:
+    def check_scope(self) -> CheckScope:
         """The constraints outside the working set that the current network step checks.
 
         New constraints usually enter early. A plan is checked against all before it is accepted.
@@ -197,19 +201,19 @@ class TaskSchedule:
         iteration = self.task.iteration
         last, earlier = (self.bindings.get(iteration - 1 - back) for back in (0, QUIET_AFTER))
         is_quiet = last is not None and earlier is not None and len(last.rows) == len(earlier.rows)
-        rarer = RARER if is_quiet else 1
-        return Looks(
-            voltages=iteration <= 2 or iteration % (rarer * VOLTAGES_INTERVAL) == 1,
-            ratings=iteration % (rarer * RATINGS_INTERVAL) == 1,
+        factor = QUIET_FACTOR if is_quiet else 1
+        return CheckScope(
+            voltages=iteration <= 2 or iteration % (factor * VOLTAGES_INTERVAL) == 1,
+            ratings=iteration % (factor * RATINGS_INTERVAL) == 1,
         )
 
     @property
-    def is_patient(self) -> bool:
-        """Whether answers are checked against the limits only once they have settled.
+    def defers_limit_check(self) -> bool:
+        """True if the sites' solutions are checked against the limits only once they have settled.
 
         After many iterations they are checked in any case.
         """
-        last = min(DEAR_FROM, self.settings.iteration_count_max)
+        last = min(SLOW_GAP_FROM, self.settings.iteration_count_max)
         return 1 < self.task.iteration < last
 
     def fresh(self, step: int) -> frozenset[int]:
@@ -217,27 +221,27 @@ class TaskSchedule:
         return frozenset(t for t, at in self._changed_at.items() if at > step - FRESH_STEPS)
 
     @property
-    def may_narrow(self) -> bool:
-        """Whether a plan that the AC power flow rejects is planned again."""
-        return len(self.refused) < REFUSALS_MAX
+    def may_replan(self) -> bool:
+        """True if the day is planned again when the AC power flow rejects a plan."""
+        return len(self.refused) < REPLANS_MAX
 
     @property
-    def priced_by(self) -> int:
-        """The network step whose prices the present answers are paid at."""
+    def pricing_step(self) -> int:
+        """The network step at whose prices the sites' current solutions are paid."""
         return max(self.task.iteration - 1, 1)
 
-    def register_of(self, iteration: int) -> Register:
+    def params_of(self, iteration: int) -> Register:
         """Return the public parameters with the penalties of an iteration up to the present."""
         return self.registers.get(iteration, self.register)
 
     @property
-    def is_judged(self) -> bool:
-        """Whether the step to the present states shows if the mixing before it went too far."""
-        return self.rule.is_judged and self.task.iteration not in self.answer_tasks
+    def is_safeguard_due(self) -> bool:
+        """True if the step to the current states decides whether the last mixing is undone."""
+        return self.rule.is_safeguard_due and self.task.iteration not in self.answer_tasks
 
     @property
-    def is_reviewed(self) -> bool:
-        """Whether the progress is reviewed after the present answers [sealed 6.4]."""
+    def is_review_due(self) -> bool:
+        """True if the progress is reviewed after the present answers [sealed 6.4]."""
         iteration = self.task.iteration
         return self._watch.is_review_due(iteration) or self._is_last(iteration)
 
@@ -254,15 +258,15 @@ class TaskSchedule:
 
     def lengths(self, shapes: Sequence[Shape]) -> dict[int, int]:
         """Return how many numbers each bus's site sends for the present task."""
-        times = self.register.interval_count
+        interval_count = self.register.interval_count
         match self.task.kind:
             case "bids":
                 return {bus: sum(shape.bid_parts.values()) for bus, shape in enumerate(shapes)}
             case "state":
                 count = 2 if self.task.iteration in self.rebased else 1
-                return dict.fromkeys(self.members, 2 * times * count)
+                return dict.fromkeys(self.members, 2 * interval_count * count)
             case "answer":
-                return dict.fromkeys(self.members, 4 * times + 1)
+                return dict.fromkeys(self.members, 4 * interval_count + 1)
             case "site_gap":
                 return dict.fromkeys(self.members, 1)
             case "ray":
@@ -293,7 +297,8 @@ class TaskSchedule:
             "status": self.status,
             "iterations": self.history[-1].iteration if self.history else 0,
             "history": [
-                [one.iteration, one.cost, one.gap, one.residual, one.passes] for one in self.history
+                [output.iteration, output.cost, output.gap, output.residual, output.passes]
+                for output in self.history
             ],
             "excluded": {str(bus): reason for bus, reason in self.excluded.items()},
             "certificate": self.certificate,
@@ -306,12 +311,12 @@ class TaskSchedule:
         """Move to the next task, given the public output of the current one."""
         missing = result.get("missing")
         if missing:
-            self._leave_out(missing)
+            self._exclude(missing)
             return
         kind, iteration = self.task.kind, self.task.iteration
         match kind:
             case "bids":
-                self._go(STATE, 1)
+                self._set_next_task(STATE, 1)
             case "state":
                 self._on_state(result, iteration)
             case "answer":
@@ -319,7 +324,7 @@ class TaskSchedule:
             case "site_gap":
                 self._on_site_gap(result, iteration)
             case "ray":
-                self._go(INFEASIBILITY, iteration)
+                self._set_next_task(INFEASIBILITY, iteration)
             case "infeasibility":
                 self._on_infeasibility(result, iteration)
             case "challenge":
@@ -328,7 +333,7 @@ class TaskSchedule:
                 invariant(kind == CERTIFICATE, "nothing follows the end of a day")
                 self._on_certificate(result)
 
-    def _go(self, kind: str, iteration: int) -> None:
+    def _set_next_task(self, kind: str, iteration: int) -> None:
         self.task = Task(self.task.number + 1, kind, iteration)
         if kind == ANSWER:
             self.answer_tasks[iteration] = self.task.number
@@ -336,24 +341,24 @@ class TaskSchedule:
             self.site_gap_tasks[iteration] = self.task.number
         elif kind == STATE:
             self.state_tasks[iteration] = self.task.number
-            self.register = self.register.grained(self._grain)
+            self.register = self.register.grained(self._hidden_price_bits)
 
     @property
-    def _grain(self) -> int:
+    def _hidden_price_bits(self) -> int:
         """The number of hidden low bits of prices, which follows how much they still change."""
-        step = self._residual / math.sqrt(self.register.reach or 1.0) / FINER
-        step = min(step, COARSEST)
+        step = self._residual / math.sqrt(self.register.reach or 1.0) / PRICE_STEP_RATIO
+        step = min(step, PRICE_STEP_INITIAL)
         return max(math.frexp(step)[1] - 1 + POWER_BITS, 0) if step > 0.0 else 0
 
-    def _narrow(self, result: dict[str, Any]) -> None:
+    def _tighten_and_replan(self, result: dict[str, Any]) -> None:
         """Plan again, with limits tightened by the public outputs of a rejected plan."""
-        shown, register = result["electrical"]["shown"], self.register
+        violations, params = result["electrical"]["shown"], self.register
         self.refused.append(
-            {"cost": result["cost"], "iterations": len(self.history), "shown": shown}
+            {"cost": result["cost"], "iterations": len(self.history), "shown": violations}
         )
-        own = register.voltage_limits
-        limits = narrowed(register.limits, own, register.interval_count, shown)
-        self.register = replace(register, limits=limits)
+        voltage_limits = params.voltage_limits
+        limits = narrowed(params.limits, voltage_limits, params.interval_count, violations)
+        self.register = replace(params, limits=limits)
         self._suspected = 0
         self.history.clear()
         self._restart()
@@ -366,7 +371,7 @@ class TaskSchedule:
         """
         for bus in [bus for bus in self.excluded if bus not in self.absent]:
             del self.excluded[bus]
-        self.register = self._opening
+        self.register = self._initial_params
         for bus in self.absent:
             if bus in self.flexible:
                 self.register = self.register.without(bus)
@@ -376,13 +381,13 @@ class TaskSchedule:
         self.task = Task(0, BIDS, 0)
         self._restart()
 
-    def _leave_out(self, missing: list[list[Any]]) -> None:
+    def _exclude(self, missing: list[list[Any]]) -> None:
         """Exclude sites, which take their fallback, and restart ADMM."""
         for bus, reason in missing:
             if self.task.kind == BIDS:
                 self.absent.add(int(bus))
             if int(bus) == AGENT:
-                continue  # Payments open to the sites alone.
+                continue  # Payments are then revealed only to the sites.
             self.excluded[int(bus)] = str(reason)
             if int(bus) in self.flexible:
                 self.register = self.register.without(int(bus))
@@ -407,13 +412,13 @@ class TaskSchedule:
         self.rebased.clear()
         self.balance = IntervalBalance(self.register.interval_count)
         self.register = self.register.stiffened(None)
-        self._go(STATE, 1)
+        self._set_next_task(STATE, 1)
 
     def _on_state(self, result: dict[str, Any], iteration: int) -> None:
-        former, found = self.binding, msgspec.convert(result["binding"], Binding)
-        changed = changes(former.active(), found.active())
+        previous, binding = self.binding, msgspec.convert(result["binding"], Binding)
+        changed = changed_intervals(previous.active(), binding.active())
         self._changed_at |= dict.fromkeys(changed, iteration)
-        self.bindings[iteration] = found
+        self.bindings[iteration] = binding
         self.hint = None
         self.registers[iteration], self.kept[iteration] = self.register, result["kept"]
         self._passes = int(result["passes"])
@@ -422,13 +427,13 @@ class TaskSchedule:
         ):
             self._moves.append(iteration)
         if "square" in result:
-            self.rule.judge(float(result["square"]))
+            self.rule.apply_safeguard(float(result["square"]))
         if "stiffer" in result:
             self._rebalance(result["stiffer"], result["softer"])
         if self.history and self.history[-1].iteration == iteration:
-            self._come_nearer(self.history[-1])
+            self._shrink_margin(self.history[-1])
         if iteration == 1:
-            self._go(ANSWER, 1)
+            self._set_next_task(ANSWER, 1)
             return
         if self.history[-1].iteration < iteration:
             # Only the prices changed, so the last public outputs still apply.
@@ -447,7 +452,7 @@ class TaskSchedule:
     def _on_challenge(self, result: dict[str, Any], iteration: int) -> None:
         if result["strange"]:
             reason = "its states or reports do not follow from its bid"
-            self._leave_out([[bus, reason] for bus in result["strange"]])
+            self._exclude([[bus, reason] for bus in result["strange"]])
         else:
             self._continue(iteration)
 
@@ -461,75 +466,76 @@ class TaskSchedule:
         self.mixtures[iteration] = self.rule.begin(iteration, is_measurable=is_measurable)
         if is_rebased and is_measurable:
             self.rebased.add(iteration)
-        self._go(ANSWER if is_answered else STATE, iteration)
+        self._set_next_task(ANSWER if is_answered else STATE, iteration)
 
-    def _take_products(self, result: dict[str, Any], iteration: int) -> None:
-        """Learn the residuals since the last answers, and decide how to mix."""
+    def _record_products(self, result: dict[str, Any], iteration: int) -> None:
+        """Record the residuals since the last answer task, and decide how to mix."""
         steps, rule = result["products"], self.rule
         for step, row in zip(rule.unmeasured, steps, strict=True):
             self._watch.note_step(step, row[-1])
         rule.learn(steps, result["hop_products"])
         square = steps[-1][-1]
-        if square >= 0.0:  # A state out of range can make it negative; that opens no exact prices.
+        # A state out of range can make the square negative, which must not lead to exact prices.
+        if square >= 0.0:
             self._residual = math.sqrt(square)
-        if rule.is_judged:
-            rule.judge(square)
+        if rule.is_safeguard_due:
+            rule.apply_safeguard(square)
         self.mixtures[iteration] = rule.mix(iteration)
 
     def _on_answer(self, result: dict[str, Any], iteration: int) -> None:
         if "products" in result:
-            self._take_products(result, iteration)
+            self._record_products(result, iteration)
         elif not self.members:
             self._residual = 0.0
         cost, gap = float(result["cost"]), float(result["gap"])
-        self.history.append(Seen(iteration, cost, gap, self._residual, self._passes))
+        self.history.append(IterationOutput(iteration, cost, gap, self._residual, self._passes))
         self._coin = result.get("coin")
-        self._claimed = (cost, gap)
+        self._reported = (cost, gap)
         if result.get("exceeded"):
-            self._bring_in(result["exceeded"])
-        if self._is_suspect(iteration, cost, gap):
-            self._go(RAY, iteration)
+            self._extend_working_set(result["exceeded"])
+        if self._may_be_infeasible(iteration, cost, gap):
+            self._set_next_task(RAY, iteration)
         elif result["fits"]:
-            self._go(SITE_GAP, iteration)
+            self._set_next_task(SITE_GAP, iteration)
         else:
             self._resume(iteration)
 
-    def _come_nearer(self, seen: Seen) -> None:
+    def _shrink_margin(self, latest: IterationOutput) -> None:
         """Shrink the safety margin if its cost accounts for the remaining gap.
 
         That is certain if the iterates no longer move. It is likely if the gap persists: if the
         margin can barely be met, prices keep rising for hundreds of iterations.
         """
-        is_apart = seen.residual < INNER_PU and seen.gap > self._allowed
-        is_dear = (
-            seen.iteration >= DEAR_FROM
+        is_stalled = latest.residual < INNER_PU and latest.gap > self._allowed_gap
+        is_slow = (
+            latest.iteration >= SLOW_GAP_FROM
             and self.register.inner == INNER_PU
-            and all(one.gap > self._allowed for one in self.history[-DEAR_FOR:])
+            and all(output.gap > self._allowed_gap for output in self.history[-SLOW_GAP_COUNT:])
         )
-        if (is_apart or is_dear) and self.register.inner > INNER_MIN_PU:
-            self.register = self.register.tightened(NEARER * self.register.inner)
+        if (is_stalled or is_slow) and self.register.inner > INNER_MIN_PU:
+            self.register = self.register.tightened(MARGIN_SHRINK * self.register.inner)
             self.rule = MixingRule(self.settings.memory, self.settings.mixing_interval)
 
     @property
-    def _allowed(self) -> float:
+    def _allowed_gap(self) -> float:
         """The allowed optimality gap of the reported plan, in price units."""
-        return self._tolerances.allowed(self._claimed[0])
+        return self._tolerances.allowed(self._reported[0])
 
     @property
     def _tolerances(self) -> Tolerances:
         return Tolerances(self.settings.gap_max, self.settings.excess_max, self.turnover_min)
 
-    def _bring_in(self, exceeded: list[list[int]]) -> None:
+    def _extend_working_set(self, exceeded: list[list[int]]) -> None:
         """Add newly found violated constraints to the working set of the next steps."""
         latest = max(self.bindings)
         active = self.bindings[latest].active()
-        for number, interval in exceeded:
-            active.rows[interval].setdefault(number, AT_LOW)
+        for row, interval in exceeded:
+            active.rows[interval].setdefault(row, AT_LOW)
         self.hint = Binding.of(active)
 
-    def _is_suspect(self, iteration: int, cost: float, gap: float) -> bool:
-        """Whether prices rise as if limits could not be met."""
-        due = [number for number in SUSPICION if number <= iteration]
+    def _may_be_infeasible(self, iteration: int, cost: float, gap: float) -> bool:
+        """Return whether prices are rising as they do when the limits cannot be met."""
+        due = [number for number in INFEASIBILITY_CHECKS if number <= iteration]
         is_far = self._tolerances.is_suspicious(cost, gap)
         if not is_far or len(due) <= self._suspected or not self.binding.active().binding():
             return False
@@ -539,19 +545,19 @@ class TaskSchedule:
     def _on_infeasibility(self, result: dict[str, Any], iteration: int) -> None:
         if result["unproved"]:
             reason = "it relieves the limits less than its bid lets it"
-            self._leave_out([[bus, reason] for bus in result["unproved"]])
+            self._exclude([[bus, reason] for bus in result["unproved"]])
         elif result["is_unmet"]:
             self.unmet = result["unmet"]
             self.status = INFEASIBLE
-            self._go(DONE, iteration)
+            self._set_next_task(DONE, iteration)
         else:
             self._resume(iteration)
 
     def _on_site_gap(self, result: dict[str, Any], iteration: int) -> None:
-        _, gap = self._claimed
+        _, gap = self._reported
         site_gap = float(result["site_gap"])
-        if gap + site_gap <= self._allowed:
-            self._go(CERTIFICATE, iteration)
+        if gap + site_gap <= self._allowed_gap:
+            self._set_next_task(CERTIFICATE, iteration)
         else:
             self._watch.note_site_gap(iteration)
             self._resume(iteration)
@@ -564,34 +570,34 @@ class TaskSchedule:
             self._continue(iteration)
         else:
             self.spot_check = check
-            self._go(CHALLENGE, iteration)
+            self._set_next_task(CHALLENGE, iteration)
 
     def _continue(self, iteration: int) -> None:
         """Ask for the next states, or give up: every site then takes its fallback [sealed 4.11]."""
         if self._is_last(iteration) or self._certificate_count >= CERTIFICATES_MAX:
             self.status = LIMIT
-            self._go(DONE, iteration)
+            self._set_next_task(DONE, iteration)
         elif iteration == 1:
             self._begin(2)
         else:
-            self._go(STATE, iteration)
+            self._set_next_task(STATE, iteration)
 
     def _on_certificate(self, result: dict[str, Any]) -> None:
         failed = [(bus, count) for bus, count in enumerate(result["failed"]) if count]
         if failed:
             reason = "its plan or its multipliers break what it committed to"
-            self._leave_out([[bus, reason] for bus, _ in failed])
+            self._exclude([[bus, reason] for bus, _ in failed])
             return
         if result["unlike"]:
             reason = "its plan is not what it claimed in the coordination"
-            self._leave_out([[bus, reason] for bus in result["unlike"]])
+            self._exclude([[bus, reason] for bus in result["unlike"]])
             return
         if not result["is_close"]:
             self._certificate_count += 1
             self._resume(self.task.iteration)
             return
         if "shown" in result["electrical"]:
-            self._narrow(result)
+            self._tighten_and_replan(result)
             return
         self.status, self.certificate = CONVERGED, result
-        self._go(DONE, self.task.iteration)
+        self._set_next_task(DONE, self.task.iteration)

@@ -66,7 +66,7 @@ class Incarnation:
 
 
 @dataclass(frozen=True)
-class Cast:
+class DayMachines:
     """The state machines of one day, and the thread pool that solves the sites' problems."""
 
     machines: dict[NodeId, Machine]
@@ -84,7 +84,7 @@ def cast_of(
     degree: int = 1,
     start: SplittingStates | None = None,
     incarnation: Incarnation | None = None,
-) -> Cast:
+) -> DayMachines:
     """Create all parties, one group with all sites, and the settlement agent.
 
     The keys are fresh unless ``incarnation`` provides them.
@@ -137,7 +137,7 @@ def cast_of(
         randomness=randomness,
         records=records.get(AGENT_NODE, ()),
     )
-    return Cast(machines, group, pool)
+    return DayMachines(machines, group, pool)
 
 
 @dataclass
@@ -180,7 +180,7 @@ def plan_sealed(
     incarnation: Incarnation | None = None,
     alone: Mapping[int, Floats] | None = None,
 ) -> Coordination:
-    """Plan a day under `sealed`, all parties and sites as machines in this process.
+    """Plan a day under `sealed`, with all parties and sites as state machines in this process.
 
     Parameters
     ----------
@@ -212,7 +212,7 @@ def plan_sealed(
         The parties ended without a result; names the culprit where one is known.
     """
     public = PublicDay.of(day, limits, settings)
-    cast = cast_of(
+    participants = cast_of(
         public,
         dict(enumerate(day.sites)),
         alone or plans_alone(day),
@@ -222,26 +222,28 @@ def plan_sealed(
         start=Start.fitted(start, day),
         incarnation=incarnation,
     )
-    shown = IterationWatch(cast.group.schedule, public.register.unit, progress)
-    with cast.pool:
+    watch = IterationWatch(participants.group.schedule, public.register.unit, progress)
+    with participants.pool:
         try:
-            driven = step_in_memory(
-                cast.machines, shown, keep=incarnation.keep if incarnation else None
+            run = step_in_memory(
+                participants.machines, watch, keep=incarnation.keep if incarnation else None
             )
         except Interrupted:
-            return blank(day, RunStatus.ABORTED, shown.history)
-    found = coordination_of(day, driven, SITES, public.register.unit, limits)
-    if found.status is RunStatus.CONVERGED and cast.group.schedule.task.kind == DONE:
-        found = replace(found, warm=Start.of(day, cast.group.stand()))
-    if not is_recorded or found.status is not RunStatus.CONVERGED:
-        return found
-    party = next(one for one in cast.machines.values() if isinstance(one, TaskRunner))
-    return on_ledger(day, found, party.bid_digests(), cast.group.salts(), randomness)
+            return blank(day, RunStatus.ABORTED, watch.history)
+    coordination = coordination_of(day, run, SITES, public.register.unit, limits)
+    if coordination.status is RunStatus.CONVERGED and participants.group.schedule.task.kind == DONE:
+        coordination = replace(coordination, warm=Start.of(day, participants.group.stand()))
+    if not is_recorded or coordination.status is not RunStatus.CONVERGED:
+        return coordination
+    party = next(
+        machine for machine in participants.machines.values() if isinstance(machine, TaskRunner)
+    )
+    return on_ledger(day, coordination, party.bid_digests(), participants.group.salts(), randomness)
 
 
 def on_ledger(
     day: Day,
-    found: Coordination,
+    coordination: Coordination,
     digests: Mapping[int, bytes],
     salts: Mapping[int, bytes],
     randomness: Randomness,
@@ -250,28 +252,32 @@ def on_ledger(
 
     By bus, ``digests`` identify the committed bids and ``salts`` belong to the payment commitments.
     """
-    from veilgrid.sealed.ledger.record import recorded
+    from veilgrid.sealed.ledger.record import record_day
 
     names = [str(site.name) for site in day.sites]
     bids = {names[bus]: digest for bus, digest in digests.items()}
-    left_out = [names[int(bus)] for bus in found.opened["excluded"] if names[int(bus)] in bids]
-    own_salts = {names[bus]: salt for bus, salt in salts.items()}
-    record = recorded(day.name, bids, own_salts, left_out, found.opened, randomness)
-    return replace(found, record=record)
+    excluded = [
+        names[int(bus)] for bus in coordination.opened["excluded"] if names[int(bus)] in bids
+    ]
+    site_salts = {names[bus]: salt for bus, salt in salts.items()}
+    record = record_day(day.name, bids, site_salts, excluded, coordination.opened, randomness)
+    return replace(coordination, record=record)
 
 
-def _narrowed(
+def _with_rejected_plans(
     day: Day, outcome: Coordination, limits: Limits, refused: list[dict[str, Any]]
 ) -> Coordination:
     """Add the plans that the AC power flow rejected, and the limits of the last one."""
-    own, plans = PublicDay.of(day, limits).register.voltage_limits, []
-    for one in refused:
-        places = {
-            name: tuple((int(bus), int(t), missed) for bus, t, missed in one["shown"][name])
+    voltage_limits, plans = PublicDay.of(day, limits).register.voltage_limits, []
+    for plan in refused:
+        violations = {
+            name: tuple(
+                (int(bus), int(t), difference) for bus, t, difference in plan["shown"][name]
+            )
             for name in ("low", "high", "over")
         }
-        plans.append(RefusedPlan(float(one["cost"]), int(one["iterations"]), limits, places))
-        limits = narrowed(limits, own, day.interval_count, one["shown"])
+        plans.append(RefusedPlan(float(plan["cost"]), int(plan["iterations"]), limits, violations))
+        limits = narrowed(limits, voltage_limits, day.interval_count, plan["shown"])
     return replace(outcome, refused=tuple(plans), limits=limits)
 
 
@@ -281,18 +287,20 @@ class IterationWatch:
     def __init__(self, schedule: TaskSchedule, unit: float, progress: ProgressSink | None) -> None:
         self._schedule, self._unit, self._progress = schedule, unit, progress
         self.history: list[Progress] = []
-        self._shown = 0
+        self._reported_count = 0
 
     def __call__(self) -> None:
         """Report the iterations since the last call."""
-        seen = self._schedule.history
-        if len(seen) < self._shown:
-            self._shown = 0  # ADMM has restarted.
-        while self._shown < len(seen):
-            one = seen[self._shown]
-            self._shown += 1
-            gap = one.gap * self._unit
-            self.history.append(Progress(one.iteration, one.residual, gap, one.cost * self._unit))
+        outputs = self._schedule.history
+        if len(outputs) < self._reported_count:
+            self._reported_count = 0  # ADMM has restarted.
+        while self._reported_count < len(outputs):
+            output = outputs[self._reported_count]
+            self._reported_count += 1
+            gap = output.gap * self._unit
+            self.history.append(
+                Progress(output.iteration, output.residual, gap, output.cost * self._unit)
+            )
             if self._progress is not None:
                 self._progress(self.history[-1])
 
@@ -306,29 +314,31 @@ def blank(day: Day, status: RunStatus, history: Sequence[Progress]) -> Coordinat
 
 
 def coordination_of(
-    day: Day, driven: Driven, group: NodeId, unit: float, limits: Limits | None = None
+    day: Day, run: Driven, group: NodeId, unit: float, limits: Limits | None = None
 ) -> Coordination:
     """Assemble the result of a run from each site's private outputs.
 
     ``limits`` are the day's initial limits; ``None`` means those of its network.
     """
-    outcomes = driven.outcomes.get(group, [])
+    outcomes = run.outcomes.get(group, [])
     # Prefer the sites' outcome: they name only those whom a quorum of parties accuses.
-    all_ends = [outcomes, *driven.outcomes.values()]
-    stopped = [one for each in all_ends for one in each if isinstance(one, Stopped)]
+    all_outcomes = [outcomes, *run.outcomes.values()]
+    stopped = [
+        ending for endings in all_outcomes for ending in endings if isinstance(ending, Stopped)
+    ]
     if stopped or not outcomes or not isinstance(outcomes[0], SiteOutcome):
         reason = stopped[0].reason if stopped else "the sites got no result"
         culprits = stopped[0].culprits if stopped else []
         raise RunAborted(reason, ", ".join(culprits) or None)
-    found = outcomes[0]
-    public = found.public
+    site_outcome = outcomes[0]
+    public = site_outcome.public
     price_p = np.zeros((len(day.sites), day.interval_count))
     price_q = np.zeros_like(price_p)
-    for bus in found.price_p:
-        price_p[bus] = doubles_in(found.price_p[bus])
-        price_q[bus] = doubles_in(found.price_q[bus])
+    for bus in site_outcome.price_p:
+        price_p[bus] = doubles_in(site_outcome.price_p[bus])
+        price_q[bus] = doubles_in(site_outcome.price_q[bus])
     setpoints = list(day.uncontrolled)
-    for bus, x in found.setpoints.items():
+    for bus, x in site_outcome.setpoints.items():
         setpoints[bus] = doubles_in(x)
     status = RunStatus(public["status"])
     certificate = public["certificate"]
@@ -345,13 +355,15 @@ def coordination_of(
             Progress(int(i), float(residual), float(gap) * unit, float(cost) * unit)
             for i, cost, gap, residual, _ in public["history"]
         ),
-        message_count=driven.message_count,
-        byte_count=driven.byte_count,
+        message_count=run.message_count,
+        byte_count=run.byte_count,
         opened=opened,
-        payments=dict(found.payments) if certificate else None,
+        payments=dict(site_outcome.payments) if certificate else None,
     )
     if public["refused"]:
-        outcome = _narrowed(day, outcome, limits or Limits.of(day.network), public["refused"])
+        outcome = _with_rejected_plans(
+            day, outcome, limits or Limits.of(day.network), public["refused"]
+        )
     if status is RunStatus.INFEASIBLE:
         worst = [(int(row), int(t), float(excess)) for row, t, excess in public["unmet"]]
         return replace(outcome, setpoints=[], violations=tuple(worst))

@@ -23,14 +23,16 @@ def check_size(day: Day | Scenario) -> None:
 
 def shortcomings(day: Day) -> list[str]:
     """Return the reasons why this day's plan may cost more than under other schemes."""
-    found = []
+    reasons = []
     if len(Limits.of(day.network).rated):
-        found.append(f"sealed uses ratings to between {100 * INNER_RADIUS:.1f} and 100 %")
+        reasons.append(f"sealed uses ratings to between {100 * INNER_RADIUS:.1f} and 100 %")
     if any(must_choose_before_bidding(site, day.sell) for site in day.sites):
-        found.append(
+        reasons.append(
             "under sealed each site chooses alone when devices are off and which way batteries "
             "go; the certificate bounds what that costs"
         )
     if day.has_phases:
-        found.append("sealed keeps the fuse of each phase, but plans with the balanced power flow")
-    return found
+        reasons.append(
+            "sealed keeps the fuse of each phase, but plans with the balanced power flow"
+        )
+    return reasons

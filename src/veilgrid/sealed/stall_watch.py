@@ -11,10 +11,10 @@ FIRST_PROVABLE: Final = 3
 """The second iteration may begin from a warm start, which the parties do not know."""
 
 REVIEW_INTERVAL: Final = 12
-"""Iterations from one review of the progress to the next."""
+"""The number of iterations between two reviews of the progress."""
 
 PROGRESS_MIN: Final = 8.0
-"""Factor by which the residual must fall between two reviews to spare the sites a proof."""
+"""Factor by which the residual must fall between two reviews to avoid a spot check."""
 
 SLOW_FROM_MAX: Final = 60
 """Slow progress counts from as many iterations as the day has intervals, at the latest from here.
@@ -22,11 +22,11 @@ SLOW_FROM_MAX: Final = 60
 Honest days with many intervals have long plateaus, and their proofs are expensive.
 """
 
-SETTLED: Final = 2.0**-15
+SETTLED_RESIDUAL: Final = 2.0**-15
 """A residual so small that the day should have ended; growth below it is rounding."""
 
-DRAWN_COUNT: Final = 3
-"""Consecutive iterations, ending with answers, that a review draws: one cycle of mixing."""
+SAMPLED_COUNT: Final = 3
+"""Consecutive iterations, ending with an answer task, that a review samples: one mixing cycle."""
 
 JUMP_COUNT_MAX: Final = 5
 """Iterations that are proved at most after a jump of the residual."""
@@ -37,12 +37,12 @@ RESCALING: Final = 4.0
 
 @dataclass(frozen=True, slots=True)
 class SpotCheck:
-    """The proofs that every site owes.
+    """The proofs that every site must provide in a spot check.
 
     Attributes
     ----------
     iterations
-        In each, the site proves its point, its image and what it reported.
+        In each of them, the site proves its starting point, its ADMM update and its reports.
     site_gap_at
         One of these iterations, whose reported site gap is proved as well.
     """
@@ -72,9 +72,9 @@ class StallWatch:
         self._site_gap_at: int | None = None
 
     def note_step(self, iteration: int, square: float) -> None:
-        """Take the squared length of a step; only numbers out of range make it negative."""
+        """Record the squared length of a step; only numbers out of range make it negative."""
         residual = math.sqrt(square) if square >= 0.0 else math.inf
-        is_jump = square < 0.0 or residual > max(GROWTH_MAX * self._residual, SETTLED)
+        is_jump = square < 0.0 or residual > max(GROWTH_MAX * self._residual, SETTLED_RESIDUAL)
         if is_jump and not self._jump:
             first = max(self._iteration, iteration + 1 - JUMP_COUNT_MAX, FIRST_PROVABLE)
             self._jump = tuple(range(first, iteration + 1))
@@ -113,12 +113,16 @@ class StallWatch:
         chosen, self._jump, site_gap_at = set(self._jump), (), None
         if coin is not None:
             is_slow = PROGRESS_MIN * self._residual > self._reviewed_residual
-            if (is_slow and iteration >= self._slow_from) or is_last or self._residual < SETTLED:
+            if (
+                (is_slow and iteration >= self._slow_from)
+                or is_last
+                or self._residual < SETTLED_RESIDUAL
+            ):
                 first = max(iteration - REVIEW_INTERVAL + 1, FIRST_PROVABLE)
                 ends = [number for number in answered if number >= first]
                 if ends:
                     end = ends[coin % len(ends)]
-                    chosen |= set(range(max(end + 1 - DRAWN_COUNT, FIRST_PROVABLE), end + 1))
+                    chosen |= set(range(max(end + 1 - SAMPLED_COUNT, FIRST_PROVABLE), end + 1))
                 if self._site_gap_at is not None and self._site_gap_at >= first:
                     site_gap_at = self._site_gap_at
                     chosen.add(site_gap_at)

@@ -67,8 +67,8 @@ class Field:
         numbers = list(values)
         if self.words == 1:
             return np.array(numbers, np.uint64)
-        octets = bytearray().join([n.to_bytes(16, "little") for n in numbers])
-        return words_of(octets).reshape(-1, 2)
+        data = bytearray().join([n.to_bytes(16, "little") for n in numbers])
+        return words_of(data).reshape(-1, 2)
 
     def numbers(self, vector: Words) -> list[int]:
         """Return the canonical numbers in ``vector``."""
@@ -148,17 +148,17 @@ def octal_basis() -> tuple[int, int, int]:
 def octal_image(value: int) -> int:
     """Return the image in the large field of an element 0..7 of GF(8)."""
     image = 0
-    for place, basis in enumerate(octal_basis()):
-        image ^= basis if value >> place & 1 else 0
+    for bit, basis in enumerate(octal_basis()):
+        image ^= basis if value >> bit & 1 else 0
     return image
 
 
 def octal_times(a: int, b: int) -> int:
     """Multiply two elements 0..7 of GF(8)."""
     product = (b if a & 1 else 0) ^ (b << 1 if a & 2 else 0) ^ (b << 2 if a & 4 else 0)
-    for place in (4, 3):
-        if product >> place & 1:
-            product ^= 0b1011 << (place - 3)
+    for bit in (4, 3):
+        if product >> bit & 1:
+            product ^= 0b1011 << (bit - 3)
     return product
 
 
@@ -177,7 +177,8 @@ def encode(values: Iterable[int]) -> Words:
         A number is too large; none is ever wrapped.
     """
     numbers = list(values)
-    if len(numbers) == 1:  # Most are factors; arrays would take ten times as long.
+    # Single numbers are common as factors, and arrays would take ten times as long.
+    if len(numbers) == 1:
         return _encode_wide([int(numbers[0])])
     try:
         small = np.array(numbers, np.int64)
@@ -206,8 +207,8 @@ def encode_words(values: npt.NDArray[np.int64]) -> Words:
 
 def decode(vector: Words) -> list[int]:
     """Return the signed integers that elements of the prime field stand for."""
-    whole = prime.normalise(vector)
-    low, high = whole[:, 0], whole[:, 1]
+    canonical = prime.normalise(vector)
+    low, high = canonical[:, 0], canonical[:, 1]
     is_negative = high == _NEGATIVE_HIGH
     is_small = (is_negative | (high == 0)) & (np.where(is_negative, ~low, low) < _SMALL)
     if is_small.all():
@@ -218,16 +219,16 @@ def decode(vector: Words) -> list[int]:
 
 def approximate(vector: Words) -> npt.NDArray[np.float64]:
     """Return the signed integers that elements stand for, in floating point."""
-    whole = prime.normalise(vector)
-    is_negative = whole[:, 1] > _NEGATIVE_HIGH // 2
-    low, high = np.where(is_negative, ~whole.T & _BITS, whole.T)
+    canonical = prime.normalise(vector)
+    is_negative = canonical[:, 1] > _NEGATIVE_HIGH // 2
+    low, high = np.where(is_negative, ~canonical.T & _BITS, canonical.T)
     size = high * 2.0**64 + low
     return np.asarray(np.where(is_negative, -size, size))
 
 
-def words_of(octets: bytes | bytearray | memoryview) -> Words:
+def words_of(data: bytes | bytearray | memoryview) -> Words:
     """Return bytes as little-endian words, dropping an incomplete last word."""
-    words = np.frombuffer(octets, _LITTLE, len(octets) // 8)
+    words = np.frombuffer(data, _LITTLE, len(data) // 8)
     return words if _LITTLE.isnative else words.astype(np.uint64)
 
 

@@ -27,8 +27,8 @@ def lagrange(field: Field, points: Sequence[int], at: int) -> list[int]:
     for other in points:
         below.append(field.times(below[-1], field.minus(at, other)))
     above = 1
-    for j, bottom in reversed(list(enumerate(_bottoms(field, tuple(points))))):
-        factors.append(field.times(field.times(below[j], above), bottom))
+    for j, weight in reversed(list(enumerate(_barycentric_weights(field, tuple(points))))):
+        factors.append(field.times(field.times(below[j], above), weight))
         above = field.times(above, field.minus(at, points[j]))
     return factors[::-1]
 
@@ -39,37 +39,38 @@ def constants(field: Field, numbers: tuple[int, ...]) -> Words:
     return field.vector(numbers)
 
 
-def in_a_row(field: Field, count: int, at: int) -> Words:
+def lagrange_consecutive(field: Field, count: int, at: int) -> Words:
     """Return the coefficients of :func:`lagrange` for the points 0 to ``count - 1``."""
     if field is PRIME_FIELD:
-        return np.asarray(prime.weighed(_inverted(field, count), field.vector([at])))
-    return np.asarray(binary.weighed(_inverted(field, count), np.uint64(at)))
+        return np.asarray(prime.weighed(_consecutive_weights(field, count), field.vector([at])))
+    return np.asarray(binary.weighed(_consecutive_weights(field, count), np.uint64(at)))
 
 
 @cache
-def _inverted(field: Field, count: int) -> Words:
+def _consecutive_weights(field: Field, count: int) -> Words:
     """Return the barycentric weights of the points 0 to ``count - 1``."""
     if field is not PRIME_FIELD:
         return np.asarray(binary.distances(count))
-    # Point j has 1 / (j! (count - 1 - j)!) with changing signs; one inverse serves all.
-    last, whole = count - 1, field.inverse(factorial(count - 1))
-    return field.vector((-1) ** (last - j) * comb(last, j) * whole % PRIME for j in range(count))
+    # The weight of point j is 1 / (j! (count - 1 - j)!) with alternating signs, so one inverse
+    # suffices.
+    last, scale = count - 1, field.inverse(factorial(count - 1))
+    return field.vector((-1) ** (last - j) * comb(last, j) * scale % PRIME for j in range(count))
 
 
 @cache
-def _bottoms(field: Field, points: tuple[int, ...]) -> tuple[int, ...]:
+def _barycentric_weights(field: Field, points: tuple[int, ...]) -> tuple[int, ...]:
     """Return the barycentric weights of ``points``."""
-    out = []
-    for own in points:
-        bottom = 1
+    inverses = []
+    for point in points:
+        denominator = 1
         for other in points:
-            if other != own:
-                bottom = field.times(bottom, field.minus(own, other))
-        out.append(field.inverse(bottom))
-    return tuple(out)
+            if other != point:
+                denominator = field.times(denominator, field.minus(point, other))
+        inverses.append(field.inverse(denominator))
+    return tuple(inverses)
 
 
-def place(field: Field, party: int) -> int:
+def evaluation_point(field: Field, party: int) -> int:
     """Return a party's evaluation point: its number, taken in GF(8) for the binary field."""
     return party if field is PRIME_FIELD else octal_image(party)
 
@@ -77,7 +78,7 @@ def place(field: Field, party: int) -> int:
 @cache
 def weights(field: Field, n: int) -> tuple[int, ...]:
     """Return the coefficients that reconstruct the secret from all ``n`` shares."""
-    return tuple(lagrange(field, [place(field, i) for i in range(1, n + 1)], 0))
+    return tuple(lagrange(field, [evaluation_point(field, i) for i in range(1, n + 1)], 0))
 
 
 @cache
@@ -99,12 +100,13 @@ def _spike(
 def spike(field: Field, n: int, members: tuple[int, ...], party: int) -> int:
     """Return the value at ``party`` of the polynomial that is one at 0, zero outside ``members``.
 
-    Its degree is the number of parties outside ``members``.
+    Its degree is the number of parties outside ``members``. PRSS multiplies a value that these
+    members know by this *spike* polynomial to obtain a Shamir sharing of it.
     """
-    outside = [place(field, i) for i in range(1, n + 1) if i not in members]
+    outside = [evaluation_point(field, i) for i in range(1, n + 1) if i not in members]
     return _spike(
         outside,
-        place(field, party),
+        evaluation_point(field, party),
         field.times,
         lambda top, bottom: field.times(top, field.inverse(bottom)),
         field.minus,
@@ -114,8 +116,8 @@ def spike(field: Field, n: int, members: tuple[int, ...], party: int) -> int:
 @cache
 def spikes(field: Field, n: int, degree: int, party: int) -> Words:
     """Return :func:`spike` for each set that a party is in, as a vector."""
-    own = [members for members in key_sets(n, degree) if party in members]
-    return field.vector(spike(field, n, members, party) for members in own)
+    party_sets = [members for members in key_sets(n, degree) if party in members]
+    return field.vector(spike(field, n, members, party) for members in party_sets)
 
 
 @cache
@@ -135,11 +137,11 @@ def octal_spike(n: int, members: tuple[int, ...], party: int) -> int:
 def octal_weights(n: int) -> tuple[int, ...]:
     """Return the same as :func:`weights` in GF(8)."""
     factors = []
-    for own in range(1, n + 1):
+    for party in range(1, n + 1):
         value = 1
         for other in range(1, n + 1):
-            if other != own:
-                value = octal_times(value, octal_times(other, octal_inverse(other ^ own)))
+            if other != party:
+                value = octal_times(value, octal_times(other, octal_inverse(other ^ party)))
         factors.append(value)
     return tuple(factors)
 
@@ -151,30 +153,32 @@ def octal_parity(n: int, degree: int) -> tuple[tuple[int, ...], ...]:
     The first row gives the secret from the first ``degree + 1`` shares.
     """
     first = list(range(1, degree + 2))
-    out = []
+    rows = []
     for at in [0, *range(degree + 2, n + 1)]:
         row = [0] * n
-        for own in first:
+        for party in first:
             value = 1
             for other in first:
-                if other != own:
-                    value = octal_times(value, octal_times(other ^ at, octal_inverse(other ^ own)))
-            row[own - 1] = value
+                if other != party:
+                    value = octal_times(
+                        value, octal_times(other ^ at, octal_inverse(other ^ party))
+                    )
+            row[party - 1] = value
         if at:
             row[at - 1] = 1
-        out.append(tuple(row))
-    return tuple(out)
+        rows.append(tuple(row))
+    return tuple(rows)
 
 
 @cache
 def parity(field: Field, n: int, degree: int) -> tuple[tuple[int, ...], ...]:
     """Return the opening row and the rows that vanish on every sharing of that degree."""
     invariant(0 <= degree < n, "a sharing needs more parties than its degree")
-    points = [place(field, i) for i in range(1, n + 1)]
+    points = [evaluation_point(field, i) for i in range(1, n + 1)]
     first = points[: degree + 1]
-    out = [tuple(lagrange(field, first, 0)) + (0,) * (n - degree - 1)]
+    rows = [tuple(lagrange(field, first, 0)) + (0,) * (n - degree - 1)]
     for j in range(degree + 1, n):
         row = lagrange(field, first, points[j]) + [0] * (n - degree - 1)
         row[j] = field.minus(0, 1)
-        out.append(tuple(row))
-    return tuple(out)
+        rows.append(tuple(row))
+    return tuple(rows)

@@ -47,9 +47,9 @@ def times(typing_context: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # no
 def add_product(typing_context: Any, total: Any, a0: Any, a1: Any, b0: Any, b1: Any) -> Any:  # noqa: ARG001
     """Add the product of any two numbers of two words to a sum of products."""
 
-    def generate(context: Any, builder: Any, _: Any, given: Any) -> Any:
-        before = _joined(builder, unpack_tuple(builder, given[0]), 320)
-        after = builder.add(before, builder.zext(_product(builder, given[1:]), before.type))
+    def generate(context: Any, builder: Any, _: Any, arguments: Any) -> Any:
+        before = _joined(builder, unpack_tuple(builder, arguments[0]), 320)
+        after = builder.add(before, builder.zext(_product(builder, arguments[1:]), before.type))
         return context.make_tuple(builder, _PRODUCTS, _words(builder, after))
 
     return _PRODUCTS(_PRODUCTS, *_OPERANDS), generate
@@ -59,9 +59,11 @@ def add_product(typing_context: Any, total: Any, a0: Any, a1: Any, b0: Any, b1: 
 def reduced(typing_context: Any, total: Any) -> Any:  # noqa: ARG001
     """Return a sum of products as an element."""
 
-    def generate(context: Any, builder: Any, _: Any, given: Any) -> Any:
-        whole = _joined(builder, unpack_tuple(builder, given[0]), 320)
-        return context.make_tuple(builder, _ELEMENT, _words(builder, _folded(builder, whole, 3)))
+    def generate(context: Any, builder: Any, _: Any, arguments: Any) -> Any:
+        total_bits = _joined(builder, unpack_tuple(builder, arguments[0]), 320)
+        return context.make_tuple(
+            builder, _ELEMENT, _words(builder, _folded(builder, total_bits, 3))
+        )
 
     return _ELEMENT(_PRODUCTS), generate
 
@@ -69,23 +71,23 @@ def reduced(typing_context: Any, total: Any) -> Any:  # noqa: ARG001
 def _joined(builder: Any, words: Sequence[Any], bits: int) -> Any:
     wide = ir.IntType(bits)
     number = wide(0)
-    for place, word in enumerate(words):
-        number = builder.or_(number, builder.shl(builder.zext(word, wide), wide(64 * place)))
+    for position, word in enumerate(words):
+        number = builder.or_(number, builder.shl(builder.zext(word, wide), wide(64 * position)))
     return number
 
 
 def _words(builder: Any, number: Any) -> list[Any]:
     shifted = (builder.lshr(number, number.type(at)) for at in range(0, number.type.width, 64))
-    return [builder.trunc(one, ir.IntType(64)) for one in shifted]
+    return [builder.trunc(part, ir.IntType(64)) for part in shifted]
 
 
 def _product(builder: Any, words: Sequence[Any]) -> Any:
     return builder.mul(_joined(builder, words[:2], 256), _joined(builder, words[2:], 256))
 
 
-def _digit(builder: Any, number: Any, place: int) -> Any:
-    """Return a digit to the base 2**127, which is one in the field."""
-    shifted = builder.trunc(builder.lshr(number, number.type(_BITS * place)), ir.IntType(128))
+def _digit(builder: Any, number: Any, position: int) -> Any:
+    """Return one digit of a number in base 2**127, a base that equals one in the field."""
+    shifted = builder.trunc(builder.lshr(number, number.type(_BITS * position)), ir.IntType(128))
     return builder.and_(shifted, shifted.type(2**_BITS - 1))
 
 
@@ -96,6 +98,6 @@ def _added(builder: Any, a: Any, b: Any) -> Any:
 
 def _folded(builder: Any, number: Any, digit_count: int) -> Any:
     total = _digit(builder, number, 0)
-    for place in range(1, digit_count):
-        total = _added(builder, total, _digit(builder, number, place))
+    for position in range(1, digit_count):
+        total = _added(builder, total, _digit(builder, number, position))
     return total

@@ -1,1 +1,1 @@
-"""How clients submit secret shares and receive private outputs."""
+"""Secret-shared inputs from clients, and private outputs to them."""

@@ -60,25 +60,25 @@ class Rows:
         return row is not None and bool(self.is_present[row])
 
     def __setitem__(self, name: str, received: CheckedSubmission) -> None:
-        row, said = self.place[name], received.submission
-        self.sessions[row] = said.session
+        row, submission = self.place[name], received.submission
+        self.sessions[row] = submission.session
         self.known[row] = self.found[row] = UNCHECKED
-        self.corrections[row] = words_of(said.correction).reshape(-1, 2)
+        self.corrections[row] = words_of(submission.correction).reshape(-1, 2)
         self._digests[row] = np.frombuffer(received.digest, np.uint8)
-        self._commitments[row] = np.frombuffer(b"".join(said.commitments), np.uint8).reshape(
+        self._commitments[row] = np.frombuffer(b"".join(submission.commitments), np.uint8).reshape(
             -1, _DIGEST
         )
-        boxes = np.frombuffer(b"".join(said.boxes), np.uint8)
+        boxes = np.frombuffer(b"".join(submission.boxes), np.uint8)
         self._boxes[row] = boxes.reshape(self._boxes.shape[1:])
-        self._signatures[row] = np.frombuffer(said.signature, np.uint8)
+        self._signatures[row] = np.frombuffer(submission.signature, np.uint8)
         seeds = [received.seeds.get(members) for members in self._own]
         self._has_seed[row] = [seed is not None for seed in seeds]
-        octets = b"".join(seed or bytes(_SEED) for seed in seeds)
-        self._seeds[row] = np.frombuffer(octets, np.uint8).reshape(-1, _SEED)
+        data = b"".join(seed or bytes(_SEED) for seed in seeds)
+        self._seeds[row] = np.frombuffer(data, np.uint8).reshape(-1, _SEED)
         self.is_present[row] = True
         if all(seeds):
-            own = self._share(row, received.seeds)
-            self.shares[row], self.pads[row] = own[:-1], own[-1]
+            share = self._share(row, received.seeds)
+            self.shares[row], self.pads[row] = share[:-1], share[-1]
 
     def _share(self, row: int, seeds: Mapping[Members, bytes]) -> Words:
         """Return this party's share of an input: its expanded seeds plus the correction.
@@ -86,37 +86,39 @@ class Rows:
         One extra element, which has no correction, is the client's pad [mpc 7.9].
         """
         mailbox, correction = self._mailbox, PRIME_FIELD.from_words(with_pad(self.corrections[row]))
-        words = np.array([client_words(seeds[one], one, correction.size) for one in self._own])
+        words = np.array(
+            [client_words(seeds[members], members, correction.size) for members in self._own]
+        )
         factors = spikes(PRIME_FIELD, mailbox.n, mailbox.degree, mailbox.party)
         return PRIME_FIELD.add(correction, PRIME_FIELD.combine(factors, PRIME_FIELD.blocks(words)))
 
     def __getitem__(self, name: str) -> CheckedSubmission:
         row, mailbox = self.place[name], self._mailbox
-        said = Submission(
+        submission = Submission(
             self.sessions[row],
             name,
             mailbox.label(name),
             self.corrections[row].tobytes(),
-            [one.tobytes() for one in self._commitments[row]],
-            [one.tobytes() for one in self._boxes[row]],
+            [commitment.tobytes() for commitment in self._commitments[row]],
+            [box.tobytes() for box in self._boxes[row]],
             self._signatures[row].tobytes(),
         )
-        return CheckedSubmission(said, self._digests[row].tobytes(), self.seeds(row))
+        return CheckedSubmission(submission, self._digests[row].tobytes(), self.seeds(row))
 
     def seeds(self, row: int) -> dict[Members, bytes]:
         """Return this party's seeds that match their commitments."""
         return {
-            members: self._seeds[row, place].tobytes()
-            for place, members in enumerate(self._own)
-            if self._has_seed[row, place]
+            members: self._seeds[row, index].tobytes()
+            for index, members in enumerate(self._own)
+            if self._has_seed[row, index]
         }
 
     def get(self, name: str) -> CheckedSubmission | None:
-        """Return what a client sent, or None."""
+        """Return a client's submission, or None."""
         return self[name] if self.__contains__(name) else None
 
     def pop(self, name: str, default: None = None) -> None:  # noqa: ARG002 - as of a dict
-        """Forget what a client sent."""
+        """Remove a client's submission."""
         row = self.place[name]
         self.is_present[row] = False
         self.corrections[row] = self.shares[row] = self.pads[row] = 0
@@ -124,11 +126,11 @@ class Rows:
 
     def take_over(self, other: "Rows", chosen: npt.NDArray[np.bool_]) -> None:
         """Copy some rows of another mailbox of the same party, clients and layout."""
-        for name, own in vars(self).items():
-            if isinstance(own, np.ndarray):
-                kept = own[~chosen]  # Few rows if most readings are held.
-                own[:] = getattr(other, name)
-                own[~chosen] = kept
+        for name, array in vars(self).items():
+            if isinstance(array, np.ndarray):
+                unchanged = array[~chosen]  # Few rows if most readings are held.
+                array[:] = getattr(other, name)
+                array[~chosen] = unchanged
         self.known[chosen] = other.found[chosen]
 
     def mark(self) -> None:
@@ -140,9 +142,9 @@ class Rows:
         """Return each client's submission digest and which of this party's seeds are invalid."""
         digests = np.ascontiguousarray(self._digests).view("<u8")
         bad = np.zeros(len(self.place), np.uint64)
-        for place, members in enumerate(self._own):
+        for index, members in enumerate(self._own):
             bit = np.uint64(1 << self._sets.index(members))
-            bad |= np.where(self._has_seed[:, place] | ~self.is_present, np.uint64(0), bit)
+            bad |= np.where(self._has_seed[:, index] | ~self.is_present, np.uint64(0), bit)
         return np.concatenate([digests, bad[:, np.newaxis]], axis=1).reshape(-1)
 
 

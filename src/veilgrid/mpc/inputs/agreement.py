@@ -15,7 +15,7 @@ from veilgrid.mpc.messages import Submission
 from veilgrid.mpc.prss import Members
 from veilgrid.mpc.rounds import EMPTY, Incoming, Round, Steps
 
-_ENTRY: Final = 5  # four words of digest, one of complaints
+_ENTRY: Final = 5  # An entry has four words of digest and one of complaints.
 
 
 def agree_on_submissions(
@@ -29,47 +29,47 @@ def agree_on_submissions(
     if _is_unanimous(entries):
         digests = _table(entries)[0][:, :4]
         return {name: digest.tobytes() for name, digest in zip(names, digests, strict=True)}
-    chosen = _chosen(mpc, entries, names, flags)
-    if _lacking(mpc, entries, names, chosen):
-        yield from _forward(mpc, mailbox, entries, names, chosen)
+    agreed = _agreed_digests(mpc, entries, names, flags)
+    if _missing_submissions(mpc, entries, names, agreed):
+        yield from _forward(mpc, mailbox, entries, names, agreed)
         entries = yield Round(_roster(mailbox, names), label="roster again")
-    yield from _seeds(mpc, mailbox, entries, names, chosen, flags)
-    if len(chosen) < len(names):
+    yield from _repair_seeds(mpc, mailbox, entries, names, agreed, flags)
+    if len(agreed) < len(names):
         # A program may end here. Parties that were sent different rosters must not end differently.
         yield from mpc.agree()
-    return chosen
+    return agreed
 
 
 def _roster(mailbox: Mailbox, names: Sequence[str]) -> Words:
     """Return each client's submission digest and which of this party's seeds are invalid."""
     sets = enumerate(key_sets(mailbox.n, mailbox.degree))
-    own = [(1 << place, members) for place, members in sets if mailbox.party in members]
-    out = bytearray()
+    party_sets = [(1 << index, members) for index, members in sets if mailbox.party in members]
+    roster = bytearray()
     for received in map(mailbox.received.get, names):
         if received is None:
-            out += bytes(8 * _ENTRY)
+            roster += bytes(8 * _ENTRY)
             continue
-        bad = sum(bit for bit, members in own if members not in received.seeds)
-        out += received.digest + bad.to_bytes(8, "little")
-    return words_of(out)
+        bad = sum(bit for bit, members in party_sets if members not in received.seeds)
+        roster += received.digest + bad.to_bytes(8, "little")
+    return words_of(roster)
 
 
 def _is_unanimous(entries: Sequence[Incoming]) -> bool:
     """Return whether all parties hold the same submission of every client, and can read it."""
     first, *others = _table(entries)
-    is_whole = bool(first[:, :4].any(axis=1).all()) and not first[:, 4].any()
-    return is_whole and all(np.array_equal(first, other) for other in others)
+    is_complete = bool(first[:, :4].any(axis=1).all()) and not first[:, 4].any()
+    return is_complete and all(np.array_equal(first, other) for other in others)
 
 
 def _table(entries: Sequence[Incoming]) -> list[Words]:
-    return [one.shared.reshape(-1, _ENTRY) for one in entries]
+    return [message.shared.reshape(-1, _ENTRY) for message in entries]
 
 
-def _chosen(
+def _agreed_digests(
     mpc: Engine, entries: Sequence[Incoming], names: Sequence[str], flags: dict[str, str]
 ) -> dict[str, bytes]:
     """Return the digest of each submission that enough parties hold."""
-    chosen: dict[str, bytes] = {}
+    agreed: dict[str, bytes] = {}
     tables = _table(entries)
     for row, name in enumerate(names):
         counts: dict[bytes, int] = {}
@@ -79,43 +79,43 @@ def _chosen(
                 counts[digest] = counts.get(digest, 0) + 1
         enough = [digest for digest, count in counts.items() if count >= mpc.n - mpc.degree]
         if len(enough) == 1:
-            chosen[name] = enough[0]
+            agreed[name] = enough[0]
         else:
             flags[name] = "contradictory" if counts and len(counts) > 1 else "missing"
-    return chosen
+    return agreed
 
 
-def _lacking(
-    mpc: Engine, entries: Sequence[Incoming], names: Sequence[str], chosen: dict[str, bytes]
+def _missing_submissions(
+    mpc: Engine, entries: Sequence[Incoming], names: Sequence[str], agreed: dict[str, bytes]
 ) -> list[tuple[str, int]]:
     """Return the submissions that some party lacks, each with the first party that holds it."""
-    tables, out = _table(entries), []
+    tables, lacking = _table(entries), []
     for row, name in enumerate(names):
-        if name not in chosen:
+        if name not in agreed:
             continue
         holders = [
             party
             for party in range(1, mpc.n + 1)
-            if tables[party - 1][row, :4].tobytes() == chosen[name]
+            if tables[party - 1][row, :4].tobytes() == agreed[name]
         ]
         if len(holders) < mpc.n:
-            out.append((name, holders[0]))
-    return out
+            lacking.append((name, holders[0]))
+    return lacking
 
 
 def _size(mailbox: Mailbox, name: str) -> int:
     """Return the maximum size in words of this client's encoded submission."""
     sets = len(key_sets(mailbox.n, mailbox.degree))
-    own = 16 * sets + 64
-    octets = (
+    box_size = 16 * sets + 64
+    byte_count = (
         16 * mailbox.size(name)
         + 40 * sets
-        + mailbox.n * own
+        + mailbox.n * box_size
         + 4 * len(name)
         + len(mailbox.session)
         + 512
     )
-    return octets // 8 + 1
+    return byte_count // 8 + 1
 
 
 def _forward(
@@ -123,38 +123,40 @@ def _forward(
     mailbox: Mailbox,
     entries: Sequence[Incoming],
     names: Sequence[str],
-    chosen: dict[str, bytes],
+    agreed: dict[str, bytes],
 ) -> Steps[None]:
     """Forward submissions to parties that lack them; a party that listed one must produce it."""
-    lacking = _lacking(mpc, entries, names, chosen)
+    lacking = _missing_submissions(mpc, entries, names, agreed)
     lengths = [0] * mpc.n
-    own = [EMPTY]
+    outgoing = [EMPTY]
     for name, holder in lacking:
         lengths[holder - 1] += _size(mailbox, name)
         received = mailbox.received.get(name)
         if holder == mpc.me and received is not None:
-            own.append(_padded(received.submission, _size(mailbox, name)))
-    incoming = yield Round(np.concatenate(own), tuple(lengths), label="submissions")
-    at = [0] * mpc.n
+            outgoing.append(_encode_padded(received.submission, _size(mailbox, name)))
+    incoming = yield Round(np.concatenate(outgoing), tuple(lengths), label="submissions")
+    offsets = [0] * mpc.n
     for name, holder in lacking:
         size = _size(mailbox, name)
-        words = incoming[holder - 1].shared[at[holder - 1] : at[holder - 1] + size]
-        at[holder - 1] += size
-        _take(mailbox, name, chosen[name], words, holder)
+        words = incoming[holder - 1].shared[offsets[holder - 1] : offsets[holder - 1] + size]
+        offsets[holder - 1] += size
+        _accept_forwarded(mailbox, name, agreed[name], words, holder)
 
 
-def _padded(submission: Submission, size: int) -> Words:
-    octets = msgspec.msgpack.encode(submission)
-    out = np.zeros(8 * size, np.uint8)
-    out[: len(octets) + 8] = np.frombuffer(len(octets).to_bytes(8, "little") + octets, np.uint8)
-    return out.view(np.uint64)
+def _encode_padded(submission: Submission, size: int) -> Words:
+    data = msgspec.msgpack.encode(submission)
+    buffer = np.zeros(8 * size, np.uint8)
+    buffer[: len(data) + 8] = np.frombuffer(len(data).to_bytes(8, "little") + data, np.uint8)
+    return buffer.view(np.uint64)
 
 
-def _take(mailbox: Mailbox, name: str, digest: bytes, words: Words, holder: int) -> None:
-    octets = bytes(octets_of(words))
-    length = min(int.from_bytes(octets[:8], "little"), len(octets) - 8)
+def _accept_forwarded(
+    mailbox: Mailbox, name: str, digest: bytes, words: Words, holder: int
+) -> None:
+    data = bytes(octets_of(words))
+    length = min(int.from_bytes(data[:8], "little"), len(data) - 8)
     try:
-        submission = msgspec.msgpack.decode(octets[8 : 8 + length], type=Submission)
+        submission = msgspec.msgpack.decode(data[8 : 8 + length], type=Submission)
     except msgspec.DecodeError:
         raise CheckFailed("a party did not show a submission it claimed", (holder,)) from None
     if digest_of(submission) != digest or submission.client != name:
@@ -166,12 +168,12 @@ def _take(mailbox: Mailbox, name: str, digest: bytes, words: Words, holder: int)
             raise CheckFailed("a party showed a forged submission", (holder,))
 
 
-def _seeds(
+def _repair_seeds(
     mpc: Engine,
     mailbox: Mailbox,
     entries: Sequence[Incoming],
     names: Sequence[str],
-    chosen: dict[str, bytes],
+    agreed: dict[str, bytes],
     flags: dict[str, str],
 ) -> Steps[None]:
     """Have a holder of each seed send it to the holders that could not read it.
@@ -182,19 +184,19 @@ def _seeds(
     sets, tables = key_sets(mailbox.n, mailbox.degree), _table(entries)
     repairs: list[tuple[str, Members, int, list[int]]] = []
     for row, name in enumerate(names):
-        if name not in chosen:
+        if name not in agreed:
             continue
-        for place, members in enumerate(sets):
+        for index, members in enumerate(sets):
             holders = mailbox.holders(members)
-            lacking = [p for p in holders if int(tables[p - 1][row, 4]) >> place & 1]
-            able = [p for p in holders if p not in lacking]
-            if lacking and not able:
+            lacking = [p for p in holders if int(tables[p - 1][row, 4]) >> index & 1]
+            senders = [p for p in holders if p not in lacking]
+            if lacking and not senders:
                 flags[name] = "unreadable"
-                del chosen[name]
+                del agreed[name]
                 break
             if lacking:
-                repairs.append((name, members, able[0], lacking))
-    repairs = [repair for repair in repairs if repair[0] in chosen]
+                repairs.append((name, members, senders[0], lacking))
+    repairs = [repair for repair in repairs if repair[0] in agreed]
     if not repairs:
         return
     outgoing = np.zeros((mpc.n, len(repairs), 2), np.uint64)

@@ -43,7 +43,7 @@ from veilgrid.secret import Secret
 Mask = npt.NDArray[np.bool_]
 
 _SEED: Final = 16
-_TOGETHER: Final = 4096
+_CHUNK_CLIENTS: Final = 4096
 _ELEMENTS: Final = 1 << 20
 """Number of elements that are validated at a time."""
 
@@ -124,7 +124,7 @@ class BulkMailbox(Mailbox):
     def taken(self, mpc: Engine, flags: dict[str, str]) -> Steps[tuple[Mask, Words, Words]]:
         """Return the agreed clients, their input shares and pads; exclusions go to ``flags``."""
         names = self.names
-        chosen = yield from _agreed(mpc, self, names, flags)
+        chosen = yield from _agree_on_clients(mpc, self, names, flags)
         return chosen, *_shares(self.received, chosen)
 
     @property
@@ -142,7 +142,7 @@ class Blockwise:
 
     Attributes
     ----------
-    made
+    generate
         Yields the blocks, each as client indices and their elements (client, element, 2).
     shape
         The shape (clients, elements, 2) of the whole array.
@@ -150,19 +150,19 @@ class Blockwise:
         The clients whose elements are read; those of the others are zero.
     """
 
-    made: Callable[[], Iterator[tuple[Integers, Words]]]
+    generate: Callable[[], Iterator[tuple[Integers, Words]]]
     shape: tuple[int, int, int]
     is_counted: Mask
 
     def blocks(self) -> Iterator[tuple[Integers, Words]]:
         """Yield clients and their elements, a few thousand at a time."""
-        for rows, block in self.made():
+        for rows, block in self.generate():
             block[~self.is_counted[rows]] = 0
             yield rows, block
 
 
 def blocks_of(data: Words | Blockwise) -> Iterator[tuple[Integers | slice, Words]]:
-    """Yield clients and their elements, in as many blocks as they are kept in."""
+    """Yield clients and their elements, in the blocks in which they are stored."""
     if isinstance(data, Blockwise):
         yield from data.blocks()
     else:
@@ -208,10 +208,10 @@ class BulkBatch:
         """Return the batch with all shares held in memory, for repeated reading."""
         if not isinstance(self.data, Blockwise):
             return self
-        out = np.zeros(self.data.shape, np.uint64)
+        shares = np.zeros(self.data.shape, np.uint64)
         for rows, block in self.data.blocks():
-            out[rows] = block
-        return replace(self, data=out)
+            shares[rows] = block
+        return replace(self, data=shares)
 
     def parts(self) -> "Iterator[tuple[Integers, BulkBatch]]":
         """Yield client indices with their sub-batch, for sums that read each share once."""
@@ -223,22 +223,22 @@ class BulkBatch:
 
     def of(self, rows: Integers, elements: Words | None = None) -> "BulkBatch":
         """Return the sub-batch of some clients, using ``elements`` as their shares if given."""
-        own = np.ascontiguousarray(self.elements[rows]) if elements is None else elements
+        shares = np.ascontiguousarray(self.elements[rows]) if elements is None else elements
         return replace(
             self,
             names=tuple(self.names[row] for row in rows.tolist()),
             layout=self.layout.of_rows(rows),
-            data=own,
+            data=shares,
             is_counted=self.is_counted[rows],
             is_replaced=self.is_replaced[rows],
         )
 
-    def _projected(self, name: str, factors: Words) -> Words:
+    def _project(self, name: str, factors: Words) -> Words:
         """Return for each client the sum of a part's elements times public ones."""
         out, start = np.zeros((len(self.names), 2), np.uint64), self.layout.start(name)
         for rows, block in blocks_of(self.data):
-            own = factors if len(factors) == 1 else np.ascontiguousarray(factors[rows])
-            out[rows] = project(block, start, own)
+            block_factors = factors if len(factors) == 1 else np.ascontiguousarray(factors[rows])
+            out[rows] = project(block, start, block_factors)
         return out
 
     @property
@@ -253,7 +253,7 @@ class BulkBatch:
             return self.rows(name)
         weights = part.weights()
         factors = encode_words(weights.reshape(-1)).reshape(*weights.shape, 2)
-        values = self._projected(name, factors)
+        values = self._project(name, factors)
         lower = np.broadcast_to(np.asarray(part.lower, np.int64), self.is_counted.shape)
         offsets = encode_words(np.where(self.is_counted | self.is_replaced, lower, 0))
         return self.mpc.wrap(PRIME_FIELD.add(values, offsets), part.bound)
@@ -274,8 +274,8 @@ class BulkBatch:
         size, start = self.layout.size_of(part), self.layout.start(name)
         encoded, total = encode_words(factors), PRIME_FIELD.zeros(size)
         for rows, block in blocks_of(self.data):
-            own = np.ascontiguousarray(encoded[rows])
-            total = PRIME_FIELD.add(total, column_sums(block, start, size, own))
+            block_weights = np.ascontiguousarray(encoded[rows])
+            total = PRIME_FIELD.add(total, column_sums(block, start, size, block_weights))
         bound = self.layout.bound(name) if not isinstance(part, Number) else 1
         return self.mpc.wrap(total, bound * int(np.abs(factors).sum()))
 
@@ -290,7 +290,7 @@ class BulkBatch:
         is_single = isinstance(part, OneHot | Scaled | Spike)  # At most one element is not zero.
         largest = np.abs(table).max(initial=0) if is_single else np.abs(table).sum(axis=1).max()
         bound = (self.layout.bound(name) if is_single else 1) * int(largest)
-        return self.mpc.wrap(self._projected(name, encoded), bound)
+        return self.mpc.wrap(self._project(name, encoded), bound)
 
 
 def plain_batch(
@@ -301,17 +301,17 @@ def plain_batch(
     fallback: Integers | None = None,
 ) -> BulkBatch:
     """Return the batch of inputs in the clear; invalid ones are left out or replaced."""
-    called = tuple(names or (str(row) for row in range(len(inputs))))
+    client_names = tuple(names or (str(row) for row in range(len(inputs))))
     valid = layout.is_valid(inputs)
-    kept = np.where(valid[:, np.newaxis], inputs, 0 if fallback is None else fallback)
+    values = np.where(valid[:, np.newaxis], inputs, 0 if fallback is None else fallback)
     replaced = ~valid if fallback is not None else np.zeros(len(valid), bool)
-    data = encode_words(np.ascontiguousarray(kept).reshape(-1)).reshape(*kept.shape, 2)
-    flags = {called[row]: "invalid" for row in np.flatnonzero(~valid)}
-    pads = np.zeros((len(called), 2), np.uint64)
-    return BulkBatch(mpc, called, layout, data, valid, replaced, flags, pads)
+    data = encode_words(np.ascontiguousarray(values).reshape(-1)).reshape(*values.shape, 2)
+    flags = {client_names[row]: "invalid" for row in np.flatnonzero(~valid)}
+    pads = np.zeros((len(client_names), 2), np.uint64)
+    return BulkBatch(mpc, client_names, layout, data, valid, replaced, flags, pads)
 
 
-# -- the rounds ----------------------------------------------------------------------------------
+# -- agreement and validation ----------------------------------------------------------------------
 
 
 class Inputs(Protocol):
@@ -341,7 +341,7 @@ def bulk_intake(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> Steps[BulkB
     names, flags = mailbox.names, dict[str, str]()
     chosen, data, pads = yield from mailbox.taken(mpc, flags)
     if isinstance(mailbox, BulkMailbox) and isinstance(data, np.ndarray):
-        valid = yield from _valid_once(mpc, mailbox, data, chosen)
+        valid = yield from _validate_new(mpc, mailbox, data, chosen)
     else:
         valid = yield from _valid(mpc, mailbox.layout, data, chosen, mailbox.told)
     mailbox.told("computing")
@@ -359,14 +359,14 @@ def bulk_intake(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> Steps[BulkB
         data = data.copy()
         data[~valid] = 0
     if mailbox.fallback is not None and replaced.any() and isinstance(data, np.ndarray):
-        stand_ins = np.ascontiguousarray(mailbox.fallback[replaced])
-        constant = encode_words(stand_ins.reshape(-1))
-        data[replaced] = constant.reshape(*stand_ins.shape, 2)
+        fallbacks = np.ascontiguousarray(mailbox.fallback[replaced])
+        constant = encode_words(fallbacks.reshape(-1))
+        data[replaced] = constant.reshape(*fallbacks.shape, 2)
     ordered = {name: flags[name] for name in names if name in flags} if flags else {}
     return BulkBatch(mpc, names, mailbox.layout, data, valid, replaced, ordered, pads)
 
 
-def _agreed(
+def _agree_on_clients(
     mpc: Engine, mailbox: BulkMailbox, names: tuple[str, ...], flags: dict[str, str]
 ) -> Steps[Mask]:
     """Return the clients whose submission all parties hold; usually one digest decides this."""
@@ -375,12 +375,13 @@ def _agreed(
     incoming = yield Round(words_of(digest), label="roster digest")
     entries = table.reshape(-1, 5)
     # An unreadable seed appears in the roster of every party that reports it as unreadable.
-    is_same = all(np.array_equal(one.shared, incoming[0].shared) for one in incoming)
+    is_same = all(np.array_equal(message.shared, incoming[0].shared) for message in incoming)
     if is_same and not entries[:, 4].any():
-        is_there: Mask = (entries[:, :4] != 0).any(axis=1)
-        flags.update({names[row]: "missing" for row in np.flatnonzero(~is_there)})
-        return is_there
-    mailbox.received.known[:] = UNCHECKED  # Parties may differ in that, too.
+        is_present: Mask = (entries[:, :4] != 0).any(axis=1)
+        flags.update({names[row]: "missing" for row in np.flatnonzero(~is_present)})
+        return is_present
+    # The parties' cached validation results may differ as well.
+    mailbox.received.known[:] = UNCHECKED
     chosen = yield from agree_on_submissions(mpc, mailbox, names, flags)
     return np.array([name in chosen for name in names], bool)
 
@@ -395,7 +396,7 @@ def _shares(rows: Rows, chosen: Mask) -> tuple[Words, Words]:
     return data, pads
 
 
-def _valid_once(mpc: Engine, mailbox: BulkMailbox, data: Words, chosen: Mask) -> Steps[Mask]:
+def _validate_new(mpc: Engine, mailbox: BulkMailbox, data: Words, chosen: Mask) -> Steps[Mask]:
     """Return which inputs are valid, skipping messages that all parties validated before."""
     rows = mailbox.received
     if rows.known.any():
@@ -414,7 +415,7 @@ def _valid(
     layout: Layout,
     data: Words | Blockwise,
     chosen: Mask,
-    told: ProgressCallback = no_progress,
+    progress: ProgressCallback = no_progress,
 ) -> Steps[Mask]:
     """Return which inputs are valid, opening one number if all are and one per client if not.
 
@@ -429,61 +430,66 @@ def _valid(
     weights = PRIME_FIELD.from_words(Stream(seed, b"bulk weights").words(2 * count))
     weights[~chosen] = 0
     total, done, pending = PRIME_FIELD.zeros(1), 0, 0
-    for rows, part, block in _cut(layout, data):
-        told(f"{done:,} of {count:,} inputs checked")
+    for rows, part, block in _split_blocks(layout, data):
+        progress(f"{done:,} of {count:,} inputs checked")
         left, right, rest = _claims(part, block, Stream(seed, b"bulk validity"))
-        own = np.ascontiguousarray(weights[rows])
-        _weigh(left, own)
+        block_weights = np.ascontiguousarray(weights[rows])
+        _apply_weights(left, block_weights)
         product = yield from mpc.product(
             PRIME_FIELD, left.reshape(-1, 2), right.reshape(-1, 2), left.shape[0] * left.shape[1]
         )
-        errors = PRIME_FIELD.add(product, PRIME_FIELD.inner(own, rest))
+        errors = PRIME_FIELD.add(product, PRIME_FIELD.inner(block_weights, rest))
         total = PRIME_FIELD.add(total, errors)
         del left, right
         done, pending = done + len(block), pending + block.size // 2
         if pending >= _ELEMENTS and done < count:
             yield from mpc.check()
             pending = 0
-    if not any((yield from _blinded(mpc, total))):
+    if not any((yield from _reveal_blinded(mpc, total))):
         return chosen
     valid = np.zeros(count, bool)
-    for rows, part, block in _cut(layout, data):
-        kept = np.flatnonzero(chosen[rows])
-        if not kept.size:
+    for rows, part, block in _split_blocks(layout, data):
+        selected = np.flatnonzero(chosen[rows])
+        if not selected.size:
             continue
         left, right, rest = _claims(part, block, Stream(seed, b"bulk validity"))
-        each = yield from mpc.product(
-            PRIME_FIELD, left[kept].reshape(-1, 2), right[kept].reshape(-1, 2), left.shape[1]
+        products = yield from mpc.product(
+            PRIME_FIELD,
+            left[selected].reshape(-1, 2),
+            right[selected].reshape(-1, 2),
+            left.shape[1],
         )
-        opened = yield from _blinded(mpc, PRIME_FIELD.add(each, rest[kept]))
-        valid[rows[kept]] = [value == 0 for value in opened]
+        opened = yield from _reveal_blinded(mpc, PRIME_FIELD.add(products, rest[selected]))
+        valid[rows[selected]] = [value == 0 for value in opened]
     return valid
 
 
-def _cut(layout: Layout, data: Words | Blockwise) -> Iterator[tuple[Integers, Layout, Words]]:
+def _split_blocks(
+    layout: Layout, data: Words | Blockwise
+) -> Iterator[tuple[Integers, Layout, Words]]:
     """Yield blocks of clients with at most :data:`_ELEMENTS` elements, each with its layout."""
     count, size, _ = data.shape
-    step, every = max(_ELEMENTS // size, 1), np.arange(count)
+    step, all_rows = max(_ELEMENTS // size, 1), np.arange(count)
     if isinstance(data, Blockwise):
         yield from ((rows, layout.of_rows(rows), block) for rows, block in data.blocks())
     elif count <= step:
-        yield every, layout, data
+        yield all_rows, layout, data
     else:
         for first in range(0, count, step):
-            rows = every[first : first + step]
+            rows = all_rows[first : first + step]
             yield rows, layout.of_rows(rows), data[first : first + step]
 
 
-def _weigh(left: Words, weights: Words) -> None:
+def _apply_weights(left: Words, weights: Words) -> None:
     """Multiply each client's factors by its weight in place: a copy would be the largest array."""
     width = left.shape[1]
-    for first in range(0, len(left), _TOGETHER):
-        block = left[first : first + _TOGETHER]
-        spread = np.repeat(weights[first : first + _TOGETHER], width, axis=0)
+    for first in range(0, len(left), _CHUNK_CLIENTS):
+        block = left[first : first + _CHUNK_CLIENTS]
+        spread = np.repeat(weights[first : first + _CHUNK_CLIENTS], width, axis=0)
         block[:] = PRIME_FIELD.multiply(spread, block.reshape(-1, 2)).reshape(block.shape)
 
 
-def _blinded(mpc: Engine, errors: Words) -> Steps[list[int]]:
+def _reveal_blinded(mpc: Engine, errors: Words) -> Steps[list[int]]:
     """Open numbers multiplied by secret uniform ones, which reveals only whether they are zero."""
     factors = mpc.uniform(errors.shape[0])
     blinded = yield from mpc.product(PRIME_FIELD, errors, factors, 1)
@@ -512,11 +518,11 @@ class _Factors:
         """Add the product of each bit and the same bit times its public factor."""
         end = self._at + bits.shape[1]
         self.right[:, self._at : end] = bits
-        for first in range(0, len(bits), _TOGETHER):
-            block = np.ascontiguousarray(bits[first : first + _TOGETHER])
+        for first in range(0, len(bits), _CHUNK_CLIENTS):
+            block = np.ascontiguousarray(bits[first : first + _CHUNK_CLIENTS])
             spread = np.tile(draw, (len(block), 1))
             weighed = PRIME_FIELD.multiply(block.reshape(-1, 2), spread)
-            self.left[first : first + _TOGETHER, self._at : end] = weighed.reshape(block.shape)
+            self.left[first : first + _CHUNK_CLIENTS, self._at : end] = weighed.reshape(block.shape)
         self._at = end
 
 
@@ -561,12 +567,12 @@ def _claims(layout: Layout, data: Words, stream: Stream) -> tuple[Words, Words, 
             quantity = encode_words(np.ones(count, np.int64))
             rest = PRIME_FIELD.subtract(rest, PRIME_FIELD.scale(scale, twice))
         factor = PRIME_FIELD.from_words(stream.words(2))
-        off = PRIME_FIELD.subtract(total, quantity)
-        rest = PRIME_FIELD.add(rest, PRIME_FIELD.scale(factor, off))
+        residual = PRIME_FIELD.subtract(total, quantity)
+        rest = PRIME_FIELD.add(rest, PRIME_FIELD.scale(factor, residual))
     for equation in layout.equations:
         factor = PRIME_FIELD.from_words(stream.words(2))
-        off = _difference(layout, data, equation)
-        rest = PRIME_FIELD.add(rest, PRIME_FIELD.scale(factor, off))
+        residual = _difference(layout, data, equation)
+        rest = PRIME_FIELD.add(rest, PRIME_FIELD.scale(factor, residual))
     return factors.left, factors.right, rest
 
 
@@ -586,13 +592,15 @@ def _difference(layout: Layout, data: Words, equation: Equal) -> Words:
     count = data.shape[0]
     constant = np.broadcast_to(np.asarray(equation.constant, np.int64), (count,))
     shared = encode_words(np.ascontiguousarray(constant))
-    off = PRIME_FIELD.subtract(PRIME_FIELD.zeros(count), shared)
+    residual = PRIME_FIELD.subtract(PRIME_FIELD.zeros(count), shared)
     for name, factor in equation.terms:
         if isinstance(layout.part(name), Number):
             value = _value(layout, data, name)
-            one = encode_words(np.atleast_1d(np.asarray(factor, np.int64)))
-            off = PRIME_FIELD.add(off, PRIME_FIELD.scale(one, value))
+            coefficient = encode_words(np.atleast_1d(np.asarray(factor, np.int64)))
+            residual = PRIME_FIELD.add(residual, PRIME_FIELD.scale(coefficient, value))
         else:
             table = encode_words(np.asarray(factor, np.int64))
-            off = PRIME_FIELD.add(off, project(data, layout.start(name), table[np.newaxis]))
-    return off
+            residual = PRIME_FIELD.add(
+                residual, project(data, layout.start(name), table[np.newaxis])
+            )
+    return residual

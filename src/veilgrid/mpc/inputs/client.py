@@ -1,7 +1,8 @@
 """A client's single secret-shared submission, and the mailbox that receives it [mpc 7.4].
 
 A client chooses one seed for each set of parties. Its input is the sum of the expanded seeds plus a
-public correction, so even a malicious client cannot produce a sharing of the wrong degree.
+public correction, so even a malicious client cannot produce a sharing of the wrong degree. The same
+seeds also expand to *pads*: one-time pads that mask the client's private outputs [mpc 7.9].
 """
 
 import hashlib
@@ -146,8 +147,8 @@ class Seeds:
         return words_of_each([self], [count], purpose)
 
     def _by_set(self) -> dict[Members, bytes]:
-        octets, sets = self.octets.reveal_to("own message"), key_sets(self.n, self.degree)
-        return {one: octets[_SEED * k : _SEED * (k + 1)] for k, one in enumerate(sets)}
+        data, sets = self.octets.reveal_to("own message"), key_sets(self.n, self.degree)
+        return {members: data[_SEED * k : _SEED * (k + 1)] for k, members in enumerate(sets)}
 
     def commitments(self, session: bytes, client: str) -> list[bytes]:
         """Return the commitment to each seed, in the order of the sets."""
@@ -158,26 +159,29 @@ class Seeds:
         later = b"".join(session_seed(session, *pair) for pair in self._by_set().items())
         return Seeds(self.n, self.degree, Secret(later))
 
-    def unpadded(self, octets: bytes, purpose: bytes) -> list[int]:
+    def unpadded(self, data: bytes, purpose: bytes) -> list[int]:
         """Remove this client's pads from publicly opened values, giving its private output."""
-        return decode(unpadded_each([self], [octets], purpose))
+        return decode(unpadded_each([self], [data], purpose))
 
 
 def words_of_each(seeds: Sequence[Seeds], counts: Sequence[int], purpose: bytes = b"") -> Words:
-    """Return :meth:`Seeds.words` of some clients of one committee, one after the other."""
-    sets, drawn = key_sets(seeds[0].n, seeds[0].degree), [one._by_set() for one in seeds]
-    octets = bytearray().join(
-        client_octets(own[members], members, 2 * count, purpose)
+    """Return the concatenated :meth:`Seeds.words` of several clients of one committee."""
+    sets, by_client = (
+        key_sets(seeds[0].n, seeds[0].degree),
+        [client_seeds._by_set() for client_seeds in seeds],
+    )
+    data = bytearray().join(
+        client_octets(by_set[members], members, 2 * count, purpose)
         for members in sets
-        for own, count in zip(drawn, counts, strict=True)
+        for by_set, count in zip(by_client, counts, strict=True)
     )
     ones = constants(PRIME_FIELD, (1,) * len(sets))
-    return PRIME_FIELD.combine(ones, words_of(octets).reshape(len(sets), sum(counts), 2))
+    return PRIME_FIELD.combine(ones, words_of(data).reshape(len(sets), sum(counts), 2))
 
 
 def unpadded_each(seeds: Sequence[Seeds], opened: Sequence[bytes], purpose: bytes) -> Words:
-    """Return :meth:`Seeds.unpadded` of some clients, one after the other, as elements."""
-    pads = words_of_each(seeds, [len(one) // 16 for one in opened], purpose)
+    """Return the concatenated :meth:`Seeds.unpadded` of several clients as field elements."""
+    pads = words_of_each(seeds, [len(output) // 16 for output in opened], purpose)
     return PRIME_FIELD.subtract(PRIME_FIELD.from_words(words_of(b"".join(opened))), pads)
 
 
@@ -193,11 +197,13 @@ def submit_with_seeds(
 ) -> tuple[Submission, Seeds]:
     """Create a submission and also return its seeds, from which the pads derive [mpc 7.9]."""
     sets, n = key_sets(len(box_keys), degree), len(box_keys)
-    drawn = [randomness.octets(_SEED) for _ in sets]
-    seeds = Seeds(n, degree, Secret(b"".join(drawn)))
+    set_seeds = [randomness.octets(_SEED) for _ in sets]
+    seeds = Seeds(n, degree, Secret(b"".join(set_seeds)))
     boxes = [
         SealedBox(PublicKey(key)).encrypt(
-            b"".join(seed for members, seed in zip(sets, drawn, strict=True) if party in members)
+            b"".join(
+                seed for members, seed in zip(sets, set_seeds, strict=True) if party in members
+            )
         )
         for party, key in enumerate(box_keys, 1)
     ]
@@ -222,11 +228,11 @@ def submit_each(session: bytes, inputs: Sequence[LaterInput]) -> list[Submission
     """
     if not inputs:
         return []
-    seeds = [one.first.of_session(session) for one in inputs]
-    corrections = _corrections(seeds, [one.bits for one in inputs])
+    seeds = [later.first.of_session(session) for later in inputs]
+    corrections = _corrections(seeds, [later.bits for later in inputs])
     return [
-        _message(session, one.client, correction, own, [], one.signer)
-        for one, correction, own in zip(inputs, corrections, seeds, strict=True)
+        _message(session, later.client, correction, client_seeds, [], later.signer)
+        for later, correction, client_seeds in zip(inputs, corrections, seeds, strict=True)
     ]
 
 
@@ -234,20 +240,23 @@ def _corrections(
     seeds: Sequence[Seeds], inputs: Sequence[Sequence[int] | npt.NDArray[np.int64]]
 ) -> list[bytes]:
     """Return each client's input minus its expanded seeds."""
-    parts = [encode_words(one) if isinstance(one, np.ndarray) else encode(one) for one in inputs]
+    parts = [
+        encode_words(values) if isinstance(values, np.ndarray) else encode(values)
+        for values in inputs
+    ]
     counts = [len(part) for part in parts]
     rest = PRIME_FIELD.subtract(np.concatenate(parts), words_of_each(seeds, counts))
-    octets = octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(rest)))
+    data = octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(rest)))
     ends = [0, *accumulate(16 * count for count in counts)]
-    return [bytes(octets[first:last]) for first, last in pairwise(ends)]
+    return [bytes(data[first:last]) for first, last in pairwise(ends)]
 
 
 def _message(
     session: bytes, client: str, correction: bytes, seeds: Seeds, boxes: list[bytes], signer: Signs
 ) -> Submission:
     form, commitments = f"bits {len(correction) // 16}", seeds.commitments(session, client)
-    plain = Submission(session, client, form, correction, commitments, boxes, b"")
-    return msgspec.structs.replace(plain, signature=signer.sign(DOMAIN, _payload(plain)))
+    unsigned = Submission(session, client, form, correction, commitments, boxes, b"")
+    return msgspec.structs.replace(unsigned, signature=signer.sign(DOMAIN, _payload(unsigned)))
 
 
 @dataclass(slots=True)
@@ -336,14 +345,14 @@ class Mailbox:
             return "unknown client"
         if submission.session != self.session:
             return "other session"
-        if not self._is_shaped(submission) or not is_canonical(submission.correction):
+        if not self._is_well_formed(submission) or not is_canonical(submission.correction):
             return "wrong shape"
         digest = self.checked(submission, enrolled.verify_key)
         if digest is None:
             return "forged"
         if submission.client in self.received:
             return "repeated"
-        seeds = self._opened(submission)
+        seeds = self._valid_seeds(submission)
         self.received[submission.client] = CheckedSubmission(submission, digest, seeds)
         return ""
 
@@ -364,36 +373,38 @@ class Mailbox:
         """Return the label that identifies the input's layout in a client's message."""
         return f"bits {self.size(client)}"
 
-    def _is_shaped(self, submission: Submission) -> bool:
+    def _is_well_formed(self, submission: Submission) -> bool:
         sets = key_sets(self.n, self.degree)
         return (
             len(submission.correction) == 16 * self.size(submission.client)
             and submission.form == self.label(submission.client)
-            and [len(one) for one in submission.commitments] == [32] * len(sets)
+            and [len(digest) for digest in submission.commitments] == [32] * len(sets)
             and [len(box) for box in submission.boxes] == self._box_lengths()
         )
 
     def _box_lengths(self) -> list[int]:
-        own = sum(1 in members for members in key_sets(self.n, self.degree))
-        return [_SEED * own + 48] * self.n
+        set_count = sum(1 in members for members in key_sets(self.n, self.degree))
+        return [_SEED * set_count + 48] * self.n
 
-    def _opened(self, submission: Submission) -> dict[Members, bytes]:
+    def _valid_seeds(self, submission: Submission) -> dict[Members, bytes]:
         """Decrypt this party's seeds and return those that match their commitments."""
         seeds = self._seeds_of(submission).items()
-        return {one: seed for one, seed in seeds if self.is_committed(submission, one, seed)}
+        return {
+            members: seed for members, seed in seeds if self.is_committed(submission, members, seed)
+        }
 
     def _seeds_of(self, submission: Submission) -> dict[Members, bytes]:
-        octets = self._decrypted(submission.boxes[self.party - 1])
-        own = [members for members in key_sets(self.n, self.degree) if self.party in members]
-        if len(octets) != _SEED * len(own):
+        data = self._decrypt(submission.boxes[self.party - 1])
+        party_sets = [members for members in key_sets(self.n, self.degree) if self.party in members]
+        if len(data) != _SEED * len(party_sets):
             return {}
-        return {one: octets[_SEED * k : _SEED * (k + 1)] for k, one in enumerate(own)}
+        return {members: data[_SEED * k : _SEED * (k + 1)] for k, members in enumerate(party_sets)}
 
-    def _decrypted(self, box: bytes) -> bytes:
+    def _decrypt(self, box: bytes) -> bytes:
         """Decrypt a box with the first key that works; return no bytes if none does."""
-        for own in self._boxes:
+        for decryptor in self._boxes:
             try:
-                return own.decrypt(box)
+                return decryptor.decrypt(box)
             except CryptoError:
                 continue
         return b""
@@ -401,16 +412,16 @@ class Mailbox:
     def shown_seeds(self) -> list[tuple[str, Members, bytes]]:
         """Return the seeds that this party could not read and that others have sent it."""
         shown = []
-        for name, one in sorted(self.received.items()):
-            readable = self._opened(one.submission)
-            shown += [(name, *pair) for pair in one.seeds.items() if pair[0] not in readable]
+        for name, received in sorted(self.received.items()):
+            readable = self._valid_seeds(received.submission)
+            shown += [(name, *pair) for pair in received.seeds.items() if pair[0] not in readable]
         return shown
 
     def is_committed(self, submission: Submission, members: Members, seed: bytes) -> bool:
         """Return whether the client committed to this seed of this set."""
-        place = key_sets(self.n, self.degree).index(members)
-        right = commitment(submission.session, submission.client, members, seed)
-        return submission.commitments[place] == right
+        index = key_sets(self.n, self.degree).index(members)
+        expected = commitment(submission.session, submission.client, members, seed)
+        return submission.commitments[index] == expected
 
 
 class LaterMailbox(Mailbox):
@@ -443,4 +454,6 @@ class LaterMailbox(Mailbox):
     def _seeds_of(self, submission: Submission) -> dict[Members, bytes]:
         known = self._first.received.get(self._first_names[submission.client])
         masters = {} if known is None else known.seeds
-        return {one: session_seed(self.session, one, seed) for one, seed in masters.items()}
+        return {
+            members: session_seed(self.session, members, seed) for members, seed in masters.items()
+        }

@@ -57,11 +57,11 @@ def gateways_of(count: int, size: int, silent: Sequence[int] = ()) -> dict[str, 
     silent
         Clients that have nothing to send.
     """
-    speaking = np.setdiff1d(np.arange(count), np.asarray(silent, np.int64), assume_unique=True)
+    senders = np.setdiff1d(np.arange(count), np.asarray(silent, np.int64), assume_unique=True)
     step = max(ELEMENTS_MAX // size, 1)
     return {
-        f"gateway {place}": speaking[first : first + step]
-        for place, first in enumerate(range(0, len(speaking), step), 1)
+        f"gateway {number}": senders[first : first + step]
+        for number, first in enumerate(range(0, len(senders), step), 1)
     }
 
 
@@ -98,7 +98,7 @@ class GatewayMailbox(Mailbox):
         super().__init__(party, n, degree, session, clients, box_key)
         self.names, self.layout, self.rows = names, layout, rows
         self.told: ProgressCallback = no_progress
-        self._kept: list[_Checked] = []
+        self._cache_entries: list[_Checked] = []
 
     @cached_property
     def _size(self) -> int:
@@ -115,28 +115,28 @@ class GatewayMailbox(Mailbox):
         """
         known = _checked.get(id(submission))
         if known is not None and known.submission is submission and known.key == verify_key:
-            self._kept.append(known)
+            self._cache_entries.append(known)
             return known.digest
         digest = super().checked(submission, verify_key)
         if digest is not None:
-            found = _Checked(submission, verify_key, digest)
-            _checked[id(submission)] = found
-            self._kept.append(found)
+            checked = _Checked(submission, verify_key, digest)
+            _checked[id(submission)] = checked
+            self._cache_entries.append(checked)
         return digest
 
     def taken(
         self, mpc: Engine, flags: dict[str, str]
     ) -> Steps[tuple[Mask, Words | Blockwise, Words]]:
         """Return the agreed clients, their input shares and pads; exclusions go to ``flags``."""
-        lost: dict[str, str] = {}
-        said = yield from agree_on_submissions(mpc, self, list(self.clients), lost)
+        gateway_flags: dict[str, str] = {}
+        agreed = yield from agree_on_submissions(mpc, self, list(self.clients), gateway_flags)
         chosen = np.zeros(len(self.names), bool)
         pads = np.zeros((len(self.names), 2), np.uint64)
-        for gateway in said:
+        for gateway in agreed:
             chosen[self.rows[gateway]] = True
 
         def blocks() -> Iterator[tuple[Integers, Words]]:
-            for gateway in said:
+            for gateway in agreed:
                 rows = self.rows[gateway]
                 shares = self._shares(gateway)
                 pads[rows] = shares[-len(rows) :]
@@ -148,7 +148,9 @@ class GatewayMailbox(Mailbox):
             data = np.zeros(shape, np.uint64)
             for rows, block in blocks():
                 data[rows] = block
-        reasons = {int(row): why for name, why in lost.items() for row in self.rows[name]}
+        reasons = {
+            int(row): reason for name, reason in gateway_flags.items() for row in self.rows[name]
+        }
         for row in np.flatnonzero(~chosen):
             flags[self.names[row]] = reasons.get(int(row), "missing")
         return chosen, data, pads

@@ -162,9 +162,9 @@ class Layout:
 
     def part(self, name: str) -> Part:
         """Return the part of that name."""
-        found = [part for part in self.parts if part.name == name]
-        invariant(len(found) == 1, "a part that is asked for exists")
-        return found[0]
+        matches = [part for part in self.parts if part.name == name]
+        invariant(len(matches) == 1, "a part that is asked for exists")
+        return matches[0]
 
     def size_of(self, part: Part) -> int:
         """Return how many elements a part has."""
@@ -211,29 +211,29 @@ class Layout:
         """
         count = len(next(iter(values.values())))
         chosen = np.arange(count) if rows is None else rows
-        out = np.zeros((count, self.size), np.int64)
+        inputs = np.zeros((count, self.size), np.int64)
         for part in self.parts:
             start = self.start(part.name)
-            place = out[:, start : start + self.size_of(part)]
+            block = inputs[:, start : start + self.size_of(part)]
             match part:
                 case Number():
-                    place[:] = _bits(part, np.asarray(values[part.name], np.int64), chosen)
+                    block[:] = _bits(part, np.asarray(values[part.name], np.int64), chosen)
                 case OneHot():
-                    place[np.arange(count), np.asarray(values[part.name])] = 1
+                    block[np.arange(count), np.asarray(values[part.name])] = 1
                 case Spike():
                     quantity = np.asarray(values[part.quantity], np.int64)
-                    place[np.arange(count), np.asarray(values[part.name])] = quantity
+                    block[np.arange(count), np.asarray(values[part.name])] = quantity
                 case Scaled():
                     quantity = np.asarray(values[part.quantity], np.int64)
-                    place[np.arange(count), np.asarray(values[part.one_hot])] = quantity
-        return out
+                    block[np.arange(count), np.asarray(values[part.one_hot])] = quantity
+        return inputs
 
     def of_rows(self, rows: Integers) -> "Layout":
         """Return the layout for a subset of the clients, with unchanged element positions."""
 
         def chosen(bound: int | Integers) -> int | Integers:
-            has_own = isinstance(bound, np.ndarray) and bound.size > 1
-            return bound[rows] if has_own else bound  # type: ignore[index]
+            is_per_client = isinstance(bound, np.ndarray) and bound.size > 1
+            return bound[rows] if is_per_client else bound  # type: ignore[index]
 
         parts = tuple(
             replace(part, lower=chosen(part.lower), upper=chosen(part.upper), bits=part.size)
@@ -241,7 +241,9 @@ class Layout:
             else part
             for part in self.parts
         )
-        equations = tuple(replace(one, constant=chosen(one.constant)) for one in self.equations)
+        equations = tuple(
+            replace(equation, constant=chosen(equation.constant)) for equation in self.equations
+        )
         return Layout(parts, equations)
 
     def is_valid(self, inputs: Integers) -> npt.NDArray[np.bool_]:
@@ -275,8 +277,8 @@ class Layout:
     def block(self, inputs: Integers, name: str) -> Integers:
         """Return the elements of one part: (client, element)."""
         start = self.start(name)
-        found: Integers = inputs[:, start : start + self.size_of(self.part(name))]
-        return found
+        elements: Integers = inputs[:, start : start + self.size_of(self.part(name))]
+        return elements
 
     def numbers(self, inputs: Integers, name: str) -> Integers:
         """Return the values of a number from inputs in the clear: (client,)."""
@@ -293,13 +295,13 @@ def _bits(part: Number, values: Integers, rows: Integers) -> Integers:
     weights = weights[rows] if len(weights) > 1 else np.repeat(weights, len(rows), axis=0)
     rest = values - (lower[rows] if len(lower) > 1 else lower)
     bits = np.zeros(weights.shape, np.int64)
-    every = np.arange(len(rows))
+    all_rows = np.arange(len(rows))
     order = np.argsort(-weights, axis=1, kind="stable")
     for k in range(weights.shape[1]):
         column = order[:, k]
-        weight = weights[every, column]
+        weight = weights[all_rows, column]
         fits = (weight > 0) & (weight <= rest)
-        bits[every, column] = fits
+        bits[all_rows, column] = fits
         rest = rest - np.where(fits, weight, 0)
-    bits[:, 0] += 2 * rest  # Never a bit, whatever the rest.
+    bits[:, 0] += 2 * rest  # Any remainder makes this element invalid as a bit.
     return bits

@@ -27,77 +27,79 @@ WITH_PAD = frozenset({"invalid"})
 
 
 def open_padded(
-    mpc: Mpc, batch: BulkBatch, own: Shares, public: Shares
+    mpc: Mpc, batch: BulkBatch, private: Shares, public: Shares
 ) -> Steps[tuple[list[int], bytes]]:
-    """Open ``public`` to all and each element of ``own`` to its client, in one message.
+    """Reveal ``public`` to all and each element of ``private`` to its client, in one round.
 
     Everything that they depend on is verified first. A client that sent no readable input has no
-    pad, so zero is opened for it whatever ``own`` holds.
+    pad, so zero is revealed for it whatever ``private`` holds.
 
     Returns
     -------
     public, padded
         The public numbers, and 16 bytes per client; see :func:`read_padded`.
     """
-    invariant(len(own) == len(batch.names), "one number a client")
-    data = own.data
-    without = {name for name, why in batch.flags.items() if why not in WITH_PAD}
+    invariant(len(private) == len(batch.names), "one number a client")
+    data = private.data
+    without = {name for name, reason in batch.flags.items() if reason not in WITH_PAD}
     lacking = [row for row, name in enumerate(batch.names) if name in without] if without else []
     if lacking:
         data = data.copy()
         data[lacking] = 0
     if not isinstance(mpc, Engine):
-        told = yield from mpc.open(public)
-        return told, _octets(data)
+        public_values = yield from mpc.open(public)
+        return public_values, _to_bytes(data)
     padded = PRIME_FIELD.add(data, batch.pads)
     opened = yield from mpc.open_words(np.concatenate([public.data, padded]))
     values = decode(opened[: len(public)])
     if any(abs(value) > public.bound for value in values):
         raise CheckFailed("an opened result exceeds its bound")
-    return values, _octets(opened[len(public) :])
+    return values, _to_bytes(opened[len(public) :])
 
 
 def padded(
     mpc: Engine,  # noqa: ARG001
     mailbox: Mailbox,
     clients: Sequence[str],
-    own: Sequence[Words],
+    outputs: Sequence[Words],
     purpose: bytes,
 ) -> Words:
     """Return shares of all clients' outputs plus their own pads, of shape (number, word).
 
-    ``own`` holds shares (number, word) of each client's output. The client's submission is in
+    ``outputs`` holds shares (number, word) of each client's output. The client's submission is in
     ``mailbox``, which may belong to an earlier computation. The pads of one ``purpose`` must be
     used only once.
     """
     if not clients:
         return PRIME_FIELD.zeros(0)
-    total = np.concatenate([np.ascontiguousarray(data) for data in own])
-    counts = {client: len(data) for client, data in zip(clients, own, strict=True)}
+    total = np.concatenate([np.ascontiguousarray(data) for data in outputs])
+    counts = {client: len(data) for client, data in zip(clients, outputs, strict=True)}
     return mailbox.with_seeds(total, counts, purpose)
 
 
-def carried(mpc: Engine, data: Words, purpose: bytes) -> Words:
+def mask_for_later(mpc: Engine, data: Words, purpose: bytes) -> Words:
     """Return shares (number, word) plus secret pads that derive from the parties' own keys.
 
     Once this is opened, a later session with the same keys recovers the shares with
-    :func:`taken_up`. The pads of one ``purpose`` must be used only once.
+    :func:`recover_masked`. The pads of one ``purpose`` must be used only once.
     """
     pads = [mpc.source.lasting_words(members, data.size, purpose) for members in mpc.source.sets]
     return mpc.source.with_known(data, pads)
 
 
-def taken_up(mpc: Engine, opened: bytes, purpose: bytes) -> Words:
-    """Recover shares from the opened result of :func:`carried`, without communication."""
+def recover_masked(mpc: Engine, opened: bytes, purpose: bytes) -> Words:
+    """Recover shares from the opened result of :func:`mask_for_later`, without communication."""
     public = PRIME_FIELD.from_words(words_of(opened))
-    return PRIME_FIELD.subtract(public, carried(mpc, PRIME_FIELD.zeros(len(public)), purpose))
+    return PRIME_FIELD.subtract(
+        public, mask_for_later(mpc, PRIME_FIELD.zeros(len(public)), purpose)
+    )
 
 
-def _octets(elements: Words) -> bytes:
+def _to_bytes(elements: Words) -> bytes:
     return bytes(octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(elements))))
 
 
-def read_padded(told: Sequence[bytes], row: int, pad: Secret[int], degree: int) -> int:
+def read_padded(reports: Sequence[bytes], row: int, pad: Secret[int], degree: int) -> int:
     """Return the private output of one client, given the opened values that each party reports.
 
     More than ``degree`` parties must report the same value, so that one of them is honest.
@@ -107,16 +109,16 @@ def read_padded(told: Sequence[bytes], row: int, pad: Secret[int], degree: int) 
     InputError
         No value was reported by enough parties.
     """
-    said = [octets[_WIDTH * row : _WIDTH * (row + 1)] for octets in told]
-    for one in said:
-        if len(one) == _WIDTH and said.count(one) > degree:
-            opened = PRIME_FIELD.numbers(PRIME_FIELD.from_words(words_of(one)))[0]
-            own = (opened - pad.reveal_to("taking a pad off")) % PRIME
-            return own if own <= PRIME // 2 else own - PRIME
+    values = [data[_WIDTH * row : _WIDTH * (row + 1)] for data in reports]
+    for value in values:
+        if len(value) == _WIDTH and values.count(value) > degree:
+            opened = PRIME_FIELD.numbers(PRIME_FIELD.from_words(words_of(value)))[0]
+            output = (opened - pad.reveal_to("taking a pad off")) % PRIME
+            return output if output <= PRIME // 2 else output - PRIME
     raise InputError([Finding("result", "the parties tell different things", "ask the others")])
 
 
-def read_each(told: Sequence[bytes], pads: Secret[Words], degree: int) -> list[int]:
+def read_each(reports: Sequence[bytes], pads: Secret[Words], degree: int) -> list[int]:
     """Return the private output of each client in order, like :func:`read_padded`.
 
     Raises
@@ -124,10 +126,10 @@ def read_each(told: Sequence[bytes], pads: Secret[Words], degree: int) -> list[i
     InputError
         Some value was not reported by enough parties.
     """
-    whole = next((one for one in told if list(told).count(one) > degree), None)
-    if whole is None:
+    agreed = next((report for report in reports if list(reports).count(report) > degree), None)
+    if agreed is None:
         rows = range(len(pads.reveal_to("counting them")))
         numbers = PRIME_FIELD.numbers(pads.reveal_to("taking pads off"))
-        return [read_padded(told, row, Secret(numbers[row]), degree) for row in rows]
-    opened = PRIME_FIELD.from_words(words_of(whole))
+        return [read_padded(reports, row, Secret(numbers[row]), degree) for row in rows]
+    opened = PRIME_FIELD.from_words(words_of(agreed))
     return decode(PRIME_FIELD.subtract(opened, pads.reveal_to("taking pads off")))

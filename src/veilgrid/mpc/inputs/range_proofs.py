@@ -14,7 +14,13 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from veilgrid.errors import invariant
-from veilgrid.mpc.boolean import is_any_negative, lost_max, numbers_of, signs_of_parts, twin_bits
+from veilgrid.mpc.boolean import (
+    bits_to_numbers,
+    dropped_error_max,
+    generate_dabits,
+    is_any_negative,
+    signs_of_parts,
+)
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import PRIME_FIELD, Words
 from veilgrid.mpc.field.prime import row_sums, subset_sums
@@ -56,18 +62,22 @@ class BoundedVector:
         ends = [0, *accumulate(count for count, _ in self.runs)]
         invariant(bool(self.runs) and ends[-1] == self.data.shape[0], "runs cover a vector")
         pieces = [self.data[first:last] for first, last in pairwise(ends)]
-        out = []
+        groups = []
         for bound in sorted({bound for _, bound in self.runs}):
-            own = [piece for piece, (_, its) in zip(pieces, self.runs, strict=True) if its == bound]
-            elements = np.concatenate(own)
+            matching = [
+                piece
+                for piece, (_, run_bound) in zip(pieces, self.runs, strict=True)
+                if run_bound == bound
+            ]
+            elements = np.concatenate(matching)
             for first in range(0, elements.shape[0], GROUP_MAX):
                 group = np.ascontiguousarray(elements[first : first + GROUP_MAX])
-                out.append((group, group.shape[0] * bound))
-        return out
+                groups.append((group, group.shape[0] * bound))
+        return groups
 
 
 def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[str]]:
-    """Open which clients sent an element out of range, and nothing else.
+    """Reveal which clients sent an element out of range, and nothing else.
 
     Parameters
     ----------
@@ -79,33 +89,39 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> Steps[list[
 
     Notes
     -----
-    Let an element exceed twice ``edge``, what honest sums of its group stay below. Fix all other
-    choices: the sums with and without it differ by just this element, so they are not both within
-    ``[-edge, edge]``. The choice is fair, hence one draw passes with probability at most 1/2,
-    :data:`DRAWS` independent ones with ``2**-40``. (Signs in place of subsets would not do: halves
-    of the field, an even number of them, add up to small numbers whatever their signs.)
+    Let ``edge`` bound the honest sums of a group, and let an element exceed twice ``edge``. Fix the
+    choices for all other elements. The sums with and without this element differ by exactly its
+    value, so they are not both within ``[-edge, edge]``. Each is chosen with probability 1/2, so
+    one subset passes with probability at most 1/2, and :data:`DRAWS` independent ones with
+    ``2**-40``. Random signs in place of subsets would not work: an even number of elements near
+    half the prime adds up to a small number whatever their signs.
     """
     groups = [(name, *group) for name in sorted(parts) for group in parts[name].groups()]
     if not groups:
         return []
     seed = yield from mpc.coin()
     stream = Stream(seed.to_bytes(16, "little"), b"bounded")
-    asked = sorted((_drawn(mpc, stream, *group) for group in groups), key=lambda one: one.dropped)
+    subsets = sorted(
+        (_sum_random_subsets(mpc, stream, *group) for group in groups),
+        key=lambda sums: sums.dropped,
+    )
     batches = [
-        (_slacks(mpc, list(some), dropped), dropped)
-        for dropped, some in groupby(asked, lambda one: one.dropped)
+        (_slacks(mpc, list(batch), dropped), dropped)
+        for dropped, batch in groupby(subsets, lambda sums: sums.dropped)
     ]
-    found = yield from signs_of_parts(mpc, batches)
-    if not (yield from is_any_negative(mpc, found)):
+    signs = yield from signs_of_parts(mpc, batches)
+    if not (yield from is_any_negative(mpc, signs)):
         return []
-    hidden = np.concatenate([one.hidden for one in found])
-    twins = yield from twin_bits(mpc, 1, 64 * len(hidden))
-    negative = yield from numbers_of(mpc, hidden[np.newaxis], 64 * len(hidden), twins)
-    is_used = np.concatenate([np.arange(64 * len(one.hidden)) < len(one.known) for one in found])
+    hidden = np.concatenate([vector.hidden for vector in signs])
+    twins = yield from generate_dabits(mpc, 1, 64 * len(hidden))
+    negative = yield from bits_to_numbers(mpc, hidden[np.newaxis], 64 * len(hidden), twins)
+    is_used = np.concatenate(
+        [np.arange(64 * len(vector.hidden)) < len(vector.known) for vector in signs]
+    )
     opened = yield from mpc.open_elements(row_sums(negative.data[is_used].reshape(-1, DRAWS, 2)))
-    is_known = np.concatenate([one.known for one in found]).reshape(-1, DRAWS).any(axis=1)
-    is_wrong = (is_known | (np.array(opened) != 0)).reshape(len(asked), 2).any(axis=1)
-    return sorted({one.client for one in compress(asked, is_wrong)})
+    is_known = np.concatenate([vector.known for vector in signs]).reshape(-1, DRAWS).any(axis=1)
+    is_wrong = (is_known | (np.array(opened) != 0)).reshape(len(subsets), 2).any(axis=1)
+    return sorted({sums.client for sums in compress(subsets, is_wrong)})
 
 
 class _SubsetSums(NamedTuple):
@@ -117,7 +133,9 @@ class _SubsetSums(NamedTuple):
     dropped: int
 
 
-def _drawn(mpc: Engine, stream: Stream, client: str, elements: Words, edge: int) -> _SubsetSums:
+def _sum_random_subsets(
+    mpc: Engine, stream: Stream, client: str, elements: Words, edge: int
+) -> _SubsetSums:
     """Sum :data:`DRAWS` random subsets.
 
     Even the largest subset omits some elements, which keeps honest sums away from the bound.
@@ -127,25 +145,25 @@ def _drawn(mpc: Engine, stream: Stream, client: str, elements: Words, edge: int)
     words = stream.words((DRAWS * count + 63) // 64)
     chosen = np.unpackbits(words.view(np.uint8), bitorder="little")[: DRAWS * count]
     chosen = chosen.reshape(DRAWS, count)
-    room = edge // count * (count - int(chosen.sum(axis=1, dtype=np.uint16).max()))
-    places = max((2 * room // lost_max(mpc, 1)).bit_length() - 1, 0)
-    return _SubsetSums(client, subset_sums(elements, chosen), edge, places - places % _DROPPED_STEP)
+    margin = edge // count * (count - int(chosen.sum(axis=1, dtype=np.uint16).max()))
+    bits = max((2 * margin // dropped_error_max(mpc, 1)).bit_length() - 1, 0)
+    return _SubsetSums(client, subset_sums(elements, chosen), edge, bits - bits % _DROPPED_STEP)
 
 
 def _slacks(mpc: Engine, groups: Sequence[_SubsetSums], dropped: int) -> Shares:
     """Return each sum's slack to both bounds, less the comparison error: (group, side, draw)."""
-    edges = mpc.constant([one.edge - lost_max(mpc, dropped) // 2 for one in groups])
-    ceiling, sums = edges.repeat(DRAWS).data, np.concatenate([one.sums for one in groups])
+    edges = mpc.constant([group.edge - dropped_error_max(mpc, dropped) // 2 for group in groups])
+    ceiling, sums = edges.repeat(DRAWS).data, np.concatenate([group.sums for group in groups])
     sides = PRIME_FIELD.subtract(ceiling, sums), PRIME_FIELD.add(ceiling, sums)
-    slacks = np.stack([one.reshape(-1, DRAWS, 2) for one in sides], axis=1).reshape(-1, 2)
-    return mpc.wrap(slacks, 2 * max(one.edge for one in groups))
+    slacks = np.stack([side.reshape(-1, DRAWS, 2) for side in sides], axis=1).reshape(-1, 2)
+    return mpc.wrap(slacks, 2 * max(group.edge for group in groups))
 
 
 def not_negative(mpc: Engine, values: Shares, honest_max: int) -> Steps[list[bool]]:
-    """Open which elements are non-negative, correctly for arbitrary field elements.
+    """Reveal which elements are non-negative, correctly for arbitrary field elements.
 
     Honest elements stay below ``honest_max`` in magnitude. An element above about ``2**125`` counts
     as negative.
     """
-    found = yield from mpc.signs_anyhow(values.claim(honest_max))
-    return [not bit for bit in (yield from mpc.open_signs(found))[0]]
+    signs = yield from mpc.signs_unbounded(values.claim(honest_max))
+    return [not bit for bit in (yield from mpc.open_signs(signs))[0]]

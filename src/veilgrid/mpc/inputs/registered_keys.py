@@ -38,7 +38,7 @@ from veilgrid.signature import Signs, verify
 
 DOMAIN: Final = "mpc/1/registration"
 _SEED: Final = 16
-_CODE: Final = 16
+_MAC_LENGTH: Final = 16
 
 
 class Registration(msgspec.Struct, frozen=True, tag=True):
@@ -75,8 +75,8 @@ class PartyKeys:
 
     def has_masters_of(self, other: "PartyKeys") -> bool:
         """Return whether both give the same seeds."""
-        own, theirs = (one.masters.reveal_to("comparison").values() for one in (self, other))
-        return hmac.compare_digest(b"".join(own), b"".join(theirs))
+        ours, theirs = (keys.masters.reveal_to("comparison").values() for keys in (self, other))
+        return hmac.compare_digest(b"".join(ours), b"".join(theirs))
 
 
 def _statement(registration: Registration) -> bytes:
@@ -110,13 +110,15 @@ def register(
     n = len(box_keys)
     invariant(2 * degree < n, "a majority is honest, so that one who holds a message is")
     masters = {members: randomness.octets(_SEED) for members in key_sets(n, degree)}
-    codes = [randomness.octets(_CODE) for _ in range(n)]
+    codes = [randomness.octets(_MAC_LENGTH) for _ in range(n)]
     boxes = []
     for party, key in enumerate(box_keys, 1):
-        own = [master for members, master in masters.items() if party in members]
-        boxes.append(SealedBox(PublicKey(key)).encrypt(b"".join([*own, codes[party - 1]])))
-    plain = Registration(scope, client, boxes, b"")
-    signed = msgspec.structs.replace(plain, signature=signer.sign(DOMAIN, _statement(plain)))
+        party_masters = [master for members, master in masters.items() if party in members]
+        boxes.append(
+            SealedBox(PublicKey(key)).encrypt(b"".join([*party_masters, codes[party - 1]]))
+        )
+    unsigned = Registration(scope, client, boxes, b"")
+    signed = msgspec.structs.replace(unsigned, signature=signer.sign(DOMAIN, _statement(unsigned)))
     return signed, ClientKeys(Secret(masters), Secret(codes))
 
 
@@ -143,34 +145,34 @@ def admit(
     party, n, degree, box_key
         This party's number, the number of parties, the degree, and this party's decryption key.
     """
-    own = [members for members in key_sets(n, degree) if party in members]
+    party_sets = [members for members in key_sets(n, degree) if party in members]
     if registration.scope != scope or len(registration.boxes) != n or 2 * degree >= n:
         return None
-    said = _statement(registration)
-    if not verify(enrolled.verify_key, DOMAIN, said, registration.signature):
+    payload = _statement(registration)
+    if not verify(enrolled.verify_key, DOMAIN, payload, registration.signature):
         return None
     box = SealedBox(PrivateKey(box_key.reveal_to("decryption")))
     try:
-        octets = box.decrypt(registration.boxes[party - 1])
+        data = box.decrypt(registration.boxes[party - 1])
     except CryptoError:
         return None
-    if len(octets) != _SEED * len(own) + _CODE:
+    if len(data) != _SEED * len(party_sets) + _MAC_LENGTH:
         return None
-    masters = {one: octets[_SEED * k : _SEED * (k + 1)] for k, one in enumerate(own)}
-    return PartyKeys(Secret(masters), Secret(octets[-_CODE:]))
+    masters = {members: data[_SEED * k : _SEED * (k + 1)] for k, members in enumerate(party_sets)}
+    return PartyKeys(Secret(masters), Secret(data[-_MAC_LENGTH:]))
 
 
-def _code(key: bytes, submission: Submission) -> bytes:
+def _mac(key: bytes, submission: Submission) -> bytes:
     """Return the authentication code of a message for one party."""
     digest = hashlib.blake2b(
         msgspec.msgpack.encode((submission.session, submission.client, submission.form)),
         key=key,
-        digest_size=_CODE,
+        digest_size=_MAC_LENGTH,
         person=b"veilgrid mpc 1",
     )
     digest.update(submission.correction)
-    for one in submission.commitments:
-        digest.update(one)
+    for seed_commitment in submission.commitments:
+        digest.update(seed_commitment)
     return digest.digest()
 
 
@@ -194,7 +196,7 @@ def submit_keyed(session: bytes, client: str, bits: Sequence[int], keys: ClientK
     for members, seed in seeds.items():
         words = client_words(seed, members, 2 * len(bits))
         rest = PRIME_FIELD.subtract(rest, PRIME_FIELD.from_words(words))
-    plain = Submission(
+    unsigned = Submission(
         session,
         client,
         f"keyed {len(bits)}",
@@ -203,8 +205,8 @@ def submit_keyed(session: bytes, client: str, bits: Sequence[int], keys: ClientK
         [],
         b"",
     )
-    codes = [_code(key, plain) for key in keys.codes.reveal_to("authentication")]
-    return msgspec.structs.replace(plain, boxes=codes)
+    codes = [_mac(key, unsigned) for key in keys.codes.reveal_to("authentication")]
+    return msgspec.structs.replace(unsigned, boxes=codes)
 
 
 class KeyedMailbox(BulkMailbox):
@@ -242,27 +244,26 @@ class KeyedMailbox(BulkMailbox):
     @property
     def box_octets(self) -> int:
         """The length of a MAC in bytes."""
-        return _CODE
+        return _MAC_LENGTH
 
     def accept(self, submission: Submission) -> str:
         """Store a submission; return the reason for rejecting it, or an empty string."""
         keys = self._keys.get(submission.client)
         if keys is None or submission.client not in self.clients:
             return "unknown client"
-        refused = self._refusal(submission)
-        if refused:
-            return refused
-        own = _code(keys.code.reveal_to("authentication"), submission)
-        if not hmac.compare_digest(own, submission.boxes[self.party - 1]):
+        reason = self._refusal(submission)
+        if reason:
+            return reason
+        expected = _mac(keys.code.reveal_to("authentication"), submission)
+        if not hmac.compare_digest(expected, submission.boxes[self.party - 1]):
             return "forged"
         return self._take(submission, keys)
 
     def accept_vouched(self, submission: Submission) -> str:
         """Store a submission that ``n - degree`` parties hold, even if this party's MAC fails.
 
-        One of them is honest and has verified its own MAC, so the client did send it. Seeds that
-        this party lacks are then broadcast. This is safe because an honest client sends nothing
-        until every party has confirmed its keys.
+        One of them is honest and has verified its own MAC, so the client did send it. Other holders
+        then send this party the seeds that it lacks [mpc 7.5].
         """
         if submission.client not in self.clients:
             return "unknown client"
@@ -278,8 +279,8 @@ class KeyedMailbox(BulkMailbox):
         is_shaped = (
             len(submission.correction) == 16 * self.size(submission.client)
             and submission.form == self._label
-            and [len(one) for one in submission.commitments] == [32] * len(self._sets)
-            and [len(one) for one in submission.boxes] == [_CODE] * self.n
+            and [len(digest) for digest in submission.commitments] == [32] * len(self._sets)
+            and [len(mac) for mac in submission.boxes] == [_MAC_LENGTH] * self.n
             and not submission.signature
             and is_canonical(submission.correction)
         )

@@ -10,7 +10,7 @@ from typing import Final
 
 from veilgrid.machine import Effect, Send, SetTimer
 from veilgrid.mpc.messages import Aborted, Alarm, Receipt, party_names, statement
-from veilgrid.mpc.party.state import ROUNDS_KEPT, Side
+from veilgrid.mpc.party.state import ROUNDS_KEPT, PartyInterface
 
 TIMER: Final = "abort"
 """Timer for the other parties' alarms, whose receipts may prove equivocation."""
@@ -19,7 +19,7 @@ EQUIVOCATION: Final = "a party signed two different messages for one round"
 _ALARM_RECEIVED: Final = "another party reported a failed check"
 
 
-def fail(party: Side, reason: str, culprits: tuple[int, ...] = ()) -> list[Effect]:
+def fail(party: PartyInterface, reason: str, culprits: tuple[int, ...] = ()) -> list[Effect]:
     """Abort because a check of this party failed. ``culprits`` have provably deviated."""
     state = party.state
     state.steps = None
@@ -28,31 +28,31 @@ def fail(party: Side, reason: str, culprits: tuple[int, ...] = ()) -> list[Effec
     return [*_send_alarm(party), *conclude(party)]
 
 
-def on_equivocation(party: Side, second: Receipt) -> list[Effect]:
+def on_equivocation(party: PartyInterface, second: Receipt) -> list[Effect]:
     """Abort because a party signed a second, different broadcast for a round."""
     party.state.contradictions.append(second)
     return fail(party, EQUIVOCATION, (second.sender,))
 
 
-def on_alarm(party: Side, sender: int, alarm: Alarm) -> list[Effect]:
+def on_alarm(party: PartyInterface, sender: int, alarm: Alarm) -> list[Effect]:
     """Abort as well, and compare the sender's receipts with all others."""
     state = party.state
     if alarm.session != party.session or sender in state.alarms:
         return []
     receipts = alarm.receipts[: (ROUNDS_KEPT + 2) * party.n]
     state.alarms[sender] = Alarm(
-        alarm.session, alarm.round, [one for one in receipts if _is_valid(party, one)]
+        alarm.session, alarm.round, [receipt for receipt in receipts if _is_valid(party, receipt)]
     )
     return [*_send_alarm(party), *conclude(party)]
 
 
-def follow(party: Side, former: Side) -> list[Effect]:
+def follow(party: PartyInterface, previous: PartyInterface) -> list[Effect]:
     """Abort a session because its predecessor was aborted, with the evidence found there."""
-    culprits = tuple(former.state.culprits | _equivocators(former))
+    culprits = tuple(previous.state.culprits | _equivocators(previous))
     return fail(party, EQUIVOCATION if culprits else _ALARM_RECEIVED, culprits)
 
 
-def conclude(party: Side, *, is_timeout: bool = False) -> list[Effect]:
+def conclude(party: PartyInterface, *, is_timeout: bool = False) -> list[Effect]:
     """Decide as soon as there is proof against a party, or no further evidence can arrive."""
     state = party.state
     if not state.is_aborted or state.is_over:
@@ -69,7 +69,7 @@ def conclude(party: Side, *, is_timeout: bool = False) -> list[Effect]:
     return party.decide(Aborted(reason, [], "cheated", suspects))
 
 
-def _send_alarm(party: Side) -> list[Effect]:
+def _send_alarm(party: PartyInterface) -> list[Effect]:
     state = party.state
     if state.is_aborted:
         return []
@@ -79,23 +79,23 @@ def _send_alarm(party: Side) -> list[Effect]:
     return [*sends, SetTimer(TIMER, party.patience_ns)]
 
 
-def _own_receipts(party: Side) -> list[Receipt]:
+def _own_receipts(party: PartyInterface) -> list[Receipt]:
     state = party.state
-    held = [
-        Receipt(number, sender, record.fingerprints[sender], said.signature)
+    receipts = [
+        Receipt(number, sender, record.fingerprints[sender], message.signature)
         for number, record in (*state.rounds.items(), *state.early.items())
-        for sender, said in record.said.items()
+        for sender, message in record.said.items()
         if sender != party.number
     ]
-    return [*state.contradictions, *held]
+    return [*state.contradictions, *receipts]
 
 
-def _is_valid(party: Side, receipt: Receipt) -> bool:
+def _is_valid(party: PartyInterface, receipt: Receipt) -> bool:
     text = statement(party.session, receipt.round, receipt.sender, receipt.fingerprint)
     return 1 <= receipt.sender <= party.n and party.is_by(receipt.sender, text, receipt.signature)
 
 
-def _equivocators(party: Side) -> set[int]:
+def _equivocators(party: PartyInterface) -> set[int]:
     """Return the parties of which two different broadcasts for one round are known."""
     received = [receipt for alarm in party.state.alarms.values() for receipt in alarm.receipts]
     first: dict[tuple[int, int], bytes] = {}
@@ -107,10 +107,10 @@ def _equivocators(party: Side) -> set[int]:
     }
 
 
-def _is_evidence_pending(party: Side) -> bool:
+def _is_evidence_pending(party: PartyInterface) -> bool:
     """Return whether an alarm is missing, or a message that this party has yet to check."""
     state = party.state
     if len(state.alarms) < party.n - 1:
         return True
-    have_all_spoken = all(alarm.round >= state.round for alarm in state.alarms.values())
-    return state.steps is not None and have_all_spoken
+    have_all_sent = all(alarm.round >= state.round for alarm in state.alarms.values())
+    return state.steps is not None and have_all_sent

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from veilgrid.mpc.engine import same_public
+from veilgrid.mpc.engine import check_same_public
 from veilgrid.mpc.field.fields import Words, octets_of, words_of
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.interface import CheckFailed
@@ -35,14 +35,16 @@ def set_up(
     ``public`` stands for the public parameters of the computation, which must be equal everywhere.
     """
     groups = groups_of(n, degree)
-    own = {k: randomness.octets(_KEY_BYTES) for k, members in enumerate(groups) if me in members}
-    incoming = yield _contribute(me, n, groups, own)
+    local = {k: randomness.octets(_KEY_BYTES) for k, members in enumerate(groups) if me in members}
+    incoming = yield _contribute(me, n, groups, local)
     contributions = {
-        party: own if party == me else _verified(me, party, groups, incoming[party - 1])
+        party: local
+        if party == me
+        else _verify_contributions(me, party, groups, incoming[party - 1])
         for party in range(1, n + 1)
     }
-    yield from same_public(public, degree)
-    keys = {k: key_of(groups[k], [contributions[party][k] for party in groups[k]]) for k in own}
+    yield from check_same_public(public, degree)
+    keys = {k: key_of(groups[k], [contributions[party][k] for party in groups[k]]) for k in local}
     set_count = len(key_sets(n, degree))
     set_keys = {groups[k]: key for k, key in keys.items() if k < set_count}
     pair_keys = {groups[k]: key for k, key in keys.items() if k >= set_count}
@@ -55,25 +57,29 @@ def key_of(members: Members, contributions: Sequence[bytes]) -> bytes:
     return hashlib.sha256(b"veilgrid mpc key" + bytes(members) + joined).digest()
 
 
-def _contribute(me: int, n: int, groups: Sequence[Members], own: dict[int, bytes]) -> Round:
+def _contribute(
+    me: int, n: int, groups: Sequence[Members], contributions: dict[int, bytes]
+) -> Round:
     private = [
-        words_of(b"".join(value for k, value in own.items() if party in groups[k]))
+        words_of(b"".join(value for k, value in contributions.items() if party in groups[k]))
         if party != me
         else EMPTY
         for party in range(1, n + 1)
     ]
     size = max(words.size for words in private)
     private[me - 1] = np.zeros(size, np.uint64)
-    commitments = words_of(b"".join(map(_commitment, own.values())))
+    commitments = words_of(b"".join(map(_commitment, contributions.values())))
     return Round(commitments, private=tuple(private), private_length=size, label="key shares")
 
 
-def _verified(me: int, sender: int, groups: Sequence[Members], said: Incoming) -> dict[int, bytes]:
+def _verify_contributions(
+    me: int, sender: int, groups: Sequence[Members], message: Incoming
+) -> dict[int, bytes]:
     """Return the sender's contribution to each group that this party shares with it."""
-    its_groups = [k for k, members in enumerate(groups) if sender in members]
-    commitments = dict(zip(its_groups, _split(said.shared), strict=True))
-    common = [k for k in its_groups if me in groups[k]]
-    contributions = dict(zip(common, _split(said.private), strict=True))
+    sender_groups = [k for k, members in enumerate(groups) if sender in members]
+    commitments = dict(zip(sender_groups, _split(message.shared), strict=True))
+    common = [k for k in sender_groups if me in groups[k]]
+    contributions = dict(zip(common, _split(message.private), strict=True))
     if any(_commitment(value) != commitments[k] for k, value in contributions.items()):
         raise CheckFailed("a key contribution does not match its commitment", (sender,))
     return contributions

@@ -2,7 +2,7 @@
 
 Any party that received a broadcast can forward it. Private words cannot be forwarded, so the party
 that lacks them signs a fresh encryption key, and the others carry its request to the sender and
-the encrypted answer back. A sender that does not answer is then silent to all who asked.
+the encrypted answer back. A sender that does not answer is then silent to everyone who asked.
 """
 
 from collections.abc import Iterable, Mapping
@@ -21,34 +21,38 @@ from veilgrid.mpc.messages import (
     private_statement,
 )
 from veilgrid.mpc.party import _abort
-from veilgrid.mpc.party.state import ROUNDS_KEPT, PartyState, PendingMessage, Side
+from veilgrid.mpc.party.state import ROUNDS_KEPT, PartyInterface, PartyState, PendingMessage
 from veilgrid.secret import Secret
 
 _SIGNATURE: Final = 64
 _KEY: Final = 32
 
-LATE: Final = 2
-"""Counts of patience that no honest party is late, if it has all it needs: who lacks words that
-others heard asks for them after one, and has them at once."""
+LATE_TIMEOUTS: Final = 2
+"""The number of timeouts that an honest party cannot be late by, if it has all its inputs.
 
-LATE_FIRST: Final = 4
-"""The same in the first round: parties may begin at different times."""
+A party that lacks a message which others received requests it after one timeout and gets it at
+once.
+"""
+
+LATE_TIMEOUTS_FIRST: Final = 4
+"""The same limit for the first round, in which parties may start at different times."""
 
 
-def _text(kind: bytes, session: bytes, told: AskAgain | Sealed, octets: bytes) -> bytes:
+def _signed_bytes(kind: bytes, session: bytes, message: AskAgain | Sealed, data: bytes) -> bytes:
+    """Return the bytes that are signed for a retransmission request or its encrypted answer."""
     head = b"%s %d:%s|%d|%d|%d|" % (
         kind,
         len(session),
         session,
-        told.round,
-        told.sender,
-        told.asker,
+        message.round,
+        message.sender,
+        message.asker,
     )
-    return head + told.box + octets
+    return head + message.box + data
 
 
-def asks(party: Side, missing: tuple[int, ...]) -> list[Effect]:
-    """Ask everybody for what is missing; private words need a box."""
+def request_missing(party: PartyInterface, missing: tuple[int, ...]) -> list[Effect]:
+    """Request the missing messages from all peers, with an encryption key for private words."""
     state = party.state
     box = b""
     if state.current is not None and state.current.private_length:
@@ -56,74 +60,78 @@ def asks(party: Side, missing: tuple[int, ...]) -> list[Effect]:
             key = PrivateKey(party.randomness.octets(_KEY))
             state.box = (state.round, Secret(key))
         box = bytes(state.box[1].reveal_to("own box").public_key)
-    out: list[Effect] = []
+    effects: list[Effect] = []
     for number in missing:
         ask = AskAgain(party.session, state.round, number, party.number, box)
-        signature = party.sign(_text(b"ask", party.session, ask, b"")) if box else b""
+        signature = party.sign(_signed_bytes(b"ask", party.session, ask, b"")) if box else b""
         signed = msgspec.structs.replace(ask, signature=signature)
-        out += [Send(peer, signed) for peer in party.parties if peer != party.me]
-    return out
+        effects += [Send(peer, signed) for peer in party.parties if peer != party.me]
+    return effects
 
 
-def on_ask(party: Side, messenger: NodeId, ask: AskAgain) -> list[Effect]:
-    """Tell again what was said, by oneself or by another; carry on what is for another."""
+def on_ask(party: PartyInterface, peer: NodeId, ask: AskAgain) -> list[Effect]:
+    """Resend the requested message, and forward a request for private words to their sender."""
     state, asker = party.state, ask.asker
     if ask.session != party.session or ask.round not in state.rounds:
         return []
     if not (1 <= asker <= party.n and 1 <= ask.sender <= party.n) or asker == party.number:
         return []
-    is_direct = party.parties[asker - 1] == messenger
+    is_direct = party.parties[asker - 1] == peer
     if ask.sender == party.number:
-        own = state.rounds[ask.round].sent.get(asker)
-        if own is None or is_direct:
-            return [Send(messenger, own)] if own is not None else []
-        is_owed = bool(own.private) and _is_genuine(party, ask)
-        return [Send(messenger, _sealed(party, ask, own))] if is_owed else []
-    said = state.rounds[ask.round].said.get(ask.sender)
-    if said is None and is_direct:
-        # Who waits for it has it as soon as it comes: nobody gets further by somebody's late word.
+        sent = state.rounds[ask.round].sent.get(asker)
+        if sent is None or is_direct:
+            return [Send(peer, sent)] if sent is not None else []
+        is_owed = bool(sent.private) and _is_signed_request(party, ask)
+        return [Send(peer, _encrypt_answer(party, ask, sent))] if is_owed else []
+    broadcast = state.rounds[ask.round].said.get(ask.sender)
+    if broadcast is None and is_direct:
+        # Remember the request and answer it when the message arrives, so that a late sender cannot
+        # let some parties advance ahead of others.
         state.rounds[ask.round].wanted.setdefault(ask.sender, set()).add(asker)
-    if said is None or not is_direct:
+    if broadcast is None or not is_direct:
         return []
-    told: list[Effect] = [Send(messenger, relay(ask.sender, said))]
+    effects: list[Effect] = [Send(peer, relay(ask.sender, broadcast))]
     is_late = ask.round < state.round - 1
-    if is_late or not state.rounds[ask.round].is_private or not _is_genuine(party, ask):
-        return told
+    if is_late or not state.rounds[ask.round].is_private or not _is_signed_request(party, ask):
+        return effects
     waiting = PendingMessage(ask.round, state.tick)
     known = state.pending.setdefault((asker, ask.sender), waiting)
     if known.round != ask.round:
         state.pending[asker, ask.sender] = waiting
-    return [*told, Send(party.parties[ask.sender - 1], ask)]
+    return [*effects, Send(party.parties[ask.sender - 1], ask)]
 
 
-def relay(author: int, said: Said) -> Relay:
-    """Return what another said, for all to hear."""
-    return Relay(author, msgspec.structs.replace(said, private=b"", private_signature=b""))
+def relay(author: int, message: Said) -> Relay:
+    """Return another party's broadcast without its private part, ready to be forwarded."""
+    return Relay(author, msgspec.structs.replace(message, private=b"", private_signature=b""))
 
 
-def _is_genuine(party: Side, ask: AskAgain) -> bool:
-    text = _text(b"ask", party.session, ask, b"")
+def _is_signed_request(party: PartyInterface, ask: AskAgain) -> bool:
+    text = _signed_bytes(b"ask", party.session, ask, b"")
     return len(ask.box) == _KEY and party.is_by(ask.asker, text, ask.signature)
 
 
-def _sealed(party: Side, ask: AskAgain, own: Said) -> Sealed:
+def _encrypt_answer(party: PartyInterface, ask: AskAgain, message: Said) -> Sealed:
+    """Encrypt and sign this party's private words for the party that requested them."""
     try:
-        inside = SealedBox(PublicKey(ask.box)).encrypt(own.private + own.private_signature)
+        ciphertext = SealedBox(PublicKey(ask.box)).encrypt(
+            message.private + message.private_signature
+        )
     except CryptoError:
-        inside = b""  # The asker sent an invalid key.
-    plain = Sealed(party.session, ask.round, party.number, ask.asker, ask.box, inside, b"")
-    signature = party.sign(_text(b"sealed", party.session, plain, inside))
-    return msgspec.structs.replace(plain, signature=signature)
+        ciphertext = b""  # The asker sent an invalid key.
+    unsigned = Sealed(party.session, ask.round, party.number, ask.asker, ask.box, ciphertext, b"")
+    signature = party.sign(_signed_bytes(b"sealed", party.session, unsigned, ciphertext))
+    return msgspec.structs.replace(unsigned, signature=signature)
 
 
-def on_sealed(party: Side, messenger: int, sealed: Sealed) -> list[Effect]:
-    """Bring an answer to who asked; open one's own."""
+def on_sealed(party: PartyInterface, peer: int, sealed: Sealed) -> list[Effect]:
+    """Forward an encrypted answer to the party that requested it, or decrypt one's own."""
     state = party.state
     if not _is_by_sender(party, sealed):
         return []
     if sealed.asker != party.number:
         waiting = state.pending.get((sealed.asker, sealed.sender))
-        if messenger != sealed.sender or waiting is None or waiting.round != sealed.round:
+        if peer != sealed.sender or waiting is None or waiting.round != sealed.round:
             return []
         waiting.is_done |= state.tick <= waiting.since + 1
         waiting.until = state.tick if waiting.until < 0 else waiting.until
@@ -134,57 +142,60 @@ def on_sealed(party: Side, messenger: int, sealed: Sealed) -> list[Effect]:
     known = state.rounds[state.round].said.get(sealed.sender)
     if sealed.box != bytes(key.public_key) or known is None:
         return []
-    private = _opened(party, sealed, key)
+    private = _decrypt_answer(party, sealed, key)
     if private is None:
         # Nobody is named: others could verify this only with the key, which stays secret.
         return _abort.fail(party, "a forwarded message could not be decrypted")
-    whole = msgspec.structs.replace(known, private=private[0], private_signature=private[1])
-    return party.on_said(sealed.sender, whole)
+    complete = msgspec.structs.replace(known, private=private[0], private_signature=private[1])
+    return party.on_said(sealed.sender, complete)
 
 
-def _is_by_sender(party: Side, sealed: Sealed) -> bool:
+def _is_by_sender(party: PartyInterface, sealed: Sealed) -> bool:
     numbers = range(1, party.n + 1)
     if sealed.session != party.session or not {sealed.sender, sealed.asker} <= set(numbers):
         return False
-    text = _text(b"sealed", party.session, sealed, sealed.inside)
+    text = _signed_bytes(b"sealed", party.session, sealed, sealed.inside)
     return party.is_by(sealed.sender, text, sealed.signature)
 
 
-def _opened(party: Side, sealed: Sealed, key: PrivateKey) -> tuple[bytes, bytes] | None:
+def _decrypt_answer(
+    party: PartyInterface, sealed: Sealed, key: PrivateKey
+) -> tuple[bytes, bytes] | None:
     """Return private words and their signature, or None if the sender did not sign them."""
     try:
-        octets = SealedBox(key).decrypt(sealed.inside)
+        data = SealedBox(key).decrypt(sealed.inside)
     except (CryptoError, ValueError):
         return None
-    private, signature = octets[:-_SIGNATURE], octets[-_SIGNATURE:]
+    private, signature = data[:-_SIGNATURE], data[-_SIGNATURE:]
     text = private_statement(party.session, sealed.round, sealed.sender, sealed.asker, private)
     is_signed = bool(private) and party.is_by(sealed.sender, text, signature)
     return (private, signature) if is_signed else None
 
 
-def silent(
+def find_silent(
     pending: Mapping[tuple[int, int], PendingMessage],
     missing: tuple[int, ...],
-    said: Mapping[int, frozenset[int]],
+    senders_by_round: Mapping[int, frozenset[int]],
     tick: int,
 ) -> tuple[int, ...]:
-    """Return who is silent: those whose words are missing, or who owes them words.
+    """Return the parties to blame for the missing messages.
 
-    Who lacks words of another in the round before cannot go on. It is excused if the other has
-    spoken in that round, was asked for them by this party too, and did not answer in time.
+    A party that lacks another's private words of the previous round cannot continue. It is excused,
+    and the other is blamed instead, if the other broadcast in that round, was also asked for those
+    words by this party, and did not answer in time.
 
     Parameters
     ----------
     pending
-        By asker and sender.
+        The forwarded requests, by asker and sender.
     missing
-        Whose words are not there.
-    said
-        Who has spoken in which round.
+        The parties whose messages have not arrived.
+    senders_by_round
+        The parties whose broadcast has arrived, by round.
     tick
-        Own count of patience.
+        This party's count of timeouts.
     """
-    out = set()
+    blamed = set()
     for number in missing:
         owing = {
             sender
@@ -192,31 +203,36 @@ def silent(
             if asker == number
             and not waiting.is_done
             and tick > waiting.since
-            and sender in said.get(waiting.round, frozenset())
+            and sender in senders_by_round.get(waiting.round, frozenset())
         }
-        out |= owing or {number}
-    return tuple(sorted(out))
+        blamed |= owing or {number}
+    return tuple(sorted(blamed))
 
 
 def at_fault(state: PartyState, accuser: int, accused: Iterable[int]) -> set[int]:
-    """Return who is at fault where a party gave up because others were silent to it [mpc 7.2].
+    """Return the parties at fault when ``accuser`` timed out waiting for ``accused`` [mpc 7.2].
 
-    Whom it accuses, if they kept this party waiting as well or did not answer what it carried to
-    them; the accuser, if they did neither; nobody, if that cannot be told.
+    An accused party is at fault if it kept this party waiting as well, or did not answer a request
+    that this party forwarded. If none did either, the accuser is at fault. The result is empty if
+    the evidence does not decide.
     """
     rounds = range(max(0, state.round - ROUNDS_KEPT + 1), state.round + 1)
-    recent = {key: one for key, one in state.pending.items() if one.round in rounds}
+    recent = {key: request for key, request in state.pending.items() if request.round in rounds}
     guilty, is_unclear = set[int](), bool(state.failure or state.alarms)
     for number in accused:
-        debt = recent.get((accuser, number))
-        is_owing = debt is not None and not debt.is_done and state.tick > debt.since + 1
-        late = {at: state.rounds[at].late[number] for at in rounds}
-        # Who had to wait for words that were carried to it may be late for that.
-        is_excused = any(
-            asker == number and (one.until < 0 or one.until > one.since)
-            for (asker, _), one in recent.items()
+        forwarded = recent.get((accuser, number))
+        is_owing = (
+            forwarded is not None and not forwarded.is_done and state.tick > forwarded.since + 1
         )
-        is_late = any(count >= (LATE if at else LATE_FIRST) for at, count in late.items())
+        late = {at: state.rounds[at].late[number] for at in rounds}
+        # A party that had to wait for forwarded private words may be late for that reason.
+        is_excused = any(
+            asker == number and (request.until < 0 or request.until > request.since)
+            for (asker, _), request in recent.items()
+        )
+        is_late = any(
+            count >= (LATE_TIMEOUTS if at else LATE_TIMEOUTS_FIRST) for at, count in late.items()
+        )
         if is_owing or (is_late and not is_excused):
             guilty.add(number)
         is_unclear |= is_excused or late.get(0, 0) > 0

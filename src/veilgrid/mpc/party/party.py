@@ -53,7 +53,7 @@ from veilgrid.mpc.party._key_setup import set_up
 from veilgrid.mpc.party.state import ROUNDS_KEPT, PartyState, Program, RoundRecord
 from veilgrid.mpc.preprocessing import NO_STOCK, Stock
 from veilgrid.mpc.prss import Keyring
-from veilgrid.mpc.rounds import EMPTY, Incoming, Round, Steps, misshapen
+from veilgrid.mpc.rounds import EMPTY, Incoming, Round, Steps, wrong_length_senders
 from veilgrid.mpc.shamir import check_degree
 from veilgrid.secret import Randomness
 from veilgrid.signature import Signs, verify
@@ -116,8 +116,8 @@ class Party:
         self.program, self._signer, self._keys = program, signer, dict(verify_keys)
         self.randomness, self.session, self._public = randomness, session, public
         self._mailbox, self._intake_ns = mailbox, intake_ns
-        self.patience_ns, self._patience_count = patience_ns, patience_count
-        self._former, self._stock = former, stock
+        self.patience_ns, self._retry_count = patience_ns, patience_count
+        self._previous_keys, self._stock = former, stock
         self.state = PartyState(head=hashlib.sha256(b"veilgrid mpc transcript" + session).digest())
 
     # -- events ---------------------------------------------------------------------------------
@@ -125,10 +125,10 @@ class Party:
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event. All branching on event kind happens here."""
         match event:
-            case Received(sender, Said() as said) if sender in self._numbers:
-                return self.on_said(self._numbers[sender], said)
-            case Received(sender, Relay(author, said)) if sender in self._numbers:
-                return self.on_said(author, said) if not said.private else []
+            case Received(sender, Said() as message) if sender in self._numbers:
+                return self.on_said(self._numbers[sender], message)
+            case Received(sender, Relay(author, message)) if sender in self._numbers:
+                return self.on_said(author, message) if not message.private else []
             case Received(sender, Alarm() as alarm) if sender in self._numbers:
                 return _abort.on_alarm(self, self._numbers[sender], alarm)
             case TimerFired(_abort.TIMER):
@@ -140,7 +140,7 @@ class Party:
             case Received(_, Submission() as submission):
                 return self._on_submission(submission)
             case TimerFired(name) if name == f"{_ROUND} {self.state.round}":
-                return self._on_patience()
+                return self._on_timeout()
             case Received(sender, AskAgain() as ask) if sender in self._numbers:
                 return _relay.on_ask(self, sender, ask)
             case Received(sender, Sealed() as sealed) if sender in self._numbers:
@@ -149,7 +149,7 @@ class Party:
                 return []
 
     def _on_start(self, *, is_closing: bool) -> list[Effect]:
-        """Start the program once all clients' inputs have arrived or their time is over."""
+        """Start the program once all clients' inputs have arrived or their deadline has passed."""
         mailbox, state = self._mailbox, self.state
         if state.is_over:
             return []
@@ -157,8 +157,8 @@ class Party:
         is_waiting = mailbox is not None and len(mailbox.received) < len(mailbox.clients)
         if is_waiting and not is_closing and self._intake_ns > 0:
             return [SetTimer(_INTAKE, self._intake_ns)]
-        state.steps = self._whole()
-        return [*self._advance(None), *self._listen()]
+        state.steps = self._run_session()
+        return [*self._advance(None), *self._advance_if_complete()]
 
     def _on_submission(self, submission: Submission) -> list[Effect]:
         mailbox, state = self._mailbox, self.state
@@ -168,12 +168,20 @@ class Party:
         is_full = len(mailbox.received) == len(mailbox.clients)
         return self._on_start(is_closing=True) if is_full and state.is_started else []
 
-    def _whole(self) -> Steps[Any]:
-        if self._former is None:
-            whole = self.number, self.n, self.degree, self.session, self.randomness, self._public
-            keyring = yield from set_up(*whole)
+    def _run_session(self) -> Steps[Any]:
+        """Agree on keys, or reuse those of an earlier session, and then run the program."""
+        if self._previous_keys is None:
+            arguments = (
+                self.number,
+                self.n,
+                self.degree,
+                self.session,
+                self.randomness,
+                self._public,
+            )
+            keyring = yield from set_up(*arguments)
         else:
-            keyring = self._former.for_session(self.session)
+            keyring = self._previous_keys.for_session(self.session)
         # The engine must not keep the state alive: a cycle would delay freeing large arrays.
         state = weakref.proxy(self.state)
         state.keyring, state.engine = keyring, Engine(keyring, lambda: state.head)
@@ -187,7 +195,7 @@ class Party:
         state, steps = self.state, self.state.steps
         invariant(steps is not None and not state.is_over, "only a running party advances")
         try:
-            spoken = next(steps) if incoming is None else steps.send(incoming)  # type: ignore[union-attr,arg-type]
+            outgoing = next(steps) if incoming is None else steps.send(incoming)  # type: ignore[union-attr,arg-type]
         except StopIteration as stop:
             return self.decide(Finished(stop.value, state.round + 1, state.octets_sent))
         except CheckFailed as failed:
@@ -197,37 +205,40 @@ class Party:
         if state.is_aborted:  # The round was only checked for evidence; no further one follows.
             state.steps = None
             return _abort.conclude(self)
-        return self._speak(spoken)
+        return self._speak(outgoing)
 
-    def _speak(self, spoken: Round) -> list[Effect]:
+    def _speak(self, outgoing: Round) -> list[Effect]:
+        """Sign and send the messages of the next round, and start its timeout."""
         state = self.state
-        shared = bytes(octets_of(spoken.shared))
+        shared = bytes(octets_of(outgoing.shared))
         state.round += 1
-        state.current = replace(spoken, shared=words_of(shared), private=None)
-        state.to_self = EMPTY if spoken.private is None else spoken.private[self.number - 1]
+        state.current = replace(outgoing, shared=words_of(shared), private=None)
+        state.to_self = EMPTY if outgoing.private is None else outgoing.private[self.number - 1]
         record = state.rounds[state.round] = state.early.pop(state.round, RoundRecord())
         state.rounds.pop(state.round - ROUNDS_KEPT, None)
-        record.label, record.is_private = spoken.label, spoken.private_length > 0
+        record.label, record.is_private = outgoing.label, outgoing.private_length > 0
         unsigned = Said(self.session, state.round, shared, transcript=state.head)
         record.fingerprints[self.number] = digest = fingerprint(unsigned)
         record.said[self.number] = sign_broadcast(unsigned, self.number, self._signer, digest)
         record.sent = {
-            receiver: self._with_private(record.said[self.number], spoken, receiver)
+            receiver: self._with_private(record.said[self.number], outgoing, receiver)
             for receiver in range(1, self.n + 1)
             if receiver != self.number
         }
-        state.octets_sent += sum(len(shared) + len(said.private) for said in record.sent.values())
-        state.patience_left = self._patience_count
+        state.octets_sent += sum(
+            len(shared) + len(message.private) for message in record.sent.values()
+        )
+        state.retries_left = self._retry_count
         return [
-            *(Send(self.parties[number - 1], said) for number, said in record.sent.items()),
+            *(Send(self.parties[number - 1], message) for number, message in record.sent.items()),
             SetTimer(f"{_ROUND} {state.round}", self.patience_ns),
         ]
 
-    def _with_private(self, said: Said, spoken: Round, receiver: int) -> Said:
-        if spoken.private is None:
-            return said
-        private = bytes(octets_of(spoken.private[receiver - 1]))
-        return sign_private(replace(said, private=private), self.number, receiver, self._signer)
+    def _with_private(self, message: Said, outgoing: Round, receiver: int) -> Said:
+        if outgoing.private is None:
+            return message
+        private = bytes(octets_of(outgoing.private[receiver - 1]))
+        return sign_private(replace(message, private=private), self.number, receiver, self._signer)
 
     def sign(self, payload: bytes) -> bytes:
         """Sign a payload with this party's key."""
@@ -237,53 +248,58 @@ class Party:
         """Return whether the party with this number signed the payload."""
         return verify(self._keys[self.parties[number - 1]], DOMAIN, payload, signature)
 
-    def _verified(self, author: int, said: Said) -> bytes | None:
+    def _verify(self, author: int, message: Said) -> bytes | None:
         """Return the fingerprint of a message if ``author`` signed it for this party."""
-        digest = fingerprint(said)
+        digest = fingerprint(message)
         if not self.is_by(
-            author, statement(self.session, said.round, author, digest), said.signature
+            author, statement(self.session, message.round, author, digest), message.signature
         ):
             return None
-        if not said.private:
+        if not message.private:
             return digest
-        text = private_statement(self.session, said.round, author, self.number, said.private)
-        return digest if self.is_by(author, text, said.private_signature) else None
+        text = private_statement(self.session, message.round, author, self.number, message.private)
+        return digest if self.is_by(author, text, message.private_signature) else None
 
-    def on_said(self, author: int, said: Said) -> list[Effect]:
+    def on_said(self, author: int, message: Said) -> list[Effect]:
         """Accept a signed message of a round, and advance once the round is complete."""
         state = self.state
-        if said.session != self.session or author == self.number or not 1 <= author <= self.n:
+        if message.session != self.session or author == self.number or not 1 <= author <= self.n:
             return []
-        if said.round == state.round + 1:
-            record = state.early.setdefault(said.round, RoundRecord())
-        elif said.round in state.rounds:
-            record = state.rounds[said.round]
+        if message.round == state.round + 1:
+            record = state.early.setdefault(message.round, RoundRecord())
+        elif message.round in state.rounds:
+            record = state.rounds[message.round]
         else:
             return []
         known = record.said.get(author)
-        if known is not None and (known.shared, known.transcript) != (said.shared, said.transcript):
-            digest = None if author in state.culprits else self._verified(author, said)
+        if known is not None and (known.shared, known.transcript) != (
+            message.shared,
+            message.transcript,
+        ):
+            digest = None if author in state.culprits else self._verify(author, message)
             if digest is None:
                 return []
-            return _abort.on_equivocation(self, Receipt(said.round, author, digest, said.signature))
-        is_new = known is None or (bool(said.private) and not known.private)
-        if not is_new or (digest := self._verified(author, said)) is None:
+            return _abort.on_equivocation(
+                self, Receipt(message.round, author, digest, message.signature)
+            )
+        is_new = known is None or (bool(message.private) and not known.private)
+        if not is_new or (digest := self._verify(author, message)) is None:
             return []
-        record.said[author], record.fingerprints[author] = said, digest
+        record.said[author], record.fingerprints[author] = message, digest
         askers = set() if state.is_aborted else record.wanted.pop(author, set()) - {author}
-        relayed = [Send(self.parties[asker - 1], _relay.relay(author, said)) for asker in askers]
-        return [*relayed, *self._listen()]
+        relayed = [Send(self.parties[asker - 1], _relay.relay(author, message)) for asker in askers]
+        return [*relayed, *self._advance_if_complete()]
 
-    def _listen(self) -> list[Effect]:
+    def _advance_if_complete(self) -> list[Effect]:
         """Advance for as long as the current round is complete."""
         effects: list[Effect] = []
         state = self.state
         while state.steps is not None and not self.missing():
             record = state.rounds[state.round]
-            # A party that heard something else may be honest, so its message proves nothing.
-            if any(said.transcript != state.head for said in record.said.values()):
+            # A party that received another transcript may be honest, so its message proves nothing.
+            if any(message.transcript != state.head for message in record.said.values()):
                 return [*effects, *_abort.fail(self, "the parties received different messages")]
-            if senders := misshapen(state.current, record.said, self.number):
+            if senders := wrong_length_senders(state.current, record.said, self.number):
                 return [*effects, *_abort.fail(self, "a message has the wrong length", senders)]
             numbers = range(1, self.n + 1)
             state.head = hashlib.sha256(b"".join(record.fingerprints[k] for k in numbers)).digest()
@@ -291,65 +307,71 @@ class Party:
         return effects
 
     def _words(self, record: RoundRecord, number: int) -> Incoming:
-        said = record.said[number]
-        private = words_of(said.private)
+        message = record.said[number]
+        private = words_of(message.private)
         if number == self.number:
             private = np.ascontiguousarray(self.state.to_self)
-        return Incoming(words_of(said.shared), private)
+        return Incoming(words_of(message.shared), private)
 
     # -- timeouts -------------------------------------------------------------------------------
 
-    def _on_patience(self) -> list[Effect]:
+    def _on_timeout(self) -> list[Effect]:
+        """Request the missing messages again, or abort after the last timeout."""
         state = self.state
         if state.is_over:
             return []
         state.tick += 1
         missing, record = self.missing(), state.rounds[state.round]
         record.late.update(missing)
-        if state.patience_left == 0:
+        if state.retries_left == 0:
             state.is_aborted = True
             names = party_names(self.parties, self.silent())
             return self.decide(Aborted("silence in a round", names, "silent"))
-        state.patience_left -= 1
+        state.retries_left -= 1
         again = [
-            Send(self.parties[number - 1], said)
-            for number, said in record.sent.items()
+            Send(self.parties[number - 1], message)
+            for number, message in record.sent.items()
             if number in missing
         ]
         return [
-            *_relay.asks(self, missing),
+            *_relay.request_missing(self, missing),
             *again,
             SetTimer(f"{_ROUND} {state.round}", self.patience_ns),
         ]
 
     def silent(self) -> tuple[int, ...]:
         """Return the parties whose silence blocks this party."""
-        said = {
+        senders_by_round = {
             number: frozenset(self.state.rounds[number].said)
             for number in range(max(self.state.round - 1, 0), self.state.round + 1)
         }
-        return _relay.silent(self.state.pending, self.missing(), said, self.state.tick)
+        return _relay.find_silent(
+            self.state.pending, self.missing(), senders_by_round, self.state.tick
+        )
 
     def at_fault(self, accuser: NodeId, accused: Sequence[str]) -> list[str]:
         """Return who is at fault when ``accuser`` gave up waiting for ``accused``."""
-        numbers = {self._numbers[NodeId(one)] for one in accused if one in self._numbers}
+        numbers = {self._numbers[NodeId(name)] for name in accused if name in self._numbers}
         blamed = _relay.at_fault(self.state, self._numbers[accuser], numbers - {self.number})
         return party_names(self.parties, tuple(sorted(blamed)))
 
     def missing(self) -> tuple[int, ...]:
         """Return the parties whose message of the current round has not arrived."""
         state = self.state
-        said, needs_private = state.rounds[state.round].said, state.rounds[state.round].is_private
+        messages, needs_private = (
+            state.rounds[state.round].said,
+            state.rounds[state.round].is_private,
+        )
         return tuple(
             number
             for number in range(1, self.n + 1)
             if number != self.number
-            and (number not in said or (needs_private and not said[number].private))
+            and (number not in messages or (needs_private and not messages[number].private))
         )
 
-    def abort_after(self, former: "Party") -> list[Effect]:
-        """Abort because another party aborted the previous session, which ended well here."""
-        return _abort.follow(self, former)
+    def abort_after(self, previous: "Party") -> list[Effect]:
+        """Abort because another party aborted the previous session, which succeeded here."""
+        return _abort.follow(self, previous)
 
     # -- the end --------------------------------------------------------------------------------
 
@@ -367,7 +389,7 @@ class Party:
 
     @property
     def keyring(self) -> Keyring:
-        """The keys agreed on."""
+        """The keys that the parties agreed on."""
         keyring = self.state.keyring
         invariant(keyring is not None, "keys are used after they were agreed on")
         return keyring  # type: ignore[return-value]

@@ -109,7 +109,7 @@ class PartyState:
     early: dict[int, RoundRecord] = field(default_factory=dict)
     head: bytes = b""
     octets_sent: int = 0
-    patience_left: int = 0
+    retries_left: int = 0
     tick: int = 0
     box: tuple[int, Secret[PrivateKey]] | None = None
     pending: dict[tuple[int, int], PendingMessage] = field(default_factory=dict)
@@ -122,7 +122,7 @@ class PartyState:
     is_over: bool = False
 
 
-class Side(Protocol):
+class PartyInterface(Protocol):
     """The interface of a party that retransmission and abort handling use."""
 
     me: NodeId
@@ -141,7 +141,7 @@ class Side(Protocol):
     def is_by(self, number: int, payload: bytes, signature: bytes) -> bool:
         """Return whether the party with this number signed the payload."""
 
-    def on_said(self, author: int, said: Said) -> list[Effect]:
+    def on_said(self, author: int, message: Said) -> list[Effect]:
         """Handle another party's message of a round."""
 
     def decide(self, outcome: Finished | Aborted) -> list[Effect]:

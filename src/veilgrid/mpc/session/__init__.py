@@ -1,1 +1,1 @@
-"""Parties and a coordinator over many rounds of computation."""
+"""The parties and the coordinator of a committee that runs many computations."""

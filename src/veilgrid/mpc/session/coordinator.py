@@ -1,8 +1,9 @@
-"""Who calls the rounds of a committee, and who sends clients' inputs to it [mpc 11].
+"""The coordinator that starts a committee's rounds, and gateways for client inputs [mpc 11].
 
-The coordinator is trusted with nothing but progress: it sees no input and no result, and a member
-takes part only in a call whose exclusions are proved. A gateway speaks for clients; what it sends
-is what each client would send itself.
+A *round* here is one whole MPC computation, which the coordinator starts with a signed *call*. The
+coordinator is trusted only for liveness: it sees no input and no result, and a member takes part
+only if every exclusion in the call is proved. A gateway submits on behalf of clients, and sends
+exactly what each client would send itself.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -41,43 +42,45 @@ from veilgrid.mpc.session.messages import (
 from veilgrid.signature import Signs
 
 ATTEMPT_MAX: Final = 8
-"""Rounds called for one result before the coordinator gives up."""
+"""The number of rounds that are tried for one result before the coordinator gives up."""
 
 RETURN_NS: Final = 60_000_000_000
-"""At least so long a member that was silent may take to come back: on a busy machine a process
-needs tens of seconds to start and load its kernels again."""
+"""The minimum time that a silent member is given to come back.
 
-_AGAIN: Final = "again"
-_WAIT: Final = "wait for a member"
+On a busy host, a process needs tens of seconds to restart and load its kernels.
+"""
+
+_RESEND_TIMER: Final = "again"
+_WAIT_TIMER: Final = "wait for a member"
 _ABORTS: Final = ("cheated", "silent", "left")
 
 Submissions = Callable[[Call, bytes], Sequence[Any]]
-"""Make the messages of all clients of a gateway for one round, given its session."""
+"""A function that creates the submissions of a gateway's clients, given a call and its session."""
 
 
 class Called(msgspec.Struct, frozen=True, tag=True):
-    """Journal: a round was called."""
+    """The coordinator's journal record of a round that it started."""
 
     call: Call
 
 
 class Concluded(msgspec.Struct, frozen=True, tag=True):
-    """Journal: how a round ended."""
+    """The coordinator's journal record of a round's outcome."""
 
     report: "RoundReport"
 
 
 class RoundReport(msgspec.Struct, frozen=True, tag=True):
-    """One round as the coordinator could tell from the verdicts.
+    """The outcome of one round, as the coordinator concludes it from the members' verdicts.
 
     Attributes
     ----------
     kind
         ``finished``, ``cheated``, ``silent``, ``refused`` or ``unclear``.
     digest
-        Of the result; what members returned is checked against it.
+        The digest of the result, against which the members' outputs are checked.
     culprits
-        Who was proved faulty.
+        The parties that were proved faulty.
     exclusion
         The verdicts that prove it.
     """
@@ -93,21 +96,21 @@ class RoundReport(msgspec.Struct, frozen=True, tag=True):
 
 
 class CommitteeReport(msgspec.Struct, frozen=True, tag="Report"):
-    """All rounds; ``stopped`` says why there is no result for some task, or is empty."""
+    """The reports of all rounds; ``stopped`` is empty, or the reason why a task has no result."""
 
     rounds: list[RoundReport]
     stopped: str
 
 
 class Gateway:
-    """Sends the inputs of its clients, anew in each round and once in each.
+    """A gateway, which submits its clients' inputs once in each round, with fresh shares.
 
     Parameters
     ----------
     submissions
-        Makes the messages of one round; shares of another round are of no use in it.
+        Creates the submissions of one round; shares cannot be reused in another round.
     missing
-        Its clients that have nothing to send.
+        The clients that have nothing to submit.
     """
 
     def __init__(
@@ -124,7 +127,7 @@ class Gateway:
         self._last = 0
 
     def answer(self, call: Call) -> list[Effect]:
-        """Return the clients' messages for a round that is called rightly."""
+        """Return the clients' messages for a call, if the call is valid and new."""
         reason, _ = refusal(call, self._terms, self._keys[self._coordinator], self._keys)
         if reason or call.number <= self._last:
             return []
@@ -136,7 +139,7 @@ class Gateway:
         return [*sent, *(Send(name, Sent(session, self._missing)) for name in names)]
 
     def handle(self, event: Event) -> list[Effect]:
-        """Answer calls, as a machine of its own."""
+        """Answer calls when the gateway runs as a separate state machine."""
         match event:
             case Received(sender, Call() as call) if sender == self._coordinator:
                 return self.answer(call)
@@ -147,26 +150,26 @@ class Gateway:
 
 
 class RoundCoordinator:
-    """Calls rounds until every task has a result or no further round is possible.
+    """The coordinator, which starts rounds until every task has a result or none is possible.
 
     Parameters
     ----------
     terms
-        What all agreed on.
+        The committee's agreed parameters.
     task_count
-        Results wanted, one after the other.
+        The number of results to compute, one after the other.
     gateways
-        Who speaks for clients at other nodes.
+        The gateways at other nodes.
     gateway
-        The one at this node, if any.
+        The gateway at this node, if any.
     records
-        What the journal holds: a number is never called twice. Members that have said since that
-        they are there may follow.
+        The journal records, which ensure that no round number is used twice. They may be followed
+        by the presence notices that members have sent since.
     resend_ns
-        How long until a call is sent again to who has not answered.
+        The time after which a call is resent to members that have not answered.
     patience_ns
-        How long to wait for verdicts: longer than a member waits. Members may take as long to
-        come back, or ``RETURN_NS`` if that is longer.
+        The timeout for verdicts, which must exceed that of the members. Silent members are given as
+        long to come back, but at least ``RETURN_NS``.
     first_number
         Returns the lowest number that the next round may have.
     """
@@ -189,39 +192,39 @@ class RoundCoordinator:
         self.me, self.terms, self._task_count = me, terms, task_count
         self._signer, self._keys = signer, dict(verify_keys)
         self._gateways, self._gateway = tuple(gateways), gateway
-        self._resend_ns, self._patience_count = resend_ns, -(-patience_ns // resend_ns)
-        self._return_count = max(self._patience_count, -(-RETURN_NS // resend_ns))
+        self._resend_ns, self._timeout_ticks = resend_ns, -(-patience_ns // resend_ns)
+        self._return_ticks = max(self._timeout_ticks, -(-RETURN_NS // resend_ns))
         self.call: Call | None = None
         self.rounds: list[RoundReport] = []
         self._number = 0
         self._exclusions: list[Exclusion] = []
         self._absent: dict[int, int] = {}
         self._present: dict[int, int] = {}
-        self._former: Call | None = None
+        self._last_call: Call | None = None
         self._cheaters: set[int] = set()
         self._verdicts: dict[int, RoundVerdict] = {}
-        self._left = 0
+        self._ticks_left = 0
         self._is_over = False
         self._first_number = first_number
         self._spare, self._failed_spares = elimination.FIRST_SPARE, tuple[int, ...]()
         for record in records:
             if isinstance(record, Called):
-                self._number, self._former = record.call.number, record.call
+                self._number, self._last_call = record.call.number, record.call
                 spares = set(range(1, len(terms.parties) + 1)) - set(record.call.members)
                 self._spare = max(spares, default=self._spare)
             elif isinstance(record, Present):
-                self._is_back(record.party_index, record.last)
+                self._mark_present(record.party_index, record.last)
             else:
-                self._learn(record.report)
+                self._apply_report(record.report)
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event. All branching on event kind happens here."""
         match event:
             case TimerFired(name) if name == START:
                 return self._next()
-            case TimerFired(name) if name == _AGAIN and self.call is not None:
-                return self._on_again(self.call)
-            case TimerFired(name) if name == _WAIT and self.call is None:
+            case TimerFired(name) if name == _RESEND_TIMER and self.call is not None:
+                return self._on_resend_timer(self.call)
+            case TimerFired(name) if name == _WAIT_TIMER and self.call is None:
                 return self._on_wait()
             case Received(sender, RoundVerdict() as verdict) if sender in self.terms.parties:
                 return self._on_verdict(sender, verdict)
@@ -230,11 +233,11 @@ class RoundCoordinator:
             case _:
                 return []
 
-    # -- calling ----------------------------------------------------------------------------------
+    # -- starting rounds ---------------------------------------------------------------------------
 
     @property
     def _task(self) -> int:
-        return sum(one.kind == "finished" for one in self.rounds)
+        return sum(report.kind == "finished" for report in self.rounds)
 
     def _next(self) -> list[Effect]:
         """Call the next round, wait for members, or end."""
@@ -242,7 +245,7 @@ class RoundCoordinator:
         task = self._task
         if self._is_over or task == self._task_count:
             return self._stop("")
-        tried = [one for one in self.rounds if one.task == task]
+        tried = [report for report in self.rounds if report.task == task]
         if tried and tried[-1].kind == "refused":
             return self._stop("the function refused its input")
         if len(tried) >= ATTEMPT_MAX:
@@ -250,9 +253,11 @@ class RoundCoordinator:
         number = max(self._number + 1, self._first_number())
         members = self._members(number)
         if not self.terms.is_possible(len(members)):
-            self._left = self._return_count
-            return self._on_wait() if self._absent else self._stop(self._too_few(len(members)))
-        return self._called(number, task, members)
+            self._ticks_left = self._return_ticks
+            return (
+                self._on_wait() if self._absent else self._stop(self._too_few_reason(len(members)))
+            )
+        return self._start_round(number, task, members)
 
     def _members(self, number: int) -> list[int]:
         """Return the parties that compute the round with this number."""
@@ -261,38 +266,40 @@ class RoundCoordinator:
         self._absent = {
             party: since for party, since in self._absent.items() if not has_expired(since, number)
         }
-        out = {*self._absent, *self._cheaters}
-        return [party for party in range(1, len(self.terms.parties) + 1) if party not in out]
+        excluded = {*self._absent, *self._cheaters}
+        return [party for party in range(1, len(self.terms.parties) + 1) if party not in excluded]
 
-    def _called(self, number: int, task: int, members: list[int]) -> list[Effect]:
+    def _start_round(self, number: int, task: int, members: list[int]) -> list[Effect]:
         self._number = number
-        self._left = self._patience_count
+        self._ticks_left = self._timeout_ticks
         terms, degree = self.terms, self.terms.degree_of(len(members))
-        reasons = [one for one in self._exclusions if faults(one)[0] - set(members)]
-        plain = Call(terms.committee, self._number, task, members, degree, reasons)
-        self.call = self._former = signed_call(plain, self._signer)
-        own = self._gateway.answer(self.call) if self._gateway is not None else []
+        reasons = [
+            exclusion for exclusion in self._exclusions if faults(exclusion)[0] - set(members)
+        ]
+        unsigned = Call(terms.committee, self._number, task, members, degree, reasons)
+        self.call = self._last_call = signed_call(unsigned, self._signer)
+        submissions = self._gateway.answer(self.call) if self._gateway is not None else []
         return [
             Persist(Called(self.call)),
-            *self._tell(self.call, range(1, len(terms.parties) + 1)),
+            *self._send_call(self.call, range(1, len(terms.parties) + 1)),
             *(Send(name, self.call) for name in self._gateways),
-            *own,
-            SetTimer(_AGAIN, self._resend_ns),
+            *submissions,
+            SetTimer(_RESEND_TIMER, self._resend_ns),
         ]
 
-    def _tell(self, call: Call, indices: Sequence[int]) -> list[Effect]:
+    def _send_call(self, call: Call, indices: Sequence[int]) -> list[Effect]:
         return [Send(name, call) for name in self.terms.names(indices)]
 
-    def _too_few(self, count: int) -> str:
+    def _too_few_reason(self, count: int) -> str:
         needed = next(
             (n for n in range(count, len(self.terms.parties) + 1) if self.terms.is_possible(n)), 3
         )
         return f"{count} parties are left, {needed} are needed for the agreed least degree"
 
-    def _on_again(self, call: Call) -> list[Effect]:
-        """Send the call again to who has not answered; in the end, go on without an answer."""
-        self._left -= 1
-        if self._left <= 0:
+    def _on_resend_timer(self, call: Call) -> list[Effect]:
+        """Resend the call to members that have not answered; conclude after the timeout."""
+        self._ticks_left -= 1
+        if self._ticks_left <= 0:
             return self._conclude(is_last=True)
         waiting = [
             party_index
@@ -300,31 +307,35 @@ class RoundCoordinator:
             if party_index not in self._verdicts
         ]
         again: list[Effect] = [Send(name, call) for name in self._gateways]
-        return [*again, *self._tell(call, waiting), SetTimer(_AGAIN, self._resend_ns)]
+        return [*again, *self._send_call(call, waiting), SetTimer(_RESEND_TIMER, self._resend_ns)]
 
     def _on_wait(self) -> list[Effect]:
         """Wait for members that were silent to come back."""
-        self._left -= 1
-        if self._left <= 0:
-            out = {*self._absent, *self._cheaters}
-            return self._stop(self._too_few(len(self.terms.parties) - len(out)))
-        asked = [] if self._former is None else self._tell(self._former, sorted(self._absent))
-        return [*asked, SetTimer(_WAIT, self._resend_ns)]
+        self._ticks_left -= 1
+        if self._ticks_left <= 0:
+            excluded = {*self._absent, *self._cheaters}
+            return self._stop(self._too_few_reason(len(self.terms.parties) - len(excluded)))
+        calls = (
+            []
+            if self._last_call is None
+            else self._send_call(self._last_call, sorted(self._absent))
+        )
+        return [*calls, SetTimer(_WAIT_TIMER, self._resend_ns)]
 
-    # -- hearing ----------------------------------------------------------------------------------
+    # -- receiving verdicts ------------------------------------------------------------------------
 
     def _on_present(self, sender: NodeId, party_index: int, last: int) -> list[Effect]:
-        """Count a member in again that was silent in an earlier round."""
+        """Readmit a member that was silent in an earlier round."""
         if (
             not 1 <= party_index <= len(self.terms.parties)
             or self.terms.parties[party_index - 1] != sender
         ):
             return []
-        is_back = self._is_back(party_index, last)
+        is_back = self._mark_present(party_index, last)
         return self._next() if is_back and self.call is None and not self._is_over else []
 
-    def _is_back(self, party_index: int, last: int) -> bool:
-        """Note who is there for rounds after ``last``; return whether it was missed until now."""
+    def _mark_present(self, party_index: int, last: int) -> bool:
+        """Record that a member is present after round ``last``; return whether it was absent."""
         self._present[party_index] = max(last, self._present.get(party_index, 0))
         if party_index not in self._absent or last < self._absent[party_index]:
             return False
@@ -347,27 +358,29 @@ class RoundCoordinator:
         return self._conclude(is_last=False)
 
     def _conclude(self, *, is_last: bool) -> list[Effect]:
-        """End the round as soon as the verdicts say enough, or when nothing more will come."""
+        """End the round once the verdicts are conclusive, or when no more will arrive."""
         call = self.call
         invariant(call is not None, "only a round that was called is concluded")
-        given = list(self._verdicts.values())
+        verdicts = list(self._verdicts.values())
         for kind in ("finished", "refused"):
-            digests = [one.digest for one in given if one.kind == kind]
+            digests = [verdict.digest for verdict in verdicts if verdict.kind == kind]
             for digest in sorted(set(digests)):
                 if digests.count(digest) > call.degree:  # type: ignore[union-attr]
-                    return self._reported(kind, digest, set(), None)
-        exclusion = Exclusion(call.number, call.members, call.degree, given)  # type: ignore[union-attr]
+                    return self._report_round(kind, digest, set(), None)
+        exclusion = Exclusion(call.number, call.members, call.degree, verdicts)  # type: ignore[union-attr]
         faulty, cheated = faults(exclusion)
-        is_whole = set(self._verdicts) | faulty >= set(call.members)  # type: ignore[union-attr]
+        is_complete = set(self._verdicts) | faulty >= set(call.members)  # type: ignore[union-attr]
         # Once two of a triple have aborted there can be no result, and no proof is needed.
-        is_lost = self.terms.uses_triples and sum(one.kind in _ABORTS for one in given) > 1
-        if not (is_last or is_whole or is_lost):
+        is_lost = (
+            self.terms.uses_triples and sum(verdict.kind in _ABORTS for verdict in verdicts) > 1
+        )
+        if not (is_last or is_complete or is_lost):
             return []
         if not faulty:
-            return self._reported("unclear", b"", set(), None)
-        return self._reported("cheated" if cheated else "silent", b"", faulty, exclusion)
+            return self._report_round("unclear", b"", set(), None)
+        return self._report_round("cheated" if cheated else "silent", b"", faulty, exclusion)
 
-    def _reported(
+    def _report_round(
         self, kind: str, digest: bytes, faulty: set[int], exclusion: Exclusion | None
     ) -> list[Effect]:
         call = self.call
@@ -382,10 +395,10 @@ class RoundCoordinator:
             call.degree,  # type: ignore[union-attr]
             exclusion,
         )
-        self._learn(report)
+        self._apply_report(report)
         return [Persist(Concluded(report)), *self._next()]
 
-    def _learn(self, report: RoundReport) -> None:
+    def _apply_report(self, report: RoundReport) -> None:
         self.rounds.append(report)
         if self.terms.uses_triples and report.number == self._number:
             self._choose_triple(report)

@@ -34,5 +34,5 @@ def next_spare(failed: Collection[int], accused: int | None = None) -> int:
 
 
 def after_failure(failed: tuple[int, ...], spare: int) -> tuple[int, ...]:
-    """Return the failed spares with one more. After all four, a new rotation begins with it."""
+    """Add a spare to the failed ones; after all four, a new rotation begins with it."""
     return (*failed, spare) if len(failed) < PARTY_COUNT - 1 else (spare,)

@@ -1,9 +1,9 @@
-"""A committee over rounds: who takes part in each, and who is left out [mpc 11].
+"""A committee member, which takes part in one MPC computation after another [mpc 11].
 
-A coordinator calls rounds by number. A member enters a number at most once in all its incarnations,
-which its journal ensures, and only if everybody who is left out was found faulty in an earlier
-round by signed verdicts. Shares of one round are of no use in another: clients send their inputs
-anew.
+A coordinator starts each computation, called a *round*, with a numbered call. The journal ensures
+that a member enters a round number at most once, even across restarts. It enters only if signed
+verdicts of earlier rounds prove every excluded party faulty. Shares cannot be reused, so clients
+submit their inputs again in each round.
 """
 
 import hashlib
@@ -50,7 +50,7 @@ from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signs
 
 _EARLY_MAX: Final = 64
-"""Messages of one peer that are kept for a round that was not called here yet."""
+"""The number of one peer's messages that are buffered for a round not yet called here."""
 
 
 class CommitteeMember:
@@ -59,23 +59,24 @@ class CommitteeMember:
     Parameters
     ----------
     terms
-        What was agreed on.
+        The committee's agreed parameters.
     coordinator
-        Who calls rounds; it may end any, but sees nothing and leaves out nobody without proof.
+        The node that starts rounds. It can end any round, but it sees no data and cannot exclude a
+        party without proof.
     program_of
-        What every round computes, given the mailbox with the clients' messages.
+        Returns the program of a round, given the mailbox with the clients' submissions.
     clients
-        Who may send inputs, and what.
+        The clients that may submit, with their keys and input sizes.
     box_key
-        The own decryption key for clients' messages.
+        This member's decryption key for clients' submissions.
     gateways
-        Who may say that a client sends nothing; the coordinator's node if not given.
+        The nodes that may declare a client missing; by default the coordinator's.
     records
-        What the journal holds, oldest first.
+        The journal records, oldest first.
     intake_ns, patience_ns, patience_count
         See :class:`~veilgrid.mpc.party.party.Party`.
     mailbox_of
-        Makes the mailbox of a round; another kind for very many clients.
+        Creates the mailbox of a round; large batches of clients use a subclass.
     """
 
     def __init__(
@@ -123,7 +124,8 @@ class CommitteeMember:
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event. All branching on event kind happens here."""
         match event:
-            case Received(_, Said() as said):  # Nearly all events are.
+            # Nearly all events are of this kind, so it is tested first.
+            case Received(_, Said() as said):
                 return self._on_inner(event, said)
             case TimerFired(name) if name == START:
                 return self._on_start()
@@ -133,7 +135,7 @@ class CommitteeMember:
                 return self._on_call(call)
             case Received(sender, Sent(session, missing)) if sender in self._gateways:
                 self._missing.setdefault(session, set()).update(missing)
-                return self._closed(session)
+                return self._close_intake_if_complete(session)
             case Received(_, RoundVerdict() as verdict):
                 return self._on_left(verdict)
             case Received(sender, Close(committee)) if sender == self._coordinator:
@@ -146,12 +148,12 @@ class CommitteeMember:
     # -- rounds -----------------------------------------------------------------------------------
 
     def _on_start(self) -> list[Effect]:
-        """After a restart in a round: tell everybody, so that nobody waits."""
+        """Notify the others after a restart in the middle of a round, so that they do not wait."""
         if self.last is None:
             return []
         effects: list[Effect] = []
         if self._verdict is None:
-            left = self._signed(self.last, "left", b"", [])
+            left = self._sign_verdict(self.last, "left", b"", [])
             self._verdict = left
             others = [name for name in self.terms.names(self.last.members) if name != self.me]
             effects = [Persist(Ended(left)), *(Send(other, left) for other in others)]
@@ -172,28 +174,28 @@ class CommitteeMember:
                 return []
             return [Send(self._coordinator, self._verdict), self._present()]
         if self.party_index not in call.members:
-            # Also after a call that it never got, else it would be left out for good.
+            # Answer even if this member missed the earlier call; otherwise it would stay excluded.
             return [Send(self._coordinator, Present(self.party_index, call.number))]
         return self._enter(call, proven)
 
     def _enter(self, call: Call, proven: set[int]) -> list[Effect]:
-        """Take part in a round; that is durable before anything is said in it."""
+        """Join a round, and persist that before sending anything in it."""
         session = self.terms.session(call.number, call.members, call.degree)
-        self._missing = {key: one for key, one in self._missing.items() if key == session}
+        self._missing = {key: clients for key, clients in self._missing.items() if key == session}
         self._proven |= proven
         self.last = Entered(call.number, session, call.members, sorted(self._proven))
         self._verdict, self._call = None, call
         party = self._party(call, session)
-        # Who lags behind in the round before may still ask for what was said in it.
-        former = list(self.parties.items())[-1:]
-        self.parties = {**dict(former), session: party}
+        # A member that lags behind may still request messages of the previous round.
+        previous = list(self.parties.items())[-1:]
+        self.parties = {**dict(previous), session: party}
         effects: list[Effect] = [Persist(self.last), *self._step(session, TimerFired(START))]
         for queue in self._early.values():
-            early = [one for one in queue if _session_of(one.message) == session]
-            for one in early:
-                queue.remove(one)
-                effects += self._step(session, one)
-        return [*effects, *self._closed(session)]
+            early = [event for event in queue if _session_of(event.message) == session]
+            for event in early:
+                queue.remove(event)
+                effects += self._step(session, event)
+        return [*effects, *self._close_intake_if_complete(session)]
 
     def _party(self, call: Call, session: bytes) -> Party:
         names = self.terms.names(call.members)
@@ -227,16 +229,16 @@ class CommitteeMember:
         if session in self.parties:
             effects = self._step(session, event)
             is_input = isinstance(message, Submission)
-            return [*effects, *self._closed(session)] if is_input else effects
-        # A peer or client may have heard of the next round first.
+            return [*effects, *self._close_intake_if_complete(session)] if is_input else effects
+        # A peer or client may have received the next call first.
         is_party = event.sender in self.terms.parties
         size = _EARLY_MAX if is_party else _EARLY_MAX + len(self._clients)
         if is_party or len(self._early) <= _EARLY_MAX:
             self._early.setdefault(event.sender, deque(maxlen=size)).append(event)
         return []
 
-    def _closed(self, session: bytes) -> list[Effect]:
-        """Wait for no more inputs once every client has sent its own or is known to send none."""
+    def _close_intake_if_complete(self, session: bytes) -> list[Effect]:
+        """Close the intake once every client has submitted or is known to be missing."""
         mailbox = self._mailbox
         if mailbox is None or mailbox.session != session:
             return []
@@ -252,8 +254,8 @@ class CommitteeMember:
         number, _, inner = name.partition(":")
         for session, party in self.parties.items():
             if self.last is not None and session == self.last.session:
-                is_this = number == str(self.last.number)
-                return self._step(session, TimerFired(inner)) if is_this and party else []
+                is_current = number == str(self.last.number)
+                return self._step(session, TimerFired(inner)) if is_current and party else []
         return []
 
     def _step(self, session: bytes, event: Event) -> list[Effect]:
@@ -276,7 +278,7 @@ class CommitteeMember:
         return effects
 
     def _end(self, outcome: Finished | Aborted) -> list[Effect]:
-        """Tell the coordinator and the world how the round ended for this member."""
+        """Send this member's verdict to the coordinator, and output the round's outcome."""
         last, call = self.last, self._call
         invariant(last is not None and call is not None, "only a round that was entered ends")
         members = self.terms.names(call.members)  # type: ignore[union-attr]
@@ -287,8 +289,8 @@ class CommitteeMember:
             kind, reason, culprits, result = outcome.kind, outcome.reason, outcome.culprits, None
             digest = hashlib.sha256(reason.encode()).digest() if kind == "refused" else b""
         indices = [self.terms.parties.index(NodeId(name)) + 1 for name in culprits]
-        self._verdict = self._signed(last, kind, digest, indices)  # type: ignore[arg-type]
-        told = Outcome(
+        self._verdict = self._sign_verdict(last, kind, digest, indices)  # type: ignore[arg-type]
+        report = Outcome(
             last.number,  # type: ignore[union-attr]
             call.task,  # type: ignore[union-attr]
             kind,
@@ -301,15 +303,17 @@ class CommitteeMember:
         return [
             Persist(Ended(self._verdict)),
             Send(self._coordinator, self._verdict),
-            Decide(told),
+            Decide(report),
         ]
 
-    def _signed(self, last: Entered, kind: str, digest: bytes, culprits: list[int]) -> RoundVerdict:
+    def _sign_verdict(
+        self, last: Entered, kind: str, digest: bytes, culprits: list[int]
+    ) -> RoundVerdict:
         verdict = RoundVerdict(last.session, last.number, self.party_index, kind, digest, culprits)
         return signed_verdict(verdict, self._signer)
 
     def _on_left(self, verdict: RoundVerdict) -> list[Effect]:
-        """End the round at once when a member of it says that it restarted."""
+        """End the round at once when one of its members reports that it restarted."""
         last = self.last
         if last is None or verdict.session != last.session or verdict.kind != "left":
             return []
@@ -322,12 +326,12 @@ class CommitteeMember:
         return self._end(Aborted("a party restarted in the round", [str(name)], "silent"))
 
     def _on_close(self, committee: bytes) -> list[Effect]:
-        is_this = committee == self.terms.committee
-        return [Decide("closed")] if is_this else []
+        is_own_committee = committee == self.terms.committee
+        return [Decide("closed")] if is_own_committee else []
 
 
 def digest_of_result(result: Any) -> bytes:
-    """Return by what members compare results; as JSON, integers may have any size."""
+    """Return the digest by which members compare results; JSON allows integers of any size."""
     return hashlib.sha256(msgspec.json.encode(result)).digest()
 
 

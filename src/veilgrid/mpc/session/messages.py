@@ -1,6 +1,6 @@
-"""What is said about the rounds of a committee, and what proves that a call is right [mpc 11].
+"""Messages and journal records of a committee's rounds, and the validation of calls [mpc 11].
 
-Messages, journal records, and the rule by which signed verdicts prove somebody faulty.
+This module also holds the rule by which signed verdicts prove a party faulty.
 """
 
 import hashlib
@@ -21,23 +21,23 @@ VERDICT_DOMAIN: Final = "mpc/1/verdict"
 MEMBERS_MIN: Final = 3
 SILENCE_ROUNDS: Final = 32
 """A proof that a party was silent justifies leaving it out of this many following rounds."""
-_AS_STORED: Final = {"party_index": "seat"}
+_STORED_NAMES: Final = {"party_index": "seat"}
 
 
-class RoundVerdict(msgspec.Struct, frozen=True, tag="Verdict", rename=_AS_STORED):
-    """How a round ended for one member, signed.
+class RoundVerdict(msgspec.Struct, frozen=True, tag="Verdict", rename=_STORED_NAMES):
+    """One member's signed statement of how a round ended.
 
     Attributes
     ----------
     party_index : 1..7
-        Of the member in the committee.
+        The member's index in the committee.
     kind
-        ``finished``, ``cheated`` or ``silent`` (of ``culprits``), ``refused`` (the function found
-        its input unusable), ``left`` (the member restarted in the round).
+        ``finished``; ``cheated`` or ``silent``, which accuse ``culprits``; ``refused`` if the
+        program rejected its input; or ``left`` if the member restarted during the round.
     digest
         SHA-256 of the encoded result, or of the reason; empty if there is neither.
     culprits
-        Party indices.
+        The indices of the accused parties.
     """
 
     session: bytes
@@ -50,7 +50,7 @@ class RoundVerdict(msgspec.Struct, frozen=True, tag="Verdict", rename=_AS_STORED
 
 
 class Exclusion(msgspec.Struct, frozen=True, tag=True):
-    """The verdicts on one round: they prove who was faulty in it to everybody."""
+    """The verdicts on one round, from which anyone can verify which parties were faulty."""
 
     number: int
     members: list[int]
@@ -59,20 +59,20 @@ class Exclusion(msgspec.Struct, frozen=True, tag=True):
 
 
 class Call(msgspec.Struct, frozen=True, tag=True):
-    """The coordinator calls a round.
+    """The coordinator's signed request to run a round.
 
     Attributes
     ----------
     number
-        Of the round; larger than any before.
+        The round's number, which exceeds all earlier ones.
     task
-        Which of the results that are wanted it is for; the same one again after a failure.
+        The index of the result to compute, which stays the same after a failed round.
     members
-        Indices of the parties that take part, rising.
+        The indices of the parties that take part, in ascending order.
     degree
-        Of all sharings of this round.
+        The degree of all sharings in this round.
     exclusions
-        Why the others do not.
+        The evidence against the parties that do not take part.
     """
 
     committee: bytes
@@ -85,21 +85,21 @@ class Call(msgspec.Struct, frozen=True, tag=True):
 
 
 class Sent(msgspec.Struct, frozen=True, tag=True):
-    """A gateway has sent what its clients have for a round; ``missing`` send nothing."""
+    """A gateway's notice that it has sent all inputs of a round; ``missing`` have none."""
 
     session: bytes
     missing: list[str]
 
 
-class Present(msgspec.Struct, frozen=True, tag=True, rename=_AS_STORED):
-    """A member that was left out, or restarted, is there for rounds after ``last``."""
+class Present(msgspec.Struct, frozen=True, tag=True, rename=_STORED_NAMES):
+    """An excluded or restarted member's notice that it is available after round ``last``."""
 
     party_index: int
     last: int
 
 
 class Close(msgspec.Struct, frozen=True, tag=True):
-    """No more rounds will be called."""
+    """The coordinator's notice that it will start no more rounds."""
 
     committee: bytes
 
@@ -108,7 +108,7 @@ Message = Inner | Call | RoundVerdict | Sent | Present | Close
 
 
 class Entered(msgspec.Struct, frozen=True, tag=True):
-    """Journal: from here on the member takes part in no round up to ``number``."""
+    """A member's journal record that bars it from entering any round up to ``number`` again."""
 
     number: int
     session: bytes
@@ -117,7 +117,7 @@ class Entered(msgspec.Struct, frozen=True, tag=True):
 
 
 class Ended(msgspec.Struct, frozen=True, tag=True):
-    """Journal: how a round ended."""
+    """A member's journal record of its verdict on a round."""
 
     verdict: RoundVerdict
 
@@ -126,16 +126,16 @@ Record = Entered | Ended
 
 
 class Outcome(msgspec.Struct, frozen=True, tag=True):
-    """What a member tells the world of one round.
+    """A member's output for one round.
 
     Attributes
     ----------
     kind, reason
-        As in :class:`RoundVerdict`, and in words.
+        The kind as in :class:`RoundVerdict`, and a description of the failure.
     result
-        What the function returned; None if the round did not finish.
+        The program's result, or None if the round did not finish.
     culprits
-        Names of who cheated or was silent, as this member found.
+        The names of the parties that this member found to have cheated or been silent.
     """
 
     number: int
@@ -150,21 +150,21 @@ class Outcome(msgspec.Struct, frozen=True, tag=True):
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """What all agreed on before the first round.
+    """The parameters on which a committee agrees before its first round.
 
     Attributes
     ----------
     committee
-        Name of this committee and its purpose; differs between any two.
+        A unique name of the committee and its purpose.
     parties
-        All members ever, in order; the first has index 1.
+        All members, in order; the first has index 1.
     degree
-        With all of them.
+        The degree of the sharing when all members take part.
     degree_min
         The lowest degree at which a round may run. By default the degree is never lowered.
     is_linear
-        The function multiplies nothing and inputs are not validated, so that degrees of up to
-        two thirds are possible.
+        Whether the program has no multiplications and inputs are not validated, which allows a
+        degree of up to two thirds of the parties.
     """
 
     committee: bytes
@@ -186,11 +186,11 @@ class Terms:
 
     @property
     def uses_triples(self) -> bool:
-        """Whether every round runs on three of four parties [mpc 12]."""
+        """True if every round runs on three of four parties [mpc 12]."""
         return elimination.is_used(len(self.parties), self.degree)
 
     def session(self, number: int, members: Sequence[int], degree: int) -> bytes:
-        """Return the session of a round: nothing said in it counts in another."""
+        """Return a round's session identifier, which makes its messages invalid in any other."""
         text = b"veilgrid round %d:%s|%d|%d|" % (
             len(self.committee),
             self.committee,
@@ -216,7 +216,7 @@ def signed_verdict(verdict: RoundVerdict, signer: Signs) -> RoundVerdict:
 
 
 def is_signed(verdict: RoundVerdict, key: bytes) -> bool:
-    """Return whether the member with this key gave the verdict."""
+    """Return whether the member with this key signed the verdict."""
     return verify(key, VERDICT_DOMAIN, _unsigned(verdict), verdict.signature)
 
 
@@ -227,24 +227,25 @@ def _unsigned(message: Call | RoundVerdict) -> bytes:
 def surely_faulty(
     members: Sequence[int], degree: int, accusations: Iterable[tuple[int, int]]
 ) -> set[int]:
-    """Return who is faulty whoever is believed, if at most ``degree`` members are [mpc 11.3].
+    """Return the members that are provably faulty, if at most ``degree`` are [mpc 11.3].
 
-    Of the two ends of an accusation one is faulty: an honest member accuses nobody who was honest
-    and in time. So the faulty ones cover all accusations; who is in every cover of at most
-    ``degree`` members is proved. A member that accuses itself has left.
+    In every accusation, the accuser or the accused is faulty, because an honest member never
+    accuses one that was honest and on time. The faulty members therefore form a vertex cover of the
+    accusation graph, and a member that is in every cover of size at most ``degree`` is faulty. A
+    member that accuses itself has left the round.
     """
     edges = set(accusations)
     covers = [
-        set(some)
+        set(subset)
         for size in range(degree + 1)
-        for some in combinations(members, size)
-        if all(a in some or b in some for a, b in edges)
+        for subset in combinations(members, size)
+        if all(a in subset or b in subset for a, b in edges)
     ]
     return set.intersection(*covers) if covers else set()
 
 
 def accusations_of(verdicts: Iterable[RoundVerdict], kinds: Sequence[str]) -> set[tuple[int, int]]:
-    """Return (accuser, accused) for verdicts of these kinds; who left accuses itself."""
+    """Return (accuser, accused) for verdicts of these kinds; a member that left accuses itself."""
     edges = set()
     for verdict in verdicts:
         if verdict.kind == "left" and "silent" in kinds:
@@ -255,10 +256,10 @@ def accusations_of(verdicts: Iterable[RoundVerdict], kinds: Sequence[str]) -> se
 
 
 def faults(exclusion: Exclusion) -> tuple[set[int], set[int]]:
-    """Return who was faulty in a round, and who of them is proved to have cheated."""
-    members, degree, given = exclusion.members, exclusion.degree, exclusion.verdicts
-    faulty = surely_faulty(members, degree, accusations_of(given, ("cheated", "silent")))
-    cheated = surely_faulty(members, degree, accusations_of(given, ("cheated",)))
+    """Return the faulty members of a round, and those of them that provably cheated."""
+    members, degree, verdicts = exclusion.members, exclusion.degree, exclusion.verdicts
+    faulty = surely_faulty(members, degree, accusations_of(verdicts, ("cheated", "silent")))
+    cheated = surely_faulty(members, degree, accusations_of(verdicts, ("cheated",)))
     return faulty, cheated
 
 
@@ -268,7 +269,7 @@ def has_expired(silent_in: int, number: int) -> bool:
 
 
 def is_genuine(exclusion: Exclusion, terms: Terms, keys: Mapping[NodeId, bytes]) -> bool:
-    """Return whether every verdict is of this round, of a member of it, and signed."""
+    """Return whether every verdict belongs to this round and is signed by one of its members."""
     indices = [verdict.party_index for verdict in exclusion.verdicts]
     if len(set(indices)) != len(indices) or not set(indices) <= set(exclusion.members):
         return False
@@ -285,7 +286,7 @@ def is_genuine(exclusion: Exclusion, terms: Terms, keys: Mapping[NodeId, bytes])
 def refusal(
     call: Call, terms: Terms, coordinator_key: bytes, keys: Mapping[NodeId, bytes]
 ) -> tuple[str, set[int]]:
-    """Return why a call is refused (empty if it is not), and who is proved to have cheated."""
+    """Return the reason for rejecting a call (empty if it is valid), and the proved cheaters."""
     everyone = set(range(1, len(terms.parties) + 1))
     members = set(call.members)
     if not verify(coordinator_key, CALL_DOMAIN, _unsigned(call), call.signature):
@@ -296,7 +297,7 @@ def refusal(
         return "too few members for the degree", set()
     if call.degree != terms.degree_of(len(members)):
         return "not the degree that was agreed on", set()
-    out: set[int] = set()
+    excludable: set[int] = set()
     proven: set[int] = set()
     for exclusion in call.exclusions:
         if not set(exclusion.members) <= everyone or exclusion.number >= call.number:
@@ -306,10 +307,10 @@ def refusal(
         if not is_genuine(exclusion, terms, keys):
             return "a reason for leaving somebody out does not stand", set()
         faulty, cheated = faults(exclusion)
-        out |= cheated if has_expired(exclusion.number, call.number) else faulty
+        excludable |= cheated if has_expired(exclusion.number, call.number) else faulty
         proven |= cheated
-    # Any three of four parties keep the promise of degree 1, so the choice needs no proof.
-    if not terms.uses_triples and not everyone - members <= out:
+    # Any three of four parties are secure with degree 1, so the choice needs no proof.
+    if not terms.uses_triples and not everyone - members <= excludable:
         return "somebody is left out without a reason", set()
     if proven & members:
         return "somebody who cheated takes part", set()

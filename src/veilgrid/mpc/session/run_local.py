@@ -1,4 +1,4 @@
-"""One secure round with its parties and clients, played in memory or by processes."""
+"""Run one MPC computation with all its parties and clients, in memory or as processes."""
 
 import hashlib
 import time
@@ -45,7 +45,7 @@ PROCESSES: Final = "processes with mutual TLS on this machine"
 RoundCoordinatorRecord = Called | Concluded
 
 Input = Sequence[int] | Integers | Callable[[], Integers]
-"""What a client sends, as elements, or what encodes it when it is needed."""
+"""A client's input as elements, or a function that encodes it when it is needed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,11 +56,11 @@ class Committee:
     ----------
     count : 3..7
     degree
-        Parties that may collude without learning anything.
+        The number of parties that may collude without learning anything.
     session
-        Fresh for every round; a message of another session is refused.
+        A unique session identifier; messages of another session are rejected.
     randomness
-        The system's, or seeded to replay a run.
+        System randomness, or a seeded source for a reproducible run.
     """
 
     count: int
@@ -70,7 +70,7 @@ class Committee:
 
     @classmethod
     def fresh(cls, count: int, degree: int, purpose: bytes, seed: int | None) -> "Committee":
-        """Return a committee with a session of its own; ``seed`` replays a run exactly."""
+        """Return a committee with a new session; a ``seed`` makes the run reproducible."""
         randomness: Randomness = SystemRandomness() if seed is None else SeededRandomness(seed)
         return cls(count, degree, purpose + randomness.octets(16), randomness)
 
@@ -82,16 +82,17 @@ class Committee:
 
 @dataclass(frozen=True, slots=True)
 class NamedProgram:
-    """A program that processes can be told: a top-level function and its question.
+    """A program that can be passed to a process by name: a top-level function and its query.
 
     Attributes
     ----------
     function
-        Called with the question and a party's mailbox; its first parameter is annotated.
+        Builds the program from the query and a party's mailbox. Its first parameter must be
+        annotated with the query's type.
     question
-        Anything msgspec can encode.
+        The query, which can be any value that msgspec can encode.
     mailbox_of
-        Called with the question, returns what makes mailboxes.
+        Returns the mailbox factory, given the query.
     """
 
     function: Callable[[Any, Mailbox], Program]
@@ -103,24 +104,24 @@ class NamedProgram:
         return self.function(self.question, mailbox)
 
     def mailboxes(self) -> Callable[..., Mailbox]:
-        """Return what makes a party's mailbox."""
+        """Return the factory of the parties' mailboxes."""
         return self.mailbox_of(self.question)
 
 
 @dataclass(frozen=True, slots=True)
 class SecureResult:
-    """What a round gave, and what it cost: wall seconds, octets sent by each process.
+    """The result of a computation, its wall-clock time, and the bytes that each process sent.
 
     Attributes
     ----------
     mode
-        Where the parties ran, in words.
+        A description of where the parties ran.
     rounds
-        Every round that was called; more than one if a party failed and was left out.
+        The report of every round; there are several if a party failed and was excluded.
     told
-        The result as each party says it.
+        The result as each party reports it.
     seeds, client_seconds
-        Of :class:`PlayedClients`, where they were played in this process.
+        The seeds and time of :class:`SimulatedClients`, if the clients ran in this process.
     """
 
     result: dict[str, Any]
@@ -134,22 +135,22 @@ class SecureResult:
 
     @property
     def octets(self) -> int:
-        """Return what all have sent together."""
+        """The total number of bytes sent."""
         return sum(self.sent.values())
 
     @property
     def degree(self) -> int | None:
-        """Return the degree of the round that gave the result."""
+        """The degree of the round that gave the result."""
         return self.rounds[-1].degree if self.rounds else None
 
     @property
     def excluded(self) -> list[str]:
-        """Return who was proved faulty in a round before the one that gave the result."""
-        return sorted({name for one in self.rounds for name in one.culprits})
+        """The parties that were proved faulty in the rounds before the successful one."""
+        return sorted({name for report in self.rounds for name in report.culprits})
 
 
 class Timing(msgspec.Struct, frozen=True):
-    """How long members wait, and how long the coordinator does."""
+    """The timeouts of the members, from which that of the coordinator follows."""
 
     intake_ns: int = 5_000_000_000
     patience_ns: int = 10_000_000_000
@@ -157,7 +158,7 @@ class Timing(msgspec.Struct, frozen=True):
 
     @property
     def verdicts_ns(self) -> int:
-        """Longer than any member takes to end a round in which somebody is silent."""
+        """The coordinator's timeout, longer than a member takes to abort on a silent party."""
         return self.intake_ns + (self.patience_count + 4) * self.patience_ns
 
 
@@ -172,7 +173,7 @@ def secure_round(
     timeout_s: float = 600.0,
     told: ProgressCallback = no_progress,
 ) -> SecureResult:
-    """Let every client send its input in shares and the parties run one program.
+    """Secret-share the clients' inputs and run one program on them.
 
     If a round fails, another one runs without a party that was proved faulty, provided that the
     degree stays the same [mpc 11.4]. Four parties try each triple in turn [mpc 12].
@@ -180,49 +181,50 @@ def secure_round(
     Parameters
     ----------
     committee
-        Who computes.
+        The computing parties.
     names
-        Of the clients, in order.
+        The names of the clients, in order.
     inputs
-        By client its elements; None or absent: it sends nothing and is flagged ``missing``.
+        Each client's elements. A client with None or without an entry submits nothing and is
+        flagged ``missing``.
     task
-        What parties compute; its result must be the same at all of them.
+        The program, which must return the same result at every party.
     processes
-        Run every party as a process of its own, connected with mutual TLS.
+        Whether to run every party as a separate process, connected by mutual TLS.
     timing
-        How long parties wait for each other.
+        The parties' timeouts.
     timeout_s
-        For all rounds together, with processes.
+        The time limit for all rounds together, if they run as processes.
     told
-        Hears how far a long round is; not of processes.
+        Receives progress messages during a long round, unless it runs as processes.
 
     Raises
     ------
     RunAborted
         The parties ended without a result; names the culprit where one is known.
     InputError
-        A seeded run was asked for with processes: they draw from the system only.
+        A seeded run was requested with processes, which use only system randomness.
     """
-    waits = timing or Timing()
+    timeouts = timing or Timing()
     if processes:
-        return _by_processes(committee, names, inputs, task, waits, timeout_s)
-    machines, clients = _machines(committee, names, inputs, task, waits, told)
+        return _run_processes(committee, names, inputs, task, timeouts, timeout_s)
+    machines, clients = _build_machines(committee, names, inputs, task, timeouts, told)
     last: list[Any] = [None, b""]
-    codecs = {name: _Handed(last) for name in machines}
+    codecs = {name: _PassThroughCodec(last) for name in machines}
     started = time.perf_counter()
     results = run_machines(machines, codecs=codecs)
     seconds = time.perf_counter() - started
-    done = _result(results, seconds, IN_PROCESS)
-    return replace(done, seeds=clients.seeds, client_seconds=clients.seconds)
+    result = _result(results, seconds, IN_PROCESS)
+    return replace(result, seeds=clients.seeds, client_seconds=clients.seconds)
 
 
-class _Handed(Codec):
-    """Hands messages on as they are, for they never change: in one process nobody needs a copy.
+class _PassThroughCodec(Codec):
+    """A codec that passes immutable messages within one process without copying them.
 
     Parameters
     ----------
     last
-        The message that is on its way and its octets, which all machines of the process share.
+        The message in transit and its encoding, in a list that all state machines share.
     """
 
     __slots__ = ("_last",)
@@ -232,11 +234,11 @@ class _Handed(Codec):
         self._last = last
 
     def encode(self, message: Any) -> bytes:
-        """Return the octets of a message, whose number is counted."""
+        """Return the encoding of a message, which is needed only to count its bytes."""
         if self._last[0] is not message:
             self._last[:] = message, super().encode(message)
-        octets: bytes = self._last[1]
-        return octets
+        data: bytes = self._last[1]
+        return data
 
     def decode(self, body: bytes | bytearray | memoryview) -> Any:
         """Return the message in ``body``."""
@@ -244,26 +246,43 @@ class _Handed(Codec):
 
 
 def _result(results: Sequence[ProcessResult], seconds: float, mode: str) -> SecureResult:
-    """Return what more members than could be corrupt returned alike."""
-    reports = [one for each in results for one in each.outcomes if isinstance(one, CommitteeReport)]
-    outcomes = [one for each in results for one in each.outcomes if isinstance(one, Outcome)]
+    """Return the result that more than ``degree`` members agree on."""
+    reports = [
+        outcome
+        for process in results
+        for outcome in process.outcomes
+        if isinstance(outcome, CommitteeReport)
+    ]
+    outcomes = [
+        outcome
+        for process in results
+        for outcome in process.outcomes
+        if isinstance(outcome, Outcome)
+    ]
     if not reports:
-        texts = [one.stderr for one in results if one.stderr]
+        texts = [process.stderr for process in results if process.stderr]
         raise RunAborted("; ".join(["the parties ended without a result", *texts]))
     report = reports[0]
     if report.stopped:
-        reasons = [f"{one.reason}" for one in outcomes if one.reason]
-        culprits = sorted({name for one in report.rounds for name in one.culprits})
-        # A refusal is the whole story; otherwise say also why no further round is possible.
+        reasons = [f"{outcome.reason}" for outcome in outcomes if outcome.reason]
+        culprits = sorted(
+            {name for round_report in report.rounds for name in round_report.culprits}
+        )
+        # A rejected input needs no more explanation; otherwise add why no further round is
+        # possible.
         is_refused = report.rounds[-1].kind == "refused" if report.rounds else False
-        why = reasons[-1:] if is_refused else [*reasons[-1:], report.stopped]
-        raise RunAborted("; ".join(why), ", ".join(culprits) or None)
+        details = reasons[-1:] if is_refused else [*reasons[-1:], report.stopped]
+        raise RunAborted("; ".join(details), ", ".join(culprits) or None)
     last = report.rounds[-1]
-    told = [one.result for one in outcomes if (one.number, one.kind) == (last.number, "finished")]
-    for result in told:
+    party_results = [
+        outcome.result
+        for outcome in outcomes
+        if (outcome.number, outcome.kind) == (last.number, "finished")
+    ]
+    for result in party_results:
         if digest_of_result(result) == last.digest:
-            sent = {each.node: each.octets_sent for each in results}
-            return SecureResult(result, seconds, sent, mode, report.rounds, told)
+            sent = {process.node: process.octets_sent for process in results}
+            return SecureResult(result, seconds, sent, mode, report.rounds, party_results)
     raise RunAborted("no party returned the result that the others agreed on")
 
 
@@ -275,26 +294,26 @@ def _terms(committee: Committee) -> Terms:
     return Terms(committee.session, committee.names, committee.degree, is_linear=is_linear)
 
 
-def _sender(master: bytes, client: str) -> Signer:
+def _client_signer(master: bytes, client: str) -> Signer:
     return Signer(
         Secret(hashlib.sha256(b"veilgrid client key" + master + client.encode()).digest())
     )
 
 
 def _enrolled(master: bytes, names: Sequence[str]) -> dict[str, Enrolled]:
-    return {name: Enrolled(_sender(master, name).verify_key) for name in names}
+    return {name: Enrolled(_client_signer(master, name).verify_key) for name in names}
 
 
 @dataclass(slots=True)
-class PlayedClients:
-    """All clients of a round, played by one process.
+class SimulatedClients:
+    """All clients of a computation, simulated in one process.
 
     Attributes
     ----------
     seeds
-        Of each one's last message: they take the pads off what opens to it.
+        The seeds of each client's last submission, which unmask its private outputs.
     seconds
-        Taken to make messages.
+        The time spent on creating submissions.
     """
 
     master: bytes = field(repr=False)
@@ -305,55 +324,55 @@ class PlayedClients:
     seconds: float = 0.0
 
     def __call__(self, call: Call, session: bytes) -> list[Submission]:
-        """Return their messages, afresh for each round."""
-        began, made = time.perf_counter(), []
+        """Return the clients' submissions, with fresh shares for each round."""
+        began, submissions = time.perf_counter(), []
         for client, numbers in self.inputs.items():
             if numbers is not None:
-                said, self.seeds[client] = submit_with_seeds(
+                submission, self.seeds[client] = submit_with_seeds(
                     session,
                     client,
                     numbers() if callable(numbers) else numbers,
                     degree=call.degree,
                     box_keys=[self.box_keys[party_index - 1] for party_index in call.members],
-                    signer=_sender(self.master, client),
+                    signer=_client_signer(self.master, client),
                     randomness=self.randomness,
                 )
-                made.append(said)
+                submissions.append(submission)
         self.seconds += time.perf_counter() - began
-        return made
+        return submissions
 
 
 def _silent(clients: Iterable[str], inputs: Mapping[str, Input | None]) -> list[str]:
     return [name for name in clients if inputs.get(name) is None]
 
 
-def _machines(
+def _build_machines(
     committee: Committee,
     names: Sequence[str],
     inputs: Mapping[str, Input | None],
     task: NamedProgram,
-    waits: Timing,
-    told: ProgressCallback,
-) -> tuple[dict[NodeId, Machine], PlayedClients]:
+    timeouts: Timing,
+    progress: ProgressCallback,
+) -> tuple[dict[NodeId, Machine], SimulatedClients]:
     from nacl.public import PrivateKey
 
-    draw = committee.randomness.octets
-    terms, master = _terms(committee), draw(32)
-    boxes = [PrivateKey(draw(32)) for _ in committee.names]
-    signers = {name: Signer(Secret(draw(32))) for name in (*committee.names, COORDINATOR)}
+    random_bytes = committee.randomness.octets
+    terms, master = _terms(committee), random_bytes(32)
+    boxes = [PrivateKey(random_bytes(32)) for _ in committee.names]
+    signers = {name: Signer(Secret(random_bytes(32))) for name in (*committee.names, COORDINATOR)}
     keys = {name: signer.verify_key for name, signer in signers.items()}
     clients = _enrolled(master, names)
     public = [bytes(box.public_key) for box in boxes]
-    made = PlayedClients(
+    simulated = SimulatedClients(
         master, {name: inputs.get(name) for name in names}, public, committee.randomness
     )
-    kind = task.mailboxes()
+    factory = task.mailboxes()
 
-    def mailbox_of(party: int, *about: Any) -> Mailbox:
-        made = kind(party, *about)
-        if party == 1 and isinstance(made, GatewayMailbox):
-            made.told = told
-        return made
+    def mailbox_of(party: int, *arguments: Any) -> Mailbox:
+        mailbox = factory(party, *arguments)
+        if party == 1 and isinstance(mailbox, GatewayMailbox):
+            mailbox.told = progress
+        return mailbox
 
     machines: dict[NodeId, Machine] = {
         name: CommitteeMember(
@@ -366,9 +385,9 @@ def _machines(
             signer=signers[name],
             verify_keys=keys,
             randomness=committee.randomness,
-            intake_ns=waits.intake_ns,
-            patience_ns=waits.patience_ns,
-            patience_count=waits.patience_count,
+            intake_ns=timeouts.intake_ns,
+            patience_ns=timeouts.patience_ns,
+            patience_count=timeouts.patience_count,
             mailbox_of=mailbox_of,
         )
         for name, box in zip(committee.names, boxes, strict=True)
@@ -378,17 +397,17 @@ def _machines(
         terms,
         signer=signers[COORDINATOR],
         verify_keys=keys,
-        gateway=Gateway(terms, COORDINATOR, made, keys, _silent(names, inputs)),
-        patience_ns=waits.verdicts_ns,
+        gateway=Gateway(terms, COORDINATOR, simulated, keys, _silent(names, inputs)),
+        patience_ns=timeouts.verdicts_ns,
     )
-    return machines, made
+    return machines, simulated
 
 
 # -- processes ------------------------------------------------------------------------------------
 
 
 class MemberArguments(msgspec.Struct, frozen=True):
-    """What a party's process is told."""
+    """The startup arguments of a party's process."""
 
     terms: Terms
     task: str
@@ -400,7 +419,7 @@ class MemberArguments(msgspec.Struct, frozen=True):
 
 
 class RoundCoordinatorArguments(msgspec.Struct, frozen=True):
-    """What the process of the coordinator and its clients is told."""
+    """The startup arguments of the process that runs the coordinator and all clients."""
 
     terms: Terms
     master: bytes
@@ -417,7 +436,7 @@ def build_member(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> CommitteeMember:
-    """Make one party; a factory for :mod:`veilgrid.runtime.supervisor.supervisor`."""
+    """Build one party. The process supervisor calls this factory."""
     from veilgrid.mpc.session.workload import warm_up
     from veilgrid.runtime.supervisor.control import load_name
 
@@ -456,16 +475,16 @@ def build_coordinator(
     """Build the coordinator with all clients. The process supervisor calls this factory."""
     terms = arguments.terms
     inputs = {
-        name: None if one is None else np.frombuffer(one, np.int64)
-        for name, one in arguments.inputs.items()
+        name: None if data is None else np.frombuffer(data, np.int64)
+        for name, data in arguments.inputs.items()
     }
-    made = PlayedClients(arguments.master, inputs, arguments.box_keys, randomness)
+    clients = SimulatedClients(arguments.master, inputs, arguments.box_keys, randomness)
     return RoundCoordinator(
         me,
         terms,
         signer=signer,
         verify_keys=verify_keys,
-        gateway=Gateway(terms, me, made, verify_keys, _silent(inputs, inputs)),
+        gateway=Gateway(terms, me, clients, verify_keys, _silent(inputs, inputs)),
         records=records,
         patience_ns=arguments.timing.verdicts_ns,
     )
@@ -480,15 +499,15 @@ def round_specs(
     names: Sequence[str],
     inputs: Mapping[str, Input | None],
     task: NamedProgram,
-    waits: Timing,
+    timeouts: Timing,
 ) -> list[ProcessSpec]:
-    """Return the processes of one secure round: the parties, and who plays all clients."""
+    """Return the processes of a computation: the parties, and the coordinator with the clients."""
     from nacl.public import PrivateKey
 
-    draw, terms = committee.randomness.octets, _terms(committee)
-    master = draw(32)
-    boxes = [PrivateKey(draw(32)) for _ in committee.names]
-    clients = {name: one.verify_key for name, one in _enrolled(master, names).items()}
+    random_bytes, terms = committee.randomness.octets, _terms(committee)
+    master = random_bytes(32)
+    boxes = [PrivateKey(random_bytes(32)) for _ in committee.names]
+    clients = {name: enrolled.verify_key for name, enrolled in _enrolled(master, names).items()}
     question = msgspec.Raw(msgspec.msgpack.encode(task.question))
     name = _path(task.function)
     mailbox = _path(task.mailbox_of)
@@ -498,16 +517,18 @@ def round_specs(
             factory="veilgrid.mpc.session.run_local:build_member",
             messages="veilgrid.mpc.session.messages:Message",
             records="veilgrid.mpc.session.messages:Record",
-            arguments=MemberArguments(terms, name, question, clients, bytes(box), waits, mailbox),
+            arguments=MemberArguments(
+                terms, name, question, clients, bytes(box), timeouts, mailbox
+            ),
         )
         for party, box in zip(committee.names, boxes, strict=True)
     ]
-    given = {client: inputs.get(client) for client in names}
-    told = {
+    client_inputs = {client: inputs.get(client) for client in names}
+    encoded = {
         client: None
-        if one is None
-        else np.asarray(one() if callable(one) else one, np.int64).tobytes()
-        for client, one in given.items()
+        if value is None
+        else np.asarray(value() if callable(value) else value, np.int64).tobytes()
+        for client, value in client_inputs.items()
     }
     public = [bytes(box.public_key) for box in boxes]
     coordinator = ProcessSpec(
@@ -516,23 +537,23 @@ def round_specs(
         factory="veilgrid.mpc.session.run_local:build_coordinator",
         messages="veilgrid.mpc.session.messages:Message",
         records="veilgrid.mpc.session.run_local:RoundCoordinatorRecord",
-        arguments=RoundCoordinatorArguments(terms, master, told, public, waits),
+        arguments=RoundCoordinatorArguments(terms, master, encoded, public, timeouts),
     )
     return [*specs, coordinator]
 
 
-def _by_processes(
+def _run_processes(
     committee: Committee,
     names: Sequence[str],
     inputs: Mapping[str, Input | None],
     task: NamedProgram,
-    waits: Timing,
+    timeouts: Timing,
     timeout_s: float,
 ) -> SecureResult:
     if committee.randomness.is_deterministic:
         problem = "a run with a seed replays in one process only: processes draw from the system"
         raise InputError([Finding("--seed", problem, "leave out --seed or --processes")])
-    specs = round_specs(committee, names, inputs, task, waits)
+    specs = round_specs(committee, names, inputs, task, timeouts)
     parties = [spec.node for spec in specs if spec.node != COORDINATOR]
     with Deployment(specs) as deployment:
         deployment.start()
@@ -547,5 +568,5 @@ def _by_processes(
 
         deployment.wait_until(is_over, timeout_s)
         results = deployment.stop(Outcome | CommitteeReport | str)
-    seconds = max(one.seconds for one in results)
+    seconds = max(result.seconds for result in results)
     return _result(results, seconds, PROCESSES)

@@ -1,4 +1,4 @@
-"""A secure round over the rows of a table: gateways send them, and keep their pads."""
+"""Run one MPC computation over the rows of a table, which are submitted through gateways."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -22,22 +22,23 @@ DEGREE: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class BulkResult:
-    """What a round gave and what it cost.
+    """The result and the cost of a computation over many clients.
 
     Attributes
     ----------
     result
-        Of the program, the same at all parties.
+        The program's result, which is the same at all parties.
     flags
-        By client that did not count, why.
+        The reason for each client that was excluded.
     seconds, octets
-        Of the committee: from its start to the last opened number, sent by all parties together.
+        The committee's time from its start to the last output, and the bytes that all parties sent.
     intake_seconds
-        Making the clients' messages, for all of them in this one process.
+        The time spent on creating all clients' submissions in this process.
     told
-        The result by party, as each of them says it.
+        The result as each party reports it.
     pads : (client, 2)
-        What hides what opens to each alone: :func:`~veilgrid.mpc.inputs.private_output.read_each`.
+        The one-time pads that mask the clients' private outputs; see
+        :func:`~veilgrid.mpc.inputs.private_output.read_each`.
     """
 
     result: Any
@@ -51,8 +52,8 @@ class BulkResult:
 
     def pad(self, row: int) -> Secret[int]:
         """Return the pad of one client, which only it knows."""
-        own = self.pads.reveal_to("its client")[row : row + 1]
-        return Secret(PRIME_FIELD.numbers(own)[0])
+        words = self.pads.reveal_to("its client")[row : row + 1]
+        return Secret(PRIME_FIELD.numbers(words)[0])
 
 
 def bulk_round(
@@ -66,10 +67,10 @@ def bulk_round(
     count_min: int = 1,
     told: ProgressCallback = no_progress,
 ) -> BulkResult:
-    """Let every client send its input in shares; check all and run one program on them.
+    """Secret-share and validate the clients' inputs, and run one program on them.
 
-    ``inputs`` are those of all clients, (client, element), or return those of some: very many
-    need not be there at once.
+    ``inputs`` is an array (client, element), or a function that returns the rows of some clients,
+    so that a large input need not be in memory at once.
 
     Raises
     ------
@@ -87,7 +88,7 @@ def bulk_round(
         return {"answer": (yield from program(mpc, batch)), "flags": batch.flags}
 
     mailbox_of = partial(GatewayMailbox, names=tuple(names), layout=layout, rows=gateways)
-    done = secure_round(
+    run = secure_round(
         Committee.fresh(PARTY_COUNT, DEGREE, purpose, seed),
         list(gateways),
         {name: partial(encoded, rows) for name, rows in gateways.items()},
@@ -96,13 +97,13 @@ def bulk_round(
     )
     pads = np.zeros((len(names), 2), np.uint64)
     for name, rows in gateways.items():
-        pads[rows] = done.seeds[name].words(len(rows) * (layout.size + 1))[-len(rows) :]
+        pads[rows] = run.seeds[name].words(len(rows) * (layout.size + 1))[-len(rows) :]
     return BulkResult(
-        done.result["answer"],
-        done.result["flags"],
-        done.seconds - done.client_seconds,
-        done.octets - done.sent[COORDINATOR],
-        done.client_seconds,
-        [one["answer"] for one in done.told],
+        run.result["answer"],
+        run.result["flags"],
+        run.seconds - run.client_seconds,
+        run.octets - run.sent[COORDINATOR],
+        run.client_seconds,
+        [result["answer"] for result in run.told],
         Secret(pads),
     )

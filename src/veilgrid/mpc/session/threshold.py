@@ -1,4 +1,4 @@
-"""Which degree goes with which function, said before any input is taken [mpc 7.6]."""
+"""The sharing degrees that each function allows, checked before any input is taken [mpc 7.6]."""
 
 from collections.abc import Callable
 from typing import Final
@@ -13,7 +13,7 @@ COMPARING: Final = frozenset({"median", "quantile", "sort", "clip"})
 
 
 def linear_degree(n: int) -> int:
-    """Return the default for linear functions: opening takes two thirds of the parties."""
+    """Return the default for linear functions, at which two thirds of the parties reconstruct."""
     return max(-(-2 * n // 3) - 1, 1)
 
 
@@ -23,7 +23,7 @@ def product_degree(n: int) -> int:
 
 
 def default_degree(n: int, function: str, checked_inputs: bool = True) -> int:
-    """Return the degree that a function gets if none is asked for."""
+    """Return the degree that is used for a function if none is given."""
     is_linear = function in LINEAR and not checked_inputs
     return linear_degree(n) if is_linear else product_degree(n)
 
@@ -36,23 +36,23 @@ def check(
     checked_inputs: bool = True,
     where: Callable[[str], str] = str,
 ) -> None:
-    """Refuse a function that cannot run under the degree, and say what would.
+    """Reject a function that cannot run with this degree, and suggest a remedy.
 
     Parameters
     ----------
     n, degree
-        Of the committee.
+        The number of parties and the degree of the sharing.
     function
         Name of the function.
     checked_inputs
         Whether inputs are validated on shares, which takes multiplications.
     where
-        How findings name a parameter.
+        Returns the name under which error messages refer to a parameter.
 
     Raises
     ------
     InputError
-        All findings at once.
+        Lists all problems at once.
     """
     check_degree(n, degree)
     findings = []
@@ -64,17 +64,17 @@ def check(
                 where("degree"),
                 f"{function} compares numbers, which needs 2 x degree + 1 <= parties; "
                 f"found degree {degree} with {n} parties",
-                _instead(degree, largest),
+                _remedy(degree, largest),
             )
         )
     elif multiplies and degree > largest:
-        what = "validated inputs" if function in LINEAR else function
+        subject = "validated inputs" if function in LINEAR else function
         findings.append(
             Finding(
                 where("degree"),
-                f"{what} need multiplications, that is 2 x degree + 1 <= parties; found "
+                f"{subject} need multiplications, that is 2 x degree + 1 <= parties; found "
                 f"degree {degree} with {n} parties",
-                _instead(degree, largest),
+                _remedy(degree, largest),
             )
         )
     elif degree > n - 2:
@@ -90,8 +90,8 @@ def check(
         raise InputError(findings)
 
 
-def _instead(degree: int, largest: int) -> str:
-    """Say what would work: fewer who may collude, or more parties, of which there are up to 7."""
+def _remedy(degree: int, largest: int) -> str:
+    """Suggest a lower degree, or more parties if at most 7 are needed."""
     needed = 2 * degree + 1
-    more = f", or {needed} parties or more" if needed <= PARTIES_MAX else ""
-    return f"use degree {largest} or less{more}"
+    alternative = f", or {needed} parties or more" if needed <= PARTIES_MAX else ""
+    return f"use degree {largest} or less{alternative}"

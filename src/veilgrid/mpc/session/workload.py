@@ -1,4 +1,4 @@
-"""Computations of known size, to be run by processes and timed [mpc 9]."""
+"""Benchmark computations of known size, which processes run and time [mpc 9]."""
 
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -32,20 +32,20 @@ _NEXT: Final = "next"
 
 
 class Workload(msgspec.Struct, frozen=True):
-    """What to run.
+    """The description of a benchmark computation.
 
     Attributes
     ----------
     kind
-        ``comparisons``, ``multiplications``, ``sort`` or ``weighted-sum``; or without any
-        arithmetic ``rounds`` of one word or ``megabytes``, one a round to each party.
+        ``comparisons``, ``multiplications``, ``sort`` or ``weighted-sum``. The kinds ``rounds`` and
+        ``megabytes`` do no arithmetic, and send one word or one megabyte per round to each party.
     count
-        How many of them, or how many numbers.
+        The number of operations, rounds or input numbers.
     degree
-        Of the sharings.
+        The degree of the sharing.
     is_continued
-        Whether it goes on with the keys of a computation before it, as the tasks of a sealed day
-        do. That one only agrees on them, and has an outcome of its own.
+        Whether the computation reuses the keys of a preceding session, as the tasks of a sealed day
+        do. That session only agrees on keys, and has its own outcome.
     """
 
     kind: str
@@ -61,7 +61,7 @@ def numbers_of(workload: Workload, salt: int = 0) -> np.ndarray[tuple[int], np.d
 
 
 def expected(workload: Workload) -> list[str]:
-    """Return what the computation must open."""
+    """Return the outputs that the computation must reveal."""
     x, y = numbers_of(workload), numbers_of(workload, 1)
     match workload.kind:
         case "comparisons":
@@ -82,7 +82,7 @@ def shares_of(values: np.ndarray[tuple[int], np.dtype[np.int64]], party: int, de
 
 
 def shares_of_words(values: Words, party: int, degree: int) -> Words:
-    """Return the same for elements of the field."""
+    """Return one party's shares of public field elements, like :func:`shares_of`."""
     generator = np.random.Generator(np.random.PCG64(7))
     blocks = [values]
     for _ in range(degree):
@@ -116,7 +116,7 @@ def _weighted_sum(mpc: Engine, x: Shares, _: Shares) -> Steps[list[str]]:
     return list(map(str, opened))
 
 
-def _saying(words: int) -> Callable[[Engine, Shares, Shares], Steps[list[str]]]:
+def _broadcasting(words: int) -> Callable[[Engine, Shares, Shares], Steps[list[str]]]:
     def steps(_: Engine, x: Shares, __: Shares) -> Steps[list[str]]:
         for _round in range(len(x)):
             yield Round(np.zeros(words, np.uint64))
@@ -130,8 +130,8 @@ KINDS: Final[Mapping[str, Callable[[Engine, Shares, Shares], Steps[list[str]]]]]
     "multiplications": _multiplications,
     "sort": _sort,
     "weighted-sum": _weighted_sum,
-    "rounds": _saying(1),
-    "megabytes": _saying(10**6 // 8),
+    "rounds": _broadcasting(1),
+    "megabytes": _broadcasting(10**6 // 8),
 }
 
 
@@ -151,8 +151,8 @@ def program_of(workload: Workload, party: int) -> Program:
 def warm_up() -> None:
     """Load every compiled kernel, with a small computation of three parties in this process.
 
-    Some memory is written to as well: the allocator of our processes keeps it, and pages that are
-    new would slow a first computation down.
+    This also touches some memory. The allocator of our processes retains it, so that page faults do
+    not slow down the first computation.
     """
     touched = [np.ones(2**20, np.uint8) for _ in range(_TOUCHED_MIB)]
     del touched
@@ -169,39 +169,43 @@ def warm_up() -> None:
 
     engines = [Engine(keyring_of(i, 3, 1, keys, b""), lambda: bytes(32)) for i in (1, 2, 3)]
     lockstep([everything(engine) for engine in engines])
-    some, index = shares_of(np.arange(3), 1, 1), np.zeros(3, np.int64)
-    subset_sums(some, np.ones((1, 3), np.uint8))
-    sums_by_index(some, index, 1)
-    apply_matrix(some[np.newaxis], some)
-    add_rows(some[np.newaxis], index, index)
-    normalise(words_of(bytes(16)).reshape(1, 2))  # What arrives cannot be written to.
+    shares, index = shares_of(np.arange(3), 1, 1), np.zeros(3, np.int64)
+    subset_sums(shares, np.ones((1, 3), np.uint8))
+    sums_by_index(shares, index, 1)
+    apply_matrix(shares[np.newaxis], shares)
+    add_rows(shares[np.newaxis], index, index)
+    # Received arrays are read-only, which needs another compiled variant.
+    normalise(words_of(bytes(16)).reshape(1, 2))
     gate_check.joined(np.zeros((1, 3), np.uint64), np.zeros((8, 3, 256), np.uint64))
 
 
 def lockstep(steps: list[Steps[object]]) -> list[object]:
-    """Step computations of all parties in this process, without messages or signatures."""
+    """Run all parties' programs in lockstep in this process, without messages or signatures."""
     results: list[object] = [None] * len(steps)
-    rounds: list[Round] = [next(one) for one in steps]
+    rounds: list[Round] = [next(program) for program in steps]
     while True:
         ended = 0
-        spoken: list[Round] = []
-        for index, one in enumerate(steps):
+        next_rounds: list[Round] = []
+        for index, program in enumerate(steps):
             incoming = [
-                Incoming(said.shared, said.private[index] if said.private else said.shared[:0])
-                for said in rounds
+                Incoming(
+                    outgoing.shared,
+                    outgoing.private[index] if outgoing.private else outgoing.shared[:0],
+                )
+                for outgoing in rounds
             ]
             try:
-                spoken.append(one.send(incoming))
+                next_rounds.append(program.send(incoming))
             except StopIteration as stop:
                 results[index] = stop.value
                 ended += 1
         if ended:
             invariant(ended == len(steps), "all parties end in the same round")
             return results
-        rounds = spoken
+        rounds = next_rounds
 
 
-class Continued:
+class ContinuedParty:
     """A party that agrees on keys in one session and computes in the next."""
 
     def __init__(self, party: Callable[..., Party], program: Program) -> None:
@@ -212,20 +216,25 @@ class Continued:
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
-        said = event.message if isinstance(event, Received) else None
+        message = event.message if isinstance(event, Received) else None
         if self._second is not None:
             return self._second.handle(event)
         if event == TimerFired(_NEXT):
             second = self._second = self._next(former=self._first.keyring)
             return [
-                one for early in (TimerFired(START), *self._early) for one in second.handle(early)
+                effect
+                for early in (TimerFired(START), *self._early)
+                for effect in second.handle(early)
             ]
-        if isinstance(said, Said) and said.session == _WORK:
+        if isinstance(message, Said) and message.session == _WORK:
             self._early.append(event)
             return []
         effects = self._first.handle(event)
-        if any(isinstance(one, Decide) and isinstance(one.outcome, Finished) for one in effects):
-            # Not at once: its first step has to come after this outcome, from which it is timed.
+        if any(
+            isinstance(effect, Decide) and isinstance(effect.outcome, Finished)
+            for effect in effects
+        ):
+            # Use a timer, so that the first step follows this outcome, from which it is timed.
             effects.append(SetTimer(_NEXT, 0))
         return effects
 
@@ -237,8 +246,8 @@ def build_party(
     peers: list[NodeId],
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
-) -> Party | Continued:
-    """Make a party for a workload; a factory for :mod:`veilgrid.runtime.supervisor.supervisor`."""
+) -> Party | ContinuedParty:
+    """Build a party for a workload. The process supervisor calls this factory."""
     warm_up()
     names = tuple(sorted(peers))
     program = program_of(arguments, names.index(me) + 1)
@@ -252,4 +261,6 @@ def build_party(
         randomness=randomness,
         patience_ns=60_000_000_000,
     )
-    return Continued(party, program) if arguments.is_continued else party(program, session=_WORK)
+    return (
+        ContinuedParty(party, program) if arguments.is_continued else party(program, session=_WORK)
+    )

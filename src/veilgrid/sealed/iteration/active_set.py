@@ -19,14 +19,14 @@ AT_LOW: Final = -1
 FREE: Final = 0
 AT_HIGH: Final = 1
 
-LEAVERS_MAX: Final = 3
-"""Number of rows that are tried for removal when a new one enters, the most similar first."""
+LEAVING_CANDIDATES_MAX: Final = 3
+"""The number of rows that are tried for removal when a new one enters, most similar first."""
 
 ENERGY: Final = -1
 """Pseudo row number of the substation's price."""
 
-TINY_REACH: Final = 1e-12
-"""Squared row norm, relative to the largest inverse penalty, that is treated as zero."""
+NORM_TOLERANCE: Final = 1e-12
+"""Squared row norm, relative to the largest inverse penalty, below which a row counts as zero."""
 
 INDEPENDENT_MIN: Final = 1e-6
 """Minimum fraction of a row's squared norm (penalty metric) outside the span of the others."""
@@ -55,15 +55,15 @@ class ActiveSet:
     rows: list[dict[int, int]]
 
     @classmethod
-    def start(cls, register: Register) -> "ActiveSet":
-        """Begin with free prices and no rows."""
-        fixed = [AT_HIGH if high <= low else FREE for low, high in _tariffs(register)]
-        if not float(register.inverse_penalty_p.sum()) > 0.0:
-            fixed = [AT_HIGH] * register.interval_count
+    def start(cls, params: Register) -> "ActiveSet":
+        """Return the initial active set, which has free prices and no rows."""
+        fixed = [AT_HIGH if high <= low else FREE for low, high in _tariffs(params)]
+        if not float(params.inverse_penalty_p.sum()) > 0.0:
+            fixed = [AT_HIGH] * params.interval_count
         return cls(fixed, [{} for _ in fixed])
 
     def copy(self) -> "ActiveSet":
-        """Return a copy to change."""
+        """Return a copy that can be modified."""
         return ActiveSet(list(self.price), [dict(rows) for rows in self.rows])
 
     def binding(self) -> list[tuple[int, int]]:
@@ -85,12 +85,12 @@ class ActiveSet:
         ]
 
 
-def _tariffs(register: Register) -> Iterable[tuple[float, float]]:
-    return zip(np.asarray(register.sell), np.asarray(register.buy), strict=True)
+def _tariffs(params: Register) -> Iterable[tuple[float, float]]:
+    return zip(np.asarray(params.sell), np.asarray(params.buy), strict=True)
 
 
-def changed(
-    register: Register,
+def next_active_set(
+    params: Register,
     active: ActiveSet,
     moves: list[Move],
     rows: list[Move],
@@ -100,36 +100,39 @@ def changed(
 ) -> ActiveSet:
     """Return the next active set, using the first untried option in each interval.
 
-    ``rows`` are further violated rows. They let an interval make progress where the usual moves
+    ``rows`` are further violated rows. They let an interval make progress where the default moves
     would cycle.
     """
     by_interval: dict[int, list[tuple[str, int]]] = {}
     for kind, interval, number in moves:
         by_interval.setdefault(interval, []).append((kind, number))
-    out = active.copy()
-    for interval, wrong in by_interval.items():
+    updated = active.copy()
+    for interval, violations in by_interval.items():
         tried.add(_key(active, interval))
-        usual = sorted(wrong)
-        more = [("row", number) for _, at, number in rows if at == interval]
-        options = [] if is_single else [usual]
-        options += [[one] for one in [*usual, *more]]
-        for leaver, option in product(range(LEAVERS_MAX), options):
-            step = active.copy()
+        default_moves = sorted(violations)
+        extra_moves = [("row", number) for _, at, number in rows if at == interval]
+        options = [] if is_single else [default_moves]
+        options += [[move] for move in [*default_moves, *extra_moves]]
+        for candidate, option in product(range(LEAVING_CANDIDATES_MAX), options):
+            trial = active.copy()
             for kind, number in option:
-                _apply(register, step, kind, interval, number, leaver)
-            out.price[interval], out.rows[interval] = step.price[interval], step.rows[interval]
-            if _key(out, interval) not in tried:
+                _apply_move(params, trial, kind, interval, number, candidate)
+            updated.price[interval], updated.rows[interval] = (
+                trial.price[interval],
+                trial.rows[interval],
+            )
+            if _key(updated, interval) not in tried:
                 break
-    return out
+    return updated
 
 
-def changes(before: ActiveSet, after: ActiveSet) -> set[int]:
+def changed_intervals(before: ActiveSet, after: ActiveSet) -> set[int]:
     """Return the intervals in which two active sets differ."""
-    times = range(len(after.price))
-    other = (
-        t for t in times if before.price[t] != after.price[t] or before.rows[t] != after.rows[t]
+    intervals = range(len(after.price))
+    differing = (
+        t for t in intervals if before.price[t] != after.price[t] or before.rows[t] != after.rows[t]
     )
-    return {t for t in other if _key(before, t) != _key(after, t)}
+    return {t for t in differing if _key(before, t) != _key(after, t)}
 
 
 def _key(active: ActiveSet, interval: int) -> Key:
@@ -138,82 +141,88 @@ def _key(active: ActiveSet, interval: int) -> Key:
     return interval, active.price[interval], status
 
 
-def _apply(
-    register: Register, out: ActiveSet, kind: str, interval: int, number: int, leaver: int
+def _apply_move(
+    params: Register, active: ActiveSet, kind: str, interval: int, number: int, candidate: int
 ) -> None:
-    rows = out.rows[interval]
+    rows = active.rows[interval]
     match kind:
         case "high":
-            out.price[interval] = AT_HIGH
+            active.price[interval] = AT_HIGH
         case "low":
-            out.price[interval] = AT_LOW
+            active.price[interval] = AT_LOW
         case "free":
-            is_movable = float(register.inverse_penalty_p.sum()) > 0.0
-            out.price[interval] = FREE if is_movable else -out.price[interval]
+            is_movable = float(params.inverse_penalty_p.sum()) > 0.0
+            active.price[interval] = FREE if is_movable else -active.price[interval]
             if is_movable:
-                _make_room(register, out, interval, ENERGY, leaver)
+                _drop_dependent_rows(params, active, interval, ENERGY, candidate)
         case "weak":
             rows[number] = AT_LOW
         case "strong":
             rows[number] = AT_HIGH
         case _:
-            _bring_in(register, out, interval, number, leaver)
+            _activate_row(params, active, interval, number, candidate)
 
 
-def _bring_in(register: Register, out: ActiveSet, interval: int, number: int, leaver: int) -> None:
+def _activate_row(
+    params: Register, active: ActiveSet, interval: int, number: int, candidate: int
+) -> None:
     """Make a row binding."""
-    own_row, rows = register.row(number), out.rows[interval]
+    row, rows = params.row(number), active.rows[interval]
     squares = [
-        own_row[0] * own_row[0] * register.inverse_penalty_p,
-        own_row[1] * own_row[1] * register.inverse_penalty_q,
+        row[0] * row[0] * params.inverse_penalty_p,
+        row[1] * row[1] * params.inverse_penalty_q,
     ]
-    reach = float(added(np.concatenate(squares)))
-    if reach <= TINY_REACH * float(
-        max(register.inverse_penalty_p.max(), register.inverse_penalty_q.max())
+    squared_norm = float(added(np.concatenate(squares)))
+    if squared_norm <= NORM_TOLERANCE * float(
+        max(params.inverse_penalty_p.max(), params.inverse_penalty_q.max())
     ):
-        # No flexible bus moves it: it is kept as it is, or cannot be met.
+        # No flexible bus affects this row, so it is either satisfied as it is or cannot be met.
         rows[number] = AT_LOW if rows.get(number) == AT_HIGH else AT_HIGH
         return
     rows[number] = FREE
-    _make_room(register, out, interval, number, leaver)
+    _drop_dependent_rows(params, active, interval, number, candidate)
 
 
-def _make_room(register: Register, out: ActiveSet, interval: int, number: int, leaver: int) -> None:
+def _drop_dependent_rows(
+    params: Register, active: ActiveSet, interval: int, number: int, candidate: int
+) -> None:
     """Remove a similar row if the binding ones almost span the new row or the price.
 
-    The most similar one is removed by default; ``leaver`` selects the next candidates in turn.
+    The most similar one is removed by default; ``candidate`` selects the next candidates in turn.
     """
-    rows = out.rows[interval]
+    rows = active.rows[interval]
 
-    def coefficients(one: int) -> Floats:
-        if one == ENERGY:
-            return np.repeat([1.0, 0.0], register.bus_count)
-        return np.concatenate(register.row(one)[:2])
+    def coefficients(row_number: int) -> Floats:
+        if row_number == ENERGY:
+            return np.repeat([1.0, 0.0], params.bus_count)
+        return np.concatenate(params.row(row_number)[:2])
 
-    inverse_penalty, mine = (
-        np.concatenate([register.inverse_penalty_p, register.inverse_penalty_q]),
+    inverse_penalty, entering = (
+        np.concatenate([params.inverse_penalty_p, params.inverse_penalty_q]),
         coefficients(number),
     )
     while True:
         others = [other for other, status in rows.items() if status == FREE and other != number]
-        if out.price[interval] == FREE and number != ENERGY:
+        if active.price[interval] == FREE and number != ENERGY:
             others.append(ENERGY)
         if not others:
             return
-        present = np.array([coefficients(other) for other in others])
-        like, own = (
-            added(present * (inverse_penalty * mine)),
-            float(added(mine * (inverse_penalty * mine))),
+        binding_rows = np.array([coefficients(other) for other in others])
+        overlaps, squared_norm = (
+            added(binding_rows * (inverse_penalty * entering)),
+            float(added(entering * (inverse_penalty * entering))),
         )
-        gram = matmul(present * inverse_penalty, present.T)
-        spread = gram + TINY_REACH * float(np.diag(gram).max()) * np.eye(len(others))
-        weights = added(inverse(spread) * like)
-        if own - float(added(weights * like)) > INDEPENDENT_MIN * own:
+        gram = matmul(binding_rows * inverse_penalty, binding_rows.T)
+        regularised = gram + NORM_TOLERANCE * float(np.diag(gram).max()) * np.eye(len(others))
+        weights = added(inverse(regularised) * overlaps)
+        if squared_norm - float(added(weights * overlaps)) > INDEPENDENT_MIN * squared_norm:
             return
         order = np.argsort(-np.abs(weights), kind="stable")
-        leaves = others[int(order[leaver % len(others)])]
-        if leaves == ENERGY:
+        leaving = others[int(order[candidate % len(others)])]
+        if leaving == ENERGY:
             # A row that limits import binds while there is import, hence at the buying tariff.
-            out.price[interval] = AT_HIGH if float(added(mine * inverse_penalty)) > 0.0 else AT_LOW
+            active.price[interval] = (
+                AT_HIGH if float(added(entering * inverse_penalty)) > 0.0 else AT_LOW
+            )
         else:
-            rows[leaves] = AT_LOW
+            rows[leaving] = AT_LOW

@@ -15,10 +15,10 @@ from veilgrid.sealed.iteration.past_states import (
     Submissions,
     inverse_penalties,
     penalty_steps,
-    scaled,
+    scale_elements,
     site_prices,
 )
-from veilgrid.sealed.iteration.program import Priced
+from veilgrid.sealed.iteration.program import PricedStep
 
 MOVE_BITS: Final = 26
 """Fractional bits of the moves of prices and targets, in price units."""
@@ -31,54 +31,54 @@ _HIGH: Final = int(IntervalBalance.HIGH**2)
 _LOW: Final = int(IntervalBalance.LOW**-2)
 
 
-def out_of_balance(
-    mpc: Engine, sent: Submissions, priced: Mapping[int, Priced], iterations: Sequence[int]
+def find_unbalanced_intervals(
+    mpc: Engine, sent: Submissions, priced: Mapping[int, PricedStep], iterations: Sequence[int]
 ) -> Steps[dict[str, Any]]:
-    """Open in which intervals the prices moved too far, and in which the targets did.
+    """Reveal in which intervals the prices moved too far, and in which the targets did.
 
     Parameters
     ----------
     mpc
-        The computation.
+        The MPC engine.
     sent, priced
         The states and the network steps by iteration.
     iterations
-        The moves into these iterations, from the one before each, are added up.
+        The iterations whose changes from the preceding iteration are summed.
     """
-    register, times = priced[iterations[-1]].register, sent.interval_count
+    params, interval_count = priced[iterations[-1]].register, sent.interval_count
     past = PastStates(mpc, sent)
     needed = sorted({*iterations, *(k - 1 for k in iterations)})
     prices = {k: site_prices(priced[k].step(mpc), sent.buses) for k in needed}
-    of_prices = [(prices[k] - prices[k - 1]) * _FACTOR for k in iterations]
-    of_targets = [_target_move(mpc, past, priced, prices, k) for k in iterations]
+    price_moves = [(prices[k] - prices[k - 1]) * _FACTOR for k in iterations]
+    target_moves = [_target_move(mpc, past, priced, prices, k) for k in iterations]
     shift = POWER_BITS + FACTOR_BITS + _FACTOR.bit_length() - 1 - MOVE_BITS
-    wide = concatenate([*of_prices, *of_targets]).claim(COMPARED_BOUND)
+    wide = concatenate([*price_moves, *target_moves]).claim(COMPARED_BOUND)
     moves = yield from mpc.truncate_nearly(wide, shift)
     inverses = np.array([inverse_penalties(priced[k].register, sent.buses) for k in iterations] * 2)
-    weighted = scaled(mpc, moves, np.ceil(inverses * 2.0**WEIGHT_BITS).astype(np.int64))
-    by_interval = np.arange(len(moves)).reshape(2, -1, times).swapaxes(1, 2).ravel()
-    width = len(moves) // (2 * times)
+    weighted = scale_elements(mpc, moves, np.ceil(inverses * 2.0**WEIGHT_BITS).astype(np.int64))
+    by_interval = np.arange(len(moves)).reshape(2, -1, interval_count).swapaxes(1, 2).ravel()
+    width = len(moves) // (2 * interval_count)
     squares = yield from mpc.inner(moves[by_interval], weighted[by_interval].claim(1), width)
-    price_moved, target_moved = squares[:times], squares[times:]
-    highest = float(np.max(np.abs(register.buy))) / register.unit
-    least = round(IntervalBalance.LEAST * highest * 2.0 ** (2 * MOVE_BITS + WEIGHT_BITS))
+    price_moved, target_moved = squares[:interval_count], squares[interval_count:]
+    highest = float(np.max(np.abs(params.buy))) / params.unit
+    threshold = round(IntervalBalance.LEAST * highest * 2.0 ** (2 * MOVE_BITS + WEIGHT_BITS))
     slack = concatenate(
         [
-            mpc.constant([least]) - price_moved + target_moved * _HIGH,
-            mpc.constant([least * _LOW]) - target_moved + price_moved * _LOW,
+            mpc.constant([threshold]) - price_moved + target_moved * _HIGH,
+            mpc.constant([threshold * _LOW]) - target_moved + price_moved * _LOW,
         ]
     )
-    is_fine = yield from not_negative(mpc, slack, COMPARED_BOUND)
+    is_balanced = yield from not_negative(mpc, slack, COMPARED_BOUND)
     return {
-        "stiffer": [t for t in range(times) if not is_fine[t]],
-        "softer": [t for t in range(times) if not is_fine[times + t]],
+        "stiffer": [t for t in range(interval_count) if not is_balanced[t]],
+        "softer": [t for t in range(interval_count) if not is_balanced[interval_count + t]],
     }
 
 
 def _target_move(
     mpc: Engine,
     past: PastStates,
-    priced: Mapping[int, Priced],
+    priced: Mapping[int, PricedStep],
     prices: Mapping[int, Shares],
     iteration: int,
 ) -> Shares:
@@ -86,6 +86,6 @@ def _target_move(
     now, before = priced[iteration].register, priced[iteration - 1].register
     penalties = penalty_steps(now, past.sent.buses)
     ratio = np.broadcast_to(_FACTOR * before.softness / now.softness, penalties.shape)
-    moved = scaled(mpc, past.state(iteration) - past.state(iteration - 1), penalties)
-    former = scaled(mpc, prices[iteration - 1], ratio.astype(np.int64))
-    return (moved - prices[iteration]) * _FACTOR + former
+    state_move = scale_elements(mpc, past.state(iteration) - past.state(iteration - 1), penalties)
+    previous_price = scale_elements(mpc, prices[iteration - 1], ratio.astype(np.int64))
+    return (state_move - prices[iteration]) * _FACTOR + previous_price

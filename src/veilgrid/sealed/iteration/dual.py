@@ -1,7 +1,8 @@
 """The dual solution of a network step on shares, and the nodal prices that follow from it.
 
 For a fixed active set, the free dual variables of an interval are a public matrix times the shared
-states plus a constant. Only their truncation needs communication [sealed 3.1].
+states plus a constant. Only their truncation needs communication [sealed 3.1]. In array shapes, the
+last axis *word* holds the two 64-bit words of a field element.
 """
 
 import hashlib
@@ -28,7 +29,7 @@ from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode, encode_words
 from veilgrid.mpc.field.prime import apply_matrix, sums_by_index
 from veilgrid.mpc.rounds import together
 from veilgrid.sealed.iteration.active_set import AT_HIGH, FREE, ActiveSet
-from veilgrid.sealed.iteration.tree_sums import lossless_drops, upwards
+from veilgrid.sealed.iteration.tree_sums import lossless_drops, subtree_sums
 
 COMPARED_BOUND: Final = 2**77
 """Claimed bound of compared values; an input beyond it can only falsify comparison results."""
@@ -43,7 +44,7 @@ FRESH_GRAIN: Final = POWER_BITS - 12
 A site that lies to make a limit bind learns the others' demand only to this resolution.
 """
 
-_DUALS_KEPT: Final = 6
+_CACHED_DUALS: Final = 6
 """Average number of cached duals per interval; in a large network each takes megabytes."""
 
 ENTRY_MAX: Final = 2.0**30
@@ -114,20 +115,24 @@ class Entries(NamedTuple):
     bounds: Floats
 
     @classmethod
-    def of(cls, ready: list[EncodedDual]) -> "Entries":
-        """Put the duals of all intervals together."""
-        starts = [0, *accumulate(len(one.fixed) for one in ready)]
+    def of(cls, encoded: list[EncodedDual]) -> "Entries":
+        """Concatenate the dual variables of all intervals."""
+        starts = [0, *accumulate(len(encoded.fixed) for encoded in encoded)]
         free = [
-            at + place for at, one in zip(starts, ready, strict=False) for place in one.dual.free
+            start + index
+            for start, encoded in zip(starts, encoded, strict=False)
+            for index in encoded.dual.free
         ]
         return cls(
             np.array(starts, np.int64),
             np.array(free, np.int64),
-            np.repeat(np.arange(len(ready), dtype=np.int64), np.diff(starts)),
-            np.array([number for one in ready for number in (0, *one.dual.numbers)], np.int64),
-            np.concatenate([one.fixed for one in ready]),
-            np.concatenate([one.response for one in ready]),
-            np.concatenate([one.bounds for one in ready]),
+            np.repeat(np.arange(len(encoded), dtype=np.int64), np.diff(starts)),
+            np.array(
+                [number for encoded in encoded for number in (0, *encoded.dual.numbers)], np.int64
+            ),
+            np.concatenate([encoded.fixed for encoded in encoded]),
+            np.concatenate([encoded.response for encoded in encoded]),
+            np.concatenate([encoded.bounds for encoded in encoded]),
         )
 
 
@@ -148,10 +153,10 @@ class Flow:
     drop: Words
 
 
-def flow(register: Register, demand_p: Words, demand_q: Words) -> Flow:
+def accumulate_flows(params: Register, demand_p: Words, demand_q: Words) -> Flow:
     """Accumulate flows and voltage drops along the tree, without communication."""
-    tree = register.limits.tree
-    active, reactive = upwards(tree, demand_p), upwards(tree, demand_q)
+    tree = params.limits.tree
+    active, reactive = subtree_sums(tree, demand_p), subtree_sums(tree, demand_q)
     return Flow(active, reactive, lossless_drops(tree, active, reactive))
 
 
@@ -193,27 +198,29 @@ class StepResult:
 
         ``is_ray`` leaves out the substation's price: what remains comes from network rows.
         """
-        times = len(self.duals)
-        wide = np.zeros((len(buses), times, 2), np.uint64)
+        interval_count = len(self.duals)
+        wide = np.zeros((len(buses), interval_count, 2), np.uint64)
         if not (is_reactive or is_ray):
             price = np.concatenate([dual[:1] for dual in self.duals])
             wide[:] = PRIME_FIELD.scale(encode([2**FACTOR_BITS]), price)
         total = wide.reshape(-1, 2)
-        places = [interval for interval, numbers in enumerate(self.numbers) for _ in numbers]
-        if places:  # Each row adds its shadow price times the bus's factor.
+        intervals = [interval for interval, numbers in enumerate(self.numbers) for _ in numbers]
+        if intervals:  # Each row adds its shadow price times the bus's factor.
             rows = (self.register.row(number) for numbers in self.numbers for number in numbers)
             weights = factors(np.array([row[is_reactive] for row in rows])[:, buses].T)
             entries = np.concatenate([dual[1:] for dual in self.duals])
             parts = PRIME_FIELD.multiply(encode_words(weights), np.tile(entries, (len(buses), 1)))
-            index = np.add.outer(times * np.arange(len(buses), dtype=np.int64), places).ravel()
+            index = np.add.outer(
+                interval_count * np.arange(len(buses), dtype=np.int64), intervals
+            ).ravel()
             total = PRIME_FIELD.add(total, sums_by_index(parts, index, len(total)))
         return Shares(total, COMPARED_BOUND)
 
     def entries(self, interval: int, numbers: tuple[int, ...]) -> Words:
         """Return an interval's price and some shadow prices, zero outside the working set."""
-        places = {number: place for place, number in enumerate(self.numbers[interval], 1)}
+        indices = {number: index for index, number in enumerate(self.numbers[interval], 1)}
         padded = np.concatenate([self.duals[interval], PRIME_FIELD.zeros(1)])
-        return padded[[0, *(places.get(number, -1) for number in numbers)]]
+        return padded[[0, *(indices.get(number, -1) for number in numbers)]]
 
     def rent(self) -> Shares:
         """Return the total congestion rent as one element, at scale 2**62 price units."""
@@ -222,7 +229,7 @@ class StepResult:
             for interval, numbers in enumerate(self.numbers)
             for number in (None, *numbers)
         ]
-        encoded = public_words(np.array(bounds), FACTOR_BITS)
+        encoded = encode_public(np.array(bounds), FACTOR_BITS)
         total = PRIME_FIELD.inner(np.concatenate(self.duals), encoded)
         return Shares(total, COMPARED_BOUND)
 
@@ -234,55 +241,56 @@ class Duals:
     ----------
     flow, total
         The flows that the states cause, and their total at the substation.
-    ready, entries
+    encoded, entries
         The encoded dual problems, by interval and concatenated.
     """
 
-    def __init__(self, mpc: Mpc, register: Register, state_p: Shares, state_q: Shares) -> None:
-        self._mpc, self.register = mpc, register
-        shape = (register.bus_count, register.interval_count, 2)
+    def __init__(self, mpc: Mpc, params: Register, state_p: Shares, state_q: Shares) -> None:
+        self._mpc, self.register = mpc, params
+        shape = (params.bus_count, params.interval_count, 2)
         invariant(
             len(state_p) == len(state_q) == shape[0] * shape[1], "one state a bus and interval"
         )
         self._state_p, self._state_q = state_p.data.reshape(shape), state_q.data.reshape(shape)
-        self.flow = flow(register, self._state_p, self._state_q)
-        self.total = self.flow.active[register.limits.tree.root]
-        self.ready: list[EncodedDual] = []
+        self.flow = accumulate_flows(params, self._state_p, self._state_q)
+        self.total = self.flow.active[params.limits.tree.root]
+        self.encoded: list[EncodedDual] = []
         self.entries: Entries
 
-    def rough(self, active: ActiveSet) -> Words:
+    def free_variables(self, active: ActiveSet) -> Words:
         """Return the untruncated free variables of all intervals (scale 2**62), locally."""
-        self.take_up(active)
-        alone = [
+        self.prepare(active)
+        price_only = [
             interval
-            for interval, ready in enumerate(self.ready)
-            if ready.dual.free and not ready.dual.numbers  # the price alone: one sum
+            for interval, encoded in enumerate(self.encoded)
+            # The price is the only variable, so one sum suffices.
+            if encoded.dual.free and not encoded.dual.numbers
         ]
         parts: dict[int, Words] = {}
-        if alone:
-            slopes = np.concatenate([self.ready[interval].factors for interval in alone])
-            sums = PRIME_FIELD.multiply(slopes, np.ascontiguousarray(self.total[alone]))
-            parts = dict(zip(alone, sums[:, np.newaxis], strict=True))
-        for interval, ready in enumerate(self.ready):
-            if ready.dual.free and ready.dual.numbers:
+        if price_only:
+            slopes = np.concatenate([self.encoded[interval].factors for interval in price_only])
+            sums = PRIME_FIELD.multiply(slopes, np.ascontiguousarray(self.total[price_only]))
+            parts = dict(zip(price_only, sums[:, np.newaxis], strict=True))
+        for interval, encoded in enumerate(self.encoded):
+            if encoded.dual.free and encoded.dual.numbers:
                 vector = np.concatenate([self._state_p[:, interval], self._state_q[:, interval]])
-                parts[interval] = apply_matrix(ready.factors, np.ascontiguousarray(vector))
+                parts[interval] = apply_matrix(encoded.factors, np.ascontiguousarray(vector))
         if not parts:
             return PRIME_FIELD.zeros(0)
         order = sorted(parts)
-        offsets = np.concatenate([self.ready[interval].offset for interval in order])
+        offsets = np.concatenate([self.encoded[interval].offset for interval in order])
         return PRIME_FIELD.add(np.concatenate([parts[interval] for interval in order]), offsets)
 
-    def take_up(self, active: ActiveSet) -> None:
-        """Prepare the duals of an active set."""
-        self.ready = _ready_of(self.register, active)
-        self.entries = Entries.of(self.ready)
+    def prepare(self, active: ActiveSet) -> None:
+        """Prepare the dual problems of an active set."""
+        self.encoded = _encoded_duals(self.register, active)
+        self.entries = Entries.of(self.encoded)
 
-    def exact(
+    def solve_quantised(
         self,
         active: ActiveSet,
         count: int,
-        rough: Words,
+        untruncated: Words,
         fresh: Collection[int] = (),
         former: StepResult | None = None,
     ) -> Steps[StepResult]:
@@ -295,32 +303,34 @@ class Duals:
         active set.
         """
         grain = self.register.grain
-        least = {t: fresh_grain(self.register, t) for t in fresh}
-        grains = [max(grain, least.get(t, 0)) for t in range(len(self.ready))]
-        counts = [len(ready.dual.free) for ready in self.ready]
+        coarse_grains = {t: fresh_grain(self.register, t) for t in fresh}
+        grains = [max(grain, coarse_grains.get(t, 0)) for t in range(len(self.encoded))]
+        counts = [len(encoded.dual.free) for encoded in self.encoded]
         origins = {
-            t: former.entries(t, self.ready[t].dual.numbers)[list(self.ready[t].dual.free)]
+            t: former.entries(t, self.encoded[t].dual.numbers)[list(self.encoded[t].dual.free)]
             for t in fresh
-            if former is not None and grain < least[t] and counts[t]
+            if former is not None and grain < coarse_grains[t] and counts[t]
         }
-        return (yield from self._cut(active, count, rough, np.array(grains), origins))
+        return (yield from self._quantise(active, count, untruncated, np.array(grains), origins))
 
-    def near(self, active: ActiveSet, count: int, rough: Words) -> Steps[StepResult]:
+    def solve_approximately(
+        self, active: ActiveSet, count: int, untruncated: Words
+    ) -> Steps[StepResult]:
         """Return the dual to within a few units of ``2**-32``, enough to update the active set."""
         if self._mpc.n > NEAR_PARTIES_MAX:
-            whole = np.zeros(len(self.ready), dtype=np.int64)
-            return (yield from self._cut(active, count, rough, whole, {}))
-        found = rough
-        if len(rough):
-            shared = self._mpc.wrap(rough, COMPARED_BOUND)
-            found = (yield from self._mpc.truncate_nearly(shared, FACTOR_BITS)).data
-        return self._result(active, count, found)
+            no_grains = np.zeros(len(self.encoded), dtype=np.int64)
+            return (yield from self._quantise(active, count, untruncated, no_grains, {}))
+        values = untruncated
+        if len(untruncated):
+            shared = self._mpc.wrap(untruncated, COMPARED_BOUND)
+            values = (yield from self._mpc.truncate_nearly(shared, FACTOR_BITS)).data
+        return self._result(active, count, values)
 
-    def _cut(
+    def _quantise(
         self,
         active: ActiveSet,
         count: int,
-        rough: Words,
+        untruncated: Words,
         grains: Integers,
         origins: Mapping[int, Words],
     ) -> Steps[StepResult]:
@@ -328,176 +338,186 @@ class Duals:
 
         The origins are given by interval in ``origins``, and default to the lower bounds.
         """
-        if not len(rough):
-            return self._result(active, count, rough)
-        found = np.concatenate([origins.get(t, one.low) for t, one in enumerate(self.ready)])
-        above = PRIME_FIELD.subtract(rough, PRIME_FIELD.scale(encode([2**FACTOR_BITS]), found))
+        if not len(untruncated):
+            return self._result(active, count, untruncated)
+        values = np.concatenate(
+            [origins.get(t, encoded.low) for t, encoded in enumerate(self.encoded)]
+        )
+        distances = PRIME_FIELD.subtract(
+            untruncated, PRIME_FIELD.scale(encode([2**FACTOR_BITS]), values)
+        )
         sizes = grains[self.entries.intervals[self.entries.free]]
-        chosen = {size: np.flatnonzero(sizes == size) for size in sorted(set(sizes.tolist()))}
+        by_size = {size: np.flatnonzero(sizes == size) for size in sorted(set(sizes.tolist()))}
         signed = set(grains[list(origins)].tolist())
-        cut = yield from together(
+        rounded = yield from together(
             *(
-                self._steps(above[places], size, is_signed=size in signed)
-                for size, places in chosen.items()
+                self._round_distances(distances[indices], size, is_signed=size in signed)
+                for size, indices in by_size.items()
             )
         )
-        for places, moved in zip(chosen.values(), cut, strict=True):
-            found[places] = PRIME_FIELD.add(found[places], moved)
-        return self._result(active, count, found)
+        for indices, offsets in zip(by_size.values(), rounded, strict=True):
+            values[indices] = PRIME_FIELD.add(values[indices], offsets)
+        return self._result(active, count, values)
 
-    def _steps(self, distances: Words, size: int, *, is_signed: bool) -> Steps[Words]:
+    def _round_distances(self, distances: Words, size: int, *, is_signed: bool) -> Steps[Words]:
         """Round distances of scale 2**62 towards zero, to multiples of ``2**size`` at 2**32."""
         mpc, wide = self._mpc, self._mpc.wrap(distances, COMPARED_BOUND)
         signs = [mpc.is_negative(wide)] if is_signed else []
         down, *up = yield from together(mpc.truncate_bounded(wide, FACTOR_BITS + size), *signs)
         return PRIME_FIELD.scale(encode([2**size]), sum(up, down).data)
 
-    def _result(self, active: ActiveSet, count: int, found: Words) -> StepResult:
-        whole = self.entries.fixed.copy()
-        whole[self.entries.free] = found
-        duals = [whole[first:last] for first, last in pairwise(self.entries.starts.tolist())]
-        numbers = [ready.dual.numbers for ready in self.ready]
+    def _result(self, active: ActiveSet, count: int, free_values: Words) -> StepResult:
+        values = self.entries.fixed.copy()
+        values[self.entries.free] = free_values
+        duals = [values[first:last] for first, last in pairwise(self.entries.starts.tolist())]
+        numbers = [encoded.dual.numbers for encoded in self.encoded]
         return StepResult(self.register, active, duals, numbers, count)
 
-    def unpriced(self, active: ActiveSet) -> StepResult:
+    def zero_price_step(self, active: ActiveSet) -> StepResult:
         """Return a step in which every price is zero, so that each target equals its state."""
-        self.take_up(active)
-        duals = [PRIME_FIELD.zeros(1) for _ in self.ready]
+        self.prepare(active)
+        duals = [PRIME_FIELD.zeros(1) for _ in self.encoded]
         return StepResult(self.register, active, duals, [() for _ in duals], 0)
 
 
-def fresh_grain(register: Register, interval: int) -> int:
+def fresh_grain(params: Register, interval: int) -> int:
     """Return :data:`FRESH_GRAIN`, increased where the penalties were raised.
 
     A price responds to the others' demands in proportion to the penalties, so its quantisation step
     must grow with them.
     """
-    stiffness = 1.0 if register.stiffness is None else float(register.stiffness[interval])
+    stiffness = 1.0 if params.stiffness is None else float(params.stiffness[interval])
     return FRESH_GRAIN + (max(math.ceil(stiffness), 1) - 1).bit_length()
 
 
-def rounded_steps(value: float, bits: int) -> int:
+def to_fixed_point(value: float, bits: int) -> int:
     """Return a real number in fixed point with ``bits`` fractional bits."""
     return _integers(np.array([value]), bits)[0]
 
 
 def _integers(values: Floats, bits: int) -> list[int]:
     """Round real numbers to ``bits`` fractional bits, exactly for any magnitude."""
-    out = []
+    integers = []
     for value in np.asarray(values, dtype=np.float64).ravel().tolist():
         numerator, denominator = value.as_integer_ratio()
-        out.append((2 * (numerator << bits) + denominator) // (2 * denominator))
-    return out
+        integers.append((2 * (numerator << bits) + denominator) // (2 * denominator))
+    return integers
 
 
-def public_words(values: Floats, bits: int) -> Words:
+def encode_public(values: Floats, bits: int) -> Words:
     """Encode real numbers with ``bits`` fractional bits as (number, word), rounding once.
 
     A public number is its own share.
     """
-    steps = np.rint(np.ravel(np.asarray(values, dtype=np.float64)) * 2.0**bits)
-    largest = float(np.abs(steps).max(initial=0.0))
+    scaled = np.rint(np.ravel(np.asarray(values, dtype=np.float64)) * 2.0**bits)
+    largest = float(np.abs(scaled).max(initial=0.0))
     if largest < 2.0**63:
-        return encode_words(steps.astype(np.int64))
+        return encode_words(scaled.astype(np.int64))
     invariant(largest < 2.0**94, "public numbers are in range")
-    high = np.floor(steps / 2.0**32)
-    low = (steps - high * 2.0**32).astype(np.int64)
+    high = np.floor(scaled / 2.0**32)
+    low = (scaled - high * 2.0**32).astype(np.int64)
     words = PRIME_FIELD.scale(encode([2**32]), encode_words(high.astype(np.int64)))
     return np.asarray(PRIME_FIELD.add(words, encode_words(low)))
 
 
-def public_of(register: Register, active: ActiveSet) -> bytes:
+def coefficients_digest(params: Register, active: ActiveSet) -> bytes:
     """Return bytes that identify all public coefficients of a step for a fixed active set."""
-    ready = _ready_of(register, active)
-    parts = [part.tobytes() for one in ready for part in (one.factors, one.offset, one.fixed)]
-    return hashlib.sha256(b"".join([register.digest, *parts])).digest()
+    encoded = _encoded_duals(params, active)
+    parts = [
+        part.tobytes()
+        for encoded in encoded
+        for part in (encoded.factors, encoded.offset, encoded.fixed)
+    ]
+    return hashlib.sha256(b"".join([params.digest, *parts])).digest()
 
 
-def _ready_of(register: Register, active: ActiveSet) -> list[EncodedDual]:
+def _encoded_duals(params: Register, active: ActiveSet) -> list[EncodedDual]:
     """Return each interval's dual on a fixed active set."""
-    prepared, found = register.prepared, []
+    prepared, duals = params.prepared, []
     terms = zip(
-        *(one.tolist() for one in (register.buy, register.sell, register.softness)), strict=True
+        *(array.tolist() for array in (params.buy, params.sell, params.softness)), strict=True
     )
     for interval, (buy, sell, softness) in enumerate(terms):
         rows = active.rows[interval]
-        # Without rows, intervals of one tariff share their dual.
-        about = (interval, register.inner, frozenset(rows.items())) if rows else (buy, sell)
-        key = (about, active.price[interval], softness)
+        # Without rows, intervals that have the same tariff share their dual problem.
+        identity = (interval, params.inner, frozenset(rows.items())) if rows else (buy, sell)
+        key = (identity, active.price[interval], softness)
         if key not in prepared:
-            prepared[key] = _ready(register, active, interval)
-            if len(prepared) > _DUALS_KEPT * register.interval_count:
+            prepared[key] = _encode_dual(params, active, interval)
+            if len(prepared) > _CACHED_DUALS * params.interval_count:
                 del prepared[next(iter(prepared))]
-        found.append(prepared[key])
-    return found
+        duals.append(prepared[key])
+    return duals
 
 
-def _ready(register: Register, active: ActiveSet, interval: int) -> EncodedDual:
-    dual, unit = _dual_of(register, active, interval), register.unit
+def _encode_dual(params: Register, active: ActiveSet, interval: int) -> EncodedDual:
+    dual, unit = _build_dual(params, active, interval), params.unit
     matrix, offset = np.hstack([dual.map_p, dual.map_q]) / unit, dual.offset / unit
-    # Of rows that are nearly dependent an entry may be too large to write down. Only its sign can
-    # matter then, which a smaller one has as well.
+    # Nearly dependent rows can give an entry that is too large to encode. Only its sign matters
+    # then, so the row is scaled down.
     largest = np.maximum(np.abs(offset), np.abs(matrix).max(axis=1, initial=0.0))
-    excess = np.array([power_of_two_above(max(one / ENTRY_MAX, 1.0)) for one in largest.tolist()])
+    excess = np.array(
+        [power_of_two_above(max(value / ENTRY_MAX, 1.0)) for value in largest.tolist()]
+    )
     matrix, offset = matrix / excess[:, np.newaxis], offset / excess
-    words = public_words(matrix, FACTOR_BITS).reshape(*matrix.shape, 2)
+    words = encode_public(matrix, FACTOR_BITS).reshape(*matrix.shape, 2)
     if not dual.numbers:
         words = words[:, 0]
-    # Half a step of the truncation that follows: it then rounds to the nearest.
+    # Add half a step of the truncation that follows, so that it rounds to the nearest value.
     half = 2.0 ** -(POWER_BITS + 1)
-    constant = public_words(offset + half, POWER_BITS + FACTOR_BITS)
-    low = public_words(dual.low[list(dual.free)] / unit, POWER_BITS)
-    fixed = public_words(dual.fixed / unit, POWER_BITS)
-    response = added(dual.active * register.inverse_penalty_p) * register.softness[interval]
+    constant = encode_public(offset + half, POWER_BITS + FACTOR_BITS)
+    low = encode_public(dual.low[list(dual.free)] / unit, POWER_BITS)
+    fixed = encode_public(dual.fixed / unit, POWER_BITS)
+    response = added(dual.active * params.inverse_penalty_p) * params.softness[interval]
     bounds = np.stack([dual.low, dual.high], axis=1)[list(dual.free)] / unit
     encoded = encode_words(factors(response * unit))
     return EncodedDual(dual, words, constant, fixed, low, encoded, bounds)
 
 
-def _dual_of(register: Register, active: ActiveSet, interval: int) -> Dual:
+def _build_dual(params: Register, active: ActiveSet, interval: int) -> Dual:
     """Prepare one interval's dual on a fixed active set."""
     numbers = tuple(sorted(active.rows[interval]))
-    rows = [register.row(number) for number in numbers]
-    own_p = np.vstack([np.ones(register.bus_count), *(row[0] for row in rows)])
-    own_q = np.vstack([np.zeros(register.bus_count), *(row[1] for row in rows)])
+    rows = [params.row(number) for number in numbers]
+    rows_p = np.vstack([np.ones(params.bus_count), *(row[0] for row in rows)])
+    rows_q = np.vstack([np.zeros(params.bus_count), *(row[1] for row in rows)])
     bounds = np.array(
         [0.0]
         + [
-            register.bound(number, interval) - register.inner / row[3]
+            params.bound(number, interval) - params.inner / row[3]
             for number, row in zip(numbers, rows, strict=True)
         ]
     )
-    low = np.array([register.sell[interval]] + [0.0] * len(rows))
-    high = np.array([register.buy[interval]] + [register.shadow_price_max] * len(rows))
+    low = np.array([params.sell[interval]] + [0.0] * len(rows))
+    high = np.array([params.buy[interval]] + [params.shadow_price_max] * len(rows))
     statuses = [active.price[interval], *(active.rows[interval][number] for number in numbers)]
-    free = tuple(place for place, status in enumerate(statuses) if status == FREE)
+    free = tuple(index for index, status in enumerate(statuses) if status == FREE)
     fixed = np.where(np.array(statuses) == AT_HIGH, high, low)
-    gram = matmul(own_p * register.inverse_penalty_p, own_p.T) + matmul(
-        own_q * register.inverse_penalty_q, own_q.T
+    gram = matmul(rows_p * params.inverse_penalty_p, rows_p.T) + matmul(
+        rows_q * params.inverse_penalty_q, rows_q.T
     )
-    gram = gram * register.softness[interval]
-    empty = np.zeros((0, register.bus_count))
+    gram = gram * params.softness[interval]
+    empty = np.zeros((0, params.bus_count))
     if not free:
         return Dual(
-            numbers, own_p, own_q, bounds, low, high, free, fixed, empty, empty, np.zeros(0)
+            numbers, rows_p, rows_q, bounds, low, high, free, fixed, empty, empty, np.zeros(0)
         )
     inside = list(free)
-    outside = [place for place in range(len(statuses)) if place not in free]
+    outside = [index for index in range(len(statuses)) if index not in free]
     reduced = gram[np.ix_(inside, inside)]
     reduced = reduced + 1e-13 * float(np.diag(gram).max()) * np.eye(len(inside))
-    solving = inverse(reduced)
-    pushed = matmul(gram[np.ix_(inside, outside)], fixed[outside, np.newaxis])[:, 0]
-    constant = bounds[inside] + pushed
+    inverted = inverse(reduced)
+    fixed_effect = matmul(gram[np.ix_(inside, outside)], fixed[outside, np.newaxis])[:, 0]
+    constant = bounds[inside] + fixed_effect
     return Dual(
         numbers,
-        own_p,
-        own_q,
+        rows_p,
+        rows_q,
         bounds,
         low,
         high,
         free,
         fixed,
-        matmul(solving, own_p[inside]),
-        matmul(solving, own_q[inside]),
-        -matmul(solving, constant[:, np.newaxis])[:, 0],
+        matmul(inverted, rows_p[inside]),
+        matmul(inverted, rows_q[inside]),
+        -matmul(inverted, constant[:, np.newaxis])[:, 0],
     )

@@ -18,7 +18,7 @@ from veilgrid.mpc.field.prime import sums_by_index
 from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.sealed.iteration.inputs import BID, client_of, vector
 
-SPARE: Final = 2**12
+BOUND_TOLERANCE: Final = 2**12
 """Tolerance for a solver's violation of device bounds: 1e-6 per-unit, in fixed-point units."""
 
 
@@ -27,72 +27,79 @@ class FirstStates:
 
     Parameters
     ----------
-    mpc, register
+    mpc, params
         The engine and the public parameters.
     shapes : by bus
     bids
         The committed messages.
-    sent : by bus
+    states : by bus
         The states that the sites shared, whose magnitudes are not yet known to be bounded.
     """
 
     def __init__(
         self,
         mpc: Engine,
-        register: Register,
+        params: Register,
         shapes: Sequence[Shape],
         bids: Mailbox,
-        sent: Mapping[int, Shares],
+        states: Mapping[int, Shares],
     ) -> None:
-        self._mpc, self._register, self._shapes, self._sent = mpc, register, shapes, sent
-        self._bids = {bus: vector(mpc, bids, client_of(bus, BID), PRICE_MAX) for bus in sent}
+        self._mpc, self._register, self._shapes, self._states = mpc, params, shapes, states
+        self._bids = {bus: vector(mpc, bids, client_of(bus, BID), PRICE_MAX) for bus in states}
 
     @property
     def states(self) -> dict[int, Shares]:
         """The states to use, whose reactive part is replaced by the load in the bid."""
-        times = self._register.interval_count
+        interval_count = self._register.interval_count
         return {
-            bus: concatenate([one[:times], self._bids[bus][times : 2 * times]])
-            for bus, one in self._sent.items()
+            bus: concatenate(
+                [state[:interval_count], self._bids[bus][interval_count : 2 * interval_count]]
+            )
+            for bus, state in self._states.items()
         }
 
-    def strange(self) -> Steps[list[int]]:
-        """Open which sites' active demands are outside their bids' bounds, and nothing else."""
-        register, buses = self._register, sorted(self._sent)
-        times, slacks = register.interval_count, list[Words]()
-        spare = self._mpc.constant([SPARE] * times).data
+    def find_out_of_bounds(self) -> Steps[list[int]]:
+        """Reveal which sites' active demands are outside their bids' bounds, and nothing else."""
+        params, buses = self._register, sorted(self._states)
+        interval_count, slacks = params.interval_count, list[Words]()
+        tolerance = self._mpc.constant([BOUND_TOLERANCE] * interval_count).data
         for bus in buses:
-            least, most = self._range(bus)
-            paid = power_steps(register.buy * register.inverse_penalty_p[bus])
-            own = PRIME_FIELD.subtract(self._sent[bus].data[:times], encode_words(paid))
+            lowest, highest = self._demand_range(bus)
+            price_term = power_steps(params.buy * params.inverse_penalty_p[bus])
+            demand = PRIME_FIELD.subtract(
+                self._states[bus].data[:interval_count], encode_words(price_term)
+            )
             slacks += [
-                PRIME_FIELD.add(PRIME_FIELD.subtract(own, least), spare),
-                PRIME_FIELD.add(PRIME_FIELD.subtract(most, own), spare),
+                PRIME_FIELD.add(PRIME_FIELD.subtract(demand, lowest), tolerance),
+                PRIME_FIELD.add(PRIME_FIELD.subtract(highest, demand), tolerance),
             ]
         if not buses:
             return []
-        whole = self._mpc.wrap(np.concatenate(slacks), 1)
-        kept = yield from not_negative(self._mpc, whole, 2 * STATE_MAX)
-        fits = [bool(one.all()) for one in np.array(kept).reshape(len(buses), -1)]
-        return [bus for bus, is_kept in zip(buses, fits, strict=True) if not is_kept]
+        all_slacks = self._mpc.wrap(np.concatenate(slacks), 1)
+        is_within = yield from not_negative(self._mpc, all_slacks, 2 * STATE_MAX)
+        fits = [bool(site_bits.all()) for site_bits in np.array(is_within).reshape(len(buses), -1)]
+        return [bus for bus, is_valid in zip(buses, fits, strict=True) if not is_valid]
 
-    def _range(self, bus: int) -> tuple[Words, Words]:
+    def _demand_range(self, bus: int) -> tuple[Words, Words]:
         """Return the lowest and highest demand that a bid's bounds allow, (interval, word)."""
         shape, data = self._shapes[bus], self._bids[bus].data
         ends = np.cumsum(list(shape.bid_parts.values()))
-        places = dict(zip(shape.bid_parts, ends, strict=True))
+        part_ends = dict(zip(shape.bid_parts, ends, strict=True))
         lower, upper = (
-            data[places[name] - shape.variable_count : places[name]] for name in ("lower", "upper")
+            data[part_ends[name] - shape.variable_count : part_ends[name]]
+            for name in ("lower", "upper")
         )
-        (rows, variables, signs), times = shape.active_entries, shape.interval_count
-        found = []
-        for fed, drawn in ((upper, lower), (lower, upper)):
-            total = np.ascontiguousarray(data[:times])
-            for side, sign, work in (
-                (fed, 1.0, PRIME_FIELD.subtract),
-                (drawn, -1.0, PRIME_FIELD.add),
+        (rows, variables, signs), interval_count = shape.active_entries, shape.interval_count
+        extremes = []
+        for injecting, consuming in ((upper, lower), (lower, upper)):
+            total = np.ascontiguousarray(data[:interval_count])
+            for side, sign, operation in (
+                (injecting, 1.0, PRIME_FIELD.subtract),
+                (consuming, -1.0, PRIME_FIELD.add),
             ):
                 chosen = signs == sign
-                total = work(total, sums_by_index(side[variables[chosen]], rows[chosen], times))
-            found.append(total)
-        return found[0], found[1]
+                total = operation(
+                    total, sums_by_index(side[variables[chosen]], rows[chosen], interval_count)
+                )
+            extremes.append(total)
+        return extremes[0], extremes[1]

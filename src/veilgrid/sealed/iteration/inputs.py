@@ -16,7 +16,7 @@ from veilgrid.mpc.inputs.private_output import padded
 from veilgrid.mpc.inputs.range_proofs import BoundedVector, out_of_range
 
 BID: Final = "bid"
-"""The name of a site's committed message."""
+"""The task label of a site's committed message."""
 
 
 @dataclass(frozen=True)
@@ -27,18 +27,18 @@ class AcceptedInputs:
     flags: dict[int, str]
 
     @property
-    def refusal(self) -> dict[str, Any]:
+    def failure_result(self) -> dict[str, Any]:
         """The result of a task that lacks some sites' messages."""
         return {"missing": [[bus, reason] for bus, reason in sorted(self.flags.items())]}
 
 
-def take_in(mpc: Engine, mailbox: Mailbox, bound: int) -> Steps[AcceptedInputs]:
+def accept_inputs(mpc: Engine, mailbox: Mailbox, bound: int) -> Steps[AcceptedInputs]:
     """Return the vectors on which all parties agree, without a range check [sealed 4.2]."""
     names = sorted(mailbox.clients)
     flags: dict[str, str] = {}
-    chosen = yield from agree_on_submissions(mpc, mailbox, names, flags)
-    counted = [name for name in names if name in chosen]
-    vectors = dict(zip(map(bus_of, counted), _vectors(mpc, mailbox, counted, bound), strict=True))
+    agreed = yield from agree_on_submissions(mpc, mailbox, names, flags)
+    accepted = [name for name in names if name in agreed]
+    vectors = dict(zip(map(bus_of, accepted), _vectors(mpc, mailbox, accepted, bound), strict=True))
     return AcceptedInputs(vectors, {bus_of(name): reason for name, reason in flags.items()})
 
 
@@ -65,13 +65,13 @@ def _vectors(
     parts = {name: words_of(mailbox.received[name].submission.correction)[:end] for name in names}
     counts = {name: words.size // 2 for name, words in parts.items()}
     total = mailbox.with_seeds(np.concatenate(list(parts.values())), counts)
-    ends = [0, *accumulate(one.size // 2 for one in parts.values())]
+    ends = [0, *accumulate(part.size // 2 for part in parts.values())]
     return [mpc.wrap(total[first:last], bound) for first, last in pairwise(ends)]
 
 
-def heads(vectors: Mapping[int, Shares], count: int) -> dict[int, Shares]:
+def leading_elements(vectors: Mapping[int, Shares], count: int) -> dict[int, Shares]:
     """Return the first elements of each vector, by bus."""
-    return {bus: one[:count] for bus, one in vectors.items()}
+    return {bus: vector[:count] for bus, vector in vectors.items()}
 
 
 OUT_OF_RANGE: Final = "a number out of range"
@@ -82,32 +82,36 @@ Runs = Sequence[tuple[int, int]]
 """Lengths and bounds of the parts of a vector."""
 
 
-def ranged(
+def check_ranges(
     mpc: Engine,
-    taken: AcceptedInputs,
+    inputs: AcceptedInputs,
     runs: Mapping[int, Runs],
-    more: Mapping[str, tuple[Mapping[int, Shares], Runs]] | None = None,
+    extra: Mapping[str, tuple[Mapping[int, Shares], Runs]] | None = None,
 ) -> Steps[AcceptedInputs]:
     """Reject the vectors, by bus, that have an element out of range [mpc 7.8].
 
-    ``more`` holds further vectors of the same sites, by name, that are checked as well.
+    ``extra`` holds further vectors of the same sites, by name, that are checked as well.
     """
     parts = {
-        client_of(bus, ""): BoundedVector(one.data, runs[bus]) for bus, one in taken.vectors.items()
+        client_of(bus, ""): BoundedVector(shares.data, runs[bus])
+        for bus, shares in inputs.vectors.items()
     }
-    for what, (vectors, its) in (more or {}).items():
+    for label, (vectors, extra_runs) in (extra or {}).items():
         parts |= {
-            client_of(bus, what): BoundedVector(one.data, its) for bus, one in vectors.items()
+            client_of(bus, label): BoundedVector(shares.data, extra_runs)
+            for bus, shares in vectors.items()
         }
-    wrong = yield from out_of_range(mpc, parts)
-    refused = {bus_of(name) for name in wrong}
-    vectors = {bus: one for bus, one in taken.vectors.items() if bus not in refused}
-    return AcceptedInputs(vectors, {**taken.flags, **dict.fromkeys(sorted(refused), OUT_OF_RANGE)})
+    violations = yield from out_of_range(mpc, parts)
+    rejected = {bus_of(name) for name in violations}
+    vectors = {bus: shares for bus, shares in inputs.vectors.items() if bus not in rejected}
+    return AcceptedInputs(
+        vectors, {**inputs.flags, **dict.fromkeys(sorted(rejected), OUT_OF_RANGE)}
+    )
 
 
-def fallbacks(
+def fallback_demands(
     mpc: Engine,
-    register: Register,
+    params: Register,
     bids: Mailbox,
     buses: Sequence[int],
     absent: Collection[int] = (),
@@ -116,17 +120,19 @@ def fallbacks(
 
     A bus without a valid bid (``absent``) has none; its demand is settled as imbalance.
     """
-    times = register.interval_count
-    nothing = mpc.constant([0] * (2 * times))
+    interval_count = params.interval_count
+    zeros = mpc.constant([0] * (2 * interval_count))
     return {
-        bus: nothing
+        bus: zeros
         if bus in absent
-        else vector(mpc, bids, client_of(bus, BID), POWER_MAX, 4 * times)[2 * times :]
+        else vector(mpc, bids, client_of(bus, BID), POWER_MAX, 4 * interval_count)[
+            2 * interval_count :
+        ]
         for bus in buses
     }
 
 
-def committed(
+def committed_bids_of(
     mpc: Engine, shapes: Sequence[Shape], bids: Mailbox, absent: Collection[int]
 ) -> list[Shares]:
     """Return all sites' committed bids by bus, with an empty one for each ``absent`` bus."""
@@ -152,17 +158,17 @@ AGENT: Final = -1
 """Pseudo bus number of the settlement agent, which commits only to the seeds of its pads."""
 
 
-def digests_that_count(mailbox: Mailbox, without: Collection[int]) -> dict[int, bytes]:
+def accepted_bid_digests(mailbox: Mailbox, without: Collection[int]) -> dict[int, bytes]:
     """Return the digest of each site's accepted bid, by bus.
 
     For any other site, the parties may hold different messages or none.
     """
-    digests = {bus_of(name): one.digest for name, one in mailbox.received.items()}
-    return {bus: one for bus, one in digests.items() if bus != AGENT and bus not in without}
+    digests = {bus_of(name): message.digest for name, message in mailbox.received.items()}
+    return {bus: digest for bus, digest in digests.items() if bus != AGENT and bus not in without}
 
 
-OWN: Final = "own"
-"""Key under which a task's result holds the padded private outputs, as bytes by bus."""
+PRIVATE_OUTPUTS: Final = "own"
+"""The key under which a task's result holds the masked private outputs, as bytes by bus."""
 
 
 @dataclass(frozen=True)
@@ -191,23 +197,23 @@ class Pads:
         return [bus for bus in buses if bus not in self.absent]
 
     def open(
-        self, mpc: Engine, public: Words, own: Mapping[int, Words]
+        self, mpc: Engine, public: Words, private: Mapping[int, Words]
     ) -> Steps[tuple[Words, dict[int, bytes]]]:
-        """Open public values and, in the same round, each site's private output.
+        """Reveal public values and, in the same round, each site's masked private output.
 
-        ``public`` and, by bus, ``own`` are shares (number, word). The result has the public
-        elements and, by bus, the padded bytes for each site. The output for an absent settlement
-        agent is not opened.
+        ``public`` and, by bus, ``private`` are shares (number, word). The result has the public
+        elements and, by bus, the masked bytes for each site. The output for an absent settlement
+        agent is not revealed.
         """
-        is_paid = client_of(AGENT, BID) in self.bids.clients and AGENT not in self.absent
-        buses = [bus for bus in own if bus != AGENT or is_paid]
+        has_agent = client_of(AGENT, BID) in self.bids.clients and AGENT not in self.absent
+        buses = [bus for bus in private if bus != AGENT or has_agent]
         clients = [client_of(bus, BID) for bus in buses]
-        parts = [own[bus] for bus in buses]
-        hidden = padded(mpc, self.bids, clients, parts, self.purpose)
-        opened = yield from mpc.open_words(np.concatenate([public, hidden]))
+        parts = [private[bus] for bus in buses]
+        masked = padded(mpc, self.bids, clients, parts, self.purpose)
+        opened = yield from mpc.open_words(np.concatenate([public, masked]))
         ends = np.cumsum([len(public), *map(len, parts)]).tolist()
-        told = {
+        outputs = {
             bus: bytes(octets_of(PRIME_FIELD.flat(opened[start:end])))
             for bus, start, end in zip(buses, ends, ends[1:], strict=False)
         }
-        return opened[: len(public)], told
+        return opened[: len(public)], outputs

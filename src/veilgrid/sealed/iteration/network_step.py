@@ -25,25 +25,37 @@ from veilgrid.mpc import Engine, Mpc, Shares, Steps, concatenate
 from veilgrid.mpc.boolean import SignBits
 from veilgrid.mpc.field.fields import PRIME_FIELD, Words
 from veilgrid.mpc.rounds import together
-from veilgrid.sealed.iteration.active_set import AT_HIGH, ActiveSet, Key, changed, changes
-from veilgrid.sealed.iteration.active_set_check import EVERYTHING, Checks, Flagged, Looks, Slacks
-from veilgrid.sealed.iteration.dual import COMPARED_BOUND, Duals, StepResult, public_of
-from veilgrid.sealed.iteration.range_check import far_beyond
+from veilgrid.sealed.iteration.active_set import (
+    AT_HIGH,
+    ActiveSet,
+    Key,
+    changed_intervals,
+    next_active_set,
+)
+from veilgrid.sealed.iteration.active_set_check import (
+    ALL_CONSTRAINTS,
+    Checks,
+    CheckScope,
+    Slacks,
+    Violation,
+)
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND, Duals, StepResult, coefficients_digest
+from veilgrid.sealed.iteration.range_check import check_dual_range
 
 PASSES_MAX: Final = 60
 PASSES_AT_ONCE: Final = 12
 """After this many passes, only one variable per interval changes status at a time."""
 
-STOCKED_PASSES: Final = 24
+PREPROCESSED_PASSES: Final = 24
 """Number of passes whose comparisons are preprocessed in one batch [sealed 3.5]."""
 
 DROPPED_BITS: Final = 24
 """Low bits ignored in the sign of a number at scale 2**62; far below the rows' tolerance."""
 
-LOOKED_BOUND: Final = 2**72 - 2**50
-"""Bound (1,024 per-unit) of slacks outside the working set in a step; plans use all bits."""
+OTHER_SLACK_BOUND: Final = 2**72 - 2**50
+"""Bound (1,024 per-unit) of a step's slacks outside the working set; plans use all bits."""
 
-LOOKED_DROPPED: Final = 38
+OTHER_DROPPED_BITS: Final = 38
 """Low bits of those slacks that a step ignores; the check of the answers finds what it misses."""
 
 UNMET_BITS: Final = 10
@@ -52,12 +64,12 @@ UNMET_BITS: Final = 10
 
 def network_step(
     mpc: Mpc,
-    register: Register,
+    params: Register,
     state_p: Shares,
     state_q: Shares,
     active: ActiveSet,
     *,
-    looks: Looks = EVERYTHING,
+    scope: CheckScope = ALL_CONSTRAINTS,
     fresh: Collection[int] | None = None,
     former: StepResult | None = None,
 ) -> Steps[StepResult]:
@@ -67,13 +79,13 @@ def network_step(
     ----------
     mpc
         The engine.
-    register
+    params
         The public parameters.
     state_p, state_q : (bus * interval,), scale 2**32 per-unit
         The states by bus. The state of an inflexible bus is its net demand.
     active
         The initial active set, which is not modified.
-    looks
+    scope
         The kinds of constraints outside the working set that are checked too.
     fresh
         Intervals whose active set changed recently, or ``None``. There, and where this step changes
@@ -87,127 +99,153 @@ def network_step(
         If the active set has not settled after :data:`PASSES_MAX` passes, the prices are within
         their bounds but are not the exact solution for the states.
     """
-    work = Duals(mpc, register, state_p, state_q)
-    slacks = Slacks(work)
+    duals = Duals(mpc, params, state_p, state_q)
+    slacks = Slacks(duals)
 
-    def coarse(found: ActiveSet) -> Collection[int]:
-        return () if fresh is None else {*fresh, *changes(active, found)}
+    def coarse(final: ActiveSet) -> Collection[int]:
+        return () if fresh is None else {*fresh, *changed_intervals(active, final)}
 
     current = active.copy()
     tried: set[Key] = set()
-    sound: dict[int, tuple[int, dict[int, int]]] = {}
-    todo = list(range(register.interval_count))
+    feasible_sets: dict[int, tuple[int, dict[int, int]]] = {}
+    pending = list(range(params.interval_count))
     for count in range(1, PASSES_MAX + 1):
         if count > 1:
-            # Those of the first set were compared when the task began.
-            yield from mpc.same(public_of(register, current))
-        rough = work.rough(current)
-        if former is not None:  # A day that needs a second step needs many.
-            yield from mpc.stock_up(_compared(current, len(rough)), STOCKED_PASSES)
-        _, (flagged, is_possible), exact = yield from together(
+            # The coefficients of the first active set were compared when the task began.
+            yield from mpc.same(coefficients_digest(params, current))
+        untruncated = duals.free_variables(current)
+        # Preprocessing pays off, because a day that needs a second step needs many.
+        if former is not None:
+            yield from mpc.preprocess(
+                _comparison_count(current, len(untruncated)), PREPROCESSED_PASSES
+            )
+        _, (violations, is_possible), exact = yield from together(
             mpc.agree(),
-            _wrong(mpc, work, slacks, work.near(current, count, rough), rough, todo, looks),
-            work.exact(current, count, rough, coarse(current), former),
+            _find_violations(
+                mpc,
+                duals,
+                slacks,
+                duals.solve_approximately(current, count, untruncated),
+                untruncated,
+                pending,
+                scope,
+            ),
+            duals.solve_quantised(current, count, untruncated, coarse(current), former),
         )
         result: StepResult = exact
-        if not flagged:
+        if not violations:
             return replace(result, is_possible=is_possible)
-        todo = sorted({interval for _, interval, *_ in flagged})
-        exceeded = _worth_adding(flagged)
-        worst = yield from _worst(mpc, exceeded)
-        moves = [(kind, interval, number) for kind, interval, number, _ in flagged if kind != "row"]
+        pending = sorted({interval for _, interval, *_ in violations})
+        exceeded = _entering_candidates(violations)
+        worst = yield from _most_violated(mpc, exceeded)
+        moves = [
+            (kind, interval, number) for kind, interval, number, _ in violations if kind != "row"
+        ]
         moves += [("row", interval, number) for interval, number in worst]
-        rows = [(kind, interval, number) for kind, interval, number, _ in flagged if kind == "row"]
+        rows = [
+            (kind, interval, number) for kind, interval, number, _ in violations if kind == "row"
+        ]
         is_single = count > PASSES_AT_ONCE
-        current = changed(register, current, moves, rows, tried, is_single=is_single)
-        _remember(sound, result.active, todo, flagged)
+        current = next_active_set(params, current, moves, rows, tried, is_single=is_single)
+        _remember_feasible(feasible_sets, result.active, pending, violations)
     # These prices are dual feasible, so their bounds are valid; the targets violate some rows.
-    for interval in todo:
-        current.price[interval], current.rows[interval] = sound.get(interval, (AT_HIGH, {}))
-    yield from mpc.same(public_of(register, current))
-    return (yield from work.exact(current, PASSES_MAX + 1, work.rough(current), coarse(current)))
+    for interval in pending:
+        current.price[interval], current.rows[interval] = feasible_sets.get(interval, (AT_HIGH, {}))
+    yield from mpc.same(coefficients_digest(params, current))
+    return (
+        yield from duals.solve_quantised(
+            current, PASSES_MAX + 1, duals.free_variables(current), coarse(current)
+        )
+    )
 
 
-def _compared(active: ActiveSet, free_count: int) -> int:
+def _comparison_count(active: ActiveSet, free_count: int) -> int:
     """Estimate the number of comparisons in a pass that checks only the working set."""
     entries = sum(1 + len(rows) for rows in active.rows)
     return entries + 7 * free_count + 4 * 64
 
 
-def _wrong(
+def _find_violations(
     mpc: Mpc,
-    work: Duals,
+    duals: Duals,
     slacks: Slacks,
     rounding: Steps[StepResult],
-    rough: Words,
-    todo: list[int],
-    looks: Looks,
-) -> Steps[tuple[list[Flagged], bool]]:
-    """Open the violations under an active set, and whether its prices are within range."""
-    near = yield from rounding
-    own, others = slacks.in_play(near, todo, rough), slacks.not_in_play(near, todo, looks)
-    signs = yield from together(
-        far_beyond(mpc, work, rough),
-        _signs(mpc, own, COMPARED_BOUND, DROPPED_BITS),
-        _signs(mpc, others, LOOKED_BOUND, LOOKED_DROPPED),
+    untruncated: Words,
+    pending: list[int],
+    scope: CheckScope,
+) -> Steps[tuple[list[Violation], bool]]:
+    """Reveal the violations under an active set, and whether its prices are within range."""
+    approximate = yield from rounding
+    working, others = (
+        slacks.working_set_checks(approximate, pending, untruncated),
+        slacks.other_checks(approximate, pending, scope),
     )
-    beyond, wrong, exceeding = yield from mpc.open_signs(*signs)
-    flagged = own.chosen(wrong) + others.chosen(exceeding)
-    return (yield from _looked_into(mpc, slacks, near, flagged)), not any(beyond)
+    signs = yield from together(
+        check_dual_range(mpc, duals, untruncated),
+        _signs(mpc, working, COMPARED_BOUND, DROPPED_BITS),
+        _signs(mpc, others, OTHER_SLACK_BOUND, OTHER_DROPPED_BITS),
+    )
+    beyond, violated, exceeding = yield from mpc.open_signs(*signs)
+    violations = working.violations(violated) + others.violations(exceeding)
+    return (yield from _refine_screened(mpc, slacks, approximate, violations)), not any(beyond)
 
 
-def _signs(mpc: Mpc, checks: Checks, bound: int, dropped: int) -> Steps[SignBits]:
+def _signs(mpc: Mpc, checks: Checks, bound: int, dropped_bits: int) -> Steps[SignBits]:
     if not checks.values:
         return SignBits.public([])
-    return (yield from mpc.signs(mpc.wrap(np.concatenate(checks.values), bound), dropped))
+    return (yield from mpc.signs(mpc.wrap(np.concatenate(checks.values), bound), dropped_bits))
 
 
-def _looked_into(
-    mpc: Mpc, slacks: Slacks, result: StepResult, flagged: list[Flagged]
-) -> Steps[list[Flagged]]:
+def _refine_screened(
+    mpc: Mpc, slacks: Slacks, result: StepResult, violations: list[Violation]
+) -> Steps[list[Violation]]:
     """Replace each branch that failed the screening by the violated sides of its polygon."""
-    screened = {(interval, bus) for kind, interval, bus, _ in flagged if kind == "screen"}
+    screened = {(interval, bus) for kind, interval, bus, _ in violations if kind == "screen"}
     if not screened:
-        return flagged
+        return violations
     sides = slacks.side_checks(result, sorted(screened))
-    bits = yield from below_zero(mpc, sides.values, DROPPED_BITS)
-    return [one for one in flagged if one[0] != "screen"] + sides.chosen(bits)
+    bits = yield from reveal_negative(mpc, sides.values, DROPPED_BITS)
+    return [violation for violation in violations if violation[0] != "screen"] + sides.violations(
+        bits
+    )
 
 
-def _remember(
-    sound: dict[int, tuple[int, dict[int, int]]],
+def _remember_feasible(
+    feasible_sets: dict[int, tuple[int, dict[int, int]]],
     active: ActiveSet,
-    todo: list[int],
-    flagged: list[Flagged],
+    pending: list[int],
+    violations: list[Violation],
 ) -> None:
     """Remember the active sets of intervals in which every variable is within its bounds."""
-    unsettled = {interval for kind, interval, *_ in flagged if kind not in ("row", "free")}
-    for interval in todo:
+    unsettled = {interval for kind, interval, *_ in violations if kind not in ("row", "free")}
+    for interval in pending:
         if interval not in unsettled:
-            sound[interval] = (active.price[interval], dict(active.rows[interval]))
+            feasible_sets[interval] = (active.price[interval], dict(active.rows[interval]))
 
 
-def _worth_adding(flagged: list[Flagged]) -> dict[int, list[tuple[int, Words]]]:
+def _entering_candidates(violations: list[Violation]) -> dict[int, list[tuple[int, Words]]]:
     """Return the violated rows of intervals whose dual variables are all within their bounds."""
-    unsettled = {interval for kind, interval, *_ in flagged if kind != "row"}
-    out: dict[int, list[tuple[int, Words]]] = {}
-    for kind, interval, number, value in flagged:
+    unsettled = {interval for kind, interval, *_ in violations if kind != "row"}
+    candidates: dict[int, list[tuple[int, Words]]] = {}
+    for kind, interval, number, value in violations:
         if kind == "row" and interval not in unsettled:
-            out.setdefault(interval, []).append((number, value))
-    return out
+            candidates.setdefault(interval, []).append((number, value))
+    return candidates
 
 
-def _worst(mpc: Mpc, exceeded: dict[int, list[tuple[int, Words]]]) -> Steps[list[tuple[int, int]]]:
-    """Open the number of the most exceeded row of each interval, by a tournament on shares."""
+def _most_violated(
+    mpc: Mpc, exceeded: dict[int, list[tuple[int, Words]]]
+) -> Steps[list[tuple[int, int]]]:
+    """Reveal the most violated row of each interval, found by a tournament on shares."""
     settled = [(t, rows[0][0]) for t, rows in exceeded.items() if len(rows) == 1]
     groups = {t: rows for t, rows in exceeded.items() if len(rows) > 1}
     if not groups:
         return settled
     size = 1 << (max(len(rows) for rows in groups.values()) - 1).bit_length()
-    nothing = mpc.constant([0]).data
+    zero = mpc.constant([0]).data
     values, numbers = [], []
     for rows in groups.values():
-        values += [value for _, value in rows] + [nothing] * (size - len(rows))
+        values += [value for _, value in rows] + [zero] * (size - len(rows))
         numbers += [number for number, _ in rows] + [rows[0][0]] * (size - len(rows))
     value = mpc.wrap(np.concatenate(values), COMPARED_BOUND)
     number = mpc.constant(numbers)
@@ -216,87 +254,87 @@ def _worst(mpc: Mpc, exceeded: dict[int, list[tuple[int, Words]]]) -> Steps[list
         gap = (second - first).claim(COMPARED_BOUND)
         is_second = yield from mpc.is_negative(gap)
         step = concatenate([gap, number[1::2] - number[0::2]])
-        moved = yield from mpc.multiply(is_second.tile(2), step)
+        selected = yield from mpc.multiply(is_second.tile(2), step)
         half = len(first)
-        value = (first + moved[:half]).claim(COMPARED_BOUND)
-        number = (number[0::2] + moved[half:]).claim(number.bound)
+        value = (first + selected[:half]).claim(COMPARED_BOUND)
+        number = (number[0::2] + selected[half:]).claim(number.bound)
         size //= 2
     opened = yield from mpc.open(number)
     return settled + list(zip(groups, opened, strict=True))
 
 
-def excess_of(
+def reveal_excess(
     mpc: Engine,
-    register: Register,
+    params: Register,
     demand_p: Shares,
     demand_q: Shares,
-    places: list[tuple[int, int]],
+    rows: list[tuple[int, int]],
 ) -> Steps[list[list[float]]]:
-    """Open which of some rows (row, interval) the net demands violate, and by how much.
+    """Reveal which of some rows (row, interval) the net demands violate, and by how much.
 
     The amounts are per-unit and rounded up to multiples of ``2**-UNMET_BITS``, because an exact
     amount would reveal a linear equation in the demands.
     """
-    slacks, result = _unpriced(mpc, register, demand_p, demand_q, 0.0)
-    left = slacks.slacks(result, places)
-    chosen = np.flatnonzero((yield from below_zero(mpc, [left])))
+    slacks, result = _demand_slacks(mpc, params, demand_p, demand_q, 0.0)
+    values = slacks.slacks(result, rows)
+    chosen = np.flatnonzero((yield from reveal_negative(mpc, [values])))
     if not len(chosen):
         return []
     dropped = POWER_BITS + FACTOR_BITS - UNMET_BITS
-    amounts = PRIME_FIELD.subtract(PRIME_FIELD.zeros(len(chosen)), left[chosen])
+    amounts = PRIME_FIELD.subtract(PRIME_FIELD.zeros(len(chosen)), values[chosen])
     wide = mpc.wrap(amounts, COMPARED_BOUND // 2) + (2**dropped - 1)
-    steps = yield from mpc.truncate(wide.claim(COMPARED_BOUND), dropped)
-    opened = yield from mpc.open(steps)
+    quantised = yield from mpc.truncate(wide.claim(COMPARED_BOUND), dropped)
+    opened = yield from mpc.open(quantised)
     return [
-        [*places[place], amount / 2.0**UNMET_BITS]
-        for place, amount in zip(chosen, opened, strict=True)
+        [*rows[index], amount / 2.0**UNMET_BITS]
+        for index, amount in zip(chosen, opened, strict=True)
     ]
 
 
-def below_zero(mpc: Mpc, values: list[Words], dropped: int = 0) -> Steps[list[int]]:
-    """Open which shared numbers are negative, ignoring the ``dropped`` low bits."""
+def reveal_negative(mpc: Mpc, values: list[Words], dropped: int = 0) -> Steps[list[int]]:
+    """Reveal which shared numbers are negative, ignoring the ``dropped`` low bits."""
     if not values:
         return []
-    whole = mpc.wrap(np.concatenate(values), COMPARED_BOUND)
-    return (yield from mpc.open_negative(whole, dropped))
+    shares = mpc.wrap(np.concatenate(values), COMPARED_BOUND)
+    return (yield from mpc.open_negative(shares, dropped))
 
 
 def limit_checks(
     mpc: Mpc,
-    register: Register,
+    params: Register,
     demand_p: Shares,
     demand_q: Shares,
     tolerance: float,
-    looks: Looks = EVERYTHING,
+    scope: CheckScope = ALL_CONSTRAINTS,
 ) -> Steps[list[tuple[int, int]]]:
-    """Open which network rows (row, interval) net demands exceed by more than ``tolerance``."""
-    if register.limits.are_absent:
+    """Reveal which network rows (row, interval) net demands exceed by more than ``tolerance``."""
+    if params.limits.are_absent:
         return []
-    slacks, result = _unpriced(mpc, register, demand_p, demand_q, tolerance)
-    checks = slacks.not_in_play(result, list(range(register.interval_count)), looks)
-    wrong = yield from below_zero(mpc, checks.values, DROPPED_BITS)
-    flagged = yield from _looked_into(mpc, slacks, result, checks.chosen(wrong))
-    return [(number, interval) for _, interval, number, _ in flagged]
+    slacks, result = _demand_slacks(mpc, params, demand_p, demand_q, tolerance)
+    checks = slacks.other_checks(result, list(range(params.interval_count)), scope)
+    violated = yield from reveal_negative(mpc, checks.values, DROPPED_BITS)
+    violations = yield from _refine_screened(mpc, slacks, result, checks.violations(violated))
+    return [(number, interval) for _, interval, number, _ in violations]
 
 
 def exceeded_among(
     mpc: Mpc,
-    register: Register,
+    params: Register,
     demand_p: Shares,
     demand_q: Shares,
     tolerance: float,
-    places: list[tuple[int, int]],
+    rows: list[tuple[int, int]],
 ) -> Steps[list[tuple[int, int]]]:
-    """Like :func:`limit_checks`, but only for the given rows (row, interval)."""
-    slacks, result = _unpriced(mpc, register, demand_p, demand_q, tolerance)
-    wrong = yield from below_zero(mpc, [slacks.slacks(result, places)], DROPPED_BITS)
-    return list(compress(places, wrong))
+    """Reveal the same as :func:`limit_checks`, but only for the given rows (row, interval)."""
+    slacks, result = _demand_slacks(mpc, params, demand_p, demand_q, tolerance)
+    violated = yield from reveal_negative(mpc, [slacks.slacks(result, rows)], DROPPED_BITS)
+    return list(compress(rows, violated))
 
 
-def _unpriced(
-    mpc: Mpc, register: Register, demand_p: Shares, demand_q: Shares, tolerance: float
+def _demand_slacks(
+    mpc: Mpc, params: Register, demand_p: Shares, demand_q: Shares, tolerance: float
 ) -> tuple[Slacks, StepResult]:
     """Return the slacks of net demands against constraints that are relaxed by a tolerance."""
-    nothing = ActiveSet([AT_HIGH] * register.interval_count, [{} for _ in register.buy])
-    work = Duals(mpc, register.tightened(EXCESS_TOLERANCE - tolerance), demand_p, demand_q)
-    return Slacks(work), work.unpriced(nothing)
+    empty = ActiveSet([AT_HIGH] * params.interval_count, [{} for _ in params.buy])
+    duals = Duals(mpc, params.tightened(EXCESS_TOLERANCE - tolerance), demand_p, demand_q)
+    return Slacks(duals), duals.zero_price_step(empty)

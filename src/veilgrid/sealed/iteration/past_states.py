@@ -3,6 +3,7 @@
 Vectors over all sites are ordered (active then reactive, site, interval). Inner products are taken
 in the metric of the penalties and have the unit of a cost. No product pairs numbers of two sites,
 so a state out of range adds only a number that its own site could have computed.
+:mod:`veilgrid.sealed.anderson` defines the terms *point*, *image* and *step*.
 """
 
 from collections.abc import Mapping, Sequence
@@ -30,19 +31,19 @@ PRODUCT_BITS: Final = 2 * POWER_BITS + FACTOR_BITS
 """Fractional bits of the inner products."""
 
 
-def inverse_penalties(register: Register, buses: Sequence[int]) -> Floats:
-    """Return inverse penalties in per-unit per price unit, (part, site, interval); 0 if rigid."""
-    by_bus = np.stack([register.inverse_penalty_p, register.inverse_penalty_q])[:, list(buses)]
-    return np.asarray(by_bus[:, :, np.newaxis] * register.unit * register.softness)
+def inverse_penalties(params: Register, buses: Sequence[int]) -> Floats:
+    """Return inverse penalties (part, site, interval), per-unit per price unit, or 0 if fixed."""
+    by_bus = np.stack([params.inverse_penalty_p, params.inverse_penalty_q])[:, list(buses)]
+    return np.asarray(by_bus[:, :, np.newaxis] * params.unit * params.softness)
 
 
-def penalty_steps(register: Register, buses: Sequence[int]) -> Integers:
+def penalty_steps(params: Register, buses: Sequence[int]) -> Integers:
     """Return penalties in price units per per-unit, scale 2**30, (part, site, interval)."""
-    inverses = inverse_penalties(register, buses)
+    inverses = inverse_penalties(params, buses)
     return factors(np.divide(1.0, inverses, out=np.zeros_like(inverses), where=inverses > 0.0))
 
 
-def scaled(mpc: Engine, vector: Shares, weights: Integers) -> Shares:
+def scale_elements(mpc: Engine, vector: Shares, weights: Integers) -> Shares:
     """Multiply element by element with an array of public integers.
 
     The bound of the result is that of honest values, since sites can share any field element.
@@ -75,8 +76,8 @@ class PastStates:
     def __init__(self, mpc: Engine, sent: Submissions) -> None:
         self._mpc, self.sent = mpc, sent
         self._expanded: dict[int, Shares] = {}
-        places = np.arange(2 * len(sent.buses) * sent.interval_count)
-        self._order = places.reshape(-1, 2, sent.interval_count).swapaxes(0, 1).ravel()
+        indices = np.arange(2 * len(sent.buses) * sent.interval_count)
+        self._order = indices.reshape(-1, 2, sent.interval_count).swapaxes(0, 1).ravel()
 
     def state(self, iteration: int) -> Shares:
         """Return the states that went into the network step of an iteration."""
@@ -117,15 +118,15 @@ class PastStates:
         if id(mailbox) not in self._expanded:
             vectors = vectors_of(self._mpc, mailbox, STATE_MAX)
             self._expanded[id(mailbox)] = concatenate(vectors[bus] for bus in self.sent.buses)
-        whole = self._expanded[id(mailbox)]
-        places = np.arange(len(whole)).reshape(len(self.sent.buses), -1)
-        return whole[places[:, start : start + count].ravel()[order]]
+        expanded = self._expanded[id(mailbox)]
+        indices = np.arange(len(expanded)).reshape(len(self.sent.buses), -1)
+        return expanded[indices[:, start : start + count].ravel()[order]]
 
 
 def step_square(
     mpc: Engine, register: Register, sent: Submissions, iteration: int
 ) -> Steps[dict[str, Any]]:
-    """Open the squared length of the step of an iteration, over all sites."""
+    """Reveal the squared length of an iteration's step, summed over all sites."""
     step = PastStates(mpc, sent).step(iteration)
     square = yield from _products(mpc, penalty_steps(register, sent.buses), [step])
     return {"square": (yield from mpc.open(square))[0] / 2.0**PRODUCT_BITS}
@@ -134,7 +135,7 @@ def step_square(
 def mixing_products(
     mpc: Engine, register: Register, sent: Submissions, window: Sequence[int], new_count: int
 ) -> Steps[dict[str, Any]]:
-    """Open the rows that :meth:`veilgrid.sealed.anderson.MixingRule.learn` takes.
+    """Reveal the rows that :meth:`veilgrid.sealed.anderson.MixingRule.learn` takes.
 
     These belong to the last ``new_count`` iterations of the window.
     """
@@ -143,16 +144,16 @@ def mixing_products(
     steps = [image - past.point(k) for k, image in zip(window, images, strict=True)]
     hops = [later - earlier for earlier, later in pairwise(images)]
     ends = range(len(window) - new_count + 1, len(window) + 1)
-    asked = [*(steps[:end] for end in ends), *(hops[: end - 1] for end in ends)]
-    shared = yield from together(*(_products(mpc, penalties, row) for row in asked if row))
+    operands = [*(steps[:end] for end in ends), *(hops[: end - 1] for end in ends)]
+    shared = yield from together(*(_products(mpc, penalties, row) for row in operands if row))
     values = iter((yield from mpc.open(concatenate(shared))))
-    rows = [[next(values) / 2.0**PRODUCT_BITS for _ in row] for row in asked]
+    rows = [[next(values) / 2.0**PRODUCT_BITS for _ in row] for row in operands]
     return {"products": rows[:new_count], "hop_products": rows[new_count:]}
 
 
 def _products(mpc: Engine, penalties: Integers, vectors: Sequence[Shares]) -> Steps[Shares]:
     """Return the inner product of the last vector with each vector, itself included."""
     # Only numbers out of range can wrap around, and any field element is accepted as a result.
-    weighted = scaled(mpc, vectors[-1], penalties).claim(1)
+    weighted = scale_elements(mpc, vectors[-1], penalties).claim(1)
     products = yield from mpc.inner_each(weighted, concatenate(vectors))
     return products.claim(BOUND_MAX)

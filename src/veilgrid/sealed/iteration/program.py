@@ -1,7 +1,8 @@
 """The MPC programs that the parties run in the tasks of a sealed day [sealed 4].
 
 Every task is a separate computation. Between tasks the parties keep only the sites' messages and
-the prices, which are masked by secret pads. [sealed 4.3] lists what each task reveals, and to whom.
+the prices, which are masked by secret one-time pads. [sealed 4.3] lists what each task reveals, and
+to whom.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -23,32 +24,32 @@ from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate
 from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode, encode_words, octets_of
 from veilgrid.mpc.field.lagrange import constants
-from veilgrid.mpc.inputs.private_output import carried, taken_up
+from veilgrid.mpc.inputs.private_output import mask_for_later, recover_masked
 from veilgrid.mpc.rounds import together
 from veilgrid.sealed.iteration.active_set import AT_HIGH, AT_LOW, ActiveSet
-from veilgrid.sealed.iteration.active_set_check import EVERYTHING, Looks
+from veilgrid.sealed.iteration.active_set_check import ALL_CONSTRAINTS, CheckScope
 from veilgrid.sealed.iteration.dual import StepResult
 from veilgrid.sealed.iteration.initial_state_check import FirstStates
 from veilgrid.sealed.iteration.inputs import (
     AGENT,
     OUT_OF_RANGE,
-    OWN,
+    PRIVATE_OUTPUTS,
     Pads,
-    heads,
-    ranged,
-    take_in,
+    accept_inputs,
+    check_ranges,
+    leading_elements,
 )
 from veilgrid.sealed.iteration.network_step import (
     PASSES_MAX,
-    below_zero,
     exceeded_among,
     limit_checks,
     network_step,
+    reveal_negative,
 )
-from veilgrid.sealed.iteration.range_check import too_far
+from veilgrid.sealed.iteration.range_check import find_oversized_states
 
 Measurement = Callable[[Engine], Steps[dict[str, Any]]]
-"""A computation on past and present messages that runs beside a task and adds to its result."""
+"""A computation on past and current messages that runs alongside a task and adds to its result."""
 
 AMOUNT_BITS: Final = 40
 """Fractional bits of the amounts that sites report, in price units."""
@@ -105,12 +106,12 @@ class Tolerances(msgspec.Struct, frozen=True):
         return cls(settings.gap_max, settings.excess_max, public.turnover_min)
 
     def allowed(self, cost: float) -> float:
-        """Return how large the gap of a plan of this cost may be, price units."""
+        """Return the largest acceptable gap of a plan with this cost, in price units."""
         size = min(max(abs(cost), self.turnover_min), TURNOVERS_MAX * self.turnover_min)
         return self.gap_max * size
 
     def is_suspicious(self, cost: float, gap: float) -> bool:
-        """Whether the dual bound is so far above the cost that the day may be infeasible."""
+        """Return whether the dual bound is so far above the cost that the day may be infeasible."""
         return gap < SUSPICIOUS_GAP * max(abs(cost), self.turnover_min)
 
 
@@ -137,21 +138,24 @@ class Binding(msgspec.Struct, frozen=True):
 
     def active(self) -> ActiveSet:
         """Return the active set."""
-        out = ActiveSet(list(self.price), [{} for _ in self.price])
+        active = ActiveSet(list(self.price), [{} for _ in self.price])
         for interval, number, status in self.rows:
-            out.rows[interval][number] = status
-        return out
+            active.rows[interval][number] = status
+        return active
 
 
-def _network(
-    mpc: Engine, register: Register, vectors: Mapping[int, Shares]
+def _arrange_by_bus(
+    mpc: Engine, params: Register, vectors: Mapping[int, Shares]
 ) -> tuple[Shares, Shares]:
-    """Place demands or states, active then reactive at the head of each vector, by bus."""
-    times, buses = register.interval_count, register.bus_count
-    active = np.zeros((buses, times, 2), np.uint64)
-    reactive = np.zeros((buses, times, 2), np.uint64)
-    for bus, one in vectors.items():
-        active[bus], reactive[bus] = one.data[:times], one.data[times : 2 * times]
+    """Arrange the demands or states at the head of each vector as active and reactive by bus."""
+    interval_count, buses = params.interval_count, params.bus_count
+    active = np.zeros((buses, interval_count, 2), np.uint64)
+    reactive = np.zeros((buses, interval_count, 2), np.uint64)
+    for bus, vector in vectors.items():
+        active[bus], reactive[bus] = (
+            vector.data[:interval_count],
+            vector.data[interval_count : 2 * interval_count],
+        )
     flat = (active.reshape(-1, 2), reactive.reshape(-1, 2))
     return mpc.wrap(flat[0], STATE_MAX), mpc.wrap(flat[1], STATE_MAX)
 
@@ -161,31 +165,31 @@ def _network(
 
 def bids_program(mpc: Engine, mailbox: Mailbox, shapes: Sequence[Shape]) -> Steps[dict[str, Any]]:
     """Agree on which sites committed to a bid within range; nothing else is revealed."""
-    taken = yield from take_in(mpc, mailbox, POWER_MAX)
-    taken.vectors.pop(AGENT, None)  # Nobody computes with it; only its seeds count.
+    inputs = yield from accept_inputs(mpc, mailbox, POWER_MAX)
+    inputs.vectors.pop(AGENT, None)  # The agent's vector is never used; only its seeds are needed.
     runs = {bus: shape.bid_runs for bus, shape in enumerate(shapes)}
-    taken = yield from ranged(mpc, taken, runs)
+    inputs = yield from check_ranges(mpc, inputs, runs)
     yield from mpc.agree()
-    return {"bids": len(taken.vectors), **(taken.refusal if taken.flags else {})}
+    return {"bids": len(inputs.vectors), **(inputs.failure_result if inputs.flags else {})}
 
 
 # -- state: the network step -----------------------------------------------------------------------
 
 
-NOT_BID: Final = "its first state is not one that its bid can draw"
+OUTSIDE_BID: Final = "its first state is not one that its bid can draw"
 
 
 def state_program(
     mpc: Engine,
-    register: Register,
+    params: Register,
     mailbox: Mailbox,
     fixed_sites: Mapping[int, Shares],
     binding: Binding,
     pads: Pads,
     *,
-    looks: Looks = EVERYTHING,
+    scope: CheckScope = ALL_CONSTRAINTS,
     fresh: Collection[int] = (),
-    before: "Priced | None" = None,
+    before: "PricedStep | None" = None,
     shapes: Sequence[Shape] = (),
     measurements: Sequence[Measurement] = (),
 ) -> Steps[dict[str, Any]]:
@@ -193,61 +197,66 @@ def state_program(
 
     If ``shapes`` is given, these are the day's first states, which are checked against the bids.
     """
-    taken = yield from take_in(mpc, mailbox, STATE_MAX)
-    if taken.flags:
-        return taken.refusal
-    times = register.interval_count
-    states = heads(taken.vectors, 2 * times)
-    first = FirstStates(mpc, register, shapes, pads.bids, states if shapes else {})
-    state_p, state_q = _network(mpc, register, {**states, **first.states, **fixed_sites})
-    former = None if before is None else before.step(mpc)
-    step, strange, *measured = yield from together(
+    inputs = yield from accept_inputs(mpc, mailbox, STATE_MAX)
+    if inputs.flags:
+        return inputs.failure_result
+    interval_count = params.interval_count
+    states = leading_elements(inputs.vectors, 2 * interval_count)
+    first_states = FirstStates(mpc, params, shapes, pads.bids, states if shapes else {})
+    state_p, state_q = _arrange_by_bus(
+        mpc, params, {**states, **first_states.states, **fixed_sites}
+    )
+    previous = None if before is None else before.step(mpc)
+    step, out_of_bounds, *measured = yield from together(
         network_step(
             mpc,
-            register,
+            params,
             state_p,
             state_q,
             binding.active(),
-            looks=looks,
+            scope=scope,
             fresh=fresh,
-            former=former,
+            former=previous,
         ),
-        first.strange(),
+        first_states.find_out_of_bounds(),
         *(measure(mpc) for measure in measurements),
     )
-    if strange:
-        return {"missing": [[bus, NOT_BID] for bus in strange]}
+    if out_of_bounds:
+        return {"missing": [[bus, OUTSIDE_BID] for bus in out_of_bounds]}
     if step.passes > PASSES_MAX or not step.is_possible:
         # Either the step is hard, or a state is so large that the comparisons were invalid.
-        outside = yield from too_far(mpc, register, states)
+        outside = yield from find_oversized_states(mpc, params, states)
         if outside:
-            return _refused(outside)
-    buses = sorted(taken.vectors)
-    duals = carried(mpc, np.concatenate(step.duals), pads.purpose)
-    found, prices = Binding.of(step.active), _bus_prices(step, buses)
+            return _out_of_range_result(outside)
+    buses = sorted(inputs.vectors)
+    duals = mask_for_later(mpc, np.concatenate(step.duals), pads.purpose)
+    final, prices = Binding.of(step.active), _bus_prices(step, buses)
     if buses:
-        prices = prices[:, [*range(times), *(times + one for one in found.congested)]]
-    opened, own = yield from pads.open(mpc, duals, _by_bus(buses, prices))
+        prices = prices[
+            :,
+            [*range(interval_count), *(interval_count + interval for interval in final.congested)],
+        ]
+    opened, outputs = yield from pads.open(mpc, duals, _by_bus(buses, prices))
     return {
-        "binding": msgspec.to_builtins(found),
+        "binding": msgspec.to_builtins(final),
         "passes": step.passes,
         "kept": bytes(octets_of(PRIME_FIELD.flat(opened))),
-        OWN: own,
-        **_merged(measured),
+        PRIVATE_OUTPUTS: outputs,
+        **_merge(measured),
     }
 
 
-def _merged(results: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+def _merge(results: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     return {key: value for result in results for key, value in result.items()}
 
 
 def draw_coin(mpc: Engine) -> Steps[dict[str, Any]]:
-    """Open a random number from which the iterations of a spot check are chosen [sealed 6.4]."""
+    """Reveal a random number from which the iterations of a spot check are chosen [sealed 6.4]."""
     return {"coin": (yield from mpc.coin()) % 2**32}
 
 
 @dataclass(frozen=True)
-class Priced:
+class PricedStep:
     """A completed network step.
 
     Attributes
@@ -255,7 +264,7 @@ class Priced:
     register, binding
         The public parameters under which it ran, and its final active set.
     kept
-        Its prices, opened under pads that no party knows.
+        Its prices, masked with one-time pads that no party knows.
     session
         The session of its task.
     """
@@ -267,108 +276,123 @@ class Priced:
 
     def step(self, mpc: Engine) -> StepResult:
         """Recover the shares of the prices, without communication."""
-        active, duals = self.binding.active(), taken_up(mpc, self.kept, self.session)
+        active, duals = self.binding.active(), recover_masked(mpc, self.kept, self.session)
         numbers = [tuple(sorted(rows)) for rows in active.rows]
-        ends = np.cumsum([1 + len(one) for one in numbers])[:-1]
+        ends = np.cumsum([1 + len(rows) for rows in numbers])[:-1]
         parts = [np.ascontiguousarray(part) for part in np.split(duals, ends)]
         return StepResult(self.register, active, parts, numbers, 0)
 
 
-def _refused(buses: Sequence[int]) -> dict[str, Any]:
+def _out_of_range_result(buses: Sequence[int]) -> dict[str, Any]:
     """Return the result of a task whose prices are out of range because of these sites' states."""
     return {"missing": [[bus, OUT_OF_RANGE] for bus in buses]}
 
 
 def _bus_prices(step: StepResult, buses: Sequence[int], *, is_ray: bool = False) -> Words:
     """Return prices of buses, (bus, active then reactive, word); reactive only under limits."""
-    own = np.array(buses, dtype=np.int64)
+    indices = np.array(buses, dtype=np.int64)
     if not buses:
         return np.zeros((0, 0, 2), np.uint64)
-    parts = [step.prices(own, is_ray=is_ray)]
+    parts = [step.prices(indices, is_ray=is_ray)]
     if not step.register.limits.are_absent:
-        parts.append(step.prices(own, is_reactive=True))
-    return np.concatenate([part.data.reshape(len(own), -1, 2) for part in parts], axis=1)
+        parts.append(step.prices(indices, is_reactive=True))
+    return np.concatenate([part.data.reshape(len(indices), -1, 2) for part in parts], axis=1)
 
 
-def _by_bus(buses: Sequence[int], own: Words) -> dict[int, Words]:
-    return dict(zip(buses, own, strict=True))
+def _by_bus(buses: Sequence[int], values: Words) -> dict[int, Words]:
+    return dict(zip(buses, values, strict=True))
 
 
-# -- answer: does it fit together? ----------------------------------------------------------------
+# -- answer: cost, gap and feasibility of the sites' solutions -------------------------------------
 
 
 def answer_program(
     mpc: Engine,
-    register: Register,
+    params: Register,
     mailbox: Mailbox,
-    priced: Priced,
+    priced: PricedStep,
     fixed_sites: Mapping[int, Shares],
-    limits: Tolerances,
+    tolerances: Tolerances,
     *,
-    is_patient: bool = False,
+    defers_limit_check: bool = False,
     measurements: Sequence[Measurement] = (),
 ) -> Steps[dict[str, Any]]:
-    """Open the cost of the sites' answers and the network's part of their gap.
+    """Reveal the cost of the sites' solutions and the network's part of their gap.
 
-    Each vector holds demands, device cost and image. If the gap is small enough, exceeded network
-    rows open too. If ``is_patient``, that happens only once the squared residual is as small, and
-    other rows are compared only if none in the working set is exceeded.
+    Each vector holds the demands, the device cost and the ADMM update. If the gap is small enough,
+    the violated network rows are revealed too. With ``defers_limit_check``, that happens only once
+    the squared residual is as small, and other rows are compared only if none in the working set is
+    violated.
     """
-    taken = yield from take_in(mpc, mailbox, AMOUNT_MAX)
-    if taken.flags:
-        return taken.refusal
-    times = register.interval_count
-    own_cost = _total([one[2 * times] for one in taken.vectors.values()]) or mpc.constant([0])
-    everyone = {**taken.vectors, **fixed_sites}
+    inputs = yield from accept_inputs(mpc, mailbox, AMOUNT_MAX)
+    if inputs.flags:
+        return inputs.failure_result
+    interval_count = params.interval_count
+    device_cost = _total(
+        [vector[2 * interval_count] for vector in inputs.vectors.values()]
+    ) or mpc.constant([0])
+    demands = {**inputs.vectors, **fixed_sites}
     step = priced.step(mpc)
-    total = _total([one[:times] for one in everyone.values()]) or mpc.constant([0] * times)
-    exchange = _exchange_cost(register, total, priced.binding.price)
+    total = _total([vector[:interval_count] for vector in demands.values()]) or mpc.constant(
+        [0] * interval_count
+    )
+    exchange = _exchange_cost(params, total, priced.binding.price)
     (cost, gap), *measured = yield from together(
-        _cost_and_gap(mpc, step, everyone, own_cost, exchange),
+        _cost_and_gap(mpc, step, demands, device_cost, exchange),
         *(measure(mpc) for measure in measurements),
     )
-    result: dict[str, Any] = {"cost": cost, "gap": gap, "fits": False, **_merged(measured)}
-    allowed = limits.allowed(cost)
-    is_early = is_patient and "products" in result and result["products"][-1][-1] > allowed
-    if gap <= allowed and (not is_early or limits.is_suspicious(cost, gap)):
-        plan = (mpc, register, *_network(mpc, register, everyone), limits.excess_max)
-        # Ratings take two thirds of all comparisons: while none binds, they are looked at last.
-        is_rated = any(row >= 2 * register.bus_count for _, row, _ in priced.binding.rows)
+    result: dict[str, Any] = {"cost": cost, "gap": gap, "fits": False, **_merge(measured)}
+    allowed = tolerances.allowed(cost)
+    is_early = defers_limit_check and "products" in result and result["products"][-1][-1] > allowed
+    if gap <= allowed and (not is_early or tolerances.is_suspicious(cost, gap)):
+        plan = (mpc, params, *_arrange_by_bus(mpc, params, demands), tolerances.excess_max)
+        # Ratings take two thirds of all comparisons, so while none binds they are checked last.
+        is_rated = any(row >= 2 * params.bus_count for _, row, _ in priced.binding.rows)
         # Nearly feasible answers usually violate only rows of the working set, if any.
-        known = [(row, interval) for interval, row, _ in priced.binding.rows if is_patient]
-        missed, exceeded = yield from together(
-            _missed(mpc, register, total, exchange),
-            exceeded_among(*plan, known) if known else limit_checks(*plan, Looks(ratings=is_rated)),
+        working_set = [
+            (row, interval) for interval, row, _ in priced.binding.rows if defers_limit_check
+        ]
+        correction, exceeded = yield from together(
+            _direction_correction(mpc, params, total, exchange),
+            exceeded_among(*plan, working_set)
+            if working_set
+            else limit_checks(*plan, CheckScope(ratings=is_rated)),
         )
-        if known and not exceeded:
-            exceeded = yield from limit_checks(*plan, Looks(ratings=is_rated))
-        if not is_rated and not exceeded and gap + missed <= allowed:
-            exceeded = yield from limit_checks(*plan, Looks(voltages=False))
-        result |= {"cost": cost + missed, "gap": gap + missed}
+        if working_set and not exceeded:
+            exceeded = yield from limit_checks(*plan, CheckScope(ratings=is_rated))
+        if not is_rated and not exceeded and gap + correction <= allowed:
+            exceeded = yield from limit_checks(*plan, CheckScope(voltages=False))
+        result |= {"cost": cost + correction, "gap": gap + correction}
         result["fits"] = not exceeded and result["gap"] <= allowed
-        result["exceeded"] = [list(one) for one in exceeded]
+        result["exceeded"] = [list(location) for location in exceeded]
     return result
 
 
-def _missed(mpc: Engine, register: Register, total: Shares, guessed: Words) -> Steps[float]:
-    """Open by how much the substation's cost exceeds that for the guessed flow directions."""
-    exports = yield from below_zero(mpc, [total.data])
-    exact = _exchange_cost(register, total, [AT_LOW if bit else AT_HIGH for bit in exports])
-    missed = PRIME_FIELD.scale(encode([2**POWER_BITS]), PRIME_FIELD.subtract(exact, guessed))
-    return (yield from mpc.open_elements(missed))[0] / 2.0**WIDE_BITS
+def _direction_correction(
+    mpc: Engine, params: Register, total: Shares, guessed: Words
+) -> Steps[float]:
+    """Reveal by how much the substation's cost exceeds that for the guessed flow directions."""
+    exports = yield from reveal_negative(mpc, [total.data])
+    exact = _exchange_cost(params, total, [AT_LOW if bit else AT_HIGH for bit in exports])
+    difference = PRIME_FIELD.scale(encode([2**POWER_BITS]), PRIME_FIELD.subtract(exact, guessed))
+    return (yield from mpc.open_elements(difference))[0] / 2.0**WIDE_BITS
 
 
 def _cost_and_gap(
-    mpc: Engine, step: StepResult, demands: Mapping[int, Shares], own_cost: Shares, exchange: Words
+    mpc: Engine,
+    step: StepResult,
+    demands: Mapping[int, Shares],
+    device_cost: Shares,
+    exchange: Words,
 ) -> Steps[tuple[float, float]]:
-    """Open the total cost, and exchange cost plus rent minus all payments, in price units."""
+    """Reveal the total cost, and exchange cost plus rent minus all payments, in price units."""
     price = mpc.wrap(_bus_prices(step, list(demands)).reshape(-1, 2), NARROW_PRICE)
     width = len(price) // len(demands)
-    demand = concatenate([one[:width] for one in demands.values()]).claim(POWER_MAX)
+    demand = concatenate([vector[:width] for vector in demands.values()]).claim(POWER_MAX)
     payments = yield from mpc.inner(price, demand)
     # Reports can be any field element, so no bound is tracked and any result is accepted.
     bought, rent = mpc.wrap(exchange, 1), step.rent().claim(1)
-    cost = bought * 2**POWER_BITS + own_cost.claim(1) * 2 ** (WIDE_BITS - AMOUNT_BITS)
+    cost = bought * 2**POWER_BITS + device_cost.claim(1) * 2 ** (WIDE_BITS - AMOUNT_BITS)
     gap = (bought + rent) * 2**POWER_BITS - payments.claim(1)
     opened = yield from mpc.open_elements(concatenate([cost, gap]).data)
     return opened[0] / 2.0**WIDE_BITS, opened[1] / 2.0**WIDE_BITS
@@ -382,38 +406,38 @@ def _total(parts: Sequence[Shares]) -> Shares | None:
     return Shares(total, PRODUCT_MAX if parts[1:] else parts[0].bound)
 
 
-def _exchange_cost(register: Register, total: Shares, directions: Sequence[int]) -> Words:
+def _exchange_cost(params: Register, total: Shares, directions: Sequence[int]) -> Words:
     """Return the cost of import and export for the given flow directions, at scale 2**62.
 
     The true cost is the maximum over all directions, so a wrong guess can only underestimate it.
     """
     is_export = np.array(directions) == AT_LOW
-    tariff = np.where(is_export, register.sell, register.buy) / register.unit
+    tariff = np.where(is_export, params.sell, params.buy) / params.unit
     weights = encode_words(np.rint(tariff * 2.0**FACTOR_BITS).astype(np.int64))
     return PRIME_FIELD.inner(np.ascontiguousarray(total.data), weights)
 
 
-# -- site gap: is it cheap enough? -----------------------------------------------------------------
+# -- site gap: optimality of the sites' solutions --------------------------------------------------
 
 
 def site_gap_program(mpc: Engine, mailbox: Mailbox) -> Steps[dict[str, Any]]:
-    """Open the sum of the sites' optimality gaps at the current prices."""
-    taken = yield from take_in(mpc, mailbox, AMOUNT_MAX)
-    if taken.flags:
-        return taken.refusal
-    total = _total(list(taken.vectors.values())) or mpc.constant([0])
+    """Reveal the sum of the sites' optimality gaps at the current prices."""
+    inputs = yield from accept_inputs(mpc, mailbox, AMOUNT_MAX)
+    if inputs.flags:
+        return inputs.failure_result
+    total = _total(list(inputs.vectors.values())) or mpc.constant([0])
     opened = yield from mpc.open_elements(total.data)
     return {"site_gap": opened[0] / 2.0**AMOUNT_BITS}
 
 
-# -- ray: can the limits be met at all? Continued in infeasibility.py ------------------------------
+# -- ray: prices for the proof in proofs/infeasibility.py ------------------------------------------
 
 
 def ray_program(
-    mpc: Engine, priced: Priced, members: Sequence[int], pads: Pads
+    mpc: Engine, priced: PricedStep, members: Sequence[int], pads: Pads
 ) -> Steps[dict[str, Any]]:
-    """Open to each site the part of its prices that comes from network rows."""
+    """Output to each site the part of its prices that comes from network rows."""
     buses = sorted(members)
     rays = _bus_prices(priced.step(mpc), buses, is_ray=True)
-    _, own = yield from pads.open(mpc, PRIME_FIELD.zeros(0), _by_bus(buses, rays))
-    return {OWN: own}
+    _, outputs = yield from pads.open(mpc, PRIME_FIELD.zeros(0), _by_bus(buses, rays))
+    return {PRIVATE_OUTPUTS: outputs}

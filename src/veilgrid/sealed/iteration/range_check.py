@@ -22,39 +22,45 @@ from veilgrid.mpc import Engine, Mpc, Shares, Steps
 from veilgrid.mpc.boolean import SignBits
 from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode_words
 from veilgrid.mpc.inputs.range_proofs import not_negative
-from veilgrid.sealed.iteration.dual import COMPARED_BOUND, Duals, public_words
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND, Duals, encode_public
 
-BEYOND: Final = 64.0
+DUAL_MARGIN: Final = 64.0
 """In price units, how far a dual variable may leave its bounds and still compare correctly."""
 
-_DROPPED: Final = 61
-"""Low bits at scale 2**62 that this check ignores; far less than :data:`BEYOND`."""
+_DROPPED_BITS: Final = 61
+"""Low bits at scale 2**62 that this check ignores; far less than :data:`DUAL_MARGIN`."""
 
 
-def far_beyond(mpc: Mpc, work: Duals, found: Words) -> Steps[SignBits]:
+def check_dual_range(mpc: Mpc, duals: Duals, values: Words) -> Steps[SignBits]:
     """Find the free dual variables of a step (scale 2**62) that are far outside their bounds.
 
     The step's ordinary comparisons check the others.
     """
-    if not len(found):
+    if not len(values):
         return SignBits.public([])
-    low, high = work.entries.bounds.T
+    low, high = duals.entries.bounds.T
     bits, subtract = POWER_BITS + FACTOR_BITS, PRIME_FIELD.subtract
     slack = [
-        subtract(found, public_words(low - BEYOND, bits)),
-        subtract(public_words(high + BEYOND, bits), found),
+        subtract(values, encode_public(low - DUAL_MARGIN, bits)),
+        subtract(encode_public(high + DUAL_MARGIN, bits), values),
     ]
-    return (yield from mpc.signs_anyhow(mpc.wrap(np.concatenate(slack), COMPARED_BOUND), _DROPPED))
+    return (
+        yield from mpc.signs_unbounded(
+            mpc.wrap(np.concatenate(slack), COMPARED_BOUND), _DROPPED_BITS
+        )
+    )
 
 
-def too_far(mpc: Engine, register: Register, states: Mapping[int, Shares]) -> Steps[list[int]]:
-    """Open the buses of the sites whose states exceed :attr:`Register.state_max`.
+def find_oversized_states(
+    mpc: Engine, params: Register, states: Mapping[int, Shares]
+) -> Steps[list[int]]:
+    """Reveal the buses of the sites whose states exceed :attr:`Register.state_max`.
 
     Parameters
     ----------
     mpc
         The engine.
-    register
+    params
         The public parameters under which the states were sent.
     states : (active then reactive interval,)
         The states by bus, of unknown magnitude. It is revealed which elements are out of range,
@@ -63,9 +69,9 @@ def too_far(mpc: Engine, register: Register, states: Mapping[int, Shares]) -> St
     buses = sorted(states)
     if not buses:
         return []
-    most = encode_words(np.concatenate([register.state_max[:, bus].ravel() for bus in buses]))
-    sent = np.concatenate([states[bus].data for bus in buses])
-    slacks = np.concatenate([PRIME_FIELD.subtract(most, sent), PRIME_FIELD.add(most, sent)])
-    kept = yield from not_negative(mpc, mpc.wrap(slacks, 1), 2 * STATE_MAX)
-    fits = np.asarray(np.array(kept).reshape(2, len(buses), -1).all(axis=(0, 2)))
-    return [bus for bus, is_kept in zip(buses, fits, strict=True) if not is_kept]
+    bounds = encode_words(np.concatenate([params.state_max[:, bus].ravel() for bus in buses]))
+    values = np.concatenate([states[bus].data for bus in buses])
+    slacks = np.concatenate([PRIME_FIELD.subtract(bounds, values), PRIME_FIELD.add(bounds, values)])
+    is_within = yield from not_negative(mpc, mpc.wrap(slacks, 1), 2 * STATE_MAX)
+    fits = np.asarray(np.array(is_within).reshape(2, len(buses), -1).all(axis=(0, 2)))
+    return [bus for bus, is_valid in zip(buses, fits, strict=True) if not is_valid]

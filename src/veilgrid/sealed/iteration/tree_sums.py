@@ -8,30 +8,33 @@ from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode_words
 from veilgrid.mpc.field.prime import add_rows
 
 
-def upwards(tree: Tree, values: Words) -> Words:
+def subtree_sums(tree: Tree, values: Words) -> Words:
     """Return for each bus the sum over itself and all buses behind it."""
-    out, buses = values.copy(), tree.order[:0:-1].astype(np.int64)
-    add_rows(out, tree.parent[buses].astype(np.int64), buses)
-    return out
+    sums, buses = values.copy(), tree.order[:0:-1].astype(np.int64)
+    add_rows(sums, tree.parent[buses].astype(np.int64), buses)
+    return sums
 
 
-def downwards(tree: Tree, values: Words) -> Words:
+def path_sums(tree: Tree, values: Words) -> Words:
     """Return for each bus the sum over its path from the substation, excluding the substation."""
-    out, buses = values.copy(), tree.order[1:].astype(np.int64)
-    out[tree.root] = 0
-    add_rows(out, buses, tree.parent[buses].astype(np.int64))
-    return out
+    sums, buses = values.copy(), tree.order[1:].astype(np.int64)
+    sums[tree.root] = 0
+    add_rows(sums, buses, tree.parent[buses].astype(np.int64))
+    return sums
 
 
-def by_bus(own: Floats, values: Words) -> Words:
+def scale_by_bus(bus_factors: Floats, values: Words) -> Words:
     """Multiply each bus's row by a public factor, which adds 30 fractional bits."""
-    words = np.repeat(encode_words(factors(own)), values.shape[1], axis=0)
+    words = np.repeat(encode_words(factors(bus_factors)), values.shape[1], axis=0)
     flat = np.ascontiguousarray(values).reshape(-1, 2)
     return PRIME_FIELD.multiply(flat, words).reshape(values.shape)
 
 
 def lossless_drops(tree: Tree, active: Words, reactive: Words) -> Words:
     """Return the drop of squared voltage, ``path 2 (r P + x Q)``, with 30 more fractional bits."""
-    parts = by_bus(2.0 * tree.resistance_pu, active), by_bus(2.0 * tree.reactance_pu, reactive)
-    own = PRIME_FIELD.add(*(part.reshape(-1, 2) for part in parts))
-    return downwards(tree, own.reshape(active.shape))
+    parts = (
+        scale_by_bus(2.0 * tree.resistance_pu, active),
+        scale_by_bus(2.0 * tree.reactance_pu, reactive),
+    )
+    drops = PRIME_FIELD.add(*(part.reshape(-1, 2) for part in parts))
+    return path_sums(tree, drops.reshape(active.shape))

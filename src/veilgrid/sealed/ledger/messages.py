@@ -60,12 +60,12 @@ class Word(msgspec.Struct, frozen=True, tag=True):
         """Return a party's report of a finished day; ``names`` are the names of the buses."""
         public = ended.public
         bids = {names[bus]: digest for bus, digest in party.bid_digests().items()}
-        left_out = sorted(names[int(bus)] for bus in public["excluded"])
+        excluded = sorted(names[int(bus)] for bus in public["excluded"])
         opened = {**public["certificate"], "excluded": public["excluded"]}
         return cls(
             day,
             dict(sorted(bids.items())),
-            [name for name in left_out if name in bids],
+            [name for name in excluded if name in bids],
             digest_of_opened(opened),
             *verdict_of(opened),
         )
@@ -138,14 +138,16 @@ def _payload(pledge: Pledge) -> bytes:
     return msgspec.msgpack.encode((pledge.day, pledge.site, pledge.commitment))
 
 
-def pledged(day: str, site: str, amount: int, salt: bytes, signer: Signs) -> Pledge:
-    """Return a site's pledge to pay an amount, micro-units."""
-    plain = Pledge(day, site, commitment_of(site, amount, salt), b"")
-    return msgspec.structs.replace(plain, signature=signer.sign(PLEDGE_DOMAIN, _payload(plain)))
+def sign_pledge(day: str, site: str, amount: int, salt: bytes, signer: Signs) -> Pledge:
+    """Return a site's pledge to pay an amount in micro-units."""
+    unsigned = Pledge(day, site, commitment_of(site, amount, salt), b"")
+    return msgspec.structs.replace(
+        unsigned, signature=signer.sign(PLEDGE_DOMAIN, _payload(unsigned))
+    )
 
 
 def is_genuine(pledge: Pledge, agreement: LedgerAgreement) -> bool:
-    """Whether a site of the day made this pledge."""
+    """Return whether a site of the day signed this pledge."""
     if pledge.day != agreement.day or pledge.site not in agreement.groups:
         return False
     if len(pledge.commitment) != COMMITMENT_LENGTH:
@@ -156,8 +158,8 @@ def is_genuine(pledge: Pledge, agreement: LedgerAgreement) -> bool:
 
 def digest_of_pledges(pledges: Iterable[Pledge]) -> bytes:
     """Return one digest of all commitments, by site."""
-    ordered = sorted(pledges, key=lambda one: one.site)
-    return digest_of_commitments(one.commitment for one in ordered)
+    ordered = sorted(pledges, key=lambda pledge: pledge.site)
+    return digest_of_commitments(pledge.commitment for pledge in ordered)
 
 
 class Words:
@@ -177,34 +179,34 @@ class Words:
         self, day: str, parties: Sequence[NodeId], degree: int, records: Sequence[Any] = ()
     ) -> None:
         self.day, self.parties, self._degree = day, tuple(parties), degree
-        self._said: dict[NodeId, Word] = {}
-        self.agreed = next((one for one in records if isinstance(one, Word)), None)
+        self._reports: dict[NodeId, Word] = {}
+        self.agreed = next((record for record in records if isinstance(record, Word)), None)
 
-    def take(self, sender: NodeId, word: Word) -> list[Effect]:
+    def take(self, sender: NodeId, report: Word) -> list[Effect]:
         """Count the first report of each party, and persist a report once it is accepted."""
-        if sender not in self.parties or word.day != self.day:
+        if sender not in self.parties or report.day != self.day:
             return []
-        self._said.setdefault(sender, word)
-        equal = [one for one in self._said.values() if one == word]
-        if self.agreed is not None or len(equal) <= self._degree:
+        self._reports.setdefault(sender, report)
+        matching = [other for other in self._reports.values() if other == report]
+        if self.agreed is not None or len(matching) <= self._degree:
             return []
-        self.agreed = word
-        return [Persist(word)]
+        self.agreed = report
+        return [Persist(report)]
 
 
-def unfit(view: DayView, word: Word) -> list[str]:
+def mismatched_clients(view: DayView, report: Word) -> list[str]:
     """Return the clients, not yet excluded, whose entry differs from the parties' report."""
     return [
         client
         for client, digest in sorted(view.bids.items())
         if client not in view.excluded
-        and (word.bids.get(bus_of(client)) != digest or bus_of(client) in word.excluded)
+        and (report.bids.get(bus_of(client)) != digest or bus_of(client) in report.excluded)
     ]
 
 
-def outcome_proposal(day: str, word: Word) -> ProposeIteration:
+def outcome_proposal(day: str, report: Word) -> ProposeIteration:
     """Return the ledger step that records the digest of the public outputs."""
-    return ProposeIteration(day, 1, word.opened, 0, residual_of(word.gap), is_last=False)
+    return ProposeIteration(day, 1, report.opened, 0, residual_of(report.gap), is_last=False)
 
 
 def payments_proposal(day: str, pledges: Iterable[Pledge]) -> ProposeIteration:

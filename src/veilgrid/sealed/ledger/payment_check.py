@@ -9,12 +9,12 @@ from typing import Any, Final
 
 from veilgrid.ledger.day.client import LedgerAgreement
 from veilgrid.machine import START, Decide, Effect, Event, NodeId, Persist, Received, TimerFired
-from veilgrid.sealed.ephemeral_keys import KEYS
+from veilgrid.sealed.ephemeral_keys import KEYS_TIMER
 from veilgrid.sealed.ledger.messages import Openings
 from veilgrid.sealed.ledger.record import commitment_of
 from veilgrid.sealed.ledger.roles import SealedOperator
 from veilgrid.sealed.messages import Again, DayKey, DayOver, Stopped
-from veilgrid.sealed.quorum import WORDS
+from veilgrid.sealed.quorum import ABORT_TIMER
 from veilgrid.sealed.site.settlement_agent import SettlementAgent, balanced
 
 AS_PAID: Final = "as paid"
@@ -43,8 +43,8 @@ class PayingOperator:
         records: Sequence[Any] = (),
     ) -> None:
         self.agent, self.recorder, self._agreement = agent, recorder, agreement
-        told = [one for one in records if isinstance(one, Openings)]
-        self._salts = {site: salt for one in told for site, salt in one.salts.items()}
+        openings = [record for record in records if isinstance(record, Openings)]
+        self._salts = {site: salt for opening in openings for site, salt in opening.salts.items()}
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
@@ -53,30 +53,34 @@ class PayingOperator:
                 return [*self.agent.handle(event), *self.recorder.handle(event)]
             case Received(_, Again() | DayKey() | DayOver() | Stopped()):
                 return self.agent.handle(event)
-            case TimerFired(name) if name in (KEYS, WORDS):
+            case TimerFired(name) if name in (KEYS_TIMER, ABORT_TIMER):
                 return self.agent.handle(event)
-            case Received(sender, Openings() as told):
-                return self._keep(sender, told)
-        return self._unless_named(self.recorder.handle(event))
+            case Received(sender, Openings() as openings):
+                return self._store_salts(sender, openings)
+        return self._defer_abort_to_agent(self.recorder.handle(event))
 
-    def _unless_named(self, effects: list[Effect]) -> list[Effect]:
+    def _defer_abort_to_agent(self, effects: list[Effect]) -> list[Effect]:
         """Let the settlement agent report an abort if it learns whom the parties accuse."""
-        is_heard = self.agent.stopped is not None
+        knows_culprits = self.agent.stopped is not None
         return [
             effect
             for effect in effects
-            if not (is_heard and isinstance(effect, Decide) and isinstance(effect.outcome, Stopped))
+            if not (
+                knows_culprits
+                and isinstance(effect, Decide)
+                and isinstance(effect.outcome, Stopped)
+            )
         ]
 
-    def _keep(self, sender: NodeId, told: Openings) -> list[Effect]:
-        """Keep the salts of a process's own sites."""
+    def _store_salts(self, sender: NodeId, openings: Openings) -> list[Effect]:
+        """Store the salts of the sender's own sites."""
         agreement = self._agreement
         salts = {
             site: salt
-            for site, salt in told.salts.items()
+            for site, salt in openings.salts.items()
             if agreement.groups.get(site) == sender and self._salts.get(site) != salt
         }
-        if told.day != agreement.day or not salts:
+        if openings.day != agreement.day or not salts:
             return []
         self._salts |= salts
         return [Persist(Openings(agreement.day, salts))]
@@ -86,14 +90,18 @@ class PayingOperator:
 
         The ``substation`` receives the sum of all other payments, for which there is no pledge.
         """
-        told = self.agent.collected.payments if self.agent.collected else {}
+        payments = self.agent.collected.payments if self.agent.collected else {}
         names = self._agreement.buses
         return [
-            {"site": names[bus], "payment": paid, "pledge": self.fit(names[bus], told[bus])}
-            for bus, paid in balanced(told, substation).items()
+            {
+                "site": names[bus],
+                "payment": paid,
+                "pledge": self.pledge_status(names[bus], payments[bus]),
+            }
+            for bus, paid in balanced(payments, substation).items()
         ]
 
-    def fit(self, site: str, payment: float) -> str:
+    def pledge_status(self, site: str, payment: float) -> str:
         """Return whether and how a site's pledge matches its payment."""
         pledge, salt = self.recorder.pledges.get(site), self._salts.get(site)
         if pledge is None or salt is None:

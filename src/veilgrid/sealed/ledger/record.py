@@ -28,7 +28,7 @@ def digest_of_opened(opened: Mapping[str, Any]) -> bytes:
 
 
 def commitment_of(site: str, amount: int, salt: bytes) -> bytes:
-    """Return a site's commitment to what it pays, micro-units."""
+    """Return a site's commitment to its payment in micro-units."""
     return hashlib.sha256(b"sealed payment 1 %s|%d|" % (site.encode(), amount) + salt).digest()
 
 
@@ -38,14 +38,14 @@ def digest_of_commitments(commitments: Iterable[bytes]) -> bytes:
 
 
 def verdict_of(opened: Mapping[str, Any]) -> tuple[float, bool]:
-    """Return the gap of a certificate, price units, and whether its plan may be accepted."""
+    """Return a certificate's gap in price units, and whether its plan may be accepted."""
     is_accepted = bool(opened.get("is_close")) and not any(opened.get("failed", ()))
     is_accepted = is_accepted and is_sound(opened.get("electrical", {}))
     return float(max(opened.get("gap", 0.0), 0.0)), is_accepted
 
 
 def is_sound(electrical: Mapping[str, Any]) -> bool:
-    """Whether the AC power flow on shares passed [sealed 6.1]; a missing verdict is a failure."""
+    """Return whether the AC power flow on shares passed; no verdict is a failure [sealed 6.1]."""
     faults = ("low", "high", "over", "moving")
     return bool(electrical) and not any(electrical.get(name) for name in faults)
 
@@ -70,7 +70,7 @@ class SealedChain(InMemoryLedger):
         self.salts = dict(salts)
 
     def settle(self, payments: Mapping[str, int]) -> None:
-        """Record one digest of all commitments to payments, micro-units by site."""
+        """Record one digest of all commitments to the payments, given in micro-units by site."""
         leaves = [
             commitment_of(site, payments[site], self.salts[site])
             for site in sorted(self.salts)
@@ -79,7 +79,7 @@ class SealedChain(InMemoryLedger):
         self.close_step(digest_of_commitments(leaves), 0.0, 0.0, is_last=True)
 
 
-def recorded(
+def record_day(
     day: str,
     bids: Mapping[str, bytes],
     salts: Mapping[str, bytes],

@@ -52,10 +52,10 @@ from veilgrid.sealed.ledger.messages import (
     Word,
     Words,
     is_genuine,
+    mismatched_clients,
     outcome_proposal,
     payments_proposal,
-    pledged,
-    unfit,
+    sign_pledge,
 )
 from veilgrid.sealed.messages import DayEnded, Stopped
 from veilgrid.sealed.party.task_runner import TaskRunner
@@ -66,7 +66,7 @@ from veilgrid.signature import Signs
 _BIDS: Final = "sealed bids"
 _PLEDGES: Final = "sealed pledges"
 _UNRECORDED: Final = "sealed unrecorded"
-_RECORD_PATIENCE_TIMES: Final = 4
+_RECORD_TIMEOUT_FACTOR: Final = 4
 
 
 class TellingParty:
@@ -74,24 +74,24 @@ class TellingParty:
 
     def __init__(self, party: TaskRunner, agreement: LedgerAgreement) -> None:
         self.party, self._agreement = party, agreement
-        self._word: Word | None = None
+        self._report: Word | None = None
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         agreement = self._agreement
-        told = (agreement.operator, *agreement.validators)
+        recipients = (agreement.operator, *agreement.validators)
         if isinstance(event, Received) and isinstance(event.message, FetchWord):
-            is_asked = event.sender in told and self._word is not None
-            return [Send(event.sender, self._word)] if is_asked else []
+            can_answer = event.sender in recipients and self._report is not None
+            return [Send(event.sender, self._report)] if can_answer else []
         effects: list[Effect] = []
         for effect in self.party.handle(event):
             match effect:
                 case Decide(DayEnded() as ended):
-                    self._word = Word.of(agreement.day, agreement.buses, self.party, ended)
+                    self._report = Word.of(agreement.day, agreement.buses, self.party, ended)
                 case Decide(Stopped()):
-                    self._word = Word.without_result(agreement.day)
-            if isinstance(effect, Decide) and self._word is not None:
-                effects += send_all(told, self._word)
+                    self._report = Word.without_result(agreement.day)
+            if isinstance(effect, Decide) and self._report is not None:
+                effects += send_all(recipients, self._report)
             effects.append(effect)
         return effects
 
@@ -107,16 +107,16 @@ class Recorder(ABC):
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
-        effects = self._take(event)
+        effects = self._receive(event)
         return [*effects, *self._act()]
 
     @abstractmethod
-    def _take(self, event: Event) -> list[Effect]: ...
+    def _receive(self, event: Event) -> list[Effect]: ...
 
     @abstractmethod
     def _act(self) -> list[Effect]: ...
 
-    def _once(self, *key: Any) -> bool:
+    def _is_first_time(self, *key: Any) -> bool:
         """Return whether this action is being taken for the first time."""
         if key in self._done:
             return False
@@ -131,7 +131,7 @@ class Recorder(ABC):
         return "refused" if self.view.refusals else ""
 
     def _stop(self) -> list[Effect]:
-        """End a day of which there is nothing to record."""
+        """End a day that has nothing to record."""
         self._is_over = True
         day = self._agreement.day.encode()
         return [Decide(Stopped(day, 0, "the day ended without a result", []))]
@@ -154,30 +154,32 @@ class RecordingSites(Recorder):
     ) -> None:
         super().__init__(agreement)
         self.group, self._signer = group, signer
-        self._own = [client_of(bus) for bus, home in agreement.groups.items() if home == me]
-        self._ledger = LedgerClient(me, agreement, self._own, signer, records)
+        self._clients = [
+            client_of(bus) for bus, process in agreement.groups.items() if process == me
+        ]
+        self._ledger = LedgerClient(me, agreement, self._clients, signer, records)
         self.view = self._ledger.view
         self._pledges: list[Pledge] = []
-        self._ended: SiteOutcome | None = None
+        self._outcome: SiteOutcome | None = None
 
-    def _take(self, event: Event) -> list[Effect]:
+    def _receive(self, event: Event) -> list[Effect]:
         agreement = self._agreement
         match event:
             case TimerFired(name) if name == START:
-                return [*self._ledger.start(), *self._passed(event)]
+                return [*self._ledger.start(), *self._forward(event)]
             case TimerFired(name) if name == AGAIN:
                 return [] if self._is_over else self._ledger.again()
             case TimerFired(name) if name == _UNRECORDED:
-                return self._over(is_recorded=False)
+                return self._finish(is_recorded=False)
             case Received(sender, FetchWord()):
-                is_told = sender in (agreement.operator, *agreement.validators)
-                return self._pledge([sender]) if is_told and self._pledges else []
+                is_recorder = sender in (agreement.operator, *agreement.validators)
+                return self._pledge([sender]) if is_recorder and self._pledges else []
             case Received() | TimerFired():
-                found = self._ledger.handle(event)
-                return self._passed(event) if found is None else found
-        return self._passed(event)
+                effects = self._ledger.handle(event)
+                return self._forward(event) if effects is None else effects
+        return self._forward(event)
 
-    def _passed(self, event: Event) -> list[Effect]:
+    def _forward(self, event: Event) -> list[Effect]:
         effects: list[Effect] = []
         for effect in self.group.handle(event):
             effects.append(effect)
@@ -188,52 +190,54 @@ class RecordingSites(Recorder):
 
     def _on_ended(self, ended: SiteOutcome) -> list[Effect]:
         agreement, salts = self._agreement, self.group.salts()
-        self._ended = ended
+        self._outcome = ended
         self._pledges = [
-            pledged(agreement.day, site, round(ended.payments[bus] * 1e6), salts[bus], self._signer)
+            sign_pledge(
+                agreement.day, site, round(ended.payments[bus] * 1e6), salts[bus], self._signer
+            )
             for bus, site in enumerate(agreement.buses)
             if bus in ended.payments
         ]
-        patience = _RECORD_PATIENCE_TIMES * agreement.patience.bids_ns
-        effects: list[Effect] = [SetTimer(_UNRECORDED, patience)]
+        timeout_ns = _RECORD_TIMEOUT_FACTOR * agreement.patience.bids_ns
+        effects: list[Effect] = [SetTimer(_UNRECORDED, timeout_ns)]
         return [*effects, *self._pledge((agreement.operator, *agreement.validators))]
 
     def _pledge(self, names: Sequence[str]) -> list[Effect]:
         """Send the pledges, and send their salts to the operator, which knows the amounts."""
         agreement, salts = self._agreement, self.group.salts()
-        shown = {site: salts[bus] for bus, site in enumerate(agreement.buses) if bus in salts}
-        told = Openings(agreement.day, shown)
-        effects = send_all([name for name in names if name == agreement.operator], told)
+        site_salts = {site: salts[bus] for bus, site in enumerate(agreement.buses) if bus in salts}
+        openings = Openings(agreement.day, site_salts)
+        effects = send_all([name for name in names if name == agreement.operator], openings)
         return [*effects, *send_all(names, Pledges(agreement.day, self._pledges))]
 
     def _act(self) -> list[Effect]:
         """Write any entries that are due, and check whether the record is complete."""
         view = self.view
-        if self._ended is None or self._is_over or not view.is_open:
+        if self._outcome is None or self._is_over or not view.is_open:
             return []
         if self._status:
-            return self._over(is_recorded=self._status == "closed")
+            return self._finish(is_recorded=self._status == "closed")
         effects: list[Effect] = []
         digests = self.group.bid_digests
-        for client in self._own if view.is_bidding else []:
+        for client in self._clients if view.is_bidding else []:
             bus = self._agreement.buses.index(bus_of(client))
             if client in view.bids or bus not in digests:
                 continue
             if self._agreement.is_attested and client not in view.admitted:
                 continue
-            if self._once("bid", client):
+            if self._is_first_time("bid", client):
                 bid = Bid(self._agreement.day, digests[bus])
                 effects += self._ledger.clients.submit(client, bid)
         return effects
 
-    def _over(self, *, is_recorded: bool) -> list[Effect]:
-        if self._is_over or self._ended is None:
+    def _finish(self, *, is_recorded: bool) -> list[Effect]:
+        if self._is_over or self._outcome is None:
             return []
         self._is_over = True
-        left_out = [client for client in self._own if client in self.view.excluded]
-        unrecorded = [bus_of(client) for client in (left_out if is_recorded else self._own)]
-        told = {"is_recorded": is_recorded, "unrecorded": unrecorded}
-        return [Decide(Recorded({**self._ended.public, **told}))]
+        excluded = [client for client in self._clients if client in self.view.excluded]
+        unrecorded = [bus_of(client) for client in (excluded if is_recorded else self._clients)]
+        status = {"is_recorded": is_recorded, "unrecorded": unrecorded}
+        return [Decide(Recorded({**self._outcome.public, **status}))]
 
 
 class SealedOperator(Recorder):
@@ -249,13 +253,13 @@ class SealedOperator(Recorder):
     ) -> None:
         super().__init__(agreement)
         self.me, self.words, self._are_bids_late = me, words, False
-        own = [record for record in records if not isinstance(record, KEPT)]
-        self._ledger = LedgerClient(me, agreement, [str(me)], signer, own)
+        ledger_records = [record for record in records if not isinstance(record, KEPT)]
+        self._ledger = LedgerClient(me, agreement, [str(me)], signer, ledger_records)
         self.view = self._ledger.view
-        told = [one for one in records if isinstance(one, Pledges)]
-        self.pledges = {one.site: one for each in told for one in each.pledges}
+        batches = [record for record in records if isinstance(record, Pledges)]
+        self.pledges = {pledge.site: pledge for batch in batches for pledge in batch.pledges}
 
-    def _take(self, event: Event) -> list[Effect]:
+    def _receive(self, event: Event) -> list[Effect]:
         agreement = self._agreement
         match event:
             case TimerFired(name) if name == START:
@@ -268,45 +272,49 @@ class SealedOperator(Recorder):
             case TimerFired(name) if name == _BIDS:
                 self._are_bids_late = True
                 return []
-            case Received(sender, Word() as word):
-                return self.words.take(sender, word)
-            case Received(sender, Pledges() as told):
-                return self._keep(sender, told)
+            case Received(sender, Word() as report):
+                return self.words.take(sender, report)
+            case Received(sender, Pledges() as batch):
+                return self._store_pledges(sender, batch)
             case Received(sender, FetchWord()) if sender in agreement.validators:
-                return send_all([sender], self._collected())
+                return send_all([sender], self._collected_pledges())
             case Received() | TimerFired():
                 return self._ledger.handle(event) or []
         return []
 
-    def _keep(self, sender: NodeId, told: Pledges) -> list[Effect]:
-        """Keep each site's first pledge."""
+    def _store_pledges(self, sender: NodeId, batch: Pledges) -> list[Effect]:
+        """Store the first pledge of each site."""
         agreement = self._agreement
-        new = _first_pledges(told, sender, agreement, self.pledges)
+        new = _first_pledges(batch, sender, agreement, self.pledges)
         self.pledges |= {pledge.site: pledge for pledge in new}
         return [Persist(Pledges(agreement.day, new))] if new else []
 
-    def _collected(self) -> Pledges:
+    def _collected_pledges(self) -> Pledges:
         present = [bus_of(client) for client in self.view.present]
-        own = [self.pledges[bus] for bus in present if bus in self.pledges]
-        return Pledges(self._agreement.day, own)
+        pledges = [self.pledges[bus] for bus in present if bus in self.pledges]
+        return Pledges(self._agreement.day, pledges)
 
     def _fetch(self) -> list[Effect]:
         """Request the messages that were lost in a restart or never arrived."""
-        ask, effects = FetchWord(self._agreement.day), list[Effect]()
+        request, effects = FetchWord(self._agreement.day), list[Effect]()
         if self.words.agreed is None:
-            effects += send_all(self.words.parties, ask)
-        homes = {
+            effects += send_all(self.words.parties, request)
+        processes = {
             self._agreement.groups[bus]
             for bus in self._agreement.buses
             if bus not in self.pledges and client_of(bus) not in self.view.excluded
         }
-        return effects if self.words.agreed is None else [*effects, *send_all(sorted(homes), ask)]
+        return (
+            effects
+            if self.words.agreed is None
+            else [*effects, *send_all(sorted(processes), request)]
+        )
 
     def _act(self) -> list[Effect]:
-        view, word, day = self.view, self.words.agreed, self._agreement.day
-        if self._is_over or word is None:
+        view, report, day = self.view, self.words.agreed, self._agreement.day
+        if self._is_over or report is None:
             return []
-        if not word.opened:
+        if not report.opened:
             return self._stop()
         if not view.is_open:
             return []
@@ -315,32 +323,32 @@ class SealedOperator(Recorder):
             last = self._ledger.clients.checkpoint(str(self.me))
             return [*last, Decide(Recorded({"status": self._status}))]
         if view.is_bidding:
-            return self._close_bids(word)
-        if unfit(view, word):
-            return []  # The validators exclude them first.
+            return self._close_bids(report)
+        if mismatched_clients(view, report):
+            return []  # The validators must exclude these sites first.
         if view.iteration == 1:
-            return self._propose(outcome_proposal(day, word))
-        collected = self._collected().pledges
+            return self._propose(outcome_proposal(day, report))
+        collected = self._collected_pledges().pledges
         if len(collected) < len(view.present):
             return []
-        told = send_all(self._agreement.validators, Pledges(day, collected))
+        sends = send_all(self._agreement.validators, Pledges(day, collected))
         proposal = self._propose(payments_proposal(day, collected))
-        return [*told, *proposal] if proposal else []
+        return [*sends, *proposal] if proposal else []
 
-    def _close_bids(self, word: Word) -> list[Effect]:
+    def _close_bids(self, report: Word) -> list[Effect]:
         """Close bidding when all sites have written their entry or the timeout has expired."""
-        due = {client_of(bus) for bus in word.bids} - set(self.view.excluded)
+        due = {client_of(bus) for bus in report.bids} - set(self.view.excluded)
         effects: list[Effect] = []
-        if self._once("wait"):
+        if self._is_first_time("wait"):
             effects.append(SetTimer(_BIDS, self._agreement.patience.bids_ns))
         is_due = due <= set(self.view.bids) or self._are_bids_late
-        if is_due and self.view.bids and self._once("close"):
+        if is_due and self.view.bids and self._is_first_time("close"):
             effects += self._ledger.clients.submit(str(self.me), CloseBids(self._agreement.day))
         return effects
 
     def _propose(self, proposal: ProposeIteration) -> list[Effect]:
         is_under_way = self.view.proposal is not None
-        if is_under_way or not self._once(proposal, len(self.view.excluded)):
+        if is_under_way or not self._is_first_time(proposal, len(self.view.excluded)):
             return []
         return self._ledger.clients.submit(str(self.me), proposal)
 
@@ -360,8 +368,8 @@ class SealedValidator(Recorder):
     ) -> None:
         super().__init__(agreement)
         self._replica, self.words, self.view = replica, words, replica.view
-        told = [one for one in records if isinstance(one, Pledges)]
-        self._heard = {one.site: one for each in told for one in each.pledges}
+        batches = [record for record in records if isinstance(record, Pledges)]
+        self._received = {pledge.site: pledge for batch in batches for pledge in batch.pledges}
         self._offered: list[Pledge] = []
         self._are_pledges_late = False
 
@@ -371,18 +379,20 @@ class SealedValidator(Recorder):
             raise AttributeError(name)
         return getattr(self._replica, name)
 
-    def _take(self, event: Event) -> list[Effect]:
+    def _receive(self, event: Event) -> list[Effect]:
         agreement = self._agreement
         match event:
-            case Received(sender, Word() as word):
-                return self.words.take(sender, word)
-            case Received(sender, Pledges() as told) if sender == agreement.operator:
-                if told.day == agreement.day:
-                    self._offered = [one for one in told.pledges if is_genuine(one, agreement)]
+            case Received(sender, Word() as report):
+                return self.words.take(sender, report)
+            case Received(sender, Pledges() as batch) if sender == agreement.operator:
+                if batch.day == agreement.day:
+                    self._offered = [
+                        pledge for pledge in batch.pledges if is_genuine(pledge, agreement)
+                    ]
                 return []
-            case Received(sender, Pledges() as told):
-                new = _first_pledges(told, sender, agreement, self._heard)
-                self._heard |= {one.site: one for one in new}
+            case Received(sender, Pledges() as batch):
+                new = _first_pledges(batch, sender, agreement, self._received)
+                self._received |= {pledge.site: pledge for pledge in new}
                 return [Persist(Pledges(agreement.day, new))] if new else []
             case Received(_, FetchWord()):
                 return []
@@ -391,59 +401,61 @@ class SealedValidator(Recorder):
                 return []
         effects: list[Effect] = self._replica.handle(event)
         if isinstance(event, TimerFired) and event.name == AGAIN and not self._is_over:
-            ask = FetchWord(agreement.day)
+            request = FetchWord(agreement.day)
             if self.words.agreed is None:
-                effects += send_all(self.words.parties, ask)
+                effects += send_all(self.words.parties, request)
             elif self.view.iteration == 2:
-                effects += send_all([agreement.operator], ask)
+                effects += send_all([agreement.operator], request)
         return effects
 
     def _act(self) -> list[Effect]:
-        view, word = self.view, self.words.agreed
-        if self._is_over or word is None or not (view.is_open or not word.opened):
+        view, report = self.view, self.words.agreed
+        if self._is_over or report is None or not (view.is_open or not report.opened):
             return []
-        if not word.opened:
+        if not report.opened:
             return self._stop()
         if self._status:
             return self._end()
         if view.is_bidding:
             return []
-        wrong = unfit(view, word)
-        if wrong:
-            return self._miss(wrong)
+        mismatched = mismatched_clients(view, report)
+        if mismatched:
+            return self._mark_absent(mismatched)
         effects: list[Effect] = []
-        if view.iteration == 2 and self._once("pledges"):
+        if view.iteration == 2 and self._is_first_time("pledges"):
             effects.append(SetTimer(_PLEDGES, self._agreement.patience.site_ns))
-        return [*effects, *self._judge(word), *self._miss_silent()]
+        return [*effects, *self._vote_on_proposal(report), *self._mark_silent_absent()]
 
-    def _miss(self, clients: Iterable[str]) -> list[Effect]:
+    def _mark_absent(self, clients: Iterable[str]) -> list[Effect]:
         day, effects = self._agreement.day, list[Effect]()
         for client in clients:
-            if self._once("absent", client):
+            if self._is_first_time("absent", client):
                 effects += self._submit(Absent(day, client))
         return effects
 
-    def _miss_silent(self) -> list[Effect]:
+    def _mark_silent_absent(self) -> list[Effect]:
         """Mark the sites that have not pledged by the timeout as missing."""
         if self.view.iteration != 2 or not self._are_pledges_late:
             return []
-        known = {one.site for one in self._offered} | set(self._heard)
-        return self._miss(one for one in self.view.present if bus_of(one) not in known)
+        known = {pledge.site for pledge in self._offered} | set(self._received)
+        return self._mark_absent(
+            client for client in self.view.present if bus_of(client) not in known
+        )
 
-    def _judge(self, word: Word) -> list[Effect]:
+    def _vote_on_proposal(self, report: Word) -> list[Effect]:
         """Check the operator's proposal against the parties' report and the sites' pledges."""
         proposal, day = self.view.proposal, self._agreement.day
         if not isinstance(proposal, ProposeIteration):
             return []
         if self.view.iteration == 1:
-            is_accepted = word.is_accepted and proposal == outcome_proposal(day, word)
+            is_accepted = report.is_accepted and proposal == outcome_proposal(day, report)
         else:
-            offered = sorted(client_of(one.site) for one in self._offered)
+            offered = sorted(client_of(pledge.site) for pledge in self._offered)
             if offered != sorted(self.view.present):
-                return []  # Not here yet; it is asked for again.
+                return []  # The pledges have not arrived yet and are requested again.
             is_accepted = proposal == payments_proposal(day, self._offered)
         subject = subject_of(proposal)
-        if not self._once("vote", subject, len(self.view.excluded)):
+        if not self._is_first_time("vote", subject, len(self.view.excluded)):
             return []
         return self._submit(Approve(day, subject, is_accepted))
 
@@ -456,7 +468,7 @@ class SealedValidator(Recorder):
         replica = self._replica.replica
         lineage, records = replica.lineage, replica.service.records
         count = lineage.stable.summary.record_count if lineage is not None else 0
-        if lineage is None or not _is_told(records[:count], self._agreement.day):
+        if lineage is None or not _covers_day(records[:count], self._agreement.day):
             return []
         self._is_over = True
         export = exported(self._agreement.genesis, lineage, list(records[:count]))
@@ -464,19 +476,19 @@ class SealedValidator(Recorder):
 
 
 def _first_pledges(
-    told: Pledges, sender: NodeId, agreement: LedgerAgreement, known: Mapping[str, Pledge]
+    batch: Pledges, sender: NodeId, agreement: LedgerAgreement, known: Mapping[str, Pledge]
 ) -> list[Pledge]:
     """Return the authentic pledges of a process's sites for which none is known yet."""
     return [
         pledge
-        for pledge in told.pledges
+        for pledge in batch.pledges
         if agreement.groups.get(pledge.site) == sender
         and pledge.site not in known
         and is_genuine(pledge, agreement)
     ]
 
 
-def _is_told(records: Sequence[bytes], day: str) -> bool:
-    """Whether the ledger's records cover a day to its end."""
+def _covers_day(records: Sequence[bytes], day: str) -> bool:
+    """Return whether the ledger's records cover a day to its end."""
     view = build_view(day, records)
     return view.last is not None or view.refusals > 0

@@ -13,7 +13,7 @@ _EARLY_MAX: Final = 256
 
 
 @dataclass
-class Early:
+class EarlyMessages:
     """Messages that wait for the next task or attempt.
 
     Each sender has its own quota. One submission is kept for each bus, from that bus's process.
@@ -21,10 +21,10 @@ class Early:
 
     _tasks: dict[int, list[Received]] = field(default_factory=dict)
     _ahead: list[Received] = field(default_factory=list)
-    _taken: dict[tuple[bytes, object], int] = field(default_factory=dict)
+    _counts: dict[tuple[bytes, object], int] = field(default_factory=dict)
 
     def keep(self, event: Event, session: bytes, agreement: Agreement, task: int) -> None:
-        """Keep a message of the next task, or of the first two tasks of the next attempt."""
+        """Buffer a message of the next task, or of the first two tasks of the next attempt."""
         if not isinstance(event, Received):
             return
         following = replace(agreement, attempt=agreement.attempt + 1)
@@ -36,34 +36,34 @@ class Early:
 
     def _has_room(self, event: Received, session: bytes, agreement: Agreement) -> bool:
         """Count a message against its sender's quota, and return whether it fits."""
-        whose, most = _room_of(event, agreement)
-        taken = self._taken.get((session, whose), 0)
-        if taken >= most:
+        owner, quota = _quota_of(event, agreement)
+        count = self._counts.get((session, owner), 0)
+        if count >= quota:
             return False
-        self._taken[session, whose] = taken + 1
+        self._counts[session, owner] = count + 1
         return True
 
     def keep_stop(self, author: NodeId, stopped: Stopped) -> None:
-        """Keep a stop notice of the next attempt, so that nobody waits for its author."""
-        known = [one.message for one in self._ahead if one.sender == author]
-        if not any(isinstance(one, Stopped) for one in known):
+        """Buffer an abort notice of the next attempt, so that nobody waits for its author."""
+        known = [event.message for event in self._ahead if event.sender == author]
+        if not any(isinstance(message, Stopped) for message in known):
             self._ahead.append(Received(author, stopped))
 
     def of_task(self, task: int) -> list[Received]:
         """Return the buffered messages of a task that begins."""
         if not self._ahead:
-            self._taken.clear()
+            self._counts.clear()
         return self._tasks.pop(task, [])
 
     def of_attempt(self) -> list[Received]:
         """Return the buffered messages of an attempt that begins, and drop all others."""
         ahead, self._ahead = self._ahead, []
         self._tasks.clear()
-        self._taken.clear()
+        self._counts.clear()
         return ahead
 
 
-def _room_of(event: Received, agreement: Agreement) -> tuple[object, int]:
+def _quota_of(event: Received, agreement: Agreement) -> tuple[object, int]:
     """Return the quota that a message counts against, and its size; zero if not allowed."""
     if not isinstance(event.message, Submission):
         return event.sender, _EARLY_MAX
@@ -71,11 +71,11 @@ def _room_of(event: Received, agreement: Agreement) -> tuple[object, int]:
         bus = bus_of(event.message.client)
     except ValueError:
         return event.sender, 0
-    home = agreement.agent if bus == AGENT else agreement.groups.get(bus)
-    return bus, int(home == event.sender)
+    process = agreement.agent if bus == AGENT else agreement.groups.get(bus)
+    return bus, int(process == event.sender)
 
 
 def session_of(message: Any) -> bytes:
     """Return the session of a party's message, or empty bytes if it has none."""
-    said = message.said if isinstance(message, Relay) else message
-    return getattr(said, "session", b"")
+    inner = message.said if isinstance(message, Relay) else message
+    return getattr(inner, "session", b"")

@@ -10,19 +10,19 @@ from veilgrid.sealed.messages import Agreement, DayEnded, DayOver, Rejoined, Sto
 from veilgrid.sealed.party.attempts import listeners_of
 
 
-def part_of(agreement: Agreement, name: NodeId, own: dict[int, bytes]) -> dict[int, bytes]:
-    """Return the padded outputs that are meant for one process; parties receive all of them."""
-    homes = {**agreement.groups, AGENT: agreement.agent}
+def outputs_for(agreement: Agreement, name: NodeId, outputs: dict[int, bytes]) -> dict[int, bytes]:
+    """Return the masked outputs that are meant for one process; parties receive all of them."""
+    processes = {**agreement.groups, AGENT: agreement.agent}
     is_party = name in agreement.parties
-    return {bus: octets for bus, octets in own.items() if is_party or homes[bus] == name}
+    return {bus: data for bus, data in outputs.items() if is_party or processes[bus] == name}
 
 
-def told(agreement: Agreement, name: NodeId, over: DayOver) -> Send:
-    """Return the message that tells one process how the day ended."""
-    return Send(name, msgspec.structs.replace(over, own=part_of(agreement, name, over.own)))
+def end_notice(agreement: Agreement, name: NodeId, over: DayOver) -> Send:
+    """Return the message that notifies one process of how the day ended."""
+    return Send(name, msgspec.structs.replace(over, own=outputs_for(agreement, name, over.own)))
 
 
-def is_asking(agreement: Agreement, event: Received) -> bool:
+def is_late_request(agreement: Agreement, event: Received) -> bool:
     """Return whether a message comes from a restarted process that missed the end of the day."""
     match event:
         case Received(sender, Rejoined()):
@@ -39,22 +39,22 @@ class Ending:
 
     Attributes
     ----------
-    kept
+    result
         The result, or ``None`` if the day has not ended or ended without one.
-    said
+    reports
         The outcome that each other party has reported after this party's restart.
     """
 
-    kept: DayEnded | None = None
-    said: dict[NodeId, DayOver] = field(default_factory=dict)
+    result: DayEnded | None = None
+    reports: dict[NodeId, DayOver] = field(default_factory=dict)
 
     def keep(self, over: DayOver, round_count: int, trip_count: int, spare: str) -> DayEnded:
         """Store the outcome, for processes that come back later."""
         public = msgspec.msgpack.decode(over.public)
-        self.kept = DayEnded(public, round_count, trip_count, over, spare)
-        return self.kept
+        self.result = DayEnded(public, round_count, trip_count, over, spare)
+        return self.result
 
-    def is_believed(self, agreement: Agreement, sender: NodeId, over: DayOver) -> bool:
+    def reaches_quorum(self, agreement: Agreement, sender: NodeId, over: DayOver) -> bool:
         """Record a party's report, and return whether more than ``degree`` parties agree on it."""
-        self.said[sender] = over
-        return list(self.said.values()).count(over) > agreement.degree
+        self.reports[sender] = over
+        return list(self.reports.values()).count(over) > agreement.degree

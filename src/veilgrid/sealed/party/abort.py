@@ -1,7 +1,7 @@
-"""Signed stop notices: their author, their original cause and the party at fault [sealed 4.5].
+"""Signed abort notices: their author, their original cause and the party at fault [sealed 4.5].
 
-A party that stops because another one did attaches that party's notice. The receiver then judges
-the original reason by its own observations.
+A party that aborts because another one did attaches that party's notice. The receiver then checks
+the original reason against its own observations.
 """
 
 from collections.abc import Mapping
@@ -21,8 +21,8 @@ def _payload(stopped: Stopped) -> bytes:
     return msgspec.msgpack.encode(msgspec.structs.replace(stopped, signature=b""))
 
 
-def signed(stopped: Stopped, signer: Signs) -> Stopped:
-    """Sign a party's own stop notice."""
+def sign_abort(stopped: Stopped, signer: Signs) -> Stopped:
+    """Sign a party's own abort notice."""
     signature = signer.sign(_DOMAIN, _payload(stopped))
     return msgspec.structs.replace(stopped, signature=signature)
 
@@ -30,12 +30,12 @@ def signed(stopped: Stopped, signer: Signs) -> Stopped:
 def author_of(
     stopped: Stopped, parties: tuple[NodeId, ...], keys: Mapping[NodeId, bytes]
 ) -> NodeId | None:
-    """Return the party that signed a stop notice, or ``None``."""
+    """Return the party that signed an abort notice, or ``None``."""
     payload = _payload(stopped)
     return next((p for p in parties if verify(keys[p], _DOMAIN, payload, stopped.signature)), None)
 
 
-def first_of(
+def root_cause(
     author: NodeId, stopped: Stopped, agreement: Agreement, keys: Mapping[NodeId, bytes]
 ) -> tuple[NodeId, Stopped]:
     """Return the notice that caused this one, with its author; by default the notice itself."""
@@ -43,14 +43,16 @@ def first_of(
         cause = msgspec.msgpack.decode(stopped.cause, type=Stopped)
     except msgspec.DecodeError:
         return author, stopped
-    first = author_of(cause, agreement.parties, keys)
-    is_of_now = (cause.day, cause.attempt) == (agreement.day, agreement.attempt)
-    is_reason = is_of_now and not cause.cause and (cause.is_lost or cause.is_silence)
-    return (first, cause) if first is not None and is_reason else (author, stopped)
+    cause_author = author_of(cause, agreement.parties, keys)
+    is_current = (cause.day, cause.attempt) == (agreement.day, agreement.attempt)
+    is_root_cause = is_current and not cause.cause and (cause.is_lost or cause.is_silence)
+    return (
+        (cause_author, cause) if cause_author is not None and is_root_cause else (author, stopped)
+    )
 
 
 def at_fault(author: NodeId, stopped: Stopped, inner: Party | None) -> list[str]:
-    """Return the parties at fault for a stop, or an empty list if that cannot be decided.
+    """Return the parties at fault for an abort, or an empty list if that cannot be decided.
 
     ``inner`` is this party's view of the computation in which the author stopped.
     """
@@ -59,7 +61,7 @@ def at_fault(author: NodeId, stopped: Stopped, inner: Party | None) -> list[str]
     return [] if inner is None else inner.at_fault(author, stopped.culprits)
 
 
-def disputed(author: NodeId, stopped: Stopped) -> str:
-    """Describe a stop in which two parties accuse each other."""
+def describe_dispute(author: NodeId, stopped: Stopped) -> str:
+    """Describe an abort in which two parties accuse each other."""
     others = " or ".join(stopped.culprits)
     return f"{stopped.reason}: whether {author} or {others} is to blame could not be told"

@@ -22,7 +22,7 @@ from veilgrid.ledger.pbft.wal_records import RECORDS
 from veilgrid.machine import Effect, Event, NodeId, Persist, Received, Send, SetTimer, TimerFired
 from veilgrid.mpc.session import elimination
 from veilgrid.sealed.messages import Agreement, LogMessage, LogRecord, Rejoined
-from veilgrid.sealed.restart import RETURNS_MAX, is_signed_restart
+from veilgrid.sealed.restart import RESTARTS_MAX, is_signed_restart
 from veilgrid.signature import Signs, verify
 
 TIMER_PREFIX: Final = "log "
@@ -41,7 +41,7 @@ class Abort(msgspec.Struct, frozen=True, tag=True):
     accused
         The number of a party that should sit out next. It is a hint and needs no proof.
     restart
-        The signed request of a restarted process of sites, if that is the reason.
+        The signed request of a restarted site process, if that is the reason.
     """
 
     attempt: int
@@ -66,7 +66,7 @@ class LogState(msgspec.Struct, frozen=True):
     failed_spares, failure_count
         The spares of the failed attempts of this rotation, and the number of all failed attempts.
     restarts
-        Name and nonce of each restart of a process of sites that began a new attempt.
+        The name and nonce of each restart of a site process that began a new attempt.
     finishes
         The number of each member that has finished the present attempt, and its digest.
     decision
@@ -83,16 +83,16 @@ class LogState(msgspec.Struct, frozen=True):
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether no further attempt is allowed."""
+        """True if no further attempt is allowed."""
         return self.failure_count >= FAILURES_MAX
 
     def has_seen(self, restart: Rejoined) -> bool:
         """Return whether this restart has begun an attempt already."""
         return (restart.group, restart.nonce) in self.restarts
 
-    def may_return(self, group: str) -> bool:
-        """Return whether a process of sites may begin another attempt by restarting."""
-        return sum(name == group for name, _ in self.restarts) < RETURNS_MAX
+    def may_restart(self, group: str) -> bool:
+        """Return whether a site process may begin another attempt by restarting."""
+        return sum(name == group for name, _ in self.restarts) < RESTARTS_MAX
 
 
 class AttemptRules:
@@ -132,9 +132,9 @@ class AttemptRules:
         if (
             restart is not None
             and not state.has_seen(restart)
-            and state.may_return(restart.group)
+            and state.may_restart(restart.group)
             and is_signed_restart(restart, self._agreement)
-        ):  # No party is at fault, so the same three go on.
+        ):  # No party is at fault, so the same three continue.
             return replace(following, restarts=(*state.restarts, (restart.group, restart.nonce)))
         failed = elimination.after_failure(state.failed_spares, state.spare)
         return replace(
@@ -148,9 +148,9 @@ class AttemptRules:
         """Return the canonical encoding of a state."""
         return msgspec.msgpack.encode(state)
 
-    def decode(self, octets: bytes) -> LogState:
+    def decode(self, data: bytes) -> LogState:
         """Return the state with this encoding."""
-        return msgspec.msgpack.decode(octets, type=LogState)
+        return msgspec.msgpack.decode(data, type=LogState)
 
 
 class _DaySignatures:
@@ -203,12 +203,12 @@ class AttemptLog:
 
     def submit(self, operation: Abort | Finish) -> list[Effect]:
         """Ask for an operation to be ordered."""
-        return self._carry_out(self._client.submit((msgspec.msgpack.encode(operation),)))
+        return self._route(self._client.submit((msgspec.msgpack.encode(operation),)))
 
     def on_timer(self, name: str) -> list[Effect]:
         """Handle the start, or a timer whose name began with :data:`TIMER_PREFIX`."""
         event = TimerFired(name.removeprefix(TIMER_PREFIX))
-        return self._carry_out([*self._replica.handle(event), *self._client.handle(event)])
+        return self._route([*self._replica.handle(event), *self._client.handle(event)])
 
     def on_message(self, sender: NodeId, message: LogMessage) -> list[Effect]:
         """Handle another party's message."""
@@ -216,14 +216,14 @@ class AttemptLog:
             inner = msgspec.msgpack.decode(message.payload, type=pbft.MESSAGES)
         except _UNREADABLE:
             return []
-        return self._carry_out(self._deliver(sender, inner))
+        return self._route(self._deliver(sender, inner))
 
     def _deliver(self, sender: NodeId, message: Any) -> list[Effect]:
         event: Event = Received(sender, message)
         return (self._client if isinstance(message, pbft.Reply) else self._replica).handle(event)
 
-    def _carry_out(self, effects: list[Effect]) -> list[Effect]:
-        """Wrap effects for the driver, and deliver messages between own client and replica."""
+    def _route(self, effects: list[Effect]) -> list[Effect]:
+        """Wrap effects for the driver, and route messages between the local client and replica."""
         pending, wrapped = deque(effects), list[Effect]()
         while pending:
             match pending.popleft():

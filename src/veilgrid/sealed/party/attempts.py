@@ -1,4 +1,4 @@
-"""The limit on attempts of a sealed day, and the stop notices between them [sealed 4.6]."""
+"""The limit on attempts of a sealed day, and the abort notices between them [sealed 4.6]."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -6,10 +6,10 @@ from typing import Final
 
 from veilgrid.machine import NodeId
 from veilgrid.sealed.messages import Agreement, Began, Stopped
-from veilgrid.sealed.restart import RETURNS_MAX
+from veilgrid.sealed.restart import RESTARTS_MAX
 
 ATTEMPTS_MAX: Final = 3
-"""How often the coordination of a day is begun; a party that is lost more often ends it."""
+"""The maximum number of attempts; a party that fails more often ends the day."""
 
 
 @dataclass
@@ -43,20 +43,20 @@ class Attempts:
         return Began(attempt, returned, is_from_bids=is_from_bids, nonces=nonces)
 
     def may_follow(self, attempt: int) -> bool:
-        """Whether another attempt may follow this one."""
+        """Return whether another attempt may follow this one."""
         return attempt + 1 < ATTEMPTS_MAX + len(self.returned)
 
-    def may_return(self, group: str) -> bool:
+    def may_restart(self, group: str) -> bool:
         """Return whether a site process may cause another attempt by restarting."""
-        return self.returned.count(group) < RETURNS_MAX
+        return self.returned.count(group) < RESTARTS_MAX
 
-    def away(self, agreement: Agreement) -> list[str]:
-        """Return the parties without a stop notice, which are down or still compute."""
+    def missing_parties(self, agreement: Agreement) -> list[str]:
+        """Return the parties without an abort notice, which are down or still computing."""
         known = {*self.stops, *self.ended}
         return [str(party) for party in agreement.parties if party not in known]
 
     def note(self, author: NodeId, stopped: Stopped) -> None:
-        """Record a party's first stop notice of each kind."""
+        """Record a party's first abort notice of each kind."""
         (self.stops if stopped.is_lost else self.ended).setdefault(author, stopped)
 
     def unexcused(
@@ -66,13 +66,13 @@ class Attempts:
 
         A party is not excused by accusing this party.
         """
-        said = {
-            str(name): (name, one)
-            for name, one in [*self.ended.items(), *self.stops.items()]
-            if {*one.culprits} - {str(name), str(me)}
+        excuses = {
+            str(name): (name, notice)
+            for name, notice in [*self.ended.items(), *self.stops.items()]
+            if {*notice.culprits} - {str(name), str(me)}
         }
-        names = [name for name in culprits if name not in said]
-        excused = [said[name] for name in culprits if name in said]
+        names = [name for name in culprits if name not in excuses]
+        excused = [excuses[name] for name in culprits if name in excuses]
         return names, excused[0] if excused and not names else None
 
     def verdict(self, agreement: Agreement, me: NodeId) -> tuple[str, list[str]]:
@@ -81,15 +81,17 @@ class Attempts:
         An accusation counts if more than ``degree`` parties make it. Otherwise this party keeps
         its own accusation, or names the parties that did not come back.
         """
-        said = [one.culprits for one in self.ended.values()]
-        for one in self.ended.values():
-            if said.count(one.culprits) > agreement.degree:
-                return one.reason, one.culprits
-        mine, away = self.stops[me], self.away(agreement)
-        culprits = [name for name in mine.culprits if name in agreement.parties and name != me]
-        if culprits or not away:
-            return mine.reason, culprits
-        return "a party did not come back", away
+        accusations = [notice.culprits for notice in self.ended.values()]
+        for notice in self.ended.values():
+            if accusations.count(notice.culprits) > agreement.degree:
+                return notice.reason, notice.culprits
+        own_notice, missing = self.stops[me], self.missing_parties(agreement)
+        culprits = [
+            name for name in own_notice.culprits if name in agreement.parties and name != me
+        ]
+        if culprits or not missing:
+            return own_notice.reason, culprits
+        return "a party did not come back", missing
 
     def begin(self) -> None:
         """Forget the attempt that is over."""
@@ -98,12 +100,12 @@ class Attempts:
         self.is_waiting = self.is_closing = False
 
 
-def are_bids_open(stops: list[Stopped]) -> bool:
-    """Return whether some party may lack the agreed bids, judging by the stop notices.
+def are_bids_incomplete(stops: list[Stopped]) -> bool:
+    """Return whether some party may lack the agreed bids, according to the abort notices.
 
     All parties have the bids if one of them has reached task 2, or all have reached task 1.
     """
-    tasks = [one.task for one in stops]
+    tasks = [notice.task for notice in stops]
     return max(tasks) < 2 and min(tasks) < 1
 
 
@@ -113,7 +115,9 @@ def listeners_of(agreement: Agreement) -> set[NodeId]:
     return {*agreement.groups.values(), *agents}
 
 
-def is_present(agreement: Agreement, group: str, absent: Iterable[int]) -> bool:
+def has_valid_bid(agreement: Agreement, group: str, absent: Iterable[int]) -> bool:
     """Return whether a site process has a site whose bid counts."""
     missing = set(absent)
-    return any(str(home) == group and bus not in missing for bus, home in agreement.groups.items())
+    return any(
+        str(process) == group and bus not in missing for bus, process in agreement.groups.items()
+    )

@@ -1,4 +1,4 @@
-"""A computing party of four, which finish the day whatever one of them does [sealed 4.12].
+"""A computing party with guaranteed output: four parties tolerate one fault [sealed 4.12].
 
 Sites share their bids once among all four. Each attempt runs on three of them with fresh keys, and
 a pBFT log (:mod:`veilgrid.sealed.party.attempt_log`) decides when the next one begins and which
@@ -27,7 +27,7 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc import Aborted, Submission
 from veilgrid.mpc.session import elimination
-from veilgrid.sealed.iteration.inputs import digests_that_count
+from veilgrid.sealed.iteration.inputs import accepted_bid_digests
 from veilgrid.sealed.messages import (
     Again,
     AttemptResult,
@@ -43,9 +43,9 @@ from veilgrid.sealed.messages import (
     Rejoined,
     Stopped,
 )
-from veilgrid.sealed.party._finish import told
+from veilgrid.sealed.party._finish import end_notice
 from veilgrid.sealed.party.attempt_log import FAILURES_MAX, TIMER_PREFIX, Abort, AttemptLog, Finish
-from veilgrid.sealed.party.attempts import is_present, listeners_of
+from veilgrid.sealed.party.attempts import has_valid_bid, listeners_of
 from veilgrid.sealed.party.task_runner import GIVEN_UP, TaskRunner, committed_bids
 from veilgrid.sealed.restart import is_signed_restart
 from veilgrid.sealed.task_kinds import BIDS
@@ -73,7 +73,7 @@ class EliminationParty(TaskRunner):
     def _restore(self, records: Sequence[Record]) -> None:
         log_records = [record for record in records if isinstance(record, LogRecord)]
         keys = self._signer, self._keys
-        self._log = AttemptLog(self.me, self.agreement, *keys, self._patience_ns, log_records)
+        self._log = AttemptLog(self.me, self.agreement, *keys, self._timeout_ns, log_records)
         self._results: dict[bytes, AttemptResult] = {}
         self._stops: dict[NodeId, Stopped] = {}
         self._entered, self._has_reported = -1, False
@@ -81,11 +81,11 @@ class EliminationParty(TaskRunner):
         for record in records:
             match record:
                 case DayEnded():
-                    self._ending.kept = record
+                    self._ending.result = record
                 case DayKeyKept(key):
                     self._day_key = Secret(key)
                 case Began(attempt):
-                    self._is_back, self._entered = True, attempt
+                    self._has_restarted, self._entered = True, attempt
                 case BidsCommitted():
                     committed = record
                 case AttemptResult():
@@ -94,7 +94,7 @@ class EliminationParty(TaskRunner):
         self._bids = self._mailbox() if committed is None else self._restored_bids(committed)
 
     def handle(self, event: Event) -> list[Effect]:
-        """Advance by one event. The log goes on after the end, for parties that lag."""
+        """Advance by one event. The log continues after the end, for parties that lag behind."""
         parties = self.agreement.parties
         match event:
             case TimerFired(name) if name == START:
@@ -106,7 +106,7 @@ class EliminationParty(TaskRunner):
             case Received(sender, FetchResult(digest)) if sender in parties:
                 return [Send(sender, self._results[digest])] if digest in self._results else []
             case _ if self._is_over:
-                return self._too_late(event)
+                return self._handle_after_end(event)
             case Received(sender, AttemptResult() as result) if sender in parties:
                 return self._on_result(result)
             case Received(sender, Stopped() as stopped) if sender in parties:
@@ -125,24 +125,25 @@ class EliminationParty(TaskRunner):
         decided = self._results.get(self._log.state.decision)
         if decided is not None:
             return decided.bid_digests
-        return digests_that_count(self._bids, self.schedule.absent)
+        return accepted_bid_digests(self._bids, self.schedule.absent)
 
     def _start(self) -> list[Effect]:
         effects = self._log.on_timer(START)
-        if self._ending.kept is not None:
+        if self._ending.result is not None:
             self._is_over = True
-            return [*effects, Decide(self._ending.kept)]
+            return [*effects, Decide(self._ending.result)]
         if self._has_given_up:
             return [*effects, *self._give_up(GIVEN_UP)]
         effects.append(SetTimer(_GATE, self._deadline_ns))
-        if not self._is_back:
+        if not self._has_restarted:
             effects += [*self._announce_key(), *self._follow_log()]
             is_other_triple = self.last_spare in self.agreement.parties[:-1]
             return [*effects, *(self._abort([self.last_spare]) if is_other_triple else [])]
-        # Sites answer with their bids, in case they were lost with the last process.
-        effects += self._to_listeners(self._own_key)
+        # Sites respond by resending their bids, in case the crash lost them.
+        effects += self._to_listeners(self._key_announcement)
         self.agreement = replace(self.agreement, attempt=self._entered)
-        if self._entered == self._log.state.attempt:  # Its keys and shares are gone.
+        # The restart lost the keys and shares of this attempt.
+        if self._entered == self._log.state.attempt:
             effects += self._abort([str(self.me)])
         return [*effects, *self._follow_log()]
 
@@ -189,10 +190,10 @@ class EliminationParty(TaskRunner):
         return self._enter(state.attempt, state.spare) if state.attempt > self._entered else []
 
     def _enter(self, attempt: int, spare: int) -> list[Effect]:
-        """Begin an attempt, as a member or as the spare. That is persisted before it is used."""
+        """Begin an attempt, as a member or as the spare, and persist that before taking part."""
         self._entered, self._has_reported = attempt, False
         self.agreement = replace(self.agreement, attempt=attempt)
-        self.schedule, self._mailboxes = copy.deepcopy(self._opening), {}
+        self.schedule, self._mailboxes = copy.deepcopy(self._initial_schedule), {}
         self._inner = self._former = self._again = None
         self._bids.computing = elimination.triple_without(spare)
         self._members = tuple(self.agreement.parties[k - 1] for k in self._bids.computing)
@@ -220,62 +221,64 @@ class EliminationParty(TaskRunner):
         if self._has_reported or self._number == self._log.state.spare:
             return []
         self._has_reported = True
-        timeout = SetTimer(f"{_NO_QUORUM} {self._entered}", _QUORUM_TIMEOUTS * self._patience_ns)
+        timeout = SetTimer(f"{_NO_QUORUM} {self._entered}", _QUORUM_TIMEOUTS * self._timeout_ns)
         return [timeout, *self._log.submit(operation)]
 
     def _on_rejoined(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
-        """Answer a process that has started: with the key of the day, or with a new attempt."""
+        """Answer a process that has started, with the ephemeral key or with a new attempt."""
         if rejoined.day != self.agreement.day:
             return []
         if rejoined.is_new and not self._is_gate_closed:
-            return [Send(group, self._own_key)]
+            return [Send(group, self._key_announcement)]
         if group == self.agreement.agent:
-            return []  # It is told at the end.
+            return []  # The agent is notified when the day ends.
         if rejoined.is_new:
-            return [self._farewell(group, "gate closure was over when this process started")]
+            return [
+                self._exclusion_notice(group, "gate closure was over when this process started")
+            ]
         state = self._log.state
         is_genuine = rejoined.group == group and is_signed_restart(rejoined, self.agreement)
-        will_be_told = self._inner is None or (
+        will_be_notified = self._inner is None or (
             self._entered > 0 and self.schedule.task.kind == BIDS
         )
-        if not is_genuine or will_be_told or self._has_reported or state.has_seen(rejoined):
+        if not is_genuine or will_be_notified or self._has_reported or state.has_seen(rejoined):
             return []
-        if resent := self._resent_again(group, rejoined):
+        if resent := self._resend_attempt_notice(group, rejoined):
             return resent
-        if not is_present(self.agreement, group, self.schedule.absent):
-            return [self._farewell(group, "no bid of this process counts")]
-        if not state.may_return(group):
-            return [self._farewell(group, "this process was lost too often")]
+        if not has_valid_bid(self.agreement, group, self.schedule.absent):
+            return [self._exclusion_notice(group, "no bid of this process counts")]
+        if not state.may_restart(group):
+            return [self._exclusion_notice(group, "this process was lost too often")]
         return self._abort([], rejoined)
 
     # -- the result -----------------------------------------------------------------------------
 
     def _on_last_task(self, over: DayOver, result: bytes) -> list[Effect]:
-        own = AttemptResult(over, result, dict(sorted(self.bid_digests().items())))
-        digest = _digest(own)
-        self._results[digest] = own
-        return [Persist(own), *self._report(Finish(over.attempt, digest))]
+        attempt_result = AttemptResult(over, result, dict(sorted(self.bid_digests().items())))
+        digest = _digest(attempt_result)
+        self._results[digest] = attempt_result
+        return [Persist(attempt_result), *self._report(Finish(over.attempt, digest))]
 
     def _on_decision(self) -> list[Effect]:
         state = self._log.state
         decided = self._results.get(state.decision)
         if decided is None:
-            is_first_look = self._entered <= state.attempt
+            is_first_call = self._entered <= state.attempt
             self._entered = state.attempt + 1  # This party enters no further attempt.
             self._inner = self._former = None
-            return self._fetch_result() if is_first_look else []
+            return self._fetch_result() if is_first_call else []
         self.agreement = replace(self.agreement, attempt=decided.over.attempt)
         groups = sorted(set(self.agreement.groups.values()))
-        # A process of sites that has just restarted follows no task, and needs the whole outcome.
-        overs = [told(self.agreement, group, decided.over) for group in groups]
+        # A site process that has just restarted follows no task, and needs the whole outcome.
+        notices = [end_notice(self.agreement, group, decided.over) for group in groups]
         spare = self.agreement.parties[state.spare - 1]
         *published, ended = self._publish(decided.over, decided.last_result, spare)
-        return [*published, *overs, ended]
+        return [*published, *notices, ended]
 
     def _fetch_result(self) -> list[Effect]:
         """Ask for the result that counts, which the spare and a lagging member do not have."""
-        ask = FetchResult(self._log.state.decision)
-        return [*self._to_parties(ask), SetTimer(_FETCH, self._patience_ns // 4)]
+        request = FetchResult(self._log.state.decision)
+        return [*self._to_parties(request), SetTimer(_FETCH, self._timeout_ns // 4)]
 
     def _on_result(self, result: AttemptResult) -> list[Effect]:
         decision = self._log.state.decision
@@ -293,7 +296,9 @@ class EliminationParty(TaskRunner):
         return self._give_up("two other parties have ended the day without a result")
 
     def _give_up(self, reason: str) -> list[Effect]:
-        return self._end_without_result(self._word(reason, []), Began(self.agreement.attempt))
+        return self._end_without_result(
+            self._abort_notice(reason, []), Began(self.agreement.attempt)
+        )
 
 
 def _digest(result: AttemptResult) -> bytes:

@@ -1,7 +1,7 @@
 """A computing party with security with abort: every attempt needs all parties [sealed 4.6].
 
-The day begins again after silence or a restart, once all parties are back. It ends without a plan
-when a check fails.
+After a timeout or a restart, a new attempt begins once all parties are back. The day ends without a
+plan when a check fails.
 """
 
 import copy
@@ -35,51 +35,63 @@ from veilgrid.sealed.messages import (
     Rejoined,
     Stopped,
 )
-from veilgrid.sealed.party.abort import at_fault, author_of, disputed, first_of
-from veilgrid.sealed.party.attempts import Attempts, are_bids_open, is_present, listeners_of
+from veilgrid.sealed.party.abort import at_fault, author_of, describe_dispute, root_cause
+from veilgrid.sealed.party.attempts import (
+    Attempts,
+    are_bids_incomplete,
+    has_valid_bid,
+    listeners_of,
+)
 from veilgrid.sealed.party.task_runner import GIVEN_UP, TaskRunner
 from veilgrid.sealed.restart import is_signed_restart
 from veilgrid.sealed.task_kinds import BIDS
 from veilgrid.secret import Secret
 
-_RETURN: Final = "return"
-_CLOSE: Final = "close"
+_RETURN_TIMER: Final = "return"
+_CLOSE_TIMER: Final = "close"
 
 
 class SealedParty(TaskRunner):
-    """One of three, or of five to seven parties. The parameters are those of the base class."""
+    """One party of three, or of five to seven. The parameters are those of the base class."""
 
     def _restore(self, records: Sequence[Record]) -> None:
         """Read the journal. After a restart, this party sends nothing more in that attempt."""
-        self._attempts, self._gate = Attempts(), b""
+        self._attempts, self._bids_result = Attempts(), b""
         for record in records:
             match record:
                 case DayEnded():
-                    self._ending.kept = record
+                    self._ending.result = record
                 case DayKeyKept(key):
                     self._day_key = Secret(key)
                 case Began():
-                    self._is_back = True
+                    self._has_restarted = True
                     if record.is_from_bids:
-                        self.schedule, self._mailboxes = copy.deepcopy(self._opening), {}
+                        self.schedule, self._mailboxes = copy.deepcopy(self._initial_schedule), {}
                     self._attempts = Attempts(list(record.returned), list(record.nonces))
                     self.agreement = replace(self.agreement, attempt=record.attempt)
                 case BidsCommitted():
-                    self.schedule = copy.deepcopy(self._opening)
-                    self._mailboxes[0], self._gate = self._restored_bids(record), record.result
+                    self.schedule = copy.deepcopy(self._initial_schedule)
+                    self._mailboxes[0], self._bids_result = (
+                        self._restored_bids(record),
+                        record.result,
+                    )
                     self.schedule.advance(msgspec.msgpack.decode(record.result))
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         if self._is_over:
-            return self._too_late(event)
+            return self._handle_after_end(event)
         match event:
             case TimerFired(name) if name == START:
-                return self._back() if self._is_back else [*self._announce_key(), *self._begin()]
+                return (
+                    self._announce_restart()
+                    if self._has_restarted
+                    else [*self._announce_key(), *self._begin()]
+                )
             case Received(sender, Rejoined() as rejoined) if sender in listeners_of(self.agreement):
                 return self._on_rejoined(sender, rejoined)
-            case TimerFired(name) if name.startswith((_CLOSE, _RETURN)):
-                return self._on_waiting(name)
+            case TimerFired(name) if name.startswith((_CLOSE_TIMER, _RETURN_TIMER)):
+                return self._on_wait_timer(name)
             case Received(sender, Stopped() as stopped) if sender in self.agreement.parties:
                 return self._on_stopped(sender, stopped)
             case Received(sender, DayOver() as over) if sender in self.agreement.parties:
@@ -88,51 +100,51 @@ class SealedParty(TaskRunner):
                 return self._handle_task_event(event)
 
     def _on_bids(self, result: bytes) -> list[Effect]:
-        self._gate = result
+        self._bids_result = result
         return super()._on_bids(result)
 
     def _on_last_task(self, over: DayOver, result: bytes) -> list[Effect]:
         return self._publish(over, result)
 
-    # -- losses [sealed 4.6] ---------------------------------------------------------------------
+    # -- recovery from timeouts and restarts [sealed 4.6] ------------------------------------------
 
     def _on_aborted(self, aborted: Aborted) -> list[Effect]:
         """End the day, or wait for a silent party to come back."""
         if aborted.kind != "silent":
             return self._stop(aborted.reason, aborted.culprits, is_lost=False)
-        names, first = self._attempts.unexcused(aborted.culprits, self.me)
-        return self._stop_by(names, aborted.reason, first)
+        names, cause = self._attempts.unexcused(aborted.culprits, self.me)
+        return self._stop_on_timeout(names, aborted.reason, cause)
 
-    def _stop_by(
-        self, culprits: list[str], reason: str, first: tuple[NodeId, Stopped] | None
+    def _stop_on_timeout(
+        self, culprits: list[str], reason: str, cause: tuple[NodeId, Stopped] | None
     ) -> list[Effect]:
-        """Stop because a party is silent, or because another stopped; attach its notice."""
+        """Abort because a party is silent, or because another aborted, whose notice is attached."""
         may_follow = self._attempts.may_follow(self.agreement.attempt)
-        shown = b"" if first is None else msgspec.msgpack.encode(first[1])
-        if first is not None and not culprits:
-            reason = disputed(*first)
-        return self._stop(reason, culprits, is_lost=may_follow, is_silence=True, cause=shown)
+        encoded = b"" if cause is None else msgspec.msgpack.encode(cause[1])
+        if cause is not None and not culprits:
+            reason = describe_dispute(*cause)
+        return self._stop(reason, culprits, is_lost=may_follow, is_silence=True, cause=encoded)
 
     def _stop(
-        self, reason: str, culprits: list[str], *, is_lost: bool, **more: Any
+        self, reason: str, culprits: list[str], *, is_lost: bool, **fields: Any
     ) -> list[Effect]:
         agreement = self.agreement
-        stopped = self._word(reason, culprits, is_lost=is_lost, **more)
+        stopped = self._abort_notice(reason, culprits, is_lost=is_lost, **fields)
         if not is_lost:
             return self._end_without_result(stopped, self._attempts.record(agreement.attempt))
         effects = [*self._to_listeners(stopped), *self._to_parties(stopped)]
         self._attempts.is_waiting, self._inner, self._former = True, None, None
         self._attempts.stops[self.me] = stopped
-        # Who comes back to one party in the last moment does so too late for another.
-        effects.append(SetTimer(f"{_CLOSE} {agreement.attempt}", 5 * self._patience_ns // 2))
-        effects.append(SetTimer(f"{_RETURN} {agreement.attempt}", 3 * self._patience_ns))
-        return [*effects, *self._once_all_know()]
+        # A party that returns at the last moment for one peer would be too late for another.
+        effects.append(SetTimer(f"{_CLOSE_TIMER} {agreement.attempt}", 5 * self._timeout_ns // 2))
+        effects.append(SetTimer(f"{_RETURN_TIMER} {agreement.attempt}", 3 * self._timeout_ns))
+        return [*effects, *self._retry_if_all_stopped()]
 
-    def _back(self) -> list[Effect]:
-        """Tell the other parties of a restart, after which the attempt cannot continue."""
-        if self._ending.kept is not None:
+    def _announce_restart(self) -> list[Effect]:
+        """Notify the other parties of a restart, after which the attempt cannot continue."""
+        if self._ending.result is not None:
             self._is_over = True
-            return [Decide(self._ending.kept)]
+            return [Decide(self._ending.result)]
         if self._has_given_up:
             return self._stop(GIVEN_UP, [], is_lost=False)
         if not self._attempts.may_follow(self.agreement.attempt):
@@ -142,39 +154,39 @@ class SealedParty(TaskRunner):
     def _on_rejoined(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
         """Begin another attempt for a site process that has restarted and lost its state."""
         if rejoined.is_new:
-            return self._on_new(group, rejoined)
+            return self._on_new_process(group, rejoined)
         if group == self.agreement.agent:
             return [Send(group, self._again)] if self._again else []
         if rejoined.day != self.agreement.day or self._attempts.is_waiting:
             return []  # Another attempt follows anyway.
         if rejoined.group != group or not self._is_new_restart(rejoined):
             return []
-        if resent := self._resent_again(group, rejoined):
+        if resent := self._resend_attempt_notice(group, rejoined):
             return resent
-        if refusal := self._refusal(rejoined.group):
-            return [self._farewell(group, refusal)]
+        if refusal := self._restart_refusal(rejoined.group):
+            return [self._exclusion_notice(group, refusal)]
         return self._stop_for_restart(rejoined)
 
     def _is_new_restart(self, restart: Rejoined) -> bool:
         is_counted = restart.nonce in self._attempts.nonces
         return not is_counted and is_signed_restart(restart, self.agreement)
 
-    def _on_new(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
-        """Send this party's key of the day to a new site process, unless the gate is closed."""
+    def _on_new_process(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
+        """Send this party's ephemeral key to a new site process, unless the gate is closed."""
         if rejoined.day != self.agreement.day or self._attempts.is_waiting:
-            return []  # All hear the keys when the next attempt begins.
+            return []  # The keys are announced to everyone when the next attempt begins.
         if self.schedule.task.kind == BIDS and not self._is_running:
-            word = [] if self._again is None else [Send(group, self._again)]
-            return [*word, Send(group, self._own_key)]
+            again = [] if self._again is None else [Send(group, self._again)]
+            return [*again, Send(group, self._key_announcement)]
         if group == self.agreement.agent:
-            return []  # It is told at the end.
-        return [self._farewell(group, "gate closure was over when this process started")]
+            return []  # The agent is notified when the day ends.
+        return [self._exclusion_notice(group, "gate closure was over when this process started")]
 
-    def _refusal(self, group: str) -> str:
-        """Return why a restarted process of sites gets no new attempt, or an empty string."""
-        if not is_present(self.agreement, group, self.schedule.absent):
+    def _restart_refusal(self, group: str) -> str:
+        """Return why a restarted site process gets no new attempt, or an empty string."""
+        if not has_valid_bid(self.agreement, group, self.schedule.absent):
             return "no bid of this process counts"
-        return "" if self._attempts.may_return(group) else "this process was lost too often"
+        return "" if self._attempts.may_restart(group) else "this process was lost too often"
 
     def _stop_for_restart(self, restart: Rejoined) -> list[Effect]:
         self._attempts.returned.append(restart.group)
@@ -186,10 +198,10 @@ class SealedParty(TaskRunner):
         """Accept the outcome of the day once more than ``degree`` parties report it."""
         if not self._attempts.is_waiting or over.day != self.agreement.day:
             return []
-        is_believed = self._ending.is_believed(self.agreement, sender, over)
-        return self._end(over) if is_believed else []
+        has_quorum = self._ending.reaches_quorum(self.agreement, sender, over)
+        return self._end(over) if has_quorum else []
 
-    def _on_stopped(self, messenger: NodeId, stopped: Stopped) -> list[Effect]:
+    def _on_stopped(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
         agreement, attempts = self.agreement, self._attempts
         author = author_of(stopped, agreement.parties, self._keys)
         if author is None or author == self.me or stopped.day != agreement.day:
@@ -197,71 +209,75 @@ class SealedParty(TaskRunner):
         if stopped.attempt == agreement.attempt + 1:
             self._early.keep_stop(author, stopped)
             return []
-        is_late = attempts.is_closing and author == messenger and author not in attempts.stops
+        is_late = attempts.is_closing and author == sender and author not in attempts.stops
         if stopped.attempt != agreement.attempt or (is_late and stopped.is_lost):
             return []
         attempts.note(author, stopped)
         if not attempts.is_waiting:
             return self._on_first_stop(author, stopped)
-        are_gone = len(attempts.ended) > agreement.degree
-        return self._given_up() if are_gone else self._once_all_know()
+        have_others_ended = len(attempts.ended) > agreement.degree
+        return self._give_up() if have_others_ended else self._retry_if_all_stopped()
 
     def _on_first_stop(self, author: NodeId, stopped: Stopped) -> list[Effect]:
-        """Stop after another party has timed out or restarted; failed checks arrive as alarms."""
+        """Abort after another party has timed out or restarted; failed checks arrive as alarms."""
         if not (stopped.is_lost or stopped.is_silence):
             return []
-        author, first = first_of(author, stopped, self.agreement, self._keys)
-        self._attempts.note(author, first)
-        if first.restart is not None and is_signed_restart(first.restart, self.agreement):
-            if self._is_new_restart(first.restart) and not self._refusal(first.restart.group):
-                return self._stop_for_restart(first.restart)
+        author, cause = root_cause(author, stopped, self.agreement, self._keys)
+        self._attempts.note(author, cause)
+        if cause.restart is not None and is_signed_restart(cause.restart, self.agreement):
+            if self._is_new_restart(cause.restart) and not self._restart_refusal(
+                cause.restart.group
+            ):
+                return self._stop_for_restart(cause.restart)
             # Its author may have heard of that restart late, so neither it nor the site is blamed.
-            return self._stop_by([], "a party reported a restart that was already counted", None)
-        inner = self._former if first.task < self.schedule.task.number else self._inner
+            return self._stop_on_timeout(
+                [], "a party reported a restart that was already counted", None
+            )
+        inner = self._former if cause.task < self.schedule.task.number else self._inner
         if inner is not None and inner.state.is_aborted:
             return []  # This party has aborted as well, and reports that by itself.
-        return self._stop_by(at_fault(author, first, inner), first.reason, (author, first))
+        return self._stop_on_timeout(at_fault(author, cause, inner), cause.reason, (author, cause))
 
-    def _once_all_know(self) -> list[Effect]:
+    def _retry_if_all_stopped(self) -> list[Effect]:
         """Begin the next attempt once all parties have stopped, from the bids if all have them."""
         stops = list(self._attempts.stops.values())
         if not self._attempts.is_waiting or len(stops) < len(self.agreement.parties):
             return []
         has_bids = 0 in self._mailboxes and self.schedule.task.number > 0
-        is_from_bids = are_bids_open(stops) or not has_bids
-        # Where one party begins again, all can: whom one has heard, everybody has.
+        is_from_bids = are_bids_incomplete(stops) or not has_bids
+        # Forward the notices, so that if one party can begin the next attempt, all of them can.
         others = [party for party in self.agreement.parties if party != self.me]
-        known = self._attempts.stops.items()
+        notices = self._attempts.stops.items()
         effects: list[Effect] = [
-            Send(to, one) for name, one in known for to in others if to != name
+            Send(to, notice) for name, notice in notices for to in others if to != name
         ]
         self.agreement = replace(self.agreement, attempt=self.agreement.attempt + 1)
         self._attempts.begin()
         ahead = self._early.of_attempt()
         if is_from_bids:
-            self.schedule, self._mailboxes = copy.deepcopy(self._opening), {}
+            self.schedule, self._mailboxes = copy.deepcopy(self._initial_schedule), {}
         else:
             self.schedule.begin_again()
             self._mailboxes = {0: self._mailboxes[0]}
         attempt = self.agreement.attempt
-        gate = b"" if is_from_bids else self._gate
-        word = Again(self.agreement.day, attempt, is_from_bids, gate)
+        gate = b"" if is_from_bids else self._bids_result
+        again = Again(self.agreement.day, attempt, is_from_bids, gate)
         effects.append(Persist(self._attempts.record(attempt, is_from_bids=is_from_bids)))
-        self._again = word
-        effects += [*self._to_listeners(self._own_key), *self._to_listeners(word)]
+        self._again = again
+        effects += [*self._to_listeners(self._key_announcement), *self._to_listeners(again)]
         effects += self._begin()
         for event in ahead:
             effects += self.handle(event)
         return effects
 
-    def _on_waiting(self, name: str) -> list[Effect]:
+    def _on_wait_timer(self, name: str) -> list[Effect]:
         kind, _, attempt = name.partition(" ")
         if attempt != str(self.agreement.attempt):
             return []
         self._attempts.is_closing = True
-        return self._given_up() if kind == _RETURN else []
+        return self._give_up() if kind == _RETURN_TIMER else []
 
-    def _given_up(self) -> list[Effect]:
+    def _give_up(self) -> list[Effect]:
         """End the day, because a party did not come back or the others have ended it."""
         if not self._attempts.is_waiting:
             return []

@@ -1,8 +1,8 @@
 """The part of a computing party that runs the tasks of one attempt [sealed 4.1].
 
 Each task is one secure computation. How the parties recover from a failed attempt is left to the
-subclasses: :mod:`veilgrid.sealed.party.party` needs all parties to go on, and
-:mod:`veilgrid.sealed.party.four_parties` goes on with any three of four.
+subclasses: :mod:`veilgrid.sealed.party.party` needs all parties to continue, and
+:mod:`veilgrid.sealed.party.four_parties` continues with any three of four.
 """
 
 import copy
@@ -31,7 +31,13 @@ from veilgrid.mpc.messages import Message as Inner
 from veilgrid.mpc.messages import Submission
 from veilgrid.mpc.preprocessing import NO_STOCK
 from veilgrid.sealed.ephemeral_keys import public_key
-from veilgrid.sealed.iteration.inputs import BID, OWN, bus_of, client_of, digests_that_count
+from veilgrid.sealed.iteration.inputs import (
+    BID,
+    PRIVATE_OUTPUTS,
+    accepted_bid_digests,
+    bus_of,
+    client_of,
+)
 from veilgrid.sealed.iteration.program import Tolerances
 from veilgrid.sealed.messages import (
     Again,
@@ -46,11 +52,11 @@ from veilgrid.sealed.messages import (
     Rejoined,
     Stopped,
 )
-from veilgrid.sealed.party._early_messages import Early, session_of
-from veilgrid.sealed.party._finish import Ending, is_asking, part_of, told
-from veilgrid.sealed.party.abort import signed
+from veilgrid.sealed.party._early_messages import EarlyMessages, session_of
+from veilgrid.sealed.party._finish import Ending, end_notice, is_late_request, outputs_for
+from veilgrid.sealed.party.abort import sign_abort
 from veilgrid.sealed.party.attempts import listeners_of
-from veilgrid.sealed.party.tasks import clients_of, compared, program_of, public_numbers
+from veilgrid.sealed.party.tasks import clients_of, program_of, public_numbers, with_public_check
 from veilgrid.sealed.schedule import TaskSchedule
 from veilgrid.sealed.task_kinds import BIDS, DONE
 from veilgrid.secret import Randomness, Secret
@@ -59,7 +65,7 @@ from veilgrid.signature import Signs
 _DEADLINE: Final = "deadline"
 GIVEN_UP: Final = "the day ended without a result"
 _INNER: Final = "inner "
-_ASKS: Final = 4
+_RETRANSMIT_REQUESTS: Final = 4
 """Retransmission requests before a timeout; with fewer, a blocked party cannot tell who is late."""
 
 
@@ -79,12 +85,12 @@ class TaskRunner(ABC):
     limits
         The tolerances at which the iteration may stop.
     box_key
-        The long-term decryption key, for sites that do not receive this party's key of the day.
+        The long-term decryption key, for sites that do not receive this party's ephemeral key.
     patience_ns
         The timeout. Other parties get half of it before a message is requested again, and sites
         get five quarters of it for their inputs to a task.
     records
-        What this party persisted before a restart.
+        The journal records from before a restart.
     """
 
     def __init__(
@@ -103,22 +109,25 @@ class TaskRunner(ABC):
         records: Sequence[Record] = (),
     ) -> None:
         self.me, self.agreement, self.schedule = me, agreement, schedule
-        self._shapes, self._limits = shapes, limits
+        self._shapes, self._tolerances = shapes, limits
         self._box_key, self._signer, self._keys = box_key, signer, dict(verify_keys)
-        self._randomness, self._patience_ns = randomness, patience_ns
+        self._randomness, self._timeout_ns = randomness, patience_ns
         self._number = agreement.parties.index(me) + 1
         self._members = agreement.parties
         self._mailboxes: dict[int, Mailbox] = {}
         self._inner: Party | None = None
         self._former: Party | None = None
-        self._is_running = self._is_over = self._is_back = False
-        self._has_given_up = any(isinstance(one, Began) and one.is_given_up for one in records)
-        self._early = Early()
-        self._opening = copy.deepcopy(schedule)
+        self._is_running = self._is_over = self._has_restarted = False
+        self._has_given_up = any(
+            isinstance(record, Began) and record.is_given_up for record in records
+        )
+        self._early = EarlyMessages()
+        self._initial_schedule = copy.deepcopy(schedule)
         self._ending = Ending()
         self._again: Again | None = None
         self._day_key = Secret(randomness.octets(32))
-        self.round_count, self._trip_count = 0, 1  # Sites wait for the keys of the day.
+        # The sites' wait for the ephemeral keys is the first trip.
+        self.round_count, self._trip_count = 0, 1
         # Without its key, a party that has given up can no longer read the bids in its journal.
         self._restore([record for record in records if not self._is_unreadable(record)])
 
@@ -139,11 +148,11 @@ class TaskRunner(ABC):
 
     @abstractmethod
     def _on_last_task(self, over: DayOver, result: bytes) -> list[Effect]:
-        """React to the result of the last task, of which the sites have not been told."""
+        """React to the result of the last task, which the sites have not received yet."""
 
     def bid_digests(self) -> dict[int, bytes]:
         """Return the digest of each committed bid that counts, by bus."""
-        return digests_that_count(self._mailboxes[self.schedule.bid_task], self.schedule.absent)
+        return accepted_bid_digests(self._mailboxes[self.schedule.bid_task], self.schedule.absent)
 
     def _handle_task_event(self, event: Event) -> list[Effect]:
         match event:
@@ -160,16 +169,19 @@ class TaskRunner(ABC):
             case _:
                 return []
 
-    # -- the key of the day ---------------------------------------------------------------------
+    # -- the ephemeral key -------------------------------------------------------------------------
 
     def _announce_key(self) -> list[Effect]:
-        """Persist the key of the day, which is erased when the day ends, and announce it."""
-        kept = DayKeyKept(self._day_key.reveal_to("own encrypted journal"))
-        sends = [*self._to_listeners(self._own_key), *self._to_parties(self._own_key)]
-        return [Persist(Began(0)), Persist(kept), *sends]
+        """Persist the ephemeral key, which is erased when the day ends, and announce it."""
+        record = DayKeyKept(self._day_key.reveal_to("own encrypted journal"))
+        sends = [
+            *self._to_listeners(self._key_announcement),
+            *self._to_parties(self._key_announcement),
+        ]
+        return [Persist(Began(0)), Persist(record), *sends]
 
     @property
-    def _own_key(self) -> DayKey:
+    def _key_announcement(self) -> DayKey:
         return DayKey(self.agreement.day, str(self.me), public_key(self._day_key))
 
     def _to_listeners(self, message: object) -> list[Effect]:
@@ -187,13 +199,13 @@ class TaskRunner(ABC):
 
     @property
     def _deadline_ns(self) -> int:
-        """How long sites have for their inputs to a task.
+        """The time that sites have to send their inputs to a task.
 
-        It is long enough for a party that lacked a message of the last task to ask for it twice,
-        because the sites wait for that party. It is too short for a party that starts at once to
-        take one that waits for silent.
+        It is long enough for a party that lacked a message of the last task to request it twice,
+        because the sites wait for that party. It is short enough that a party which starts at once
+        does not time out on one that is still waiting.
         """
-        return 5 * self._patience_ns // 4
+        return 5 * self._timeout_ns // 4
 
     def _begin(self, mailbox: Mailbox | None = None) -> list[Effect]:
         """Prepare the present task, with an empty mailbox unless one is given."""
@@ -205,12 +217,12 @@ class TaskRunner(ABC):
             self.schedule,
             self._mailboxes,
             self._shapes,
-            self._limits,
+            self._tolerances,
             self.agreement.session,
         )
         public = public_numbers(self.schedule)
         if self._former is not None:
-            program = compared(program, public, is_beside=bool(mailbox.clients))
+            program = with_public_check(program, public, is_beside=bool(mailbox.clients))
         self._inner = Party(
             self.me,
             self._members,
@@ -221,8 +233,8 @@ class TaskRunner(ABC):
             randomness=self._randomness,
             session=self.agreement.session(task.number),
             public=public,
-            patience_ns=self._patience_ns // 2,
-            patience_count=_ASKS,
+            patience_ns=self._timeout_ns // 2,
+            patience_count=_RETRANSMIT_REQUESTS,
             former=None if self._former is None else self._former.state.keyring,
             stock=NO_STOCK if self._former is None else self._former.stock,
         )
@@ -257,7 +269,7 @@ class TaskRunner(ABC):
     def _on_submission(self, event: Event, submission: Submission) -> list[Effect]:
         mailbox = self._mailboxes.get(self.schedule.task.number)
         if mailbox is None or submission.session != mailbox.session:
-            return self._keep(event, submission.session)
+            return self._buffer(event, submission.session)
         if self._is_running:
             return []
         mailbox.accept(submission)
@@ -268,21 +280,21 @@ class TaskRunner(ABC):
         if self._former is not None and session == self._former.session:
             # A party that is still in the last task asks for a message, or has aborted.
             sends: list[Effect] = [
-                one for one in self._former.handle(event) if isinstance(one, Send)
+                effect for effect in self._former.handle(event) if isinstance(effect, Send)
             ]
             if self._former.state.is_aborted and self._inner is not None:
                 sends += self._passed(self._inner.abort_after(self._former))
             return sends
         if self._inner is None or session != self._inner.session:
-            return self._keep(event, session)
+            return self._buffer(event, session)
         return self._passed(self._inner.handle(event))
 
-    def _keep(self, event: Event, session: bytes) -> list[Effect]:
+    def _buffer(self, event: Event, session: bytes) -> list[Effect]:
         self._early.keep(event, session, self.agreement, self.schedule.task.number)
         return []
 
     def _run(self) -> list[Effect]:
-        """Start the computation, because all inputs have arrived or their time is over."""
+        """Start the computation, because all inputs have arrived or their deadline has passed."""
         if self._is_running or self._inner is None:
             return []
         self._is_running = True
@@ -295,19 +307,19 @@ class TaskRunner(ABC):
         return self._passed(self._inner.handle(TimerFired(inner)))
 
     def _passed(self, effects: list[Effect]) -> list[Effect]:
-        """Pass the computation's effects on, with its timers under this task's name."""
-        out: list[Effect] = []
+        """Forward the computation's effects, and prefix its timers with this task's name."""
+        forwarded: list[Effect] = []
         for effect in effects:
             match effect:
                 case SetTimer(name, delay_ns):
-                    out.append(SetTimer(f"{_INNER}{self._tag} {name}", delay_ns))
+                    forwarded.append(SetTimer(f"{_INNER}{self._tag} {name}", delay_ns))
                 case Decide(Finished() as finished):
-                    out += self._on_finished(finished)
+                    forwarded += self._on_finished(finished)
                 case Decide(Aborted() as aborted):
-                    out += self._on_aborted(aborted)
+                    forwarded += self._on_aborted(aborted)
                 case _:
-                    out.append(effect)
-        return out
+                    forwarded.append(effect)
+        return forwarded
 
     def _on_finished(self, finished: Finished) -> list[Effect]:
         agreement, task = self.agreement, self.schedule.task
@@ -315,48 +327,51 @@ class TaskRunner(ABC):
         self.round_count += finished.round_count
         self._trip_count += finished.round_count + (2 if mailbox.clients else 0)
         opened = dict(finished.result)
-        own = opened.pop(OWN, {})
+        outputs = opened.pop(PRIVATE_OUTPUTS, {})
         result = msgspec.msgpack.encode(opened)
         self.schedule.advance(msgspec.msgpack.decode(result))
         self._forget()
         if self.schedule.task.kind == DONE:
             public = msgspec.msgpack.encode(self.schedule.outcome())
-            over = DayOver(agreement.day, agreement.attempt, task.number + 1, public, own)
+            over = DayOver(agreement.day, agreement.attempt, task.number + 1, public, outputs)
             return self._on_last_task(over, result)
         if task.kind == BIDS:
             return [committed_bids(mailbox, result), *self._on_bids(result), *self._begin()]
-        return [*self._notices(agreement.attempt, task.number, result, own), *self._begin()]
+        return [*self._notices(agreement.attempt, task.number, result, outputs), *self._begin()]
 
     def _on_bids(self, result: bytes) -> list[Effect]:
-        """Tell the sites the result of gate closure."""
+        """Send the result of gate closure to the sites."""
         return self._notices(self.agreement.attempt, 0, result, {})
 
     def _notices(
-        self, attempt: int, task: int, result: bytes, own: dict[int, bytes]
+        self, attempt: int, task: int, result: bytes, outputs: dict[int, bytes]
     ) -> list[Effect]:
         agreement = self.agreement
         return [
             Send(
-                group, Notice(agreement.day, task, result, part_of(agreement, group, own), attempt)
+                group,
+                Notice(
+                    agreement.day, task, result, outputs_for(agreement, group, outputs), attempt
+                ),
             )
             for group in sorted(set(agreement.groups.values()))
         ]
 
     def _forget(self) -> None:
         """Drop the mailboxes that no later task reads."""
-        kept = self.schedule.tasks_needed
-        self._mailboxes = {key: box for key, box in self._mailboxes.items() if key in kept}
+        needed = self.schedule.tasks_needed
+        self._mailboxes = {key: box for key, box in self._mailboxes.items() if key in needed}
 
     # -- the end of the day ---------------------------------------------------------------------
 
     def _publish(self, over: DayOver, result: bytes, spare: str = "") -> list[Effect]:
         """End the day, and send the result of its last task to sites and settlement agent."""
         agent = self.agreement.agent
-        paid = [] if agent is None else [told(self.agreement, agent, over)]
+        agent_notice = [] if agent is None else [end_notice(self.agreement, agent, over)]
         notices = self._notices(over.attempt, over.task - 1, result, over.own)
-        # Sites act on it, so it is persisted first: no party may then begin the day once more.
-        kept, ended = self._end(over, spare)
-        return [kept, *notices, *paid, ended]
+        # Sites act on the result, so it is persisted first; no party may then restart the day.
+        persist, ended = self._end(over, spare)
+        return [persist, *notices, *agent_notice, ended]
 
     def _end(self, over: DayOver, spare: str = "") -> list[Effect]:
         """Persist how the day ended, for participants that come back later."""
@@ -365,36 +380,37 @@ class TaskRunner(ABC):
         return [Persist(ended, instead_of=(DayKeyKept,)), Decide(ended)]
 
     def _end_without_result(self, stopped: Stopped, began: Began) -> list[Effect]:
-        """Tell everybody, and erase the key of the day. A restart does not resume the day."""
+        """Notify everyone and erase the ephemeral key. A restart does not resume the day."""
         self._is_over = True
         erased = Persist(msgspec.structs.replace(began, is_given_up=True), (DayKeyKept,))
         return [*self._to_listeners(stopped), *self._to_parties(stopped), erased, Decide(stopped)]
 
-    def _farewell(self, name: NodeId, reason: str) -> Effect:
-        """Tell one process that the day goes on, or went on, without it."""
-        return Send(name, self._word(reason, []))
+    def _exclusion_notice(self, name: NodeId, reason: str) -> Effect:
+        """Notify one process that the day continues, or has continued, without it."""
+        return Send(name, self._abort_notice(reason, []))
 
-    def _word(self, reason: str, culprits: list[str], **more: Any) -> Stopped:
+    def _abort_notice(self, reason: str, culprits: list[str], **fields: Any) -> Stopped:
+        """Return this party's signed abort notice for the current task."""
         agreement, task = self.agreement, self.schedule.task.number
-        plain = Stopped(agreement.day, task, reason, culprits, agreement.attempt, **more)
-        return signed(plain, self._signer)
+        unsigned = Stopped(agreement.day, task, reason, culprits, agreement.attempt, **fields)
+        return sign_abort(unsigned, self._signer)
 
-    def _resent_again(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
-        """Tell a restarted process of this attempt, if it cannot have sent anything in it."""
+    def _resend_attempt_notice(self, group: NodeId, rejoined: Rejoined) -> list[Effect]:
+        """Announce this attempt to a restarted process, if it cannot have sent anything in it."""
         again = self._again
         if again is None or rejoined.attempt >= again.attempt:
             return []
         is_first_task = self.schedule.task.number == (0 if again.is_from_bids else 1)
         return [Send(group, again)] if is_first_task else []
 
-    def _too_late(self, event: Event) -> list[Effect]:
-        """Tell a participant that comes back after the end how the day ended."""
+    def _handle_after_end(self, event: Event) -> list[Effect]:
+        """Send the outcome to a participant that returns after the day has ended."""
         if not isinstance(event, Received):
             return []
-        if is_asking(self.agreement, event):
-            if self._ending.kept is None:
-                return [self._farewell(event.sender, GIVEN_UP)]
-            return [told(self.agreement, event.sender, self._ending.kept.over)]
+        if is_late_request(self.agreement, event):
+            if self._ending.result is None:
+                return [self._exclusion_notice(event.sender, GIVEN_UP)]
+            return [end_notice(self.agreement, event.sender, self._ending.result.over)]
         # A party that is still in the last task cannot end without this one's messages.
         inner = self._inner
         if inner is None or session_of(event.message) != inner.session:

@@ -7,13 +7,13 @@ from typing import Any
 from veilgrid.coordination.public.sparsity import Shape
 from veilgrid.mpc import Engine, Enrolled, Mailbox, Program, Shares, Steps, together
 from veilgrid.sealed.anderson import Mixture
-from veilgrid.sealed.iteration.balance import out_of_balance
-from veilgrid.sealed.iteration.dual import public_of
-from veilgrid.sealed.iteration.inputs import AGENT, BID, Pads, client_of, fallbacks
+from veilgrid.sealed.iteration.balance import find_unbalanced_intervals
+from veilgrid.sealed.iteration.dual import coefficients_digest
+from veilgrid.sealed.iteration.inputs import AGENT, BID, Pads, client_of, fallback_demands
 from veilgrid.sealed.iteration.past_states import Submissions, mixing_products, step_square
 from veilgrid.sealed.iteration.program import (
     Measurement,
-    Priced,
+    PricedStep,
     Tolerances,
     answer_program,
     bids_program,
@@ -23,7 +23,7 @@ from veilgrid.sealed.iteration.program import (
     state_program,
 )
 from veilgrid.sealed.messages import Agreement
-from veilgrid.sealed.proofs.infeasibility import Doubted, infeasibility_program
+from veilgrid.sealed.proofs.infeasibility import SuspectedInfeasibility, infeasibility_program
 from veilgrid.sealed.proofs.settlement import LastReported, certificate_program
 from veilgrid.sealed.proofs.spot_check import Challenge, CheckedIteration, challenge_program
 from veilgrid.sealed.schedule import TaskSchedule
@@ -34,7 +34,7 @@ from veilgrid.sealed.task_kinds import ANSWER, BIDS, CHALLENGE, INFEASIBILITY, R
 def clients_of(
     schedule: TaskSchedule, agreement: Agreement, shapes: tuple[Shape, ...]
 ) -> dict[str, Enrolled]:
-    """Return who sends something in the present task, and of which form."""
+    """Return the clients that submit inputs to the current task, with their keys and lengths."""
     task = schedule.task
     label = BID if task.kind == BIDS else f"{task.kind} {task.number}"
     clients = {
@@ -50,23 +50,24 @@ def program_of(
     schedule: TaskSchedule,
     mailboxes: Mapping[int, Mailbox],
     shapes: tuple[Shape, ...],
-    limits: Tolerances,
+    tolerances: Tolerances,
     session_of: Callable[[int], bytes],
 ) -> Program:
-    """Return what the present task computes.
+    """Return the MPC program of the current task.
 
-    It stays the same when the day has gone on: parties run it again to find out who lied.
+    The program does not change when the schedule advances, because the parties replay it to
+    identify a malicious party.
 
     Parameters
     ----------
     schedule
-        Where the day stands.
+        The public progress of the day.
     mailboxes
-        By task, what sites sent or will send.
+        The sites' submissions, by task.
     shapes
-        Of all sites' problems, by bus.
-    limits
-        When the coordination may stop.
+        The shape of every site's problem, by bus.
+    tolerances
+        The tolerances at which ADMM may stop.
     session_of
         Returns the session of a task.
     """
@@ -74,67 +75,71 @@ def program_of(
     mailbox = mailboxes[task.number]
     if task.kind == BIDS:
         return lambda mpc: bids_program(mpc, mailbox, shapes)
-    bids, register = mailboxes[schedule.bid_task], schedule.register
-    taking, absent = list(schedule.fixed_sites), frozenset(schedule.absent)
+    bids, params = mailboxes[schedule.bid_task], schedule.register
+    fixed_buses, absent = list(schedule.fixed_sites), frozenset(schedule.absent)
     pads = Pads(bids, absent, session_of(task.number))
 
     def fixed_sites(mpc: Engine) -> dict[int, Shares]:
-        return fallbacks(mpc, register, bids, taking, absent)
+        return fallback_demands(mpc, params, bids, fixed_buses, absent)
 
-    def priced_in(step: int) -> Priced:
+    def priced_in(step: int) -> PricedStep:
         """Return the network step of an iteration."""
-        own = session_of(schedule.state_tasks[step])
-        return Priced(schedule.registers[step], schedule.bindings[step], schedule.kept[step], own)
+        session = session_of(schedule.state_tasks[step])
+        return PricedStep(
+            schedule.registers[step], schedule.bindings[step], schedule.kept[step], session
+        )
 
     sent = _submissions(schedule, mailboxes)
     measurements = _measurements(schedule, sent, priced_in)
     if task.kind == STATE:
         before = priced_in(task.iteration - 1) if task.iteration > 1 else None
-        looks, binding = schedule.looks, schedule.binding
-        first, fresh = shapes if task.iteration == 1 else (), schedule.fresh(task.iteration)
+        scope, binding = schedule.check_scope, schedule.binding
+        first_shapes, fresh = shapes if task.iteration == 1 else (), schedule.fresh(task.iteration)
         return lambda mpc: state_program(
             mpc,
-            register,
+            params,
             mailbox,
             fixed_sites(mpc),
             binding,
             pads,
-            looks=looks,
+            scope=scope,
             fresh=fresh,
             before=before,
-            shapes=first,
+            shapes=first_shapes,
             measurements=measurements,
         )
     if task.kind == SITE_GAP:
         return lambda mpc: site_gap_program(mpc, mailbox)
 
     if task.kind == CHALLENGE:
-        asked = _challenge(schedule, sent, priced_in, _gap_allowed(schedule, limits))
-        return lambda mpc: challenge_program(mpc, shapes, bids, mailbox, asked)
-    priced = priced_in(schedule.priced_by)
+        challenge = _challenge(schedule, sent, priced_in, _allowed_gap(schedule, tolerances))
+        return lambda mpc: challenge_program(mpc, shapes, bids, mailbox, challenge)
+    priced = priced_in(schedule.pricing_step)
     if task.kind == ANSWER:
-        is_patient = schedule.is_patient
+        is_patient = schedule.defers_limit_check
         return lambda mpc: answer_program(
             mpc,
-            register,
+            params,
             mailbox,
             priced,
             fixed_sites(mpc),
-            limits,
-            is_patient=is_patient,
+            tolerances,
+            defers_limit_check=is_patient,
             measurements=measurements,
         )
     if task.kind == RAY:
         members = schedule.members
         return lambda mpc: ray_program(mpc, priced, members, pads)
     if task.kind == INFEASIBILITY:
-        doubted = Doubted(priced, absent, _gap_allowed(schedule, limits))
-        return lambda mpc: infeasibility_program(mpc, shapes, bids, mailbox, doubted)
+        suspicion = SuspectedInfeasibility(priced, absent, _allowed_gap(schedule, tolerances))
+        return lambda mpc: infeasibility_program(mpc, shapes, bids, mailbox, suspicion)
     answers, site_gaps = sent.answers.get(task.iteration), sent.site_gaps.get(task.iteration)
-    said = LastReported(
-        answers, site_gaps, absent, _gap_allowed(schedule, limits), schedule.may_narrow
+    reported = LastReported(
+        answers, site_gaps, absent, _allowed_gap(schedule, tolerances), schedule.may_replan
     )
-    return lambda mpc: certificate_program(mpc, register, shapes, bids, mailbox, priced, said, pads)
+    return lambda mpc: certificate_program(
+        mpc, params, shapes, bids, mailbox, priced, reported, pads
+    )
 
 
 def _submissions(schedule: TaskSchedule, mailboxes: Mapping[int, Mailbox]) -> Submissions:
@@ -143,36 +148,41 @@ def _submissions(schedule: TaskSchedule, mailboxes: Mapping[int, Mailbox]) -> Su
         {iteration: mailboxes[number] for iteration, number in tasks.items() if number in mailboxes}
         for tasks in (schedule.state_tasks, schedule.answer_tasks, schedule.site_gap_tasks)
     )
-    times = schedule.register.interval_count
+    interval_count = schedule.register.interval_count
     return Submissions(
-        schedule.members, times, states, answers, site_gaps, frozenset(schedule.rebased)
+        schedule.members, interval_count, states, answers, site_gaps, frozenset(schedule.rebased)
     )
 
 
 def _measurements(
-    schedule: TaskSchedule, sent: Submissions, priced_in: Callable[[int], Priced]
+    schedule: TaskSchedule, sent: Submissions, priced_in: Callable[[int], PricedStep]
 ) -> list[Measurement]:
-    """Return what the parties compute from the shared states beside the present task."""
+    """Return what the parties compute from the shared states alongside the current task."""
     task, rule = schedule.task, schedule.rule
     inputs: dict[str, Any] = {"register": schedule.register, "sent": sent}
-    out: list[Measurement] = []
+    measurements: list[Measurement] = []
     if not sent.buses:
-        return out
-    if task.kind == STATE and schedule.is_judged:
-        out.append(partial(step_square, **inputs, iteration=task.iteration))
+        return measurements
+    if task.kind == STATE and schedule.is_safeguard_due:
+        measurements.append(partial(step_square, **inputs, iteration=task.iteration))
     if moves := schedule.balanced_moves:
         priced = {step: priced_in(step) for step in range(moves[0] - 1, moves[-1] + 1)}
-        out.append(partial(out_of_balance, sent=sent, priced=priced, iterations=moves))
+        measurements.append(
+            partial(find_unbalanced_intervals, sent=sent, priced=priced, iterations=moves)
+        )
     if task.kind == ANSWER and rule.unmeasured:
         window, new_count = tuple(rule.window), len(rule.unmeasured)
-        out.append(partial(mixing_products, **inputs, window=window, new_count=new_count))
-    if task.kind == ANSWER and schedule.is_reviewed:
-        out.append(draw_coin)
-    return out
+        measurements.append(partial(mixing_products, **inputs, window=window, new_count=new_count))
+    if task.kind == ANSWER and schedule.is_review_due:
+        measurements.append(draw_coin)
+    return measurements
 
 
 def _challenge(
-    schedule: TaskSchedule, sent: Submissions, priced_in: Callable[[int], Priced], allowed: float
+    schedule: TaskSchedule,
+    sent: Submissions,
+    priced_in: Callable[[int], PricedStep],
+    allowed: float,
 ) -> Challenge:
     """Return the inputs of the spot check that is due."""
     checked = {}
@@ -182,7 +192,7 @@ def _challenge(
         checked[number] = CheckedIteration(
             number,
             priced_in(before),
-            schedule.register_of(number),
+            schedule.params_of(number),
             origin=None if is_image or before < FIRST_PROVABLE else origin,
             has_image=schedule.mixtures[number].base == number or number in schedule.answer_tasks,
         )
@@ -190,40 +200,41 @@ def _challenge(
 
 
 def public_numbers(schedule: TaskSchedule) -> bytes:
-    """Return what stands for the public numbers that the present task begins with.
+    """Return bytes that identify the public numbers with which the current task begins.
 
-    Parties compare it before they share anything: with other ones their shares would tell secrets.
+    The parties compare them before they share anything, because shares computed from different
+    public numbers would leak secrets.
     """
     if schedule.task.kind == BIDS:
         return schedule.register.digest
-    own = public_of(schedule.register, schedule.binding.active())
+    current = coefficients_digest(schedule.register, schedule.binding.active())
     if schedule.task.kind == STATE:
-        return own
-    steps = {schedule.priced_by, schedule.task.iteration - 1} & set(schedule.bindings)
+        return current
+    steps = {schedule.pricing_step, schedule.task.iteration - 1} & set(schedule.bindings)
     priced = [
-        public_of(schedule.registers[step], schedule.bindings[step].active())
+        coefficients_digest(schedule.registers[step], schedule.bindings[step].active())
         for step in sorted(steps)
     ]
     mixtures = repr(schedule.mixtures).encode() if schedule.task.kind == CHALLENGE else b""
-    return b"".join([own, *priced, mixtures])
+    return b"".join([current, *priced, mixtures])
 
 
-def compared(program: Program, public: bytes, *, is_beside: bool) -> Program:
+def with_public_check(program: Program, public: bytes, *, is_beside: bool) -> Program:
     """Compare public numbers before a program shares anything.
 
-    ``is_beside``: its first round only says which messages of sites have come, so that both go
-    together.
+    Set ``is_beside`` if the program's first round only announces which submissions have arrived.
+    The comparison then takes place in that same round.
     """
 
-    def steps(mpc: Engine) -> Steps[Any]:
+    def run(mpc: Engine) -> Steps[Any]:
         if is_beside:
             return (yield from together(mpc.same(public), program(mpc)))[1]
         yield from mpc.same(public)
         return (yield from program(mpc))
 
-    return steps
+    return run
 
 
-def _gap_allowed(schedule: TaskSchedule, limits: Tolerances) -> float:
+def _allowed_gap(schedule: TaskSchedule, tolerances: Tolerances) -> float:
     """Return how large the gap may be, in price units."""
-    return limits.allowed(schedule.history[-1].cost)
+    return tolerances.allowed(schedule.history[-1].cost)

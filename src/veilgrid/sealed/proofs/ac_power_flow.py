@@ -26,10 +26,15 @@ from veilgrid.mpc.comparison import maxima, tournament
 from veilgrid.mpc.comparison_masks import Masks
 from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode, encode_words
 from veilgrid.mpc.rounds import together
-from veilgrid.sealed.iteration.dual import COMPARED_BOUND, NEAR_PARTIES_MAX, rounded_steps
-from veilgrid.sealed.iteration.network_step import below_zero
-from veilgrid.sealed.iteration.tree_sums import by_bus, downwards, lossless_drops, upwards
-from veilgrid.sealed.proofs.loss_margins import SHOWN_BITS, has_places
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND, NEAR_PARTIES_MAX, to_fixed_point
+from veilgrid.sealed.iteration.network_step import reveal_negative
+from veilgrid.sealed.iteration.tree_sums import (
+    lossless_drops,
+    path_sums,
+    scale_by_bus,
+    subtree_sums,
+)
+from veilgrid.sealed.proofs.loss_margins import SHOWN_BITS, has_violations
 
 SWEEPS: Final = 4
 """Number of sweeps after the lossless flow; the change in the last one is checked."""
@@ -67,27 +72,29 @@ LOADED_MAX: Final = COMPARED_BOUND // 4
 _add, _subtract, _scale = PRIME_FIELD.add, PRIME_FIELD.subtract, PRIME_FIELD.scale
 
 
-class _Feeder:
-    """Demands, flows and voltages of one plan on shares, (bus, interval, word) each."""
+class _PowerFlow:
+    """The shared demands, flows and voltages of one plan, each (bus, interval, word)."""
 
-    def __init__(self, mpc: Mpc, register: Register, demand_p: Shares, demand_q: Shares) -> None:
-        self.mpc, self.register, self.tree = mpc, register, register.limits.tree
-        shape = (register.bus_count, register.interval_count, 2)
+    def __init__(self, mpc: Mpc, params: Register, demand_p: Shares, demand_q: Shares) -> None:
+        self.mpc, self.register, self.tree = mpc, params, params.limits.tree
+        shape = (params.bus_count, params.interval_count, 2)
         self.demand_p, self.demand_q = demand_p.data.reshape(shape), demand_q.data.reshape(shape)
-        self.top = self.tree.slack_voltage_pu * self.tree.slack_voltage_pu
-        self.voltage = self._public(np.full((*shape[:2],), self.top))
+        self.slack_squared = self.tree.slack_voltage_pu * self.tree.slack_voltage_pu
+        self.voltage = self._public(np.full((*shape[:2],), self.slack_squared))
         self.current = np.zeros(shape, np.uint64)
         self.flow_p = self.flow_q = self.current
         self.first_p = self.first_q = self.first_voltage = self.current
         self.wide_voltage = self.voltage
-        self.off = self.bent = self.power = self.current
-        self.is_in_range = _are_shunts_small(register)
+        self.deviation = self.deviation_squared = self.power = self.current
+        self.is_in_range = _are_shunts_small(params)
 
     def _public(self, values: "np.typing.NDArray[np.float64]") -> Words:
-        steps = np.rint(values * 2.0**POWER_BITS).astype(np.int64).ravel()
-        return self.mpc.constant(steps.tolist()).data.reshape(*values.shape, 2)
+        scaled = np.rint(values * 2.0**POWER_BITS).astype(np.int64).ravel()
+        return self.mpc.constant(scaled.tolist()).data.reshape(*values.shape, 2)
 
-    def cut(self, parts: list[Words], bits: int, *, is_exact: bool = False) -> Steps[list[Words]]:
+    def truncate(
+        self, parts: list[Words], bits: int, *, is_exact: bool = False
+    ) -> Steps[list[Words]]:
         """Truncate shared numbers to fewer fractional bits.
 
         While they are known to be in range, a short mask hides them, and accepting an error of two
@@ -97,159 +104,172 @@ class _Feeder:
         wide = self.mpc.wrap(flat, COMPARED_BOUND // 2) + 2 ** (bits - 1)
         is_near = self.is_in_range and not is_exact and self.mpc.n <= NEAR_PARTIES_MAX
         truncate = self.mpc.truncate_nearly if is_near else self.mpc.truncate
-        fine = yield from truncate(wide.claim(COMPARED_BOUND), bits)
+        truncated = yield from truncate(wide.claim(COMPARED_BOUND), bits)
         sizes = np.cumsum([part.size // 2 for part in parts])[:-1]
-        found = np.split(fine.data, sizes)
-        return [one.reshape(part.shape) for one, part in zip(found, parts, strict=True)]
+        pieces = np.split(truncated.data, sizes)
+        return [piece.reshape(part.shape) for piece, part in zip(pieces, parts, strict=True)]
 
     def products(self, pairs: list[tuple[Words, Words]]) -> Steps[list[Words]]:
-        left = np.concatenate([one.reshape(-1, 2) for one, _ in pairs])
+        left = np.concatenate([factor.reshape(-1, 2) for factor, _ in pairs])
         right = np.concatenate([other.reshape(-1, 2) for _, other in pairs])
         bound = 2**38
-        found = yield from self.mpc.multiply(
+        product = yield from self.mpc.multiply(
             self.mpc.wrap(left, bound), self.mpc.wrap(right, bound)
         )
-        sizes = np.cumsum([one.size // 2 for one, _ in pairs])[:-1]
-        parts = np.split(found.data, sizes)
-        return [part.reshape(one.shape) for part, (one, _) in zip(parts, pairs, strict=True)]
+        sizes = np.cumsum([factor.size // 2 for factor, _ in pairs])[:-1]
+        parts = np.split(product.data, sizes)
+        return [part.reshape(factor.shape) for part, (factor, _) in zip(parts, pairs, strict=True)]
 
     # -- one sweep ------------------------------------------------------------------------------
 
-    def flows(self) -> Steps[None]:
+    def update_flows(self) -> Steps[None]:
         """Sum the flow at the receiving end of each branch, including downstream losses."""
-        wide_p = _scale_all(self.demand_p)
-        charge = by_bus(self.tree.shunt_pu, self.voltage)
+        wide_p = _widen(self.demand_p)
+        charge = scale_by_bus(self.tree.shunt_pu, self.voltage)
         if self.tree.conductance_pu.any():
-            lost = by_bus(self.tree.conductance_pu, self.voltage)
-            wide_p = _each(_add, wide_p, lost)
-        wide_q = _each(_subtract, _scale_all(self.demand_q), charge)
-        loss_p = by_bus(self.tree.resistance_pu, self.current)
-        loss_q = by_bus(self.tree.reactance_pu, self.current)
+            lost = scale_by_bus(self.tree.conductance_pu, self.voltage)
+            wide_p = _elementwise(_add, wide_p, lost)
+        wide_q = _elementwise(_subtract, _widen(self.demand_q), charge)
+        loss_p = scale_by_bus(self.tree.resistance_pu, self.current)
+        loss_q = scale_by_bus(self.tree.reactance_pu, self.current)
         wide = []
-        for own, loss in ((wide_p, loss_p), (wide_q, loss_q)):
-            wide.append(_each(_subtract, upwards(self.tree, _each(_add, own, loss)), loss))
-        self.flow_p, self.flow_q = yield from self.cut(wide, FACTOR_BITS)
+        for demand, loss in ((wide_p, loss_p), (wide_q, loss_q)):
+            wide.append(
+                _elementwise(
+                    _subtract, subtree_sums(self.tree, _elementwise(_add, demand, loss)), loss
+                )
+            )
+        self.flow_p, self.flow_q = yield from self.truncate(wide, FACTOR_BITS)
 
-    def voltages(self) -> Steps[None]:
-        """Follow the drops from the substation outwards."""
+    def update_voltages(self) -> Steps[None]:
+        """Subtract the voltage drops along the paths from the substation."""
         tree = self.tree
         squared = tree.resistance_pu**2 + tree.reactance_pu**2
-        lost = downwards(tree, by_bus(squared, self.current))
-        drop = _each(_add, lossless_drops(tree, self.flow_p, self.flow_q), lost)
-        top = self.mpc.constant([rounded_steps(self.top, WIDE)]).repeat(drop.size // 2)
-        wide = _each(_subtract, top.data.reshape(drop.shape), drop)
+        lost = path_sums(tree, scale_by_bus(squared, self.current))
+        drop = _elementwise(_add, lossless_drops(tree, self.flow_p, self.flow_q), lost)
+        top = self.mpc.constant([to_fixed_point(self.slack_squared, WIDE)]).repeat(drop.size // 2)
+        wide = _elementwise(_subtract, top.data.reshape(drop.shape), drop)
         self.wide_voltage = wide
-        (self.voltage,) = yield from self.cut([wide], FACTOR_BITS)
+        (self.voltage,) = yield from self.truncate([wide], FACTOR_BITS)
 
-    def collapsed(self, lossless: Words) -> Steps[list[list[int]]]:
-        """Open where losses lower a voltage too much for the sweeps to converge."""
-        taken = _each(_subtract, lossless, self.wide_voltage).reshape(-1, 2)
-        steps = self.mpc.constant([rounded_steps(LOSS_MAX_PU, WIDE)]).data
-        most = np.repeat(steps, len(taken), axis=0)
-        slack = self.mpc.wrap(_subtract(most, taken), 2**WIDE)
-        return (yield from _beyond(self.mpc, self.register, [slack]))
+    def find_collapse(self, lossless: Words) -> Steps[list[list[int]]]:
+        """Reveal where losses lower a voltage too much for the sweeps to converge."""
+        loss_drop = _elementwise(_subtract, lossless, self.wide_voltage).reshape(-1, 2)
+        bound = self.mpc.constant([to_fixed_point(LOSS_MAX_PU, WIDE)]).data
+        allowed = np.repeat(bound, len(loss_drop), axis=0)
+        slack = self.mpc.wrap(_subtract(allowed, loss_drop), 2**WIDE)
+        return (yield from _negative_locations(self.mpc, self.register, [slack]))
 
     def keep_lossless(self) -> None:
-        """Keep what the first sweep found, which is LinDistFlow."""
+        """Store the result of the first sweep, which is the LinDistFlow solution."""
         self.first_p, self.first_q = self.flow_p, self.flow_q
         self.first_voltage = self.voltage
 
-    def squares(self) -> Steps[None]:
+    def update_squares(self) -> Steps[None]:
         """Square the branch flows and the voltages' deviations from one."""
-        off = _each(_subtract, self.voltage, self._one(self.voltage))
-        pairs = [(off, off), (self.flow_p, self.flow_p), (self.flow_q, self.flow_q)]
-        bent, active, reactive = yield from self.products(pairs)
-        power = _each(_add, active, reactive)
-        self.off = off
-        self.bent, self.power = yield from self.cut([bent, power], POWER_BITS)
+        deviation = _elementwise(_subtract, self.voltage, self._one(self.voltage))
+        pairs = [(deviation, deviation), (self.flow_p, self.flow_p), (self.flow_q, self.flow_q)]
+        squared, active, reactive = yield from self.products(pairs)
+        power = _elementwise(_add, active, reactive)
+        self.deviation = deviation
+        self.deviation_squared, self.power = yield from self.truncate([squared, power], POWER_BITS)
 
-    def currents(self) -> Steps[None]:
-        """Square the currents: squared flows over the voltage at the far end, squared."""
-        off, bent, power = self.off, self.bent, self.power
+    def update_currents(self) -> Steps[None]:
+        """Compute the squared currents as the squared flows over the squared receiving voltage."""
+        deviation, squared, power = self.deviation, self.deviation_squared, self.power
         # 1 / (1 + e) = 1 - e + e^2 (1 - e + e^2) - ..., |e| < 0.2
-        ramp = _each(_subtract, self._one(off), off)
-        (rest,) = yield from self.products([(bent, _each(_add, ramp, bent))])
-        (rest,) = yield from self.cut([rest], POWER_BITS)
-        (current,) = yield from self.products([(power, _each(_add, ramp, rest))])
-        (self.current,) = yield from self.cut([current], POWER_BITS)
+        ramp = _elementwise(_subtract, self._one(deviation), deviation)
+        (rest,) = yield from self.products([(squared, _elementwise(_add, ramp, squared))])
+        (rest,) = yield from self.truncate([rest], POWER_BITS)
+        (current,) = yield from self.products([(power, _elementwise(_add, ramp, rest))])
+        (self.current,) = yield from self.truncate([current], POWER_BITS)
         self.current[self.tree.root] = 0
 
-    def _one(self, like: Words) -> Words:
+    def _one(self, template: Words) -> Words:
         constant = self.mpc.constant([2**POWER_BITS]).data
-        return np.repeat(constant, like.size // 2, axis=0).reshape(like.shape)
+        return np.repeat(constant, template.size // 2, axis=0).reshape(template.shape)
 
     def nominal(self) -> Steps[Words]:
         """Return squared voltages per-unit of each bus's nominal one."""
         base = self.tree.base_pu
         if bool((base == 1.0).all()):
             return self.voltage
-        return (yield from self.cut([by_bus(base * base, self.voltage)], FACTOR_BITS))[0]
+        return (yield from self.truncate([scale_by_bus(base * base, self.voltage)], FACTOR_BITS))[0]
 
-    # -- what has to hold -----------------------------------------------------------------------
+    # -- limits ------------------------------------------------------------------------------------
 
-    def ends(self) -> Steps[tuple[Words, Words]]:
+    def squared_loadings(self) -> Steps[tuple[Words, Words]]:
         """Return squared apparent power at both ends of each branch, over its squared rating."""
         tree, rated = self.tree, self.register.limits.rated
         half = tree.charging_pu / 2.0
         above = np.where(tree.parent < 0, 0, tree.parent)
-        charge_up = by_bus(half, np.ascontiguousarray(self.voltage[above]))
-        charge_down = by_bus(half, self.voltage)
-        far_q = _each(_add, _scale_all(self.flow_q), charge_down)
-        near_p = _each(_add, _scale_all(self.flow_p), by_bus(tree.resistance_pu, self.current))
-        near_q = _each(_add, _scale_all(self.flow_q), by_bus(tree.reactance_pu, self.current))
-        near_q = _each(_subtract, near_q, charge_up)
-        share = 1.0 / tree.rating_pu[rated]
+        charge_up = scale_by_bus(half, np.ascontiguousarray(self.voltage[above]))
+        charge_down = scale_by_bus(half, self.voltage)
+        far_q = _elementwise(_add, _widen(self.flow_q), charge_down)
+        near_p = _elementwise(
+            _add, _widen(self.flow_p), scale_by_bus(tree.resistance_pu, self.current)
+        )
+        near_q = _elementwise(
+            _add, _widen(self.flow_q), scale_by_bus(tree.reactance_pu, self.current)
+        )
+        near_q = _elementwise(_subtract, near_q, charge_up)
+        inverse_rating = 1.0 / tree.rating_pu[rated]
         wide = [far_q[rated], near_p[rated], near_q[rated]]
-        cut = yield from self.cut([np.ascontiguousarray(part) for part in wide], FACTOR_BITS)
-        parts = [np.ascontiguousarray(self.flow_p[rated]), *cut]
-        words = encode_words(factors(share))
+        truncated = yield from self.truncate(
+            [np.ascontiguousarray(part) for part in wide], FACTOR_BITS
+        )
+        parts = [np.ascontiguousarray(self.flow_p[rated]), *truncated]
+        words = encode_words(factors(inverse_rating))
         shares = [
             np.array([_scale(words[[row]], part[row]) for row in range(len(rated))])
             for part in parts
         ]
-        own = yield from self.cut(shares, FACTOR_BITS)
-        squares = yield from self.products([(part, part) for part in own])
-        return _each(_add, squares[0], squares[1]), _each(_add, squares[2], squares[3])
+        loadings = yield from self.truncate(shares, FACTOR_BITS)
+        squares = yield from self.products([(part, part) for part in loadings])
+        return _elementwise(_add, squares[0], squares[1]), _elementwise(
+            _add, squares[2], squares[3]
+        )
 
 
-def _are_shunts_small(register: Register) -> bool:
-    """Whether the shunts that :func:`out_of_reach` ignores keep the lossless flow in range."""
-    tree = register.limits.tree
-    drawn = added(register.members * (np.abs(tree.shunt_pu) + np.abs(tree.conductance_pu)))
-    drops = 2.0 * (np.abs(tree.resistance_pu) + np.abs(tree.reactance_pu)) * drawn
-    return bool(drawn.max() <= 1.0 and added(drops) <= LOSS_MAX_PU)
+def _are_shunts_small(params: Register) -> bool:
+    """Return whether the shunts that :func:`find_out_of_reach` ignores keep the flows in range."""
+    tree = params.limits.tree
+    shunt_flow = added(params.members * (np.abs(tree.shunt_pu) + np.abs(tree.conductance_pu)))
+    drops = 2.0 * (np.abs(tree.resistance_pu) + np.abs(tree.reactance_pu)) * shunt_flow
+    return bool(shunt_flow.max() <= 1.0 and added(drops) <= LOSS_MAX_PU)
 
 
-def _each(work: Any, one: Words, other: Words) -> Words:
-    flat = work(
-        np.ascontiguousarray(one).reshape(-1, 2), np.ascontiguousarray(other).reshape(-1, 2)
+def _elementwise(operation: Any, left: Words, right: Words) -> Words:
+    flat = operation(
+        np.ascontiguousarray(left).reshape(-1, 2), np.ascontiguousarray(right).reshape(-1, 2)
     )
-    return np.asarray(flat).reshape(one.shape)
+    return np.asarray(flat).reshape(left.shape)
 
 
-def _scale_all(rows: Words) -> Words:
+def _widen(rows: Words) -> Words:
     flat = _scale(encode([2**FACTOR_BITS]), np.ascontiguousarray(rows).reshape(-1, 2))
     return np.asarray(flat).reshape(rows.shape)
 
 
 def electrical_check(
     mpc: Mpc,
-    register: Register,
+    params: Register,
     demand_p: Shares,
     demand_q: Shares,
     *,
     is_shown: bool = False,
 ) -> Steps[dict[str, Any]]:
-    """Open whether net demands pass the AC power flow, and its extremes.
+    """Reveal whether net demands pass the AC power flow, and its extreme values.
 
     Parameters
     ----------
-    mpc, register
+    mpc, params
         The engine and the public parameters, whose planning margin is not used.
     demand_p, demand_q : (bus * interval,), scale 2**32 per-unit
-        Net demands, bus by bus, of which nothing is :func:`out_of_reach`.
+        The net demands by bus, which must have passed :func:`find_out_of_reach`.
     is_shown
-        Whether to open the difference of the two models where limits are violated [sealed 6.1].
+        Whether to reveal the difference between the AC and the linear model where limits are
+        violated [sealed 6.1].
 
     Returns
     -------
@@ -259,71 +279,75 @@ def electrical_check(
         the (bus, interval) beyond voltage limits, ``over`` those of overloaded branches, and
         ``moving`` the voltages that did not converge. ``shown`` is described in
         :func:`veilgrid.sealed.proofs.loss_margins.narrowed`. If the losses diverge, the result is
-        that of :func:`untried`.
+        that of :func:`untried_result`.
     """
-    feeder, times = _Feeder(mpc, register, demand_p, demand_q), register.interval_count
-    voltages = tournament(register.bus_count * times, 2)
-    loadings = tournament(2 * len(register.limits.rated) * times)
-    # Masks of both tournaments are made while the power flow is worked out.
-    (former, places), of_ends, of_ratings = yield from together(
-        _solved(feeder),
+    power_flow, interval_count = _PowerFlow(mpc, params, demand_p, demand_q), params.interval_count
+    voltages = tournament(params.bus_count * interval_count, 2)
+    loadings = tournament(2 * len(params.limits.rated) * interval_count)
+    # The masks of both tournaments are preprocessed while the power flow is solved.
+    (previous, locations), voltage_masks, loading_masks = yield from together(
+        _run_sweeps(power_flow),
         mpc.prepare(voltages, mpc.constant([2 * VOLTAGE_MAX]), is_beside=True),
         mpc.prepare(loadings, mpc.constant([2 * LOADED_MAX]), is_beside=True),
     )
-    if places:
-        return untried(places)
-    limits, ends, (ratings, loaded, heaviest) = yield from together(
-        _limits(mpc, register, feeder, former),
-        _ends(mpc, feeder, of_ends),
-        _ratings(mpc, register, feeder, of_ratings),
+    if locations:
+        return untried_result(locations)
+    limits, voltage_range, (ratings, loaded, heaviest) = yield from together(
+        _check_voltages(mpc, params, power_flow, previous),
+        _voltage_extremes(mpc, power_flow, voltage_masks),
+        _check_ratings(mpc, params, power_flow, loading_masks),
     )
     extremes, loading = yield from together(
-        _coarse(mpc, feeder, ends, POWER_BITS), _coarse(mpc, feeder, heaviest, 2 * POWER_BITS)
+        _reveal_rounded(mpc, power_flow, voltage_range, POWER_BITS),
+        _reveal_rounded(mpc, power_flow, heaviest, 2 * POWER_BITS),
     )
-    found: dict[str, Any] = {**limits, **ratings} | {
+    result: dict[str, Any] = {**limits, **ratings} | {
         "vm_min_pu": round(extremes[0] ** 0.5, 4),
         "vm_max_pu": round(extremes[1] ** 0.5, 4),
         "loading_max": round(loading[0] ** 0.5, 3) if loading else None,
     }
-    if is_shown and has_places(found) and not found["moving"]:
-        found["shown"] = yield from _shown(mpc, register, feeder, found, loaded)
-    return found
+    if is_shown and has_violations(result) and not result["moving"]:
+        result["shown"] = yield from _reveal_model_errors(mpc, params, power_flow, result, loaded)
+    return result
 
 
-def _solved(feeder: _Feeder) -> Steps[tuple[Words, list[list[int]]]]:
+def _run_sweeps(power_flow: _PowerFlow) -> Steps[tuple[Words, list[list[int]]]]:
     """Run the sweeps; return the voltages before the last one, and where the losses diverge."""
-    yield from feeder.flows()
-    yield from feeder.voltages()
-    feeder.keep_lossless()
-    former, lossless = feeder.voltage, feeder.wide_voltage
+    yield from power_flow.update_flows()
+    yield from power_flow.update_voltages()
+    power_flow.keep_lossless()
+    previous, lossless = power_flow.voltage, power_flow.wide_voltage
     for sweep in range(SWEEPS):
-        former = feeder.voltage
+        previous = power_flow.voltage
         if sweep == 1:
-            places = yield from feeder.collapsed(lossless)
-            if places:
-                return former, places
-            feeder.is_in_range = True
-        yield from feeder.squares()
-        yield from feeder.currents()
-        feeder.is_in_range = sweep > 0  # What the first losses do is not known yet.
-        yield from feeder.flows()
-        yield from feeder.voltages()
-    return former, []
+            locations = yield from power_flow.find_collapse(lossless)
+            if locations:
+                return previous, locations
+            power_flow.is_in_range = True
+        yield from power_flow.update_squares()
+        yield from power_flow.update_currents()
+        # The effect of the first sweep's losses is not known yet.
+        power_flow.is_in_range = sweep > 0
+        yield from power_flow.update_flows()
+        yield from power_flow.update_voltages()
+    return previous, []
 
 
-def _ends(mpc: Mpc, feeder: _Feeder, masks: Sequence[Masks] | Sequence[None]) -> Steps[Words]:
+def _voltage_extremes(
+    mpc: Mpc, power_flow: _PowerFlow, masks: Sequence[Masks] | Sequence[None]
+) -> Steps[Words]:
     """Return the lowest and the highest squared voltage."""
-    shown = yield from feeder.nominal()
-    least, most = yield from minimum_maximum(
-        mpc, mpc.wrap(shown.reshape(-1, 2), VOLTAGE_MAX), masks
+    voltages = yield from power_flow.nominal()
+    lowest, highest = yield from minimum_maximum(
+        mpc, mpc.wrap(voltages.reshape(-1, 2), VOLTAGE_MAX), masks
     )
-    return np.concatenate([least.data, most.data])
+    return np.concatenate([lowest.data, highest.data])
 
 
-def out_of_reach(
-    mpc: Mpc, register: Register, demand_p: Shares, demand_q: Shares
+def find_out_of_reach(
+    mpc: Mpc, params: Register, demand_p: Shares, demand_q: Shares
 ) -> Steps[list[list[int]]]:
-    """Open where net demands make flows or voltages too large for a power flow.
+    """Reveal where net demands make flows or voltages too large for a power flow.
 
     This is correct for numbers of any size, provided that the sites' demands are within their
     ranges. A bid may demand more than any line carries, and the resulting values must not enter
@@ -336,144 +360,173 @@ def out_of_reach(
         :data:`FLOW_MAX_PU` or :data:`LOADING_MAX`, or its voltage further from one than
         :data:`REACH_PU`.
     """
-    tree, shape = register.limits.tree, (register.bus_count, register.interval_count, 2)
-    flows = [upwards(tree, one.data.reshape(shape)) for one in (demand_p, demand_q)]
+    tree, shape = params.limits.tree, (params.bus_count, params.interval_count, 2)
+    flows = [subtree_sums(tree, demand.data.reshape(shape)) for demand in (demand_p, demand_q)]
     drop = lossless_drops(tree, *flows)
-    asked: list[Shares] = []
-    carried, rated = np.full(register.bus_count, FLOW_MAX_PU), register.limits.rated
-    carried[rated] = np.minimum(FLOW_MAX_PU, LOADING_MAX * tree.rating_pu[rated])
-    own, every = tree.slack_voltage_pu * tree.slack_voltage_pu - 1.0, np.ones(register.bus_count)
+    slacks: list[Shares] = []
+    flow_max, rated = np.full(params.bus_count, FLOW_MAX_PU), params.limits.rated
+    flow_max[rated] = np.minimum(FLOW_MAX_PU, LOADING_MAX * tree.rating_pu[rated])
+    offset, ones = tree.slack_voltage_pu * tree.slack_voltage_pu - 1.0, np.ones(params.bus_count)
     for values, low, high, bits in (
-        (flows[0], -carried, carried, POWER_BITS),
-        (flows[1], -carried, carried, POWER_BITS),
-        (drop, (own - REACH_PU) * every, (own + REACH_PU) * every, WIDE),
+        (flows[0], -flow_max, flow_max, POWER_BITS),
+        (flows[1], -flow_max, flow_max, POWER_BITS),
+        (drop, (offset - REACH_PU) * ones, (offset + REACH_PU) * ones, WIDE),
     ):
         flat = values.reshape(-1, 2)
-        edges = [[rounded_steps(float(edge), bits) for edge in side] for side in (low, high)]
-        times = register.interval_count
-        least, most = (np.repeat(mpc.constant(side).data, times, axis=0) for side in edges)
+        edges = [[to_fixed_point(float(edge), bits) for edge in side] for side in (low, high)]
+        interval_count = params.interval_count
+        lower, upper = (
+            np.repeat(mpc.constant(side).data, interval_count, axis=0) for side in edges
+        )
         width = max(edges[1]) - min(edges[0])
-        asked += [mpc.wrap(one, width) for one in (_subtract(flat, least), _subtract(most, flat))]
-    return (yield from _beyond(mpc, register, asked))
+        slacks += [
+            mpc.wrap(slack, width) for slack in (_subtract(flat, lower), _subtract(upper, flat))
+        ]
+    return (yield from _negative_locations(mpc, params, slacks))
 
 
-def _beyond(mpc: Mpc, register: Register, slacks: list[Shares]) -> Steps[list[list[int]]]:
-    """Open the (bus, interval) at which any slack is negative, for slacks of any size.
+def _negative_locations(mpc: Mpc, params: Register, slacks: list[Shares]) -> Steps[list[list[int]]]:
+    """Reveal the (bus, interval) at which any slack is negative, for slacks of any size.
 
     The declared bounds are those of non-negative slacks.
     """
     if isinstance(mpc, Engine):
-        alike = [(concatenate(some), 0) for _, some in groupby(slacks, lambda one: one.bound)]
-        found = yield from signs_of_parts(mpc, alike)
-        bits = np.concatenate((yield from mpc.open_signs(*found)))
+        groups = [
+            (concatenate(group), 0) for _, group in groupby(slacks, lambda slack: slack.bound)
+        ]
+        signs = yield from signs_of_parts(mpc, groups)
+        bits = np.concatenate((yield from mpc.open_signs(*signs)))
     else:
-        bits = np.array((yield from below_zero(mpc, [one.data for one in slacks])))
-    places = np.flatnonzero(bits.reshape(len(slacks), -1).any(axis=0))
-    times = register.interval_count
-    return [[int(place // times), int(place % times)] for place in places]
+        bits = np.array((yield from reveal_negative(mpc, [slack.data for slack in slacks])))
+    indices = np.flatnonzero(bits.reshape(len(slacks), -1).any(axis=0))
+    interval_count = params.interval_count
+    return [[int(index // interval_count), int(index % interval_count)] for index in indices]
 
 
-def untried(places: list[list[int]]) -> dict[str, Any]:
+def untried_result(locations: list[list[int]]) -> dict[str, Any]:
     """Return the result for a plan whose power flow could not be run at these locations."""
     nothing = dict.fromkeys(("vm_min_pu", "vm_max_pu", "loading_max"))
-    return {"low": [], "high": [], "over": [], "moving": len(places), **nothing, "untried": places}
+    return {
+        "low": [],
+        "high": [],
+        "over": [],
+        "moving": len(locations),
+        **nothing,
+        "untried": locations,
+    }
 
 
-def _shown(
-    mpc: Mpc, register: Register, feeder: _Feeder, found: dict[str, Any], ends: tuple[Words, Words]
+def _reveal_model_errors(
+    mpc: Mpc,
+    params: Register,
+    power_flow: _PowerFlow,
+    verdict: dict[str, Any],
+    ends: tuple[Words, Words],
 ) -> Steps[dict[str, Any]]:
-    """Open the coarsely rounded difference of the two models where limits are violated.
+    """Reveal the coarsely rounded difference of the two models where limits are violated.
 
     The voltages stay secret, because those of neighbouring buses would reveal a site's demand.
     """
     result: dict[str, Any] = {"low": [], "high": [], "over": []}
-    places = [(name, *place) for name in ("low", "high") for place in found[name]]
-    buses = np.array([bus for _, bus, _ in places], dtype=np.int64)
-    times = np.array([time for *_, time in places], dtype=np.int64)
-    if places:
-        missed = _each(_subtract, feeder.first_voltage[buses, times], feeder.voltage[buses, times])
-        numbers = yield from _coarse(mpc, feeder, missed, POWER_BITS)
-        for (name, bus, time), number in zip(places, numbers, strict=True):
+    locations = [(name, *location) for name in ("low", "high") for location in verdict[name]]
+    buses = np.array([bus for _, bus, _ in locations], dtype=np.int64)
+    intervals = np.array([time for *_, time in locations], dtype=np.int64)
+    if locations:
+        errors = _elementwise(
+            _subtract,
+            power_flow.first_voltage[buses, intervals],
+            power_flow.voltage[buses, intervals],
+        )
+        numbers = yield from _reveal_rounded(mpc, power_flow, errors, POWER_BITS)
+        for (name, bus, time), number in zip(locations, numbers, strict=True):
             result[name].append([bus, time, number])
-    if found["over"]:
-        result["over"] = yield from _shown_branches(mpc, register, feeder, found["over"], ends)
+    if verdict["over"]:
+        result["over"] = yield from _reveal_branch_errors(
+            mpc, params, power_flow, verdict["over"], ends
+        )
     return result
 
 
-def _coarse(mpc: Mpc, feeder: _Feeder, numbers: Words, bits: int) -> Steps[list[float]]:
-    """Open numbers with ``bits`` fractional bits, rounded to :data:`SHOWN_BITS`."""
+def _reveal_rounded(
+    mpc: Mpc, power_flow: _PowerFlow, numbers: Words, bits: int
+) -> Steps[list[float]]:
+    """Reveal numbers that have ``bits`` fractional bits, rounded to :data:`SHOWN_BITS`."""
     if not len(numbers):
         return []
-    (cut,) = yield from feeder.cut([numbers], bits - SHOWN_BITS, is_exact=True)
-    opened = yield from mpc.open(mpc.wrap(np.ascontiguousarray(cut), 2**40))
+    (truncated,) = yield from power_flow.truncate([numbers], bits - SHOWN_BITS, is_exact=True)
+    opened = yield from mpc.open(mpc.wrap(np.ascontiguousarray(truncated), 2**40))
     return [value / 2.0**SHOWN_BITS for value in opened]
 
 
-def _shown_branches(
+def _reveal_branch_errors(
     mpc: Mpc,
-    register: Register,
-    feeder: _Feeder,
+    params: Register,
+    power_flow: _PowerFlow,
     over: list[list[int]],
     ends: tuple[Words, Words],
 ) -> Steps[list[list[float]]]:
-    rated = register.limits.rated
+    rated = params.limits.rated
     rows = np.searchsorted(rated, np.array([branch for branch, _ in over]))
-    times = np.array([time for _, time in over], dtype=np.int64)
-    share = encode_words(factors(1.0 / register.limits.tree.rating_pu[rated[rows]]))
-    parts = [flow[rated[rows], times] for flow in (feeder.first_p, feeder.first_q)]
-    scaled = [PRIME_FIELD.multiply(np.ascontiguousarray(part), share) for part in parts]
-    own = yield from feeder.cut(scaled, FACTOR_BITS)
-    squares = yield from feeder.products([(part, part) for part in own])
+    intervals = np.array([time for _, time in over], dtype=np.int64)
+    inverse_rating = encode_words(factors(1.0 / params.limits.tree.rating_pu[rated[rows]]))
+    parts = [flow[rated[rows], intervals] for flow in (power_flow.first_p, power_flow.first_q)]
+    scaled = [PRIME_FIELD.multiply(np.ascontiguousarray(part), inverse_rating) for part in parts]
+    loadings = yield from power_flow.truncate(scaled, FACTOR_BITS)
+    squares = yield from power_flow.products([(part, part) for part in loadings])
     linear = _add(*squares)
-    missed = np.concatenate([_each(_subtract, end[rows, times], linear) for end in ends])
-    numbers = yield from _coarse(mpc, feeder, missed, 2 * POWER_BITS)
+    errors = np.concatenate([_elementwise(_subtract, end[rows, intervals], linear) for end in ends])
+    numbers = yield from _reveal_rounded(mpc, power_flow, errors, 2 * POWER_BITS)
     far, near = numbers[: len(over)], numbers[len(over) :]
-    return [[*place, max(pair)] for place, *pair in zip(over, far, near, strict=True)]
+    return [[*location, max(pair)] for location, *pair in zip(over, far, near, strict=True)]
 
 
-def _limits(mpc: Mpc, register: Register, feeder: _Feeder, former: Words) -> Steps[dict[str, Any]]:
-    """Compare voltages with their limits and with what they were a sweep ago."""
-    network, times = register.voltage_limits, register.interval_count
-    flat = feeder.wide_voltage.reshape(-1, 2)
-    asked: list[Words] = []
+def _check_voltages(
+    mpc: Mpc, params: Register, power_flow: _PowerFlow, previous: Words
+) -> Steps[dict[str, Any]]:
+    """Compare the voltages with their limits and with their values in the previous sweep."""
+    network, interval_count = params.voltage_limits, params.interval_count
+    flat = power_flow.wide_voltage.reshape(-1, 2)
+    slacks: list[Words] = []
     for limit, sign in zip(network, (1.0, -1.0), strict=True):
         if limit is None:
             continue
         edges = (limit * limit - sign * TOLERANCE_PU).tolist()
-        steps = [rounded_steps(edge, WIDE) for edge in edges]
-        ceiling = np.repeat(mpc.constant(steps).data, times, axis=0)
-        asked.append(_subtract(flat, ceiling) if sign > 0 else _subtract(ceiling, flat))
-    step = _subtract(feeder.voltage.reshape(-1, 2), former.reshape(-1, 2))
-    settled = mpc.constant([rounded_steps(SETTLED_PU, POWER_BITS)]).data
+        bounds = [to_fixed_point(edge, WIDE) for edge in edges]
+        ceiling = np.repeat(mpc.constant(bounds).data, interval_count, axis=0)
+        slacks.append(_subtract(flat, ceiling) if sign > 0 else _subtract(ceiling, flat))
+    step = _subtract(power_flow.voltage.reshape(-1, 2), previous.reshape(-1, 2))
+    settled = mpc.constant([to_fixed_point(SETTLED_PU, POWER_BITS)]).data
     allowed = np.repeat(settled, len(step), axis=0)
-    asked += [_add(allowed, step), _subtract(allowed, step)]
-    bits = np.array((yield from below_zero(mpc, asked))).reshape(len(asked), len(flat))
+    slacks += [_add(allowed, step), _subtract(allowed, step)]
+    bits = np.array((yield from reveal_negative(mpc, slacks))).reshape(len(slacks), len(flat))
     rows = list(bits)
     result: dict[str, Any] = {"low": [], "high": []}
     for name, limit in zip(("low", "high"), network, strict=True):
         if limit is not None:
-            places = np.flatnonzero(rows.pop(0))
-            result[name] = [[int(place // times), int(place % times)] for place in places]
+            indices = np.flatnonzero(rows.pop(0))
+            result[name] = [
+                [int(index // interval_count), int(index % interval_count)] for index in indices
+            ]
     result["moving"] = int(sum(int(row.sum()) for row in rows))
     return result
 
 
-def _ratings(
-    mpc: Mpc, register: Register, feeder: _Feeder, masks: Sequence[Masks] | Sequence[None]
+def _check_ratings(
+    mpc: Mpc, params: Register, power_flow: _PowerFlow, masks: Sequence[Masks] | Sequence[None]
 ) -> Steps[tuple[dict[str, Any], tuple[Words, Words], Words]]:
-    """Compare both ends' apparent power with the ratings; return it, and the largest, as well."""
-    rated = register.limits.rated
+    """Check the ratings; return the overloads, both ends' squared loadings and their maximum."""
+    rated = params.limits.rated
     if not len(rated):
-        return {"over": []}, (feeder.current, feeder.current), PRIME_FIELD.zeros(0)
-    far, near = yield from feeder.ends()
-    whole = np.concatenate([far.reshape(-1, 2), near.reshape(-1, 2)])
-    steps = rounded_steps(1.0 + TOLERANCE_PU, 2 * POWER_BITS)
-    ceiling = np.repeat(mpc.constant([steps]).data, len(whole), axis=0)
-    bits, most = yield from together(
-        below_zero(mpc, [_subtract(ceiling, whole)]),
-        maxima(mpc, mpc.wrap(whole, LOADED_MAX), masks=masks),
+        return {"over": []}, (power_flow.current, power_flow.current), PRIME_FIELD.zeros(0)
+    far, near = yield from power_flow.squared_loadings()
+    loadings = np.concatenate([far.reshape(-1, 2), near.reshape(-1, 2)])
+    bound = to_fixed_point(1.0 + TOLERANCE_PU, 2 * POWER_BITS)
+    ceiling = np.repeat(mpc.constant([bound]).data, len(loadings), axis=0)
+    bits, highest = yield from together(
+        reveal_negative(mpc, [_subtract(ceiling, loadings)]),
+        maxima(mpc, mpc.wrap(loadings, LOADED_MAX), masks=masks),
     )
-    half, times = len(whole) // 2, register.interval_count
-    places = sorted({place % half for place, bit in enumerate(bits) if bit})
-    over = [[int(rated[place // times]), place % times] for place in places]
-    return {"over": over}, (far, near), most.data
+    half, interval_count = len(loadings) // 2, params.interval_count
+    indices = sorted({index % half for index, bit in enumerate(bits) if bit})
+    over = [[int(rated[index // interval_count]), index % interval_count] for index in indices]
+    return {"over": over}, (far, near), highest.data

@@ -26,7 +26,7 @@ SLACK: Final = 4
 
 
 def fallback_of(site: Site) -> tuple[Floats, Floats]:
-    """Return a site's uncoordinated net demands (interval,), per-unit."""
+    """Return a site's uncoordinated net demands (interval,), in per-unit."""
     return site.demand_p(site.uncontrolled), site.demand_q(site.uncontrolled)
 
 
@@ -54,27 +54,28 @@ def bid_of(site: Site, unit: float, alone: Floats) -> Integers:
         for part in (site.lower, site.upper, site.row_lower, site.row_upper)
     ]
     powers = [site.load_p, site.load_q, *fallback_of(site)]
-    spent = np.array([site.cost(site.uncontrolled) / unit])
+    fallback_cost = np.array([site.cost(site.uncontrolled) / unit])
     curved = site.quadratic[np.flatnonzero(site.quadratic)] / unit
     secret = [entries, reactive.data, curved]
     parts = [
-        *(_steps(site, part, POWER_BITS, POWER_MAX) for part in powers),
-        _steps(site, spent, POWER_BITS, PRICE_MAX),
-        _steps(site, np.clip(alone, site.lower, site.upper), POWER_BITS, POWER_MAX),
-        *(_steps(site, part, POWER_BITS, POWER_MAX) for part in bounds),
-        *(_steps(site, part, FACTOR_BITS, FACTOR_MAX) for part in secret),
-        _steps(site, site.linear / unit, POWER_BITS, PRICE_MAX),
+        *(_to_fixed_point(site, part, POWER_BITS, POWER_MAX) for part in powers),
+        _to_fixed_point(site, fallback_cost, POWER_BITS, PRICE_MAX),
+        _to_fixed_point(site, np.clip(alone, site.lower, site.upper), POWER_BITS, POWER_MAX),
+        *(_to_fixed_point(site, part, POWER_BITS, POWER_MAX) for part in bounds),
+        *(_to_fixed_point(site, part, FACTOR_BITS, FACTOR_MAX) for part in secret),
+        _to_fixed_point(site, site.linear / unit, POWER_BITS, PRICE_MAX),
     ]
     return np.concatenate(parts)
 
 
-def _steps(site: Site, values: Floats, bits: int, bound: int) -> Integers:
-    out = np.rint(np.asarray(values) * 2.0**bits)
-    if not np.all(np.abs(out) <= bound):
+def _to_fixed_point(site: Site, values: Floats, bits: int, bound: int) -> Integers:
+    """Convert values to fixed point, and reject those that exceed the bound."""
+    scaled = np.rint(np.asarray(values) * 2.0**bits)
+    if not np.all(np.abs(scaled) <= bound):
         worst = float(np.max(np.abs(values)))
         problem = f"a coefficient of {worst:g} per-unit does not fit the fixed-point range"
         raise InputError([Finding(f"site {site.name}", problem, "use another base_mva")])
-    return np.asarray(out, dtype=np.int64)
+    return np.asarray(scaled, dtype=np.int64)
 
 
 def proof_of(
@@ -108,21 +109,21 @@ def proof_of(
     Any point and any multipliers prove a lower bound of the site's cost. ``above - below`` is the
     reduced cost at them, split with a few steps to spare, so that rounding makes neither negative.
     """
-    own = _grid(row_multipliers / unit, POWER_BITS)
-    up = np.where(np.isfinite(site.row_lower), np.maximum(own, 0.0), 0.0)
-    down = np.where(np.isfinite(site.row_upper), np.maximum(-own, 0.0), 0.0)
+    multipliers = _quantise(row_multipliers / unit, POWER_BITS)
+    up = np.where(np.isfinite(site.row_lower), np.maximum(multipliers, 0.0), 0.0)
+    down = np.where(np.isfinite(site.row_upper), np.maximum(-multipliers, 0.0), 0.0)
     is_equality = site.row_lower == site.row_upper
-    up, down = np.where(is_equality, own, up), np.where(is_equality, 0.0, down)
+    up, down = np.where(is_equality, multipliers, up), np.where(is_equality, 0.0, down)
     curved = np.flatnonzero(site.quadratic)
-    bend = _grid(site.quadratic / unit, FACTOR_BITS) * _grid(point, POWER_BITS)
+    curvature_term = _quantise(site.quadratic / unit, FACTOR_BITS) * _quantise(point, POWER_BITS)
     matrix, reactive = site.matrix.copy(), site.inject_q.copy()
-    matrix.data = _grid(matrix.data, FACTOR_BITS)
-    reactive.data = _grid(reactive.data, FACTOR_BITS)
+    matrix.data = _quantise(matrix.data, FACTOR_BITS)
+    reactive.data = _quantise(reactive.data, FACTOR_BITS)
     reduced = (
-        bend
-        + _grid(site.linear / unit, POWER_BITS)
-        - site.inject_p.T @ _grid(price_p / unit, POWER_BITS)
-        - reactive.T @ _grid(price_q / unit, POWER_BITS)
+        curvature_term
+        + _quantise(site.linear / unit, POWER_BITS)
+        - site.inject_p.T @ _quantise(price_p / unit, POWER_BITS)
+        - reactive.T @ _quantise(price_q / unit, POWER_BITS)
         - matrix.T @ (up - down)
     )
     scale = 2.0**POWER_BITS
@@ -131,8 +132,8 @@ def proof_of(
     rows = [np.rint(part * scale).astype(np.int64) for part in (up, down)]
     return np.concatenate(
         [
-            _steps(site, x, POWER_BITS, POWER_MAX),
-            _steps(site, point[curved], POWER_BITS, POWER_MAX),
+            _to_fixed_point(site, x, POWER_BITS, POWER_MAX),
+            _to_fixed_point(site, point[curved], POWER_BITS, POWER_MAX),
             above,
             above - rounded,
             *rows,
@@ -140,7 +141,7 @@ def proof_of(
     )
 
 
-def _grid(values: Floats, bits: int) -> Floats:
+def _quantise(values: Floats, bits: int) -> Floats:
     """Round values to their fixed-point representation on shares."""
     return np.asarray(np.rint(np.asarray(values) * 2.0**bits) / 2.0**bits)
 

@@ -19,12 +19,18 @@ from veilgrid.coordination.public.sparsity import PRICE_MAX, Shape
 from veilgrid.mpc import Engine, Mailbox, Shares, Steps
 from veilgrid.mpc.field.fields import PRIME_FIELD, encode
 from veilgrid.mpc.inputs.range_proofs import not_negative
-from veilgrid.sealed.iteration.dual import StepResult, rounded_steps
-from veilgrid.sealed.iteration.inputs import committed, ranged, take_in
-from veilgrid.sealed.iteration.network_step import excess_of
-from veilgrid.sealed.iteration.program import Priced
-from veilgrid.sealed.proofs.kkt import COST_BITS, beyond, check_kkt, payments, rounded
-from veilgrid.sealed.proofs.optimality import placed
+from veilgrid.sealed.iteration.dual import StepResult, to_fixed_point
+from veilgrid.sealed.iteration.inputs import accept_inputs, check_ranges, committed_bids_of
+from veilgrid.sealed.iteration.network_step import reveal_excess
+from veilgrid.sealed.iteration.program import PricedStep
+from veilgrid.sealed.proofs.kkt import (
+    COST_BITS,
+    check_assumed_ranges,
+    check_kkt,
+    payments,
+    round_to_narrow,
+)
+from veilgrid.sealed.proofs.optimality import order_by_bus
 from veilgrid.sealed.proofs.proof_layout import Stack
 
 INFEASIBILITY_MIN: Final = 2.0**-14
@@ -38,7 +44,7 @@ HONEST_MAX: Final = 2**77
 
 
 @dataclass(frozen=True)
-class Doubted:
+class SuspectedInfeasibility:
     """A day that is suspected to be infeasible.
 
     Attributes
@@ -51,7 +57,7 @@ class Doubted:
         The total optimality gap that all proofs together may have.
     """
 
-    priced: Priced
+    priced: PricedStep
     absent: frozenset[int]
     allowed: float
 
@@ -61,72 +67,74 @@ def infeasibility_program(
     shapes: Sequence[Shape],
     bids: Mailbox,
     proofs: Mailbox,
-    doubted: Doubted,
+    suspicion: SuspectedInfeasibility,
 ) -> Steps[dict[str, Any]]:
-    """Open whether the binding constraints are infeasible, and which sites' proofs fail.
+    """Reveal whether the binding constraints are infeasible, and which sites' proofs fail.
 
     If they are infeasible, the violations that remain under the most relieving demands are opened
     too, coarsely rounded.
     """
-    proved = yield from take_in(mpc, proofs, PRICE_MAX)
-    priced, register = doubted.priced, doubted.priced.register
+    proved = yield from accept_inputs(mpc, proofs, PRICE_MAX)
+    priced, params = suspicion.priced, suspicion.priced.register
     runs = {bus: shapes[bus].proof_runs for bus in proved.vectors}
-    proved = yield from ranged(mpc, proved, runs)
+    proved = yield from check_ranges(mpc, proved, runs)
     if proved.flags:
-        return proved.refusal
+        return proved.failure_result
     step = priced.step(mpc)
-    own = committed(mpc, shapes, bids, doubted.absent)
-    stack = _free_of_cost(
-        mpc, Stack.of(shapes, own, [proved.vectors.get(bus) for bus in range(len(shapes))])
+    site_bids = committed_bids_of(mpc, shapes, bids, suspicion.absent)
+    stack = _without_costs(
+        mpc, Stack.of(shapes, site_bids, [proved.vectors.get(bus) for bus in range(len(shapes))])
     )
     buses = np.arange(len(shapes), dtype=np.int64)
-    ray_p = yield from rounded(mpc, step.prices(buses, is_ray=True))
-    ray_q = yield from rounded(mpc, step.prices(buses, is_reactive=True))
-    judged = yield from check_kkt(mpc, stack, ray_p, ray_q)
-    outside = yield from beyond(mpc, judged.windows)
-    left = yield from payments(mpc, stack, ray_p, ray_q, judged.demand_p, judged.demand_q)
-    lacking, is_exceeded = yield from _compared(
-        mpc, step, judged.gaps, left, doubted, sorted(proved.vectors)
+    ray_p = yield from round_to_narrow(mpc, step.prices(buses, is_ray=True))
+    ray_q = yield from round_to_narrow(mpc, step.prices(buses, is_reactive=True))
+    kkt = yield from check_kkt(mpc, stack, ray_p, ray_q)
+    outside = yield from check_assumed_ranges(mpc, kkt.assumed_ranges)
+    weighted_loads = yield from payments(mpc, stack, ray_p, ray_q, kkt.demand_p, kkt.demand_q)
+    large_gaps, is_exceeded = yield from _check_gaps_and_limits(
+        mpc, step, kkt.gaps, weighted_loads, suspicion, sorted(proved.vectors)
     )
-    wrong = {bus for bus, count in enumerate(judged.failed) if count} | set(outside) | set(lacking)
-    if wrong or not is_exceeded:
-        return {"unproved": sorted(wrong), "is_unmet": False}
-    places = priced.binding.active().binding()
+    failed = {bus for bus, count in enumerate(kkt.failed) if count} | set(outside) | set(large_gaps)
+    if failed or not is_exceeded:
+        return {"unproved": sorted(failed), "is_unmet": False}
+    rows = priced.binding.active().binding()
     demand_p, demand_q = (
-        placed(mpc, register, buses, part) for part in (judged.demand_p, judged.demand_q)
+        order_by_bus(mpc, params, buses, part) for part in (kkt.demand_p, kkt.demand_q)
     )
-    worst = yield from excess_of(mpc, register, demand_p, demand_q, places)
+    worst = yield from reveal_excess(mpc, params, demand_p, demand_q, rows)
     return {"unproved": [], "is_unmet": True, "unmet": worst}
 
 
-def _free_of_cost(mpc: Engine, stack: Stack) -> Stack:
+def _without_costs(mpc: Engine, stack: Stack) -> Stack:
     """Return the same sites with devices that cost nothing."""
-    nothing = {name: mpc.constant([0] * len(stack.bids[name])) for name in ("quadratic", "linear")}
-    return replace(stack, bids={**stack.bids, **nothing})
+    zeros = {name: mpc.constant([0] * len(stack.bids[name])) for name in ("quadratic", "linear")}
+    return replace(stack, bids={**stack.bids, **zeros})
 
 
-def _compared(
+def _check_gaps_and_limits(
     mpc: Engine,
     step: StepResult,
     gaps: Shares,
-    left: Shares,
-    doubted: Doubted,
+    weighted_loads: Shares,
+    suspicion: SuspectedInfeasibility,
     members: Sequence[int],
 ) -> Steps[tuple[list[int], bool]]:
-    """Open which sites' gaps are too large, and whether the joint minimum exceeds the limits."""
+    """Reveal which sites' gaps are too large, and whether the joint minimum exceeds the limits."""
     subtract = PRIME_FIELD.subtract
-    spare = rounded_steps(doubted.allowed / max(len(members), 1), COST_BITS + 1)
-    own = np.ascontiguousarray(gaps.data[list(members)])
-    near = mpc.constant([spare] * len(members)).data
+    tolerance = to_fixed_point(suspicion.allowed / max(len(members), 1), COST_BITS + 1)
+    member_gaps = np.ascontiguousarray(gaps.data[list(members)])
+    tolerances = mpc.constant([tolerance] * len(members)).data
     # No honest gap is negative; subtracting a negative one would increase the total.
-    slacks = np.concatenate([subtract(near, own), PRIME_FIELD.add(near, own)])
-    up = encode([2 ** (COST_BITS + 1 - POWER_BITS - FACTOR_BITS)])
-    bound = PRIME_FIELD.scale(up, step.rent().data)
-    least = subtract(left.sum().data, gaps.sum().data)
-    beyond_bounds = subtract(least, bound)
-    margin = rounded_steps(INFEASIBILITY_MIN + doubted.allowed, COST_BITS + 1)
+    slacks = np.concatenate(
+        [subtract(tolerances, member_gaps), PRIME_FIELD.add(tolerances, member_gaps)]
+    )
+    rescale = encode([2 ** (COST_BITS + 1 - POWER_BITS - FACTOR_BITS)])
+    bound = PRIME_FIELD.scale(rescale, step.rent().data)
+    minimum = subtract(weighted_loads.sum().data, gaps.sum().data)
+    beyond_bounds = subtract(minimum, bound)
+    margin = to_fixed_point(INFEASIBILITY_MIN + suspicion.allowed, COST_BITS + 1)
     over = subtract(beyond_bounds, mpc.constant([margin]).data)
     values = mpc.wrap(np.concatenate([slacks, over]), HONEST_MAX)
-    *fine, is_exceeded = yield from not_negative(mpc, values, HONEST_MAX)
-    pairs = zip([*members, *members], fine, strict=True)
-    return sorted({bus for bus, is_fine in pairs if not is_fine}), is_exceeded
+    *verdicts, is_exceeded = yield from not_negative(mpc, values, HONEST_MAX)
+    pairs = zip([*members, *members], verdicts, strict=True)
+    return sorted({bus for bus, is_valid in pairs if not is_valid}), is_exceeded

@@ -20,7 +20,7 @@ from veilgrid.mpc.field.fields import PRIME_FIELD, Words, encode_words
 from veilgrid.mpc.field.prime import sums_by_index
 from veilgrid.mpc.inputs.range_proofs import GROUP_MAX, BoundedVector, out_of_range
 from veilgrid.mpc.rounds import together
-from veilgrid.sealed.iteration.dual import COMPARED_BOUND, rounded_steps
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND, to_fixed_point
 from veilgrid.sealed.proofs.proof_layout import Stack, owners_of
 
 PRIMAL_MAX: Final = 2.0**-23
@@ -62,7 +62,13 @@ class AssumedRange(NamedTuple):
 
 @dataclass(frozen=True)
 class Products:
-    """The products of two secrets that the checks need, summed by constraint or variable."""
+    """The products of two secrets that the checks need, summed by constraint or variable.
+
+    ``activity`` is the constraint matrix times the plan, and ``pull`` its transpose times the
+    multipliers. ``moved_q`` is the reactive injection, and ``pull_q`` the reactive prices' term of
+    the reduced costs. ``bent`` and ``bent_point`` are the curvatures times the plan and times the
+    linearisation point.
+    """
 
     activity: Words
     pull: Words
@@ -83,8 +89,8 @@ class KktResult(NamedTuple):
         The number of checks that each site fails.
     gaps : (site,), on shares, scale 2**65
         Each site's optimality gap at these prices.
-    windows
-        The range assumptions that :func:`beyond` must verify before the result is valid.
+    assumed_ranges
+        The range assumptions that must be verified before the result is valid.
     """
 
     demand_p: Shares
@@ -92,75 +98,75 @@ class KktResult(NamedTuple):
     failed: list[int]
     gaps: Shares
     products: Products
-    windows: list[AssumedRange]
+    assumed_ranges: list[AssumedRange]
 
 
 def check_kkt(mpc: Mpc, stack: Stack, price_p: Shares, price_q: Shares) -> Steps[KktResult]:
     """Check every site's plan and multipliers at prices of scale 2**32 against its bid."""
-    products = yield from _multiplied(mpc, stack, price_q)
+    products = yield from _compute_products(mpc, stack, price_q)
     demand_p = active_demands(stack)
     demand_q, rows, bend, failed = yield from together(
         _demand_q(mpc, stack, products),
         _row_values(mpc, products),
-        _bend(mpc, products),
+        _curvature_terms(mpc, products),
         _site_checks(mpc, stack, products, price_p),
     )
     gaps = yield from _complementarity(mpc, stack, rows, bend)
-    windows = _windows(stack, products, price_p)
+    windows = _assumed_ranges(stack, products, price_p)
     return KktResult(demand_p, demand_q, failed, gaps, products, windows)
 
 
-def _windows(stack: Stack, products: Products, price_p: Shares) -> list[AssumedRange]:
+def _assumed_ranges(stack: Stack, products: Products, price_p: Shares) -> list[AssumedRange]:
     """Return the products of two secrets that are compared or rounded, by owner."""
     variables, rows = stack.owner_of_variable, stack.owner_of_row
-    times = owners_of([shape.interval_count for shape in stack.shapes])
+    interval_owners = owners_of([shape.interval_count for shape in stack.shapes])
     moving = np.unique(stack.times("reactive_rows"))
     curved = stack.columns("curved")
     error = _errors(stack, products, price_p)
     wide = [
         (products.activity, rows),
-        (np.ascontiguousarray(products.moved_q[moving]), times[moving]),
+        (np.ascontiguousarray(products.moved_q[moving]), interval_owners[moving]),
         (products.bent.data, variables[curved]),
         (products.bent_point.data, variables[curved]),
     ]
-    # What rows are compared with is in range [mpc 7.8], but not once it is brought to scale 2**62.
+    # The rows' bounds are in range [mpc 7.8], but may not be once they are brought to scale 2**62.
     limits = [(stack.bids[name].data, rows) for name in ("row_lower", "row_upper")]
-    parts = [AssumedRange(*one, PRODUCT_MAX, PRODUCT_GROUP) for one in wide if len(one[1])]
-    parts += [AssumedRange(*one, POWER_MAX, PRODUCT_GROUP) for one in limits if len(one[1])]
+    parts = [AssumedRange(*part, PRODUCT_MAX, PRODUCT_GROUP) for part in wide if len(part[1])]
+    parts += [AssumedRange(*part, POWER_MAX, PRODUCT_GROUP) for part in limits if len(part[1])]
     return [*parts, AssumedRange(error, variables, ERROR_MAX, GROUP_MAX)] if len(error) else parts
 
 
-def beyond(mpc: Engine, windows: Sequence[AssumedRange]) -> Steps[list[int]]:
-    """Open which sites' products are too large for the checks to be valid [sealed 6].
+def check_assumed_ranges(mpc: Engine, assumptions: Sequence[AssumedRange]) -> Steps[list[int]]:
+    """Reveal which sites' products are too large for the checks to be valid [sealed 6].
 
     A comparison reads only the low bits of a number, so one that is far too large could pass.
     """
     parts: dict[str, BoundedVector] = {}
-    for kind, (values, owners, bound, group) in enumerate(windows):
+    for kind, (values, owners, bound, group) in enumerate(assumptions):
         for owner in np.unique(owners).tolist():
-            own = np.ascontiguousarray(values[owners == owner])
-            for first in range(0, len(own), group):
-                piece = np.ascontiguousarray(own[first : first + group])
+            owned = np.ascontiguousarray(values[owners == owner])
+            for first in range(0, len(owned), group):
+                piece = np.ascontiguousarray(owned[first : first + group])
                 parts[f"{owner} {kind} {first}"] = BoundedVector(piece, [(len(piece), bound)])
-    found = yield from out_of_range(mpc, parts)
-    return sorted({int(name.split(" ", 1)[0]) for name in found})
+    violations = yield from out_of_range(mpc, parts)
+    return sorted({int(name.split(" ", 1)[0]) for name in violations})
 
 
 def demands(mpc: Mpc, stack: Stack) -> Steps[tuple[Shares, Shares]]:
     """Return the net demands that follow from bids and plans, scale 2**32."""
-    nothing = mpc.constant([0] * len(stack.bids["load_p"]))
-    products = yield from _multiplied(mpc, stack, nothing)
+    zeros = mpc.constant([0] * len(stack.bids["load_p"]))
+    products = yield from _compute_products(mpc, stack, zeros)
     return active_demands(stack), (yield from _demand_q(mpc, stack, products))
 
 
-def rounded(mpc: Mpc, wide: Shares) -> Steps[Shares]:
+def round_to_narrow(mpc: Mpc, wide: Shares) -> Steps[Shares]:
     """Round numbers from scale 2**62 to the nearest value at scale 2**32."""
     half = wide + 2 ** (FACTOR_BITS - 1)
-    fine = yield from mpc.truncate(half.claim(COMPARED_BOUND), FACTOR_BITS)
-    return fine.claim(NARROW)
+    truncated = yield from mpc.truncate(half.claim(COMPARED_BOUND), FACTOR_BITS)
+    return truncated.claim(NARROW)
 
 
-def _multiplied(mpc: Mpc, stack: Stack, price_q: Shares) -> Steps[Products]:
+def _compute_products(mpc: Mpc, stack: Stack, price_q: Shares) -> Steps[Products]:
     """Multiply secret coefficients with secret variables and multipliers, in one round."""
     bids, proofs = stack.bids, stack.proofs
     x, point = proofs["x"], proofs["point"]
@@ -182,13 +188,13 @@ def _multiplied(mpc: Mpc, stack: Stack, price_q: Shares) -> Steps[Products]:
     product = yield from product_of(mpc, concatenate(left), concatenate(right))
     parts = np.split(product.data, np.cumsum(sizes)[:-1])
     variables, rows = len(x), len(proofs["row_above"])
-    times = len(bids["load_p"])
+    total_intervals = len(bids["load_p"])
     bound = product.bound
     return Products(
-        activity=gathered(parts[0], entry_rows, rows),
-        pull=gathered(parts[1], entry_columns, variables),
-        moved_q=gathered(parts[2], reactive_times, times),
-        pull_q=gathered(parts[3], reactive_columns, variables),
+        activity=sum_by_index(parts[0], entry_rows, rows),
+        pull=sum_by_index(parts[1], entry_columns, variables),
+        moved_q=sum_by_index(parts[2], reactive_times, total_intervals),
+        pull_q=sum_by_index(parts[3], reactive_columns, variables),
         bent=mpc.wrap(parts[4], bound),
         bent_point=mpc.wrap(parts[5], bound),
     )
@@ -201,26 +207,26 @@ def product_of(mpc: Mpc, left: Shares, right: Shares) -> Steps[Shares]:
     return (yield from mpc.multiply(left, right))
 
 
-def gathered(values: Words, index: Integers, count: int) -> Words:
-    """Add values up by index."""
+def sum_by_index(values: Words, index: Integers, count: int) -> Words:
+    """Sum values by index."""
     return sums_by_index(np.ascontiguousarray(values), np.ascontiguousarray(index), count)
 
 
 def active_demands(stack: Stack) -> Shares:
     """Return the sites' net active demands at scale 2**32, without communication."""
-    out, start, time = [], 0, 0
+    site_demands, start, offset = [], 0, 0
     for shape in stack.shapes:
-        load = stack.bids["load_p"][time : time + shape.interval_count]
-        own = stack.proofs["x"][start : start + shape.variable_count]
-        times, variables, signs = shape.active_entries
+        load = stack.bids["load_p"][offset : offset + shape.interval_count]
+        plan = stack.proofs["x"][start : start + shape.variable_count]
+        intervals, variables, signs = shape.active_entries
         if len(signs):
-            moved = PRIME_FIELD.multiply(own.data[variables], encode_words(signs))
-            total = gathered(moved, times, shape.interval_count)
+            injections = PRIME_FIELD.multiply(plan.data[variables], encode_words(signs))
+            total = sum_by_index(injections, intervals, shape.interval_count)
             load = Shares(PRIME_FIELD.subtract(load.data, total), load.bound)
-        out.append(load)
+        site_demands.append(load)
         start += shape.variable_count
-        time += shape.interval_count
-    return concatenate(out).claim(NARROW)
+        offset += shape.interval_count
+    return concatenate(site_demands).claim(NARROW)
 
 
 def _demand_q(mpc: Mpc, stack: Stack, products: Products) -> Steps[Shares]:
@@ -230,9 +236,9 @@ def _demand_q(mpc: Mpc, stack: Stack, products: Products) -> Steps[Shares]:
     if not len(moving):
         return load.claim(NARROW)
     moved = mpc.wrap(np.ascontiguousarray(products.moved_q[moving]), COMPARED_BOUND // 2)
-    fine = yield from rounded(mpc, moved)
+    injections = yield from round_to_narrow(mpc, moved)
     data = load.data.copy()
-    data[moving] = PRIME_FIELD.subtract(np.ascontiguousarray(data[moving]), fine.data)
+    data[moving] = PRIME_FIELD.subtract(np.ascontiguousarray(data[moving]), injections.data)
     return mpc.wrap(data, NARROW)
 
 
@@ -240,21 +246,21 @@ def _row_values(mpc: Mpc, products: Products) -> Steps[Shares]:
     """Return the activity of the sites' own rows, scale 2**32."""
     if not len(products.activity):
         return mpc.wrap(products.activity, NARROW)
-    return (yield from rounded(mpc, mpc.wrap(products.activity, COMPARED_BOUND // 2)))
+    return (yield from round_to_narrow(mpc, mpc.wrap(products.activity, COMPARED_BOUND // 2)))
 
 
-def _bend(mpc: Mpc, products: Products) -> Steps[Shares]:
+def _curvature_terms(mpc: Mpc, products: Products) -> Steps[Shares]:
     """Return curvature times the set-points' distance from the linearisation point, scale 2**32."""
     wide = (products.bent - products.bent_point).claim(COMPARED_BOUND // 2)
-    return (yield from rounded(mpc, wide)) if len(wide) else wide
+    return (yield from round_to_narrow(mpc, wide)) if len(wide) else wide
 
 
 def _site_checks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) -> Steps[list[int]]:
     """Count each site's violated bounds and inconsistent multipliers."""
     bids, proofs = stack.bids, stack.proofs
     x = proofs["x"]
-    # Without any tolerance: bounds that exclude each other would prove whatever one likes. The
-    # same holds for costs that fall with their squares.
+    # These checks have no tolerance, because contradictory bounds or negative curvatures would let
+    # a site prove anything.
     narrow = [
         x - bids["lower"],
         bids["upper"] - x,
@@ -265,14 +271,16 @@ def _site_checks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) ->
     curved = stack.columns("curved")
     narrow_owners = [*[stack.owner_of_variable] * 4, stack.owner_of_variable[curved]]
     is_equality = np.concatenate([shape.is_equality for shape in stack.shapes])
-    ranged = np.flatnonzero(~is_equality)
-    if len(ranged):
-        narrow += [proofs["row_above"][ranged], proofs["row_below"][ranged]]
-        narrow_owners += [stack.owner_of_row[ranged]] * 2
+    inequalities = np.flatnonzero(~is_equality)
+    if len(inequalities):
+        narrow += [proofs["row_above"][inequalities], proofs["row_below"][inequalities]]
+        narrow_owners += [stack.owner_of_row[inequalities]] * 2
     bounds = Slack(concatenate(narrow).claim(NARROW), narrow_owners)
     rows = row_slacks(mpc, stack, products.activity)
     return (
-        yield from counted(mpc, stack, bounds, rows, _dual_slacks(mpc, stack, products, price_p))
+        yield from count_violations(
+            mpc, stack, bounds, rows, _dual_slacks(mpc, stack, products, price_p)
+        )
     )
 
 
@@ -284,21 +292,21 @@ class Slack(NamedTuple):
     dropped: int = 0
 
 
-def counted(mpc: Mpc, stack: Stack, *slacks: Slack) -> Steps[list[int]]:
-    """Open the number of negative slacks of each site; dropping bits lets none of them pass.
+def count_violations(mpc: Mpc, stack: Stack, *slacks: Slack) -> Steps[list[int]]:
+    """Reveal the number of negative slacks of each site; dropping bits lets none of them pass.
 
     Counting costs two more products per number, so it is first checked whether any is negative.
     """
-    if not (yield from mpc.is_any_negative(*((one.values, one.dropped) for one in slacks))):
+    if not (yield from mpc.is_any_negative(*((slack.values, slack.dropped) for slack in slacks))):
         return [0] * len(stack.shapes)
-    bits = concatenate([*(yield from together(*(_signs(mpc, one) for one in slacks)))])
-    owners = np.concatenate([part for one in slacks for part in one.owners])
-    counts = gathered(bits.data, owners, len(stack.shapes))
+    bits = concatenate([*(yield from together(*(_signs(mpc, slack) for slack in slacks)))])
+    owners = np.concatenate([part for slack in slacks for part in slack.owners])
+    counts = sum_by_index(bits.data, owners, len(stack.shapes))
     return (yield from mpc.open(mpc.wrap(counts, len(bits))))
 
 
 def _signs(mpc: Mpc, slack: Slack) -> Steps[Shares]:
-    """Return 1 where an element is below zero, if there is any."""
+    """Return 1 for each negative element; the slacks may be empty."""
     if not len(slack.values):
         return slack.values
     return (yield from mpc.is_negative(slack.values, slack.dropped))
@@ -307,18 +315,18 @@ def _signs(mpc: Mpc, slack: Slack) -> Steps[Shares]:
 def _dual_slacks(mpc: Mpc, stack: Stack, products: Products, price_p: Shares) -> Slack:
     """Return the slack of each reduced cost's error against :data:`DUAL_MAX`, scale 2**62.
 
-    Errors that are too large to be compared correctly here are caught by :func:`beyond`.
+    Errors that are too large to be compared here are caught by :func:`check_assumed_ranges`.
     """
     error = mpc.wrap(_errors(stack, products, price_p), 2 * GROUP_MAX * ERROR_MAX)
-    tolerance = rounded_steps(DUAL_MAX, POWER_BITS + FACTOR_BITS)
+    tolerance = to_fixed_point(DUAL_MAX, POWER_BITS + FACTOR_BITS)
     both = concatenate([tolerance + error, tolerance - error])
     return Slack(both, [stack.owner_of_variable] * 2, tolerance.bit_length() - FINE_BITS)
 
 
 def _errors(stack: Stack, products: Products, price_p: Shares) -> Words:
     """Return reduced costs less their proofs, scale 2**62."""
-    proved = _wide((stack.proofs["above"] - stack.proofs["below"]).data)
-    return PRIME_FIELD.subtract(_reduced(stack, products, price_p), proved)
+    proved = _widen((stack.proofs["above"] - stack.proofs["below"]).data)
+    return PRIME_FIELD.subtract(_reduced_costs(stack, products, price_p), proved)
 
 
 def row_slacks(mpc: Mpc, stack: Stack, activity: Words) -> Slack:
@@ -330,33 +338,33 @@ def row_slacks(mpc: Mpc, stack: Stack, activity: Words) -> Slack:
         if not len(present):
             continue
         value = np.ascontiguousarray(activity[present])
-        limit = _wide(stack.bids[bound][present].data)
+        limit = _widen(stack.bids[bound][present].data)
         parts.append(subtract(value, limit) if sign > 0 else subtract(limit, value))
         owners.append(stack.owner_of_row[present])
-    allowed = rounded_steps(PRIMAL_MAX, POWER_BITS + FACTOR_BITS)
+    allowed = to_fixed_point(PRIMAL_MAX, POWER_BITS + FACTOR_BITS)
     slacks = mpc.wrap(np.concatenate(parts), COMPARED_BOUND) + allowed
     return Slack(slacks, owners, allowed.bit_length() - FINE_BITS)
 
 
-def _wide(data: Words) -> Words:
+def _widen(data: Words) -> Words:
     return np.asarray(PRIME_FIELD.scale(encode_words(np.array([2**FACTOR_BITS])), data))
 
 
-def _reduced(stack: Stack, products: Products, price_p: Shares) -> Words:
+def _reduced_costs(stack: Stack, products: Products, price_p: Shares) -> Words:
     """Return the reduced costs of all variables at the proofs' points, scale 2**62."""
     add, subtract = PRIME_FIELD.add, PRIME_FIELD.subtract
-    own = _wide(stack.bids["linear"].data)
+    reduced = _widen(stack.bids["linear"].data)
     curved = stack.columns("curved")
     if len(curved):
-        own[curved] = add(np.ascontiguousarray(own[curved]), products.bent_point.data)
-    gained, time = [], 0
+        reduced[curved] = add(np.ascontiguousarray(reduced[curved]), products.bent_point.data)
+    revenues, offset = [], 0
     for shape in stack.shapes:
-        times, variables, signs = shape.active_entries
-        values = PRIME_FIELD.multiply(price_p.data[time + times], encode_words(signs))
-        gained.append(gathered(values, variables, shape.variable_count))
-        time += shape.interval_count
-    own = subtract(own, _wide(np.concatenate(gained)))
-    return np.asarray(subtract(subtract(own, products.pull_q), products.pull))
+        intervals, variables, signs = shape.active_entries
+        values = PRIME_FIELD.multiply(price_p.data[offset + intervals], encode_words(signs))
+        revenues.append(sum_by_index(values, variables, shape.variable_count))
+        offset += shape.interval_count
+    reduced = subtract(reduced, _widen(np.concatenate(revenues)))
+    return np.asarray(subtract(subtract(reduced, products.pull_q), products.pull))
 
 
 def _complementarity(mpc: Mpc, stack: Stack, rows: Shares, bend: Shares) -> Steps[Shares]:
@@ -383,10 +391,10 @@ def _complementarity(mpc: Mpc, stack: Stack, rows: Shares, bend: Shares) -> Step
         owners.append(stack.owner_of_variable[curved])
     double = [2] * (len(left) - bool(len(curved))) + [1] * bool(len(curved))
     scaled = [part * factor for part, factor in zip(left, double, strict=True)]
-    return (yield from summed(mpc, scaled, right, owners, len(stack.shapes)))
+    return (yield from sum_products(mpc, scaled, right, owners, len(stack.shapes)))
 
 
-def summed(
+def sum_products(
     mpc: Mpc,
     left: Sequence[Shares],
     right: Sequence[Shares],
@@ -397,7 +405,7 @@ def summed(
     product = yield from product_of(
         mpc, concatenate(left).claim(NARROW), concatenate(right).claim(NARROW)
     )
-    return mpc.wrap(gathered(product.data, np.concatenate(owners), count), COMPARED_BOUND)
+    return mpc.wrap(sum_by_index(product.data, np.concatenate(owners), count), COMPARED_BOUND)
 
 
 def payments(
@@ -414,27 +422,29 @@ def payments(
     return ((parts[:count] + parts[count:]) * 2).claim(COMPARED_BOUND)
 
 
-def own_costs(mpc: Mpc, stack: Stack, bent: Shares) -> Steps[Shares]:
+def device_costs(mpc: Mpc, stack: Stack, bent: Shares) -> Steps[Shares]:
     """Return what each site's own devices cost, scale 2**65.
 
-    ``bent`` are its curvatures times its set-points, scale 2**62.
+    ``bent`` holds its curvatures times its set-points, at scale 2**62.
     """
     x = stack.proofs["x"]
     left, right = [stack.bids["linear"] * 2], [x]
     owners = [stack.owner_of_variable]
     curved = stack.columns("curved")
     if len(curved):
-        bend = yield from rounded(mpc, bent.claim(COMPARED_BOUND // 2))
+        bend = yield from round_to_narrow(mpc, bent.claim(COMPARED_BOUND // 2))
         left.append(bend)
         right.append(x[curved])
         owners.append(stack.owner_of_variable[curved])
-    moved = yield from summed(mpc, left, right, owners, len(stack.shapes))
-    return _with_fallbacks(mpc, stack, moved)
+    costs = yield from sum_products(mpc, left, right, owners, len(stack.shapes))
+    return _with_fallbacks(mpc, stack, costs)
 
 
-def _with_fallbacks(mpc: Mpc, stack: Stack, own: Shares) -> Shares:
+def _with_fallbacks(mpc: Mpc, stack: Stack, site_costs: Shares) -> Shares:
     """Add the device costs of the sites that take their fallback, without communication."""
     is_fixed = np.array([shape.variable_count == 0 for shape in stack.shapes])
-    up = encode_words(np.where(is_fixed, 2 ** (COST_BITS + 1 - POWER_BITS), 0).astype(np.int64))
-    costs = PRIME_FIELD.multiply(np.ascontiguousarray(stack.bids["fallback_cost"].data), up)
-    return mpc.wrap(PRIME_FIELD.add(own.data, costs), COMPARED_BOUND)
+    rescale = encode_words(
+        np.where(is_fixed, 2 ** (COST_BITS + 1 - POWER_BITS), 0).astype(np.int64)
+    )
+    costs = PRIME_FIELD.multiply(np.ascontiguousarray(stack.bids["fallback_cost"].data), rescale)
+    return mpc.wrap(PRIME_FIELD.add(site_costs.data, costs), COMPARED_BOUND)

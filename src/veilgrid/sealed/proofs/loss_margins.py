@@ -18,19 +18,19 @@ from veilgrid.grid.lindistflow import Correction, Limits
 from veilgrid.grid.loss_margins import STEP_PU, carried_over
 from veilgrid.grid.network import Floats
 
-REFUSALS_MAX: Final = 6
+REPLANS_MAX: Final = 6
 """Maximum number of re-plans; the AC verdict on the plan after that is final."""
 
 SHOWN_BITS: Final = 13
 """Fractional bits of opened differences, in per-unit squared or relative to a squared rating."""
 
-HALF: Final = 2.0 ** -(SHOWN_BITS + 1)
+ROUNDING_ERROR: Final = 2.0 ** -(SHOWN_BITS + 1)
 """The largest amount by which a difference may have been rounded down."""
 
 OVER_MAX: Final = 0.75
 """A rating is halved at most."""
 
-Places = Sequence[Sequence[float]]
+Locations = Sequence[Sequence[float]]
 """Entries of a bus, an interval and the values there."""
 
 
@@ -38,7 +38,7 @@ def narrowed(
     limits: Limits,
     voltage_limits: tuple[Floats | None, Floats | None],
     interval_count: int,
-    shown: Mapping[str, Places],
+    shown: Mapping[str, Locations],
 ) -> Limits:
     """Tighten the limits at the locations where a plan was rejected.
 
@@ -57,31 +57,33 @@ def narrowed(
 
     Notes
     -----
-    A plan keeps its limits in LinDistFlow, so at a bus beyond them in AC its drop is taken to be
-    what they allow. A branch over its rating carries at least the rating in AC, which bounds what
-    it carries beyond LinDistFlow.
+    A plan satisfies its limits in LinDistFlow, so at a bus that violates them in AC, the linear
+    drop is assumed to be the largest that they allow. An overloaded branch carries at least its
+    rating in AC, which bounds by how much its flow exceeds that of LinDistFlow.
     """
     tree = limits.tree
-    blank = np.zeros((len(tree), interval_count))
-    before = limits.by_interval(interval_count).correction or Correction(blank, blank, blank)
+    zeros = np.zeros((len(tree), interval_count))
+    before = limits.by_interval(interval_count).correction or Correction(zeros, zeros, zeros)
     parts = [part.copy() for part in before]
     slack = tree.slack_voltage_pu * tree.slack_voltage_pu
     planned = (limits.squared_min, limits.squared_max)
     for side, (name, sign) in enumerate((("low", 1.0), ("high", -1.0))):
-        by_bus, own = voltage_limits[side], planned[side]
-        if by_bus is None or own is None:
+        by_bus, planned_limit = voltage_limits[side], planned[side]
+        if by_bus is None or planned_limit is None:
             continue
-        for bus, interval, missed in shown.get(name, ()):
-            place, limit = (int(bus), int(interval)), float(by_bus[int(bus)])
-            left = 2.0 * limit * STEP_PU - sign * (own - limit * limit)
-            drop = np.array(slack - (own + sign * before[side][place]))
-            found = float(carried_over(np.array(missed), drop, slack - limit * limit))
-            parts[side][place] = max(parts[side][place], sign * found + HALF + left)
-    for branch, interval, missed in shown.get("over", ()):
-        place, rating = (int(branch), int(interval)), float(tree.rating_pu[int(branch)])
-        square = min(max(missed + HALF, 0.0), OVER_MAX)
-        more = rating * (square / (1.0 + math.sqrt(1.0 - square)) + STEP_PU)
-        parts[2][place] = max(parts[2][place], more)
+        for bus, interval, difference in shown.get(name, ()):
+            location, limit = (int(bus), int(interval)), float(by_bus[int(bus)])
+            margin = 2.0 * limit * STEP_PU - sign * (planned_limit - limit * limit)
+            drop = np.array(slack - (planned_limit + sign * before[side][location]))
+            error = float(carried_over(np.array(difference), drop, slack - limit * limit))
+            parts[side][location] = max(
+                parts[side][location], sign * error + ROUNDING_ERROR + margin
+            )
+    for branch, interval, difference in shown.get("over", ()):
+        location, rating = (int(branch), int(interval)), float(tree.rating_pu[int(branch)])
+        square = min(max(difference + ROUNDING_ERROR, 0.0), OVER_MAX)
+        reduction = rating * (square / (1.0 + math.sqrt(1.0 - square)) + STEP_PU)
+        parts[2][location] = max(parts[2][location], reduction)
     return Limits(
         tree=tree,
         squared_min=limits.squared_min,
@@ -90,6 +92,6 @@ def narrowed(
     )
 
 
-def has_places(shown: Mapping[str, Any]) -> bool:
-    """Whether the plan violated a limit at any location."""
+def has_violations(shown: Mapping[str, Any]) -> bool:
+    """Return whether the plan violated a limit at any location."""
     return any(shown.get(name) for name in ("low", "high", "over"))

@@ -19,7 +19,7 @@ import numpy as np
 from veilgrid.mpc import Engine, Mpc, Shares, Steps, concatenate
 from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, encode_words
 from veilgrid.mpc.rounds import together
-from veilgrid.sealed.proofs.kkt import COST_BITS, AssumedRange, beyond
+from veilgrid.sealed.proofs.kkt import COST_BITS, AssumedRange, check_assumed_ranges
 
 AMOUNT_BITS: Final = 28
 """Fractional bits of payments, in price units."""
@@ -41,12 +41,12 @@ DIGITS: Final = 4
 RATIO_BITS: Final = DIGIT_BITS * DIGITS
 """Fractional bits of ratios, few enough for a product with an amount to be compared."""
 
-TINY: Final = 2**16
+LOSS_TOLERANCE: Final = 2**16
 """A total loss of at most this (0.0002 price units) is attributed to rounding."""
 
 
 @dataclass(frozen=True)
-class Paid:
+class Payments:
     """The sites' payments.
 
     Attributes
@@ -61,28 +61,34 @@ class Paid:
     worse_off: int
 
 
-def settled(mpc: Engine, paid: Shares, own: Shares, alone: Shares, exchange: Shares) -> Steps[Paid]:
+def settle(
+    mpc: Engine, paid: Shares, device_costs: Shares, standalone_costs: Shares, exchange: Shares
+) -> Steps[Payments]:
     """Return each site's payment, correctly for arbitrary bids; all inputs have scale 2**65.
 
     Parameters
     ----------
     mpc
         The engine.
-    paid, own, alone : (site,)
+    paid, device_costs, standalone_costs : (site,)
         Each site's payment at marginal prices, its device cost, and its total stand-alone cost.
     exchange : one element
         The cost of the substation's exchange with the upstream grid.
     """
     count = len(paid)
-    amounts = concatenate([alone - own - paid, paid.claim(GAIN_MAX).sum() - exchange])
-    places = np.arange(count + 1, dtype=np.int64)
-    outside = yield from beyond(mpc, [AssumedRange(amounts.data, places, GAIN_MAX, 1)])
+    amounts = concatenate(
+        [standalone_costs - device_costs - paid, paid.claim(GAIN_MAX).sum() - exchange]
+    )
+    owners = np.arange(count + 1, dtype=np.int64)
+    outside = yield from check_assumed_ranges(
+        mpc, [AssumedRange(amounts.data, owners, GAIN_MAX, 1)]
+    )
     amounts = amounts.claim(2 * GAIN_MAX) * [int(k not in outside) for k in range(count + 1)]
-    return (yield from made_whole(mpc, paid, amounts[:count], amounts[count:]))
+    return (yield from apply_make_whole(mpc, paid, amounts[:count], amounts[count:]))
 
 
-def made_whole(mpc: Mpc, paid: Shares, gains: Shares, rent: Shares) -> Steps[Paid]:
-    """Return what each site pays, and open how many are worse off than alone.
+def apply_make_whole(mpc: Mpc, paid: Shares, gains: Shares, rent: Shares) -> Steps[Payments]:
+    """Return what each site pays, and reveal how many pay more than their stand-alone cost.
 
     Parameters
     ----------
@@ -105,23 +111,25 @@ def made_whole(mpc: Mpc, paid: Shares, gains: Shares, rent: Shares) -> Steps[Pai
     below = yield from mpc.where_negative(missing, missing)
     missing = missing - below
     uncovered = missing[1:]
-    shares = concatenate([missing[:1] - uncovered, all_lost - uncovered]).claim(TOTAL_MAX)
+    parts = concatenate([missing[:1] - uncovered, all_lost - uncovered]).claim(TOTAL_MAX)
     ratios, losers = yield from together(
-        proportions(mpc, shares, concatenate([all_won, all_lost])),
-        _losers(mpc, uncovered, signs.sum()),
+        proportions(mpc, parts, concatenate([all_won, all_lost])),
+        _count_losers(mpc, uncovered, signs.sum()),
     )
     factors = concatenate([ratios[:1].repeat(count), ratios[1:].repeat(count)])
-    moved = yield from mpc.multiply(concatenate([won, lost]), factors)
+    transfers = yield from mpc.multiply(concatenate([won, lost]), factors)
     # Round up: a site that gains pays the last unit, and one that lost does not receive it.
-    net = (moved[:count] - moved[count:]).claim(AMOUNT_MAX << RATIO_BITS) + (2**RATIO_BITS - 1)
-    more = yield from mpc.truncate(net.claim(AMOUNT_MAX << RATIO_BITS), RATIO_BITS)
-    moved_up = (more.claim(AMOUNT_MAX) * 2**SHIFT).data
-    return Paid(mpc.wrap(PRIME_FIELD.add(paid.data, moved_up), BOUND_MAX), losers)
+    net = (transfers[:count] - transfers[count:]).claim(AMOUNT_MAX << RATIO_BITS) + (
+        2**RATIO_BITS - 1
+    )
+    adjustment = yield from mpc.truncate(net.claim(AMOUNT_MAX << RATIO_BITS), RATIO_BITS)
+    rescaled = (adjustment.claim(AMOUNT_MAX) * 2**SHIFT).data
+    return Payments(mpc.wrap(PRIME_FIELD.add(paid.data, rescaled), BOUND_MAX), losers)
 
 
-def _losers(mpc: Mpc, uncovered: Shares, count: Shares) -> Steps[int]:
-    """Open how many sites lose if not all losses are covered, else zero."""
-    is_uncovered = yield from mpc.is_negative((TINY - uncovered).claim(TOTAL_MAX))
+def _count_losers(mpc: Mpc, uncovered: Shares, count: Shares) -> Steps[int]:
+    """Reveal how many sites lose if not all losses are covered, and zero otherwise."""
+    is_uncovered = yield from mpc.is_negative((LOSS_TOLERANCE - uncovered).claim(TOTAL_MAX))
     opened = yield from mpc.open((yield from mpc.multiply(is_uncovered, count)))
     return int(opened[0])
 
@@ -135,13 +143,13 @@ def proportions(mpc: Mpc, parts: Shares, wholes: Shares) -> Steps[Shares]:
     base, count = 2**DIGIT_BITS, len(parts)
     candidates = encode_words(np.tile(np.arange(1, base + 1, dtype=np.int64), count))
     multiples = PRIME_FIELD.multiply(wholes.repeat(base).data, candidates)
-    rest, found = parts, mpc.constant([0] * count)
+    remainder, quotient = parts, mpc.constant([0] * count)
     for _ in range(DIGITS):
-        rest = (rest * base).claim(TOTAL_MAX * base)
-        left = PRIME_FIELD.subtract(rest.repeat(base).data, multiples)
-        too_many = yield from mpc.is_negative(mpc.wrap(left, 2 * TOTAL_MAX * base))
-        digits = base - too_many.sum(base)
-        found = found * base + digits
-        taken = yield from mpc.multiply(digits, wholes)
-        rest = (rest - taken).claim(TOTAL_MAX)
-    return found.claim(2**RATIO_BITS + 2 ** (RATIO_BITS - DIGIT_BITS + 1))
+        remainder = (remainder * base).claim(TOTAL_MAX * base)
+        differences = PRIME_FIELD.subtract(remainder.repeat(base).data, multiples)
+        is_too_large = yield from mpc.is_negative(mpc.wrap(differences, 2 * TOTAL_MAX * base))
+        digits = base - is_too_large.sum(base)
+        quotient = quotient * base + digits
+        product = yield from mpc.multiply(digits, wholes)
+        remainder = (remainder - product).claim(TOTAL_MAX)
+    return quotient.claim(2**RATIO_BITS + 2 ** (RATIO_BITS - DIGIT_BITS + 1))

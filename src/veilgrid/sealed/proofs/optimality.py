@@ -21,18 +21,18 @@ from veilgrid.mpc import Mpc, Shares, Steps, concatenate
 from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, encode_words
 from veilgrid.mpc.rounds import together
 from veilgrid.sealed.iteration.dual import COMPARED_BOUND, StepResult
-from veilgrid.sealed.iteration.network_step import below_zero, limit_checks
+from veilgrid.sealed.iteration.network_step import limit_checks, reveal_negative
 from veilgrid.sealed.proofs.kkt import (
     COST_BITS,
     NARROW,
     AssumedRange,
     check_kkt,
-    own_costs,
+    device_costs,
     payments,
-    rounded,
+    round_to_narrow,
 )
 from veilgrid.sealed.proofs.proof_layout import Stack
-from veilgrid.sealed.proofs.standalone_cost import check_alone
+from veilgrid.sealed.proofs.standalone_cost import check_standalone
 
 ROWS_MAX: Final = 2.0**-20
 """The largest accepted violation of a network constraint: 9.5e-7 per-unit.
@@ -60,7 +60,7 @@ class SealedCertificate:
         The values of each site at marginal prices. A site's gap is what its optimal response would
         save it.
     exchanged : one element, on shares, scale 2**65
-        Cost of the exchange with the grid above.
+        The cost of the exchange with the upstream grid.
     """
 
     failed: tuple[int, ...]
@@ -76,11 +76,11 @@ class SealedCertificate:
     gaps: Shares
     demand_p: Shares
     demand_q: Shares
-    windows: "list[AssumedRange]"
+    assumed_ranges: "list[AssumedRange]"
 
 
 def certify(
-    mpc: Mpc, register: Register, stack: Stack, buses: Integers, step: StepResult
+    mpc: Mpc, params: Register, stack: Stack, buses: Integers, step: StepResult
 ) -> Steps[SealedCertificate]:
     """Check a whole day on shares.
 
@@ -88,7 +88,7 @@ def certify(
     ----------
     mpc
         The engine.
-    register
+    params
         The public parameters; their safety margin to the limits is ignored.
     stack
         All sites' bids and proofs, one site a bus.
@@ -98,67 +98,72 @@ def certify(
         The network step whose prices were agreed.
     """
     wide = [step.prices(buses)]
-    if not register.limits.are_absent:
+    if not params.limits.are_absent:
         wide.append(step.prices(buses, is_reactive=True))
-    prices = yield from rounded(mpc, concatenate(wide))
+    prices = yield from round_to_narrow(mpc, concatenate(wide))
     count = len(wide[0])
     price_p, price_q = prices[:count], prices[count:] if wide[1:] else mpc.constant([0] * count)
-    judged, alone = yield from together(
-        check_kkt(mpc, stack, price_p, price_q), check_alone(mpc, register, stack)
+    kkt, alone = yield from together(
+        check_kkt(mpc, stack, price_p, price_q), check_standalone(mpc, params, stack)
     )
-    demand_p, demand_q, failed, gaps = judged[:4]
-    by_bus_p, by_bus_q = (placed(mpc, register, buses, one) for one in (demand_p, demand_q))
-    paid, own, exceeded, exchanged = yield from together(
+    demand_p, demand_q, failed, gaps = kkt[:4]
+    by_bus_p, by_bus_q = (
+        order_by_bus(mpc, params, buses, demand) for demand in (demand_p, demand_q)
+    )
+    paid, site_costs, exceeded, exchanged = yield from together(
         payments(mpc, stack, price_p, price_q, demand_p, demand_q),
-        own_costs(mpc, stack, judged.products.bent),
-        limit_checks(mpc, register, by_bus_p, by_bus_q, ROWS_MAX),
-        _exchange_cost(mpc, register, by_bus_p),
+        device_costs(mpc, stack, kkt.products.bent),
+        limit_checks(mpc, params, by_bus_p, by_bus_q, ROWS_MAX),
+        _exchange_cost(mpc, params, by_bus_p),
     )
-    totals = yield from _totals(mpc, step, exchanged, gaps, paid, own)
+    totals = yield from _totals(mpc, step, exchanged, gaps, paid, site_costs)
     cost, gap, exchange, rent = totals
     return SealedCertificate(
-        failed=tuple(one + other for one, other in zip(failed, alone.failed, strict=True)),
+        failed=tuple(
+            kkt_count + alone_count
+            for kkt_count, alone_count in zip(failed, alone.failed, strict=True)
+        ),
         exceeded=tuple(exceeded),
         cost=cost,
         gap=gap,
         rent=rent,
         exchange_cost=exchange,
         payments=paid,
-        own_costs=own,
+        own_costs=site_costs,
         costs_alone=alone.costs,
         exchanged=exchanged,
         gaps=gaps,
         demand_p=by_bus_p,
         demand_q=by_bus_q,
-        windows=[*judged.windows, *alone.windows],
+        assumed_ranges=[*kkt.assumed_ranges, *alone.assumed_ranges],
     )
 
 
-def placed(mpc: Mpc, register: Register, buses: Integers, demand: Shares) -> Shares:
+def order_by_bus(mpc: Mpc, params: Register, buses: Integers, demand: Shares) -> Shares:
     """Order the sites' demands by bus."""
-    out = np.zeros((register.bus_count, register.interval_count, 2), np.uint64)
-    out[buses] = demand.data.reshape(len(buses), -1, 2)
-    return mpc.wrap(out.reshape(-1, 2), NARROW)
+    ordered = np.zeros((params.bus_count, params.interval_count, 2), np.uint64)
+    ordered[buses] = demand.data.reshape(len(buses), -1, 2)
+    return mpc.wrap(ordered.reshape(-1, 2), NARROW)
 
 
-def _exchange_cost(mpc: Mpc, register: Register, demand_p: Shares) -> Steps[Shares]:
-    """Return the cost of the exchange with the grid above, scale 2**65."""
-    wide = demand_p.data.reshape(register.bus_count, register.interval_count, 2)
+def _exchange_cost(mpc: Mpc, params: Register, demand_p: Shares) -> Steps[Shares]:
+    """Return the cost of the exchange with the upstream grid, at scale 2**65."""
+    wide = demand_p.data.reshape(params.bus_count, params.interval_count, 2)
     total = wide[0]
-    for bus in range(1, register.bus_count):
+    for bus in range(1, params.bus_count):
         total = PRIME_FIELD.add(np.ascontiguousarray(total), np.ascontiguousarray(wide[bus]))
-    exports = yield from below_zero(mpc, [total])
-    tariff = np.where(np.array(exports) == 1, register.sell, register.buy) / register.unit
+    exports = yield from reveal_negative(mpc, [total])
+    tariff = np.where(np.array(exports) == 1, params.sell, params.buy) / params.unit
     weights = encode_words(np.rint(2.0 * tariff * 2.0**POWER_BITS).astype(np.int64))
     return mpc.wrap(PRIME_FIELD.inner(np.ascontiguousarray(total), weights), COMPARED_BOUND)
 
 
 def _totals(
-    mpc: Mpc, step: StepResult, exchange: Shares, gaps: Shares, paid: Shares, own: Shares
+    mpc: Mpc, step: StepResult, exchange: Shares, gaps: Shares, paid: Shares, site_costs: Shares
 ) -> Steps[tuple[float, float, float, float]]:
-    """Open cost, gap, cost of the exchange and rent, in price units."""
+    """Reveal the cost, the gap, the cost of the exchange and the rent, in price units."""
     rent = (step.rent() * 2 ** (COST_BITS + 1 - POWER_BITS - FACTOR_BITS)).claim(COMPARED_BOUND)
-    cost = own.claim(2**70).sum() + exchange
+    cost = site_costs.claim(2**70).sum() + exchange
     gap = gaps.claim(2**70).sum() + exchange - paid.claim(2**70).sum() + rent
     opened = yield from mpc.open(concatenate([cost, gap, exchange, rent]).claim(SUM_MAX))
     cost_, gap_, exchange_, rent_ = (value / 2.0 ** (COST_BITS + 1) for value in opened)

@@ -32,19 +32,19 @@ class Stack:
         bound, and an unbounded side of a constraint gets no multiplier, because neither would be
         reflected in the gap.
         """
-        own = [
+        used_shapes = [
             shape if proof is not None else shape.fixed()
             for shape, proof in zip(shapes, proofs, strict=True)
         ]
-        kept = [
-            bid if proof is not None else _idle(shape, bid)
+        used_bids = [
+            bid if proof is not None else _fallback_bid(shape, bid)
             for shape, bid, proof in zip(shapes, bids, proofs, strict=True)
         ]
-        given = [proof if proof is not None else bids[0][:0] for proof in proofs]
-        bids_by_part = _joined([shape.bid_parts for shape in own], kept)
-        proofs_by_part = _joined([shape.proof_parts for shape in own], given)
+        used_proofs = [proof if proof is not None else bids[0][:0] for proof in proofs]
+        bids_by_part = _join_parts([shape.bid_parts for shape in used_shapes], used_bids)
+        proofs_by_part = _join_parts([shape.proof_parts for shape in used_shapes], used_proofs)
         equal, lower, upper = (
-            np.concatenate([getattr(shape, name) for shape in own])
+            np.concatenate([getattr(shape, name) for shape in used_shapes])
             for name in ("is_equality", "has_lower", "has_upper")
         )
         row_lower, row_upper = bids_by_part["row_lower"], bids_by_part["row_upper"]
@@ -53,26 +53,26 @@ class Stack:
             part = proofs_by_part[name]
             proofs_by_part[name] = _where(~has, np.zeros_like(part.data), part)
         return cls(
-            shapes=tuple(own),
+            shapes=tuple(used_shapes),
             bids=bids_by_part,
             proofs=proofs_by_part,
-            owner_of_variable=owners_of([shape.variable_count for shape in own]),
-            owner_of_row=owners_of([shape.row_count for shape in own]),
+            owner_of_variable=owners_of([shape.variable_count for shape in used_shapes]),
+            owner_of_row=owners_of([shape.row_count for shape in used_shapes]),
         )
 
     def columns(self, attribute: str) -> Integers:
         """Return indices into the joined variables."""
-        return self._shifted(attribute, [shape.variable_count for shape in self.shapes])
+        return self._global_indices(attribute, [shape.variable_count for shape in self.shapes])
 
     def rows(self, attribute: str) -> Integers:
         """Return indices into the joined rows."""
-        return self._shifted(attribute, [shape.row_count for shape in self.shapes])
+        return self._global_indices(attribute, [shape.row_count for shape in self.shapes])
 
     def times(self, attribute: str) -> Integers:
         """Return indices into the joined intervals."""
-        return self._shifted(attribute, [shape.interval_count for shape in self.shapes])
+        return self._global_indices(attribute, [shape.interval_count for shape in self.shapes])
 
-    def _shifted(self, attribute: str, counts: Sequence[int]) -> Integers:
+    def _global_indices(self, attribute: str, counts: Sequence[int]) -> Integers:
         starts = np.concatenate([[0], np.cumsum(counts)[:-1]]).astype(np.int64)
         parts = [
             np.asarray(getattr(shape, attribute), dtype=np.int64) + start
@@ -81,26 +81,27 @@ class Stack:
         return np.concatenate(parts)
 
 
-def _idle(shape: Shape, bid: Shares) -> Shares:
+def _fallback_bid(shape: Shape, bid: Shares) -> Shares:
     """Return the bid of a site that takes its fallback as its load."""
-    times = shape.interval_count
-    fallback, cost = bid[2 * times : 4 * times], 4 * times
+    interval_count = shape.interval_count
+    fallback, cost = bid[2 * interval_count : 4 * interval_count], 4 * interval_count
     # A site without devices has no device costs.
-    spent = bid[cost : cost + 1] * int(shape.variable_count > 0)
-    return concatenate([fallback, fallback, spent])
+    fallback_cost = bid[cost : cost + 1] * int(shape.variable_count > 0)
+    return concatenate([fallback, fallback, fallback_cost])
 
 
-def _where(chosen: "np.typing.NDArray[np.bool_]", data: Words, otherwise: Shares) -> Shares:
+def _where(mask: "np.typing.NDArray[np.bool_]", data: Words, otherwise: Shares) -> Shares:
     """Replace the shares at some indices."""
-    mixed = np.where(chosen[:, np.newaxis], data, otherwise.data)
+    mixed = np.where(mask[:, np.newaxis], data, otherwise.data)
     return Shares(np.ascontiguousarray(mixed), otherwise.bound)
 
 
 def owners_of(counts: Sequence[int]) -> Integers:
+    """Return the site's index for each element, given the number of elements of each site."""
     return np.repeat(np.arange(len(counts), dtype=np.int64), counts)
 
 
-def _joined(layouts: Sequence[dict[str, int]], vectors: Sequence[Shares]) -> dict[str, Shares]:
+def _join_parts(layouts: Sequence[dict[str, int]], vectors: Sequence[Shares]) -> dict[str, Shares]:
     pieces: dict[str, list[Shares]] = {name: [] for name in layouts[0]}
     for layout, vector in zip(layouts, vectors, strict=True):
         start = 0

@@ -13,22 +13,22 @@ from veilgrid.mpc.field.fields import PRIME_FIELD, Words
 from veilgrid.mpc.rounds import together
 from veilgrid.sealed.iteration.inputs import (
     AGENT,
-    OWN,
+    PRIVATE_OUTPUTS,
     Pads,
+    accept_inputs,
     bus_of,
-    committed,
-    heads,
-    ranged,
-    take_in,
+    check_ranges,
+    committed_bids_of,
+    leading_elements,
     vector,
 )
-from veilgrid.sealed.iteration.program import AMOUNT_MAX, CLAIM_MAX, Priced
-from veilgrid.sealed.proofs.ac_power_flow import electrical_check, out_of_reach, untried
-from veilgrid.sealed.proofs.kkt import beyond
-from veilgrid.sealed.proofs.make_whole import settled
+from veilgrid.sealed.iteration.program import AMOUNT_MAX, CLAIM_MAX, PricedStep
+from veilgrid.sealed.proofs.ac_power_flow import electrical_check, find_out_of_reach, untried_result
+from veilgrid.sealed.proofs.kkt import check_assumed_ranges
+from veilgrid.sealed.proofs.make_whole import settle
 from veilgrid.sealed.proofs.optimality import certify
 from veilgrid.sealed.proofs.proof_layout import Stack
-from veilgrid.sealed.proofs.report_check import unlike
+from veilgrid.sealed.proofs.report_check import find_false_reports
 
 GAP_FACTOR: Final = 1.5
 """The certificate accepts this multiple of the gap at which ADMM stops."""
@@ -49,7 +49,7 @@ class LastReported:
     site_gaps: Mailbox | None
     absent: Collection[int]
     allowed: float
-    may_narrow: bool = False
+    may_replan: bool = False
 
 
 def _shared_inputs(mpc: Engine, mailbox: Mailbox | None) -> dict[int, Shares]:
@@ -62,84 +62,93 @@ def _shared_inputs(mpc: Engine, mailbox: Mailbox | None) -> dict[int, Shares]:
 
 def certificate_program(
     mpc: Engine,
-    register: Register,
+    params: Register,
     shapes: Sequence[Shape],
     bids: Mailbox,
     proofs: Mailbox,
-    priced: Priced,
-    said: LastReported,
+    priced: PricedStep,
+    reported: LastReported,
     pads: Pads,
 ) -> Steps[dict[str, Any]]:
-    """Check the day against the bids; open each payment to its site and the settlement agent."""
-    proved = yield from take_in(mpc, proofs, PRICE_MAX)
+    """Check the day against the bids; output each payment to its site and the settlement agent."""
+    proved = yield from accept_inputs(mpc, proofs, PRICE_MAX)
     answers, site_gaps = (
-        _shared_inputs(mpc, mailbox) for mailbox in (said.answers, said.site_gaps)
+        _shared_inputs(mpc, mailbox) for mailbox in (reported.answers, reported.site_gaps)
     )
-    times = register.interval_count
+    interval_count = params.interval_count
     runs = {bus: shapes[bus].proof_runs for bus in proved.vectors}
-    claimed = [(2 * times, POWER_MAX), (1, CLAIM_MAX)]
-    told = {"answer": (heads(answers, 2 * times + 1), claimed)}
-    told["site_gap"] = (site_gaps, [(1, CLAIM_MAX)])
-    proved = yield from ranged(mpc, proved, runs, told)
+    claimed = [(2 * interval_count, POWER_MAX), (1, CLAIM_MAX)]
+    reports = {"answer": (leading_elements(answers, 2 * interval_count + 1), claimed)}
+    reports["site_gap"] = (site_gaps, [(1, CLAIM_MAX)])
+    proved = yield from check_ranges(mpc, proved, runs, reports)
     if proved.flags:
-        return proved.refusal
+        return proved.failure_result
     step = priced.step(mpc)
-    buses = range(register.bus_count)
-    own = committed(mpc, shapes, bids, said.absent)
-    stack = Stack.of(shapes, own, [proved.vectors.get(bus) for bus in buses])
-    del own, proved  # The stack has copies, and what follows takes most memory of the day.
-    found = yield from certify(mpc, register, stack, np.arange(len(buses), dtype=np.int64), step)
-    allowed = said.allowed
-    plan = found.demand_p, found.demand_q
-    outside, differ, places = yield from together(
-        beyond(mpc, found.windows),
-        unlike(mpc, found, answers, site_gaps, times, allowed),
-        out_of_reach(mpc, register, *plan),
+    buses = range(params.bus_count)
+    site_bids = committed_bids_of(mpc, shapes, bids, reported.absent)
+    stack = Stack.of(shapes, site_bids, [proved.vectors.get(bus) for bus in buses])
+    # The stack holds copies, and the next step needs the most memory of the day.
+    del site_bids, proved
+    certificate = yield from certify(
+        mpc, params, stack, np.arange(len(buses), dtype=np.int64), step
     )
-    failed = [count + (bus in outside) for bus, count in enumerate(found.failed)]
+    allowed = reported.allowed
+    plan = certificate.demand_p, certificate.demand_q
+    outside, false_reports, locations = yield from together(
+        check_assumed_ranges(mpc, certificate.assumed_ranges),
+        find_false_reports(mpc, certificate, answers, site_gaps, interval_count, allowed),
+        find_out_of_reach(mpc, params, *plan),
+    )
+    failed = [count + (bus in outside) for bus, count in enumerate(certificate.failed)]
     result: dict[str, Any] = {
         "failed": failed,
-        "unlike": differ,
-        "is_close": found.gap <= GAP_FACTOR * allowed and not found.exceeded,
-        "exceeded": [list(one) for one in found.exceeded],
-        "cost": found.cost * register.unit,
-        "gap": found.gap * register.unit,
-        "rent": found.rent * register.unit,
-        "exchange_cost": found.exchange_cost * register.unit,
+        "unlike": false_reports,
+        "is_close": certificate.gap <= GAP_FACTOR * allowed and not certificate.exceeded,
+        "exceeded": [list(location) for location in certificate.exceeded],
+        "cost": certificate.cost * params.unit,
+        "gap": certificate.gap * params.unit,
+        "rent": certificate.rent * params.unit,
+        "exchange_cost": certificate.exchange_cost * params.unit,
         "worse_off": 0,
-        "electrical": untried(places) if places else {},
-        OWN: {},
+        "electrical": untried_result(locations) if locations else {},
+        PRIVATE_OUTPUTS: {},
     }
-    if any(failed) or differ or not result["is_close"]:  # Nobody pays for this plan.
+    # No payments are made for this plan.
+    if any(failed) or false_reports or not result["is_close"]:
         return result | {"electrical": {}}
-    amounts = found.payments, found.own_costs, found.costs_alone, found.exchanged
+    amounts = (
+        certificate.payments,
+        certificate.own_costs,
+        certificate.costs_alone,
+        certificate.exchanged,
+    )
     proved_values = [*plan, *amounts]
-    del stack, found  # They are the largest arrays of the day.
-    return (yield from _settle(mpc, register, proved_values, pads, result, said.may_narrow))
+    del stack, certificate  # They are the largest arrays of the day.
+    return (yield from _settle(mpc, params, proved_values, pads, result, reported.may_replan))
 
 
 def _settle(
     mpc: Engine,
-    register: Register,
+    params: Register,
     proved: Sequence[Shares],
     pads: Pads,
     result: dict[str, Any],
-    may_narrow: bool,
+    may_replan: bool,
 ) -> Steps[dict[str, Any]]:
-    """Run the AC power flow on the proved demands, unless it must fail, and open the payments."""
+    """Run the AC power flow on the proved demands, unless it must fail, and output payments."""
     demand_p, demand_q, *amounts = proved
     electrical = result["electrical"]
     if electrical:
-        paid = yield from settled(mpc, *amounts)
+        paid = yield from settle(mpc, *amounts)
     else:
-        checked = electrical_check(mpc, register, demand_p, demand_q, is_shown=may_narrow)
-        electrical, paid = yield from together(checked, settled(mpc, *amounts))
-    own: dict[int, Words] = {}
+        checked = electrical_check(mpc, params, demand_p, demand_q, is_shown=may_replan)
+        electrical, paid = yield from together(checked, settle(mpc, *amounts))
+    outputs: dict[int, Words] = {}
     if "shown" not in electrical:  # No payments for a plan that will be replaced.
-        own = {
+        outputs = {
             bus: concatenate([paid.payments[bus], amounts[1][bus]]).data
-            for bus in pads.buses_of(range(register.bus_count))
+            for bus in pads.buses_of(range(params.bus_count))
         }
-        own[AGENT] = paid.payments.data
-    _, hidden = yield from pads.open(mpc, PRIME_FIELD.zeros(0), own)
-    return result | {"worse_off": paid.worse_off, "electrical": electrical, OWN: hidden}
+        outputs[AGENT] = paid.payments.data
+    _, masked = yield from pads.open(mpc, PRIME_FIELD.zeros(0), outputs)
+    return result | {"worse_off": paid.worse_off, "electrical": electrical, PRIVATE_OUTPUTS: masked}

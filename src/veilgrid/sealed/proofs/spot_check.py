@@ -3,6 +3,7 @@
 In an iteration a site minimises ``cost + price d + penalty (d - target)^2 / 2``. The minimiser is
 its cheapest plan at the *marginal price* ``price + penalty (d - target)``, so the KKT check of the
 certificate proves it. Everything else that the site shared is linear in this plan and in its past.
+:mod:`veilgrid.sealed.anderson` defines the terms *point* and *image*.
 """
 
 from collections.abc import Mapping, Sequence
@@ -27,28 +28,28 @@ from veilgrid.grid.network import Floats
 from veilgrid.mpc import Engine, Mailbox, Shares, Steps, concatenate, together
 from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.sealed.anderson import Mixture
-from veilgrid.sealed.iteration.dual import COMPARED_BOUND, rounded_steps
-from veilgrid.sealed.iteration.inputs import BID, client_of, ranged, take_in, vector
+from veilgrid.sealed.iteration.dual import COMPARED_BOUND, to_fixed_point
+from veilgrid.sealed.iteration.inputs import BID, accept_inputs, check_ranges, client_of, vector
 from veilgrid.sealed.iteration.past_states import (
     PastStates,
     Submissions,
     inverse_penalties,
     penalty_steps,
-    scaled,
+    scale_elements,
     site_prices,
 )
-from veilgrid.sealed.iteration.program import AMOUNT_BITS, CLAIM_MAX, Priced
+from veilgrid.sealed.iteration.program import AMOUNT_BITS, CLAIM_MAX, PricedStep
 from veilgrid.sealed.proofs.kkt import (
     COST_BITS,
     NARROW,
-    beyond,
+    check_assumed_ranges,
     check_kkt,
     demands,
-    own_costs,
-    rounded,
+    device_costs,
+    round_to_narrow,
 )
 from veilgrid.sealed.proofs.proof_layout import Stack
-from veilgrid.sealed.proofs.report_check import WEIGHT_BITS, amount_tolerance, combinations
+from veilgrid.sealed.proofs.report_check import WEIGHT_BITS, amount_tolerance, random_combinations
 from veilgrid.sealed.stall_watch import SpotCheck
 
 STEP_MAX: Final = 2.0**-19
@@ -72,13 +73,13 @@ class CheckedIteration:
     register
         The public parameters with the penalties under which they answered.
     origin
-        How its point was to follow from the past; ``None`` if the point is itself an image.
+        The mixture that its point must equal; ``None`` if the point is itself an image.
     has_image
         False if the sites undid a mixing instead of sharing their update.
     """
 
     number: int
-    priced: Priced
+    priced: PricedStep
     register: Register
     origin: Mixture | None
     has_image: bool
@@ -119,20 +120,20 @@ class _Relation(NamedTuple):
 def challenge_program(
     mpc: Engine, shapes: Sequence[Shape], bids: Mailbox, proofs: Mailbox, challenge: Challenge
 ) -> Steps[dict[str, Any]]:
-    """Open which sites fail the spot check.
+    """Reveal which sites fail the spot check.
 
     Only the earliest iteration with a failure counts: a deviation can lead to prices so extreme
     that the solvers of honest sites miss the tolerances afterwards.
     """
-    proved = yield from take_in(mpc, proofs, PRICE_MAX)
+    proved = yield from accept_inputs(mpc, proofs, PRICE_MAX)
     if proved.flags:
-        return proved.refusal
+        return proved.failure_result
     past, buses, count = PastStates(mpc, challenge.sent), challenge.sent.buses, len(proved.vectors)
     checked = challenge.by_proof
     runs = {bus: shapes[bus].proof_runs * len(checked) for bus in buses}
-    proved = yield from ranged(mpc, proved, runs, _shared_by_site(past, challenge))
+    proved = yield from check_ranges(mpc, proved, runs, _shared_by_site(past, challenge))
     if proved.flags:
-        return proved.refusal
+        return proved.failure_result
     lengths = {bus: len(proved.vectors[bus]) // len(checked) for bus in buses}
     stack = Stack.of(
         [shapes[bus] for bus in buses] * len(checked),
@@ -146,27 +147,31 @@ def challenge_program(
     planned = _by_proof(concatenate((yield from demands(mpc, stack))), len(checked))
     offered, marginal = yield from _prices(mpc, past, challenge, planned)
     half = len(marginal[0]) // 2
-    price_p, price_q = (concatenate(one[at : at + half] for one in marginal) for at in (0, half))
-    kkt = yield from check_kkt(mpc, stack, price_p, price_q)
-    costs = yield from own_costs(mpc, stack, kkt.products.bent)
-    outside, wrong_amounts, wrong_states = yield from together(
-        beyond(mpc, kkt.windows),
-        _wrong_amounts(mpc, past, challenge, (kkt.gaps, costs), (offered[-1], planned[-1])),
-        _wrong_relations(mpc, _relations(mpc, past, challenge, planned, offered), count),
+    price_p, price_q = (
+        concatenate(prices[at : at + half] for prices in marginal) for at in (0, half)
     )
-    broken = [place for place, failures in enumerate(kkt.failed) if failures]
-    wrong = {*broken, *outside, *wrong_amounts, *wrong_states}
-    first = min(wrong, default=0) // count
-    return {"strange": [buses[place % count] for place in sorted(wrong) if place // count == first]}
+    kkt = yield from check_kkt(mpc, stack, price_p, price_q)
+    costs = yield from device_costs(mpc, stack, kkt.products.bent)
+    outside, wrong_amounts, wrong_states = yield from together(
+        check_assumed_ranges(mpc, kkt.assumed_ranges),
+        _failed_amounts(mpc, past, challenge, (kkt.gaps, costs), (offered[-1], planned[-1])),
+        _failed_relations(mpc, _relations(mpc, past, challenge, planned, offered), count),
+    )
+    broken = [index for index, failures in enumerate(kkt.failed) if failures]
+    failed = {*broken, *outside, *wrong_amounts, *wrong_states}
+    first = min(failed, default=0) // count
+    return {
+        "strange": [buses[index % count] for index in sorted(failed) if index // count == first]
+    }
 
 
 def _shared_by_site(past: PastStates, challenge: Challenge) -> dict[str, Any]:
-    """Return the numbers that the check relies on, with their bounds, as :func:`ranged` takes."""
+    """Return the inputs of the check and their bounds, as :func:`check_ranges` takes them."""
     sent, site_gap_at = challenge.sent, challenge.check.site_gap_at
     checked = [challenge.iterations[number] for number in challenge.check.iterations]
-    answered = [one.number for one in checked if one.number in sent.answers]
-    states = [past.state(one.number - 1) for one in checked]
-    states += [past.image(one.number) for one in checked if one.has_image]
+    answered = [iteration.number for iteration in checked if iteration.number in sent.answers]
+    states = [past.state(iteration.number - 1) for iteration in checked]
+    states += [past.image(iteration.number) for iteration in checked if iteration.has_image]
     amounts = [past.cost(number) for number in answered]
     amounts += [] if site_gap_at is None else [past.site_gap(site_gap_at)]
     groups = {
@@ -174,20 +179,20 @@ def _shared_by_site(past: PastStates, challenge: Challenge) -> dict[str, Any]:
         "demands": ([past.demand(number) for number in answered], sent.interval_count, POWER_MAX),
         "amounts": (amounts, 1, CLAIM_MAX),
     }
-    out = {}
+    inputs = {}
     for name, (vectors, width, bound) in groups.items():
         if vectors:
-            whole = concatenate(vectors)
-            places = np.arange(len(whole)).reshape(-1, len(sent.buses), width)
-            by_bus = {bus: whole[places[:, site].ravel()] for site, bus in enumerate(sent.buses)}
-            out[name] = (by_bus, [(len(whole) // len(sent.buses), bound)])
-    return out
+            joined = concatenate(vectors)
+            indices = np.arange(len(joined)).reshape(-1, len(sent.buses), width)
+            by_bus = {bus: joined[indices[:, site].ravel()] for site, bus in enumerate(sent.buses)}
+            inputs[name] = (by_bus, [(len(joined) // len(sent.buses), bound)])
+    return inputs
 
 
-def _by_proof(whole: Shares, proof_count: int) -> list[Shares]:
-    """Split (part, proof, site, interval) into one vector (part, site, interval) a proof."""
-    places = np.arange(len(whole)).reshape(2, proof_count, -1)
-    return [whole[places[:, proof].ravel()] for proof in range(proof_count)]
+def _by_proof(joined: Shares, proof_count: int) -> list[Shares]:
+    """Split (part, proof, site, interval) into one vector (part, site, interval) per proof."""
+    indices = np.arange(len(joined)).reshape(2, proof_count, -1)
+    return [joined[indices[:, proof].ravel()] for proof in range(proof_count)]
 
 
 def _price_factors(before: Register, now: Register, buses: Sequence[int]) -> Floats:
@@ -204,22 +209,26 @@ def _prices(
 ) -> Steps[tuple[list[Shares], list[Shares]]]:
     """Return for each proof the prices that sites were given, and those at which it must hold."""
     buses, checked = challenge.sent.buses, challenge.by_proof
-    offered = [site_prices(one.priced.step(mpc), buses) for one in checked]
+    offered = [site_prices(iteration.priced.step(mpc), buses) for iteration in checked]
     marginal = []
-    for proof, one in enumerate(checked[: len(challenge.check.iterations)]):
-        weights = _RATIO_SCALE * _price_factors(one.priced.register, one.register, buses)
-        away = past.state(one.number - 1) - planned[proof]
-        pull = scaled(mpc, away, _RATIO_SCALE * penalty_steps(one.register, buses))
-        marginal.append(scaled(mpc, offered[proof], weights.astype(np.int64)) - pull)
+    for proof, iteration in enumerate(checked[: len(challenge.check.iterations)]):
+        weights = _RATIO_SCALE * _price_factors(
+            iteration.priced.register, iteration.register, buses
+        )
+        distance = past.state(iteration.number - 1) - planned[proof]
+        pull = scale_elements(
+            mpc, distance, _RATIO_SCALE * penalty_steps(iteration.register, buses)
+        )
+        marginal.append(scale_elements(mpc, offered[proof], weights.astype(np.int64)) - pull)
     shift = FACTOR_BITS + _RATIO_SCALE.bit_length() - 1
     wide = concatenate(marginal) + mpc.constant([2 ** (shift - 1)])
-    given, moved = yield from together(
-        rounded(mpc, concatenate(offered)), mpc.truncate(wide.claim(COMPARED_BOUND), shift)
+    rounded_prices, marginal_values = yield from together(
+        round_to_narrow(mpc, concatenate(offered)), mpc.truncate(wide.claim(COMPARED_BOUND), shift)
     )
     width = len(offered[0])
     offered, marginal = (
-        [whole[at : at + width].claim(NARROW) for at in range(0, len(whole), width)]
-        for whole in (given, moved)
+        [joined[at : at + width].claim(NARROW) for at in range(0, len(joined), width)]
+        for joined in (rounded_prices, marginal_values)
     )
     return offered, marginal + offered[len(marginal) :]
 
@@ -232,44 +241,54 @@ def _relations(
     offered: Sequence[Shares],
 ) -> list[_Relation]:
     """Return how points, images and reported demands differ from what they should be."""
-    buses, out = challenge.sent.buses, []
+    buses, relations = challenge.sent.buses, []
     for proof, number in enumerate(challenge.check.iterations):
-        one, point = challenge.iterations[number], past.state(number - 1)
-        if one.origin is not None:
-            error = point * _ONE - _mixed(past, one.origin)
-            out.append(_Relation(proof, point, error, _state_max(one.priced.register, buses)))
-        before, now = (inverse_penalties(r, buses) for r in (one.priced.register, one.register))
+        iteration, point = challenge.iterations[number], past.state(number - 1)
+        if iteration.origin is not None:
+            error = point * _ONE - _mixed_state(past, iteration.origin)
+            relations.append(
+                _Relation(proof, point, error, _state_max(iteration.priced.register, buses))
+            )
+        before, now = (
+            inverse_penalties(r, buses) for r in (iteration.priced.register, iteration.register)
+        )
         if number in challenge.sent.rebased:  # The target stays when the penalties change.
             start = past.point(number)
-            error = (start - point) * _ONE - scaled(mpc, offered[proof], factors(now - before))
-            out.append(_Relation(proof, start, error, _state_max(one.register, buses)))
-        if one.has_image:
+            error = (start - point) * _ONE - scale_elements(
+                mpc, offered[proof], factors(now - before)
+            )
+            relations.append(_Relation(proof, start, error, _state_max(iteration.register, buses)))
+        if iteration.has_image:
             # image = target + price / penalty + relaxation (d - target)
-            pulled = scaled(
+            relaxed = scale_elements(
                 mpc, planned[proof] - point, factors(np.where(now > 0.0, challenge.relaxation, 0.0))
             )
-            priced = scaled(mpc, offered[proof], factors(now + (challenge.relaxation - 1) * before))
-            error = (past.image(number) - point) * _ONE - pulled - priced
-            out.append(_Relation(proof, past.image(number), error, _state_max(one.register, buses)))
+            priced = scale_elements(
+                mpc, offered[proof], factors(now + (challenge.relaxation - 1) * before)
+            )
+            error = (past.image(number) - point) * _ONE - relaxed - priced
+            relations.append(
+                _Relation(proof, past.image(number), error, _state_max(iteration.register, buses))
+            )
         if number in challenge.sent.answers:
             demand = past.demand(number)
-            out.append(_Relation(proof, demand, (demand - planned[proof]) * _ONE, None))
-    return out
+            relations.append(_Relation(proof, demand, (demand - planned[proof]) * _ONE, None))
+    return relations
 
 
-def _state_max(register: Register, buses: Sequence[int]) -> Integers:
-    return register.state_max[:, list(buses)].ravel()
+def _state_max(params: Register, buses: Sequence[int]) -> Integers:
+    return params.state_max[:, list(buses)].ravel()
 
 
-def _mixed(past: PastStates, mixture: Mixture) -> Shares:
+def _mixed_state(past: PastStates, mixture: Mixture) -> Shares:
     """Return the state that a mixture prescribes, scale 2**62."""
     base = past.image(mixture.base)
     moves = [(past.image(k) - base) * a + past.step(k) * b for k, a, b in mixture.terms]
     return sum(moves, base * _ONE).claim(COMPARED_BOUND)
 
 
-def _wrong_relations(mpc: Engine, relations: Sequence[_Relation], count: int) -> Steps[list[int]]:
-    """Open where a linear relation fails, as ``proof * count + site``.
+def _failed_relations(mpc: Engine, relations: Sequence[_Relation], count: int) -> Steps[list[int]]:
+    """Reveal where a linear relation fails, as ``proof * count + site``.
 
     Random combinations clear almost every honest site. The others are compared element by element,
     because an honest site clips its state at the public bound.
@@ -277,46 +296,48 @@ def _wrong_relations(mpc: Engine, relations: Sequence[_Relation], count: int) ->
     if not relations:
         return []
     length = len(relations[0].error)
-    places = np.arange(length).reshape(2, count, -1).swapaxes(0, 1).reshape(count, -1)
+    indices = np.arange(length).reshape(2, count, -1).swapaxes(0, 1).reshape(count, -1)
     pairs = [(relation, site) for relation in relations for site in range(count)]
-    errors = [relation.error[places[site]] for relation, site in pairs]
-    tolerance = rounded_steps(STEP_MAX, POWER_BITS + FACTOR_BITS)
-    sums = yield from combinations(mpc, errors)
-    most = mpc.constant([tolerance << WEIGHT_BITS])
-    is_near = yield from not_negative(mpc, concatenate([most - sums, most + sums]), COMPARED_BOUND)
-    doubted = np.flatnonzero(~np.reshape(is_near, (2, len(pairs), -1)).all(axis=(0, 2))).tolist()
-    if not doubted:
+    errors = [relation.error[indices[site]] for relation, site in pairs]
+    tolerance = to_fixed_point(STEP_MAX, POWER_BITS + FACTOR_BITS)
+    sums = yield from random_combinations(mpc, errors)
+    sum_tolerance = mpc.constant([tolerance << WEIGHT_BITS])
+    is_near = yield from not_negative(
+        mpc, concatenate([sum_tolerance - sums, sum_tolerance + sums]), COMPARED_BOUND
+    )
+    suspects = np.flatnonzero(~np.reshape(is_near, (2, len(pairs), -1)).all(axis=(0, 2))).tolist()
+    if not suspects:
         return []
-    slacks, near = [], mpc.constant([tolerance])
-    for index in doubted:
+    slacks, element_tolerance = [], mpc.constant([tolerance])
+    for index in suspects:
         relation, site = pairs[index]
-        slacks += [near - errors[index], near + errors[index]]
+        slacks += [element_tolerance - errors[index], element_tolerance + errors[index]]
         if relation.clipped_at is None:
-            slacks += [mpc.constant([-1] * places.shape[1])] * 2
+            slacks += [mpc.constant([-1] * indices.shape[1])] * 2
         else:
-            shared = relation.shared[places[site]]
-            bound = mpc.constant(relation.clipped_at[places[site]].tolist())
+            shared = relation.shared[indices[site]]
+            bound = mpc.constant(relation.clipped_at[indices[site]].tolist())
             slacks += [-bound - shared, shared - bound]
     holds = yield from not_negative(mpc, concatenate(slacks), COMPARED_BOUND)
     # A value may be too high only at the lower bound, and too low only at the upper bound.
-    is_right = [sides.any(axis=0).all() for sides in np.reshape(holds, (len(doubted), 2, -1))]
-    wrong = [pairs[index] for index, ok in zip(doubted, is_right, strict=True) if not ok]
-    return [relation.proof * count + site for relation, site in wrong]
+    is_right = [sides.any(axis=0).all() for sides in np.reshape(holds, (len(suspects), 2, -1))]
+    failed = [pairs[index] for index, ok in zip(suspects, is_right, strict=True) if not ok]
+    return [relation.proof * count + site for relation, site in failed]
 
 
-def _wrong_amounts(
+def _failed_amounts(
     mpc: Engine,
     past: PastStates,
     challenge: Challenge,
     proved: tuple[Shares, Shares],
     last: tuple[Shares, Shares],
 ) -> Steps[list[int]]:
-    """Open where a plan is not the cheapest or a reported amount is false, by proof and site.
+    """Reveal where a plan is not optimal or a reported amount is false, by proof and site.
 
     Parameters
     ----------
     mpc, past, challenge
-        The computation and its inputs.
+        The MPC engine and the inputs of the check.
     proved : (proof * site,), scale 2**65
         The optimality gap and the device cost of each plan.
     last : (part, site, interval)
@@ -334,16 +355,16 @@ def _wrong_amounts(
         price, cheapest = last
         extra = (past.demand(site_gap_at) - cheapest).claim(NARROW)
         paid = yield from mpc.inner(price, extra, sent.interval_count)
-        least = (past.cost(site_gap_at) - past.site_gap(site_gap_at)) * _AMOUNT_SCALE
+        minimum = (past.cost(site_gap_at) - past.site_gap(site_gap_at)) * _AMOUNT_SCALE
         owners.append(len(gaps) - count + np.arange(count))
-        errors.append(least + (paid[:count] + paid[count:]) * 2 - costs[owners[-1]])
+        errors.append(minimum + (paid[:count] + paid[count:]) * 2 - costs[owners[-1]])
     error = concatenate(errors).claim(COMPARED_BOUND)
-    most = mpc.constant([amount_tolerance(challenge.allowed, count, sent.interval_count)])
+    tolerance = mpc.constant([amount_tolerance(challenge.allowed, count, sent.interval_count)])
     is_near = yield from not_negative(
-        mpc, concatenate([most - error, most + error]), COMPARED_BOUND
+        mpc, concatenate([tolerance - error, tolerance + error]), COMPARED_BOUND
     )
     is_wrong = ~np.reshape(is_near, (2, -1)).all(axis=0)
-    return [int(place) for place in np.concatenate(owners)[is_wrong]]
+    return [int(index) for index in np.concatenate(owners)[is_wrong]]
 
 
 def marginal_prices(
@@ -367,30 +388,30 @@ def marginal_prices(
     point : (part, site, interval), per-unit
         The states that went into that network step.
     demand : (part, site, interval), scale 2**32
-        The demands of the answers, from :func:`plan_steps`.
+        The demands of the answers, from :func:`fixed_point_demands`.
     """
     offered = _price_factors(before, now, buses) * price / now.unit * 2.0**POWER_BITS
-    pull = penalty_steps(now, buses) / _ONE * (power_steps(point) - demand)
-    return np.asarray(np.rint(offered - pull) / 2.0**POWER_BITS * now.unit)
+    penalty_term = penalty_steps(now, buses) / _ONE * (power_steps(point) - demand)
+    return np.asarray(np.rint(offered - penalty_term) / 2.0**POWER_BITS * now.unit)
 
 
-def plan_steps(site: Any, x: Floats) -> tuple[Integers, Integers]:
+def fixed_point_demands(site: Any, x: Floats) -> tuple[Integers, Integers]:
     """Return a site's active and reactive demands as the parties compute them, scale 2**32."""
-    steps = power_steps(x)
+    plan = power_steps(x)
     reactive = site.inject_q.copy()
     reactive.data = np.rint(reactive.data * 2.0**FACTOR_BITS)
     return (
-        _demand_steps(power_steps(site.load_p), site.inject_p, steps, is_rounded=False),
-        _demand_steps(power_steps(site.load_q), reactive, steps, is_rounded=True),
+        _net_demand(power_steps(site.load_p), site.inject_p, plan, is_rounded=False),
+        _net_demand(power_steps(site.load_q), reactive, plan, is_rounded=True),
     )
 
 
-def _demand_steps(load: Integers, inject: Any, x: Integers, *, is_rounded: bool) -> Integers:
+def _net_demand(load: Integers, inject: Any, x: Integers, *, is_rounded: bool) -> Integers:
     """Return load minus injection; ``inject`` has scale 2**30 if ``is_rounded``, else scale 1."""
-    entries, moved = inject.tocoo(), [0] * len(load)
+    entries, injections = inject.tocoo(), [0] * len(load)
     for row, column, value in zip(entries.row, entries.col, entries.data, strict=True):
-        moved[row] += int(value) * int(x[column])
+        injections[row] += int(value) * int(x[column])
     if is_rounded:
         half = 2 ** (FACTOR_BITS - 1)
-        moved = [(value + half) >> FACTOR_BITS for value in moved]
-    return np.asarray(load - np.array(moved, dtype=np.int64), dtype=np.int64)
+        injections = [(value + half) >> FACTOR_BITS for value in injections]
+    return np.asarray(load - np.array(injections, dtype=np.int64), dtype=np.int64)

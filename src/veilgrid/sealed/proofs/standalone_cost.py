@@ -22,16 +22,16 @@ from veilgrid.sealed.proofs.kkt import (
     AssumedRange,
     Slack,
     active_demands,
-    counted,
-    gathered,
-    own_costs,
+    count_violations,
+    device_costs,
     product_of,
     row_slacks,
+    sum_by_index,
 )
 from veilgrid.sealed.proofs.proof_layout import Stack
 
 
-class Alone(NamedTuple):
+class StandaloneResult(NamedTuple):
     """The result of checking the sites' stand-alone plans.
 
     Attributes
@@ -46,10 +46,10 @@ class Alone(NamedTuple):
 
     costs: Shares
     failed: list[int]
-    windows: list[AssumedRange]
+    assumed_ranges: list[AssumedRange]
 
 
-def check_alone(mpc: Mpc, register: Register, committed: Stack) -> Steps[Alone]:
+def check_standalone(mpc: Mpc, params: Register, committed: Stack) -> Steps[StandaloneResult]:
     """Check each site's stand-alone plan against its committed bid, and compute its cost."""
     bids, x = committed.bids, committed.bids["alone"]
     stack = replace(committed, proofs={**committed.proofs, "x": x})
@@ -57,24 +57,24 @@ def check_alone(mpc: Mpc, register: Register, committed: Stack) -> Steps[Alone]:
     left = concatenate([bids["matrix"], bids["quadratic"]])
     right = concatenate([x[stack.columns("columns")], x[curved]])
     products = (yield from product_of(mpc, left, right)).data
-    activity = gathered(products[: len(rows)], rows, len(stack.owner_of_row))
+    activity = sum_by_index(products[: len(rows)], rows, len(stack.owner_of_row))
     bent = mpc.wrap(products[len(rows) :], COMPARED_BOUND)
     narrow = concatenate([x - bids["lower"], bids["upper"] - x]).claim(NARROW)
     bounds = Slack(narrow, [stack.owner_of_variable] * 2)
-    checked = counted(mpc, stack, bounds, row_slacks(mpc, stack, activity))
+    checked = count_violations(mpc, stack, bounds, row_slacks(mpc, stack, activity))
     demand = active_demands(stack)
-    failed, own, sold = yield from together(
-        checked, own_costs(mpc, stack, bent), mpc.where_negative(demand, demand)
+    failed, site_costs, sold = yield from together(
+        checked, device_costs(mpc, stack, bent), mpc.where_negative(demand, demand)
     )
-    windows = [
+    assumptions = [
         AssumedRange(activity, stack.owner_of_row, PRODUCT_MAX, PRODUCT_GROUP),
         AssumedRange(bent.data, stack.owner_of_variable[curved], PRODUCT_MAX, PRODUCT_GROUP),
     ]
-    costs = own.data
-    for part, prices in ((demand, register.buy), (sold, register.sell - register.buy)):
-        weights = np.rint(2.0 * prices / register.unit * 2.0**POWER_BITS).astype(np.int64)
-        spread = encode_words(np.tile(weights, len(stack.shapes)))
-        priced = mpc.wrap(PRIME_FIELD.multiply(part.data, spread), COMPARED_BOUND)
-        costs = PRIME_FIELD.add(costs, priced.sum(register.interval_count).data)
-    used = [one for one in windows if len(one.owners)]
-    return Alone(mpc.wrap(costs, COMPARED_BOUND), failed, used)
+    costs = site_costs.data
+    for part, prices in ((demand, params.buy), (sold, params.sell - params.buy)):
+        weights = np.rint(2.0 * prices / params.unit * 2.0**POWER_BITS).astype(np.int64)
+        tiled = encode_words(np.tile(weights, len(stack.shapes)))
+        priced = mpc.wrap(PRIME_FIELD.multiply(part.data, tiled), COMPARED_BOUND)
+        costs = PRIME_FIELD.add(costs, priced.sum(params.interval_count).data)
+    used = [assumption for assumption in assumptions if len(assumption.owners)]
+    return StandaloneResult(mpc.wrap(costs, COMPARED_BOUND), failed, used)

@@ -16,24 +16,24 @@ from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import solve
 
 
-class Cheapest(NamedTuple):
+class BestResponses(NamedTuple):
     """The sites' optimal responses to prices without a penalty term, and their multipliers."""
 
     setpoints: list[Floats]
     row_multipliers: list[Floats]
 
 
-def cheapest(sites: list[Site], price_p: Floats, price_q: Floats) -> Cheapest:
+def solve_best_responses(sites: list[Site], price_p: Floats, price_q: Floats) -> BestResponses:
     """Solve sites at prices (site, interval) without a penalty; positive multipliers push up."""
     problem = stack(sites)
-    pull = [
-        site.inject_p.T @ price_p[place] + site.inject_q.T @ price_q[place]
-        for place, site in enumerate(sites)
+    revenues = [
+        site.inject_p.T @ price_p[index] + site.inject_q.T @ price_q[index]
+        for index, site in enumerate(sites)
     ]
     solution = solve(
         QuadraticProgram(
             quadratic=problem.quadratic,
-            linear=problem.linear - np.concatenate(pull),
+            linear=problem.linear - np.concatenate(revenues),
             matrix=problem.matrix,
             lower=problem.lower,
             upper=problem.upper,
@@ -46,21 +46,21 @@ def cheapest(sites: list[Site], price_p: Floats, price_q: Floats) -> Cheapest:
         np.clip(x, site.lower, site.upper)
         for site, x in zip(sites, unstack(sites, solution.x), strict=True)
     ]
-    return Cheapest(setpoints, multipliers)
+    return BestResponses(setpoints, multipliers)
 
 
-def cheapest_each(sites: list[Site], prices: list[Floats]) -> list[Cheapest]:
+def solve_best_responses_each(sites: list[Site], prices: list[Floats]) -> list[BestResponses]:
     """Solve sites at each of several prices (active then reactive, site, interval)."""
-    return [cheapest(sites, price_p, price_q) for price_p, price_q in prices]
+    return [solve_best_responses(sites, price_p, price_q) for price_p, price_q in prices]
 
 
-def free_of_cost(site: Site) -> Site:
+def without_costs(site: Site) -> Site:
     """Return the same site with devices that cost nothing."""
-    nothing = np.zeros_like(site.linear)
-    return replace(site, quadratic=nothing, linear=nothing)
+    zeros = np.zeros_like(site.linear)
+    return replace(site, quadratic=zeros, linear=zeros)
 
 
-def near(
+def solve_proximal(
     steps: SiteSteps, price_p: Floats, price_q: Floats, target_p: Floats, target_q: Floats
 ) -> SiteAnswer:
     """Solve the proximal ADMM subproblems for prices and targets of shape (site, interval)."""

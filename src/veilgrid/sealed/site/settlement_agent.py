@@ -1,7 +1,7 @@
 """The settlement agent: the counterparty of all payments, which learns only those [sealed 4.10].
 
 At gate closure it submits seeds but no bid. At the end, all payments are output to it under its
-pads, in the same round in which each site receives its own.
+one-time pads, in the same round in which each site receives its own.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,7 +24,7 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc.inputs.client import Seeds, submit_with_seeds
 from veilgrid.mpc.messages import Submission
-from veilgrid.sealed.ephemeral_keys import KEYS, KEYS_NS, DayKeys
+from veilgrid.sealed.ephemeral_keys import KEYS_TIMEOUT_NS, KEYS_TIMER, DayKeys
 from veilgrid.sealed.iteration.inputs import AGENT, BID, client_of
 from veilgrid.sealed.messages import (
     Again,
@@ -37,14 +37,14 @@ from veilgrid.sealed.messages import (
     Stopped,
 )
 from veilgrid.sealed.proofs.kkt import COST_BITS
-from veilgrid.sealed.quorum import WORDS, WORDS_NS, Stops, agreed
+from veilgrid.sealed.quorum import ABORT_TIMEOUT_NS, ABORT_TIMER, AbortNotices, quorum_value
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signs
 
 AgentRecord = Collecting | Collected
 
 MICRO: Final = 1_000_000
-_KEYS_DUE: Final = SetTimer(KEYS, KEYS_NS)
+_SET_KEYS_TIMER: Final = SetTimer(KEYS_TIMER, KEYS_TIMEOUT_NS)
 
 
 def balanced(payments: Mapping[int, float], substation: int) -> dict[int, float]:
@@ -57,10 +57,10 @@ def balanced(payments: Mapping[int, float], substation: int) -> dict[int, float]
     substation
         The substation's bus.
     """
-    steps = {bus: round(paid * MICRO) for bus, paid in payments.items()}
-    if steps:
-        steps[substation] -= sum(steps.values())
-    return {bus: paid / MICRO for bus, paid in steps.items()}
+    micro_units = {bus: round(paid * MICRO) for bus, paid in payments.items()}
+    if micro_units:
+        micro_units[substation] -= sum(micro_units.values())
+    return {bus: paid / MICRO for bus, paid in micro_units.items()}
 
 
 class SettlementAgent:
@@ -90,17 +90,17 @@ class SettlementAgent:
     ) -> None:
         self.me, self.agreement, self._unit = me, agreement, unit
         self._signer, self._randomness = signer, randomness
-        self._kept: Collecting | None = None
+        self._commitment: Collecting | None = None
         self.collected: Collected | None = None
-        self._agains: dict[NodeId, Again] = {}
-        self._overs: dict[NodeId, DayOver] = {}
-        self._stops = Stops()
+        self._attempt_notices: dict[NodeId, Again] = {}
+        self._end_notices: dict[NodeId, DayOver] = {}
+        self._stops = AbortNotices()
         self._is_over = self._is_waiting = False
         self._day_keys = DayKeys(agreement)
         for record in records:
             match record:
                 case Collecting(attempt):
-                    self._kept = record
+                    self._commitment = record
                     self.agreement = replace(agreement, attempt=attempt)
                 case Collected():
                     self.collected = record
@@ -113,20 +113,24 @@ class SettlementAgent:
         match event:
             case TimerFired(name) if name == START:
                 return self._begin()
-            case Received(sender, DayKey() as told) if sender in parties:
-                self._day_keys.take(sender, told)
+            case Received(sender, DayKey() as announcement) if sender in parties:
+                self._day_keys.take(sender, announcement)
                 is_due = self._is_waiting and self._day_keys.are_known
                 return self._commit_now() if is_due else []
-            case TimerFired(name) if name == KEYS and self._is_waiting:
+            case TimerFired(name) if name == KEYS_TIMER and self._is_waiting:
                 is_due = self._day_keys.are_enough
-                return self._commit_now() if is_due else [*self._ask(is_new=True), _KEYS_DUE]
+                return (
+                    self._commit_now()
+                    if is_due
+                    else [*self._request_state(is_new=True), _SET_KEYS_TIMER]
+                )
             case Received(sender, Again() as again) if sender in parties:
                 return self._on_again(sender, again)
             case Received(sender, DayOver() as over) if sender in parties:
                 return self._on_over(sender, over)
             case Received(sender, Stopped() as stopped) if sender in parties:
                 return self._on_stopped(sender, stopped)
-            case TimerFired(name) if name == WORDS and self._stops.last is not None:
+            case TimerFired(name) if name == ABORT_TIMER and self._stops.last is not None:
                 return self._stop()
             case _:
                 return []
@@ -135,22 +139,22 @@ class SettlementAgent:
         if self.collected is not None:
             self._is_over = True
             return [Decide(self.collected)]
-        if self._kept is None:
+        if self._commitment is None:
             return self._commit()
         # The first copy may never have been sent; parties that have it drop the duplicate.
-        return [*self._said(self._kept.submission), *self._ask()]
+        return [*self._broadcast(self._commitment.submission), *self._request_state()]
 
-    def _ask(self, *, is_new: bool = False) -> list[Effect]:
+    def _request_state(self, *, is_new: bool = False) -> list[Effect]:
         """Ask for the state of the day, or for ephemeral keys that were sent before a restart."""
-        word = Rejoined(self.agreement.day, self.agreement.attempt, is_new)
-        return [Send(party, word) for party in self.agreement.parties]
+        request = Rejoined(self.agreement.day, self.agreement.attempt, is_new)
+        return [Send(party, request) for party in self.agreement.parties]
 
     def _commit(self) -> list[Effect]:
         """Commit once the parties' ephemeral keys are known or the timeout has expired."""
         if self._day_keys.are_known:
             return self._commit_now()
         self._is_waiting = True
-        return [_KEYS_DUE]
+        return [_SET_KEYS_TIMER]
 
     def _commit_now(self) -> list[Effect]:
         """Share seeds with the parties; they encode a zero that is never used."""
@@ -164,11 +168,11 @@ class SettlementAgent:
             signer=self._signer,
             randomness=self._randomness,
         )
-        octets = seeds.octets.reveal_to("own encrypted journal")
-        self._kept = Collecting(agreement.attempt, octets, submission)
-        return [Persist(self._kept), *self._said(submission)]
+        data = seeds.octets.reveal_to("own encrypted journal")
+        self._commitment = Collecting(agreement.attempt, data, submission)
+        return [Persist(self._commitment), *self._broadcast(submission)]
 
-    def _said(self, submission: Submission) -> list[Effect]:
+    def _broadcast(self, submission: Submission) -> list[Effect]:
         return [Send(party, submission) for party in self.agreement.parties]
 
     def _on_again(self, sender: NodeId, again: Again) -> list[Effect]:
@@ -176,28 +180,28 @@ class SettlementAgent:
         agreement = self.agreement
         if again.day != agreement.day or again.attempt <= agreement.attempt:
             return []
-        self._agains[sender] = again
-        if agreed(self._agains, agreement) != again or not again.is_from_bids:
+        self._attempt_notices[sender] = again
+        if quorum_value(self._attempt_notices, agreement) != again or not again.is_from_bids:
             return []
-        self._agains.clear()
+        self._attempt_notices.clear()
         self.agreement = replace(agreement, attempt=again.attempt)
         return self._commit()
 
     def _on_over(self, sender: NodeId, over: DayOver) -> list[Effect]:
-        """Remove the pads once more than ``degree`` parties report the same output."""
+        """Unmask the payments once more than ``degree`` parties report the same output."""
         if over.day != self.agreement.day:
             return []
-        self._overs[sender] = over
-        if agreed(self._overs, self.agreement) != over:
+        self._end_notices[sender] = over
+        if quorum_value(self._end_notices, self.agreement) != over:
             return []
         payments: dict[int, float] = {}
-        if AGENT in over.own and self._kept is not None:
+        if AGENT in over.own and self._commitment is not None:
             session = replace(self.agreement, attempt=over.attempt).session(over.task - 1)
             n, degree = len(self.agreement.parties), self.agreement.degree
-            seeds = Seeds(n, degree, Secret(self._kept.seeds))
+            seeds = Seeds(n, degree, Secret(self._commitment.seeds))
             amounts = seeds.unpadded(over.own[AGENT], session)
-            step = self._unit / 2.0 ** (COST_BITS + 1)
-            payments = {bus: amount * step for bus, amount in enumerate(amounts)}
+            scale = self._unit / 2.0 ** (COST_BITS + 1)
+            payments = {bus: amount * scale for bus, amount in enumerate(amounts)}
         self._is_over = True
         self.collected = Collected(payments, msgspec.msgpack.decode(over.public))
         return [Persist(self.collected), Decide(self.collected)]
@@ -206,7 +210,7 @@ class SettlementAgent:
         """End once more than ``degree`` parties report that the day was aborted."""
         is_clear = self._stops.take(sender, stopped, self.agreement)
         if not is_clear and self._stops.last is not None:
-            return [SetTimer(WORDS, WORDS_NS)]
+            return [SetTimer(ABORT_TIMER, ABORT_TIMEOUT_NS)]
         return self._stop() if is_clear else []
 
     @property

@@ -47,7 +47,7 @@ from veilgrid.mpc.inputs.client import (
 )
 from veilgrid.mpc.messages import Submission
 from veilgrid.mpc.session import elimination
-from veilgrid.sealed.ephemeral_keys import KEYS, KEYS_NS, DayKeys
+from veilgrid.sealed.ephemeral_keys import KEYS_TIMEOUT_NS, KEYS_TIMER, DayKeys
 from veilgrid.sealed.iteration.inputs import BID, client_of
 from veilgrid.sealed.iteration.program import Binding
 from veilgrid.sealed.keys import SiteKeys
@@ -64,11 +64,17 @@ from veilgrid.sealed.messages import (
 )
 from veilgrid.sealed.proofs.bid import bid_of
 from veilgrid.sealed.proofs.kkt import COST_BITS
-from veilgrid.sealed.quorum import WORDS, WORDS_NS, Stops, agreed
+from veilgrid.sealed.quorum import ABORT_TIMEOUT_NS, ABORT_TIMER, AbortNotices, quorum_value
 from veilgrid.sealed.restart import sign_restart, signing_bus
 from veilgrid.sealed.schedule import LIMIT, TaskSchedule
-from veilgrid.sealed.site._local_solver import Cheapest, cheapest, cheapest_each, free_of_cost, near
-from veilgrid.sealed.site._private_state import OwnSites
+from veilgrid.sealed.site._local_solver import (
+    BestResponses,
+    solve_best_responses,
+    solve_best_responses_each,
+    solve_proximal,
+    without_costs,
+)
+from veilgrid.sealed.site._private_state import LocalSites
 from veilgrid.sealed.site.journal_records import Proved, SiteOutcome, SiteRecord
 from veilgrid.sealed.task_kinds import (
     ANSWER,
@@ -84,12 +90,12 @@ from veilgrid.secret import Randomness, Secret
 
 _ANSWERED: Final = "answered"
 _CHEAPEST: Final = "cheapest"
-STATES_KEPT_INTERVAL: Final = 4
+CHECKPOINT_INTERVAL: Final = 4
 """Iterations between two journal records of the sites' ADMM states."""
 
 
-def _octets(own: list[int], arrays: Floats | list[Floats]) -> dict[int, bytes]:
-    return {bus: octets_of(one) for bus, one in zip(own, arrays, strict=True)}
+def _bytes_by_bus(buses: list[int], arrays: Floats | list[Floats]) -> dict[int, bytes]:
+    return {bus: octets_of(array) for bus, array in zip(buses, arrays, strict=True)}
 
 
 class SiteGroup:
@@ -133,7 +139,7 @@ class SiteGroup:
         start: SplittingStates | None = None,
     ) -> None:
         self.me, self.agreement, self.schedule = me, agreement, schedule
-        self._sites, self._alone, self._keys = dict(sites), dict(plans_alone), dict(keys)
+        self._sites, self._standalone_plans, self._keys = dict(sites), dict(plans_alone), dict(keys)
         self._shapes = {bus: Shape.of(site) for bus, site in sites.items()}
         self._randomness, self._executor = randomness, executor
         self._notices: dict[int, dict[NodeId, Notice]] = {}
@@ -142,14 +148,17 @@ class SiteGroup:
         self._payments: dict[int, float] = {}
         self._own_costs: dict[int, float] = {}
         self._is_over = False
-        self._stops = Stops()
-        self._opening, self._agains = copy.deepcopy(schedule), dict[NodeId, Again]()
-        self._is_back = False
+        self._stops = AbortNotices()
+        self._initial_schedule, self._attempt_notices = (
+            copy.deepcopy(schedule),
+            dict[NodeId, Again](),
+        )
+        self._has_restarted = False
         self._last_states: SplittingStates | None = None
         self._start = start
         self._ended: SiteOutcome | None = None
         self._proved: Proved | None = None
-        self._overs: dict[NodeId, DayOver] = {}
+        self._end_notices: dict[NodeId, DayOver] = {}
         self.bid_digests: dict[int, bytes] = {}
         self._bids_to_resend: list[Submission] = []
         self._day_keys, self._is_waiting = DayKeys(agreement), False
@@ -163,8 +172,10 @@ class SiteGroup:
                 case Began(attempt, _, bids, seeds):
                     self.bid_digests, self._bids_to_resend = dict(bids), record.submissions
                     n, degree = len(self.agreement.parties), self.agreement.degree
-                    self._seeds = {bus: Seeds(n, degree, Secret(one)) for bus, one in seeds.items()}
-                    self._is_back = True
+                    self._seeds = {
+                        bus: Seeds(n, degree, Secret(data)) for bus, data in seeds.items()
+                    }
+                    self._has_restarted = True
                     self.agreement = replace(self.agreement, attempt=attempt)
                 case SplittingStates():
                     self._last_states = record
@@ -174,10 +185,10 @@ class SiteGroup:
                     self._ended = record
 
     def _arrange(self) -> None:
-        """Prepare for the sites that still take part."""
-        own = [bus for bus in self.schedule.members if bus in self._sites]
-        self._mine = OwnSites(self._sites, own, self.schedule.register, self._executor)
-        self._cheapest: Cheapest | None = None
+        """Set up the numerical state for the sites that still take part."""
+        buses = [bus for bus in self.schedule.members if bus in self._sites]
+        self._mine = LocalSites(self._sites, buses, self.schedule.register, self._executor)
+        self._best_responses: BestResponses | None = None
 
     # -- events ---------------------------------------------------------------------------------
 
@@ -187,30 +198,30 @@ class SiteGroup:
             return []
         match event:
             case TimerFired(name) if name == START:
-                return self._back() if self._is_back else self._bid()
-            case Received(sender, DayKey() as told) if sender in self.agreement.parties:
-                return self._on_key(sender, told)
-            case TimerFired(name) if name == KEYS and self._is_waiting:
+                return self._request_restart() if self._has_restarted else self._bid()
+            case Received(sender, DayKey() as announcement) if sender in self.agreement.parties:
+                return self._on_key(sender, announcement)
+            case TimerFired(name) if name == KEYS_TIMER and self._is_waiting:
                 is_due = self._day_keys.are_enough
                 return self._bid_now() if is_due else self._ask_for_keys()
             case Received(sender, DayOver() as over) if sender in self.agreement.parties:
                 return self._on_over(sender, over)
-            case Received(_, Notice()) if self._is_back:
+            case Received(_, Notice()) if self._has_restarted:
                 return []
             case Computed((_, number), value) if number == self._job:
                 return self._on_computed(value)
             case Received(sender, Notice() as notice) if sender in self.agreement.parties:
                 return self._on_notice(sender, notice)
             case Received(sender, Stopped() as stopped) if sender in self.agreement.parties:
-                return self._on_word(sender, stopped)
-            case TimerFired(name) if name == WORDS and self._stops.last is not None:
+                return self._on_abort_notice(sender, stopped)
+            case TimerFired(name) if name == ABORT_TIMER and self._stops.last is not None:
                 return self._on_stopped(self._stops.last)
             case Received(sender, Again() as again) if sender in self.agreement.parties:
                 return self._on_again(sender, again)
             case _:
                 return []
 
-    def _back(self) -> list[Effect]:
+    def _request_restart(self) -> list[Effect]:
         """Request a new attempt, because an attempt cannot be continued after a restart."""
         if self._ended is not None:
             self._is_over = True
@@ -222,11 +233,11 @@ class SiteGroup:
         return [Send(party, message) for message in messages for party in agreement.parties]
 
     def _ask_for_keys(self) -> list[Effect]:
-        """Ask for the keys of the day, which may have been announced before this process began."""
+        """Request the ephemeral keys, which may have been announced before this process began."""
         request = Rejoined(self.agreement.day, self.agreement.attempt, is_new=True)
         return [
             *(Send(party, request) for party in self.agreement.parties),
-            SetTimer(KEYS, KEYS_NS),
+            SetTimer(KEYS_TIMER, KEYS_TIMEOUT_NS),
         ]
 
     def _on_key(self, sender: NodeId, key: DayKey) -> list[Effect]:
@@ -239,19 +250,19 @@ class SiteGroup:
 
     def _on_over(self, sender: NodeId, over: DayOver) -> list[Effect]:
         """Finish with the proved plan, because the day ended while this process was down."""
-        if not (self._is_back or self._is_waiting) or over.day != self.agreement.day:
+        if not (self._has_restarted or self._is_waiting) or over.day != self.agreement.day:
             return []
-        self._overs[sender] = over
-        told, proved = agreed(self._overs, self.agreement), self._proved
-        if told is None:
+        self._end_notices[sender] = over
+        notice, proved = quorum_value(self._end_notices, self.agreement), self._proved
+        if notice is None:
             return []
-        opened, ended = msgspec.msgpack.decode(told.public), (told.attempt, told.task)
+        opened, ended = msgspec.msgpack.decode(notice.public), (notice.attempt, notice.task)
         is_last = proved is not None and (proved.attempt, proved.task + 1) == ended
         if proved is None or not is_last or not opened["certificate"]:
             reason = "the day ended while this process was away, and its part is lost"
-            return self._on_stopped(Stopped(self.agreement.day, told.task, reason, []))
-        session = replace(self.agreement, attempt=told.attempt).session(proved.task)
-        self._read_amounts(told.own, session)
+            return self._on_stopped(Stopped(self.agreement.day, notice.task, reason, []))
+        session = replace(self.agreement, attempt=notice.attempt).session(proved.task)
+        self._read_amounts(notice.own, session)
         outcome = msgspec.structs.replace(
             proved.plan,
             payments=self._payments,
@@ -261,13 +272,13 @@ class SiteGroup:
         self._is_over = True
         return [Persist(outcome), Decide(outcome)]
 
-    def _read_amounts(self, own: Mapping[int, bytes], session: bytes) -> None:
+    def _read_amounts(self, outputs: Mapping[int, bytes], session: bytes) -> None:
         """Read payments and costs; a site that never bid pays nothing."""
         unit = self.schedule.register.unit
         self._payments = dict.fromkeys(self._sites, 0.0)
         self._own_costs = dict.fromkeys(self._sites, 0.0)
-        for bus, octets in own.items():
-            values = self._seeds[bus].unpadded(octets, session)
+        for bus, data in outputs.items():
+            values = self._seeds[bus].unpadded(data, session)
             amounts = [value / 2.0 ** (COST_BITS + 1) * unit for value in values]
             self._payments[bus], self._own_costs[bus] = amounts
 
@@ -276,23 +287,28 @@ class SiteGroup:
         if self._day_keys.are_known:
             return self._bid_now()
         self._is_waiting = True
-        return [SetTimer(KEYS, KEYS_NS)]
+        return [SetTimer(KEYS_TIMER, KEYS_TIMEOUT_NS)]
 
     def _bid_now(self) -> list[Effect]:
         self._is_waiting = False
         unit = self.schedule.register.unit
-        bids = {bus: bid_of(site, unit, self._alone[bus]) for bus, site in self._sites.items()}
-        said = self._submit(bids, BID)
+        bids = {
+            bus: bid_of(site, unit, self._standalone_plans[bus])
+            for bus, site in self._sites.items()
+        }
+        submissions = self._submit(bids, BID)
         parties = self.agreement.parties
-        if elimination.is_used(len(parties), self.agreement.degree):  # They never ask for new bids.
-            sends = [effect for effect in said if isinstance(effect, Send)]
+        # Four parties never ask for new bids.
+        if elimination.is_used(len(parties), self.agreement.degree):
+            sends = [effect for effect in submissions if isinstance(effect, Send)]
             self._bids_to_resend = [send.message for send in sends if send.to == parties[0]]
-        return [Persist(self._began()), *said]
+        return [Persist(self._attempt_record()), *submissions]
 
-    def _began(self) -> Began:
+    def _attempt_record(self) -> Began:
         """Return the journal record of the current attempt, with the seeds of the bids' pads."""
         seeds = {
-            bus: one.octets.reveal_to("own encrypted journal") for bus, one in self._seeds.items()
+            bus: site_seeds.octets.reveal_to("own encrypted journal")
+            for bus, site_seeds in self._seeds.items()
         }
         attempt, resend = self.agreement.attempt, self._bids_to_resend
         return Began(attempt, bids=self.bid_digests, seeds=seeds, submissions=resend)
@@ -303,14 +319,16 @@ class SiteGroup:
         invariant(session not in self._sessions, "a site sends once in a session")
         self._sessions.add(session)
         if name == BID:
-            messages = [self._message(session, bus, name, one) for bus, one in vectors.items()]
-        else:  # Their seeds follow from those of the bids [sealed 4.2].
+            messages = [
+                self._message(session, bus, name, vector) for bus, vector in vectors.items()
+            ]
+        else:  # Later messages derive their seeds from those of the bids [sealed 4.2].
             later = [
-                LaterInput(client_of(bus, name), one, self._seeds[bus], self._keys[bus].signer)
-                for bus, one in vectors.items()
+                LaterInput(client_of(bus, name), vector, self._seeds[bus], self._keys[bus].signer)
+                for bus, vector in vectors.items()
             ]
             messages = submit_each(session, later)
-        return [Send(party, one) for one in messages for party in self.agreement.parties]
+        return [Send(party, message) for message in messages for party in self.agreement.parties]
 
     def _message(
         self, session: bytes, bus: int, name: str, vector: Integers | list[int]
@@ -329,17 +347,17 @@ class SiteGroup:
         self.bid_digests[bus] = digest_of(submission)
         return submission
 
-    # -- hearing --------------------------------------------------------------------------------
+    # -- receiving results -------------------------------------------------------------------------
 
     def _on_notice(self, sender: NodeId, notice: Notice) -> list[Effect]:
         number = self.schedule.task.number
-        if not self._is_of_now(notice) or not number <= notice.task <= number + 1:
+        if not self._is_current(notice) or not number <= notice.task <= number + 1:
             return []
         self._notices.setdefault(notice.task, {})[sender] = notice
-        return self._go_on()
+        return self._advance()
 
-    def _is_of_now(self, said: Notice) -> bool:
-        return (said.day, said.attempt) == (self.agreement.day, self.agreement.attempt)
+    def _is_current(self, notice: Notice) -> bool:
+        return (notice.day, notice.attempt) == (self.agreement.day, self.agreement.attempt)
 
     @property
     def _job(self) -> tuple[int, int]:
@@ -350,15 +368,15 @@ class SiteGroup:
         agreement = self.agreement
         if again.day != agreement.day or again.attempt <= agreement.attempt:
             return []
-        self._agains[sender] = again
-        if list(self._agains.values()).count(again) <= agreement.degree:
+        self._attempt_notices[sender] = again
+        if list(self._attempt_notices.values()).count(again) <= agreement.degree:
             return []
-        self._agains.clear()
+        self._attempt_notices.clear()
         self._notices.clear()
         self.agreement = replace(agreement, attempt=again.attempt)
         is_warm = self.schedule.task.iteration > 1
-        former, was_back, self._is_back = self._mine, self._is_back, False
-        self.schedule = copy.deepcopy(self._opening)
+        previous, had_restarted, self._has_restarted = self._mine, self._has_restarted, False
+        self.schedule = copy.deepcopy(self._initial_schedule)
         if again.is_from_bids:
             self._arrange()
             return self._bid()
@@ -367,64 +385,69 @@ class SiteGroup:
         self.schedule.begin_again()
         self._arrange()
         if is_warm:
-            self._start = SplittingStates(former.own, former.packed())
-        elif was_back:
+            self._start = SplittingStates(previous.own, previous.pack())
+        elif had_restarted:
             self._start = self._last_states
-        return [Persist(self._began()), *self._act()]
+        return [Persist(self._attempt_record()), *self._act()]
 
-    def _on_word(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
+    def _on_abort_notice(self, sender: NodeId, stopped: Stopped) -> list[Effect]:
         """Stop once more than ``degree`` parties report an abort."""
         is_clear = self._stops.take(sender, stopped, self.agreement)
         if is_clear and self._stops.last is not None:
             return self._on_stopped(self._stops.last)
-        return [SetTimer(WORDS, WORDS_NS)] if self._stops.last else []
+        return [SetTimer(ABORT_TIMER, ABORT_TIMEOUT_NS)] if self._stops.last else []
 
     def _on_stopped(self, stopped: Stopped) -> list[Effect]:
         self._is_over = True
         return [Decide(stopped)]
 
-    def _go_on(self) -> list[Effect]:
+    def _advance(self) -> list[Effect]:
         """Start the next task once enough parties agree on the output of the last one."""
         task = self.schedule.task
-        notice = agreed(self._notices.get(task.number, {}), self.agreement)
+        notice = quorum_value(self._notices.get(task.number, {}), self.agreement)
         if notice is None:
             return []
         result = msgspec.msgpack.decode(notice.result)
-        self._read(notice.own, result)
+        self._read_outputs(notice.own, result)
         self._notices.pop(task.number, None)
         before = set(self.schedule.excluded), len(self.schedule.refused)
         self.schedule.advance(result)
         if (set(self.schedule.excluded), len(self.schedule.refused)) != before:
-            self._start = self.stand()  # Fits after a rejected plan, not after an exclusion.
+            # These states are used after a rejected plan, but do not fit after an exclusion.
+            self._start = self.stand()
             self._arrange()
-        elif self._mine.is_of_other_rules(self.schedule.register):
-            self._mine.reweigh(self.schedule.register)
+        elif self._mine.has_other_parameters(self.schedule.register):
+            self._mine.update_penalties(self.schedule.register)
         return self._act()
 
-    def _read(self, own: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
-        """Remove the pads from the private outputs of this group's sites."""
+    def _read_outputs(self, outputs: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
+        """Unmask the private outputs of this group's sites."""
         task, unit = self.schedule.task, self.schedule.register.unit
         session = self.agreement.session(task.number)
         if task.kind == CERTIFICATE:
-            self._read_amounts(own, session)
+            self._read_amounts(outputs, session)
             return
-        if not own:
+        if not outputs:
             return
-        elements = unpadded_each([self._seeds[bus] for bus in own], list(own.values()), session)
-        values = approximate(elements).reshape(len(own), -1)
+        elements = unpadded_each(
+            [self._seeds[bus] for bus in outputs], list(outputs.values()), session
+        )
+        values = approximate(elements).reshape(len(outputs), -1)
         prices = values * (unit / 2.0 ** (POWER_BITS + FACTOR_BITS))
-        if task.kind == STATE:  # Reactive prices that are known to be zero do not open.
-            times = self.schedule.register.interval_count
+        if task.kind == STATE:  # Reactive prices that are known to be zero are not sent.
+            interval_count = self.schedule.register.interval_count
             congested = msgspec.convert(result["binding"], Binding).congested
-            opened, prices = prices, np.zeros((len(own), 2 * times))
-            prices[:, [*range(times), *(times + one for one in congested)]] = opened
-        for bus, its in zip(own, prices, strict=True):
-            self._mine.hear(bus, its, is_ray=task.kind == RAY)
+            opened, prices = prices, np.zeros((len(outputs), 2 * interval_count))
+            prices[
+                :, [*range(interval_count), *(interval_count + interval for interval in congested)]
+            ] = opened
+        for bus, site_prices in zip(outputs, prices, strict=True):
+            self._mine.store_prices(bus, site_prices, is_ray=task.kind == RAY)
 
-    # -- acting ---------------------------------------------------------------------------------
+    # -- computing and submitting inputs -----------------------------------------------------------
 
     def _act(self) -> list[Effect]:
-        """Do what the present task asks of the sites."""
+        """Compute or submit the sites' inputs to the current task."""
         task = self.schedule.task
         if task.kind == DONE:
             self._is_over = True
@@ -437,10 +460,10 @@ class SiteGroup:
                 self._begin_warm()
             if task.iteration > 1:
                 return self._send_state() if self._mine.is_stepped else [self._answer()]
-            mine = self._mine
-            nothing = np.zeros_like(mine.price_p)
-            own = (mine.alone_steps, mine.price_p, mine.price_q, nothing, nothing)
-            return [Compute((_ANSWERED, self._job), near, own)]
+            local = self._mine
+            zeros = np.zeros_like(local.price_p)
+            first_arguments = (local.alone_steps, local.price_p, local.price_q, zeros, zeros)
+            return [Compute((_ANSWERED, self._job), solve_proximal, first_arguments)]
         if task.kind == ANSWER:
             if task.iteration == 1:
                 return self._send_answer()
@@ -448,15 +471,19 @@ class SiteGroup:
         if task.kind == RAY:
             return []
         if task.kind == INFEASIBILITY:
-            sites = [free_of_cost(site) for site in self._mine.members]
-            asked = (sites, self._mine.ray_p, self._mine.ray_q)
-            return [Compute((_CHEAPEST, self._job), cheapest, asked)]
+            sites = [without_costs(site) for site in self._mine.members]
+            ray_arguments = (sites, self._mine.ray_p, self._mine.ray_q)
+            return [Compute((_CHEAPEST, self._job), solve_best_responses, ray_arguments)]
         if task.kind == CHALLENGE:
-            checked = (self._mine.members, self._checked_prices())
-            return [Compute((_CHEAPEST, self._job), cheapest_each, checked)]
-        if task.kind in (SITE_GAP, CERTIFICATE) and self._cheapest is None:
-            agreed = (self._mine.members, self._mine.price_p.copy(), self._mine.price_q.copy())
-            return [Compute((_CHEAPEST, self._job), cheapest, agreed)]
+            check_arguments = (self._mine.members, self._checked_prices())
+            return [Compute((_CHEAPEST, self._job), solve_best_responses_each, check_arguments)]
+        if task.kind in (SITE_GAP, CERTIFICATE) and self._best_responses is None:
+            price_arguments = (
+                self._mine.members,
+                self._mine.price_p.copy(),
+                self._mine.price_q.copy(),
+            )
+            return [Compute((_CHEAPEST, self._job), solve_best_responses, price_arguments)]
         return self._send_proof()
 
     def _begin_warm(self) -> None:
@@ -467,41 +494,41 @@ class SiteGroup:
 
     def stand(self) -> SplittingStates:
         """Return the sites' current ADMM states, which are as secret as their data."""
-        return SplittingStates(self._mine.own, self._mine.packed())
+        return SplittingStates(self._mine.own, self._mine.pack())
 
     def _answer(self) -> Compute:
-        mine = self._mine
-        arguments = (mine.steps, mine.price_p, mine.price_q, *mine.targets)
-        return Compute((_ANSWERED, self._job), near, arguments)
+        local = self._mine
+        arguments = (local.steps, local.price_p, local.price_q, *local.targets)
+        return Compute((_ANSWERED, self._job), solve_proximal, arguments)
 
-    def _on_computed(self, value: SiteAnswer | Cheapest | list[Cheapest]) -> list[Effect]:
+    def _on_computed(self, value: SiteAnswer | BestResponses | list[BestResponses]) -> list[Effect]:
         if isinstance(value, SiteAnswer):
             return self._on_answered(value)
         if isinstance(value, list):
             check, prices = self.schedule.spot_check, self._checked_prices()
-            return self._submit(self._mine.checked_proofs(check, prices, value), self._name())
+            return self._submit(self._mine.checked_proofs(check, prices, value), self._task_label())
         task = self.schedule.task
         if task.kind == INFEASIBILITY:
-            return self._submit(self._mine.excess_proofs(value), self._name())
-        self._cheapest = value
+            return self._submit(self._mine.excess_proofs(value), self._task_label())
+        self._best_responses = value
         if task.kind == SITE_GAP:
-            return self._submit(self._mine.site_gaps(value), self._name())
+            return self._submit(self._mine.site_gaps(value), self._task_label())
         return self._send_proof()
 
     def _on_answered(self, answer: SiteAnswer) -> list[Effect]:
         task = self.schedule.task
         self._mine.take(answer.setpoints)
-        self._cheapest = None
+        self._best_responses = None
         if task.iteration > 1:
-            self._measure()
+            self._update_states()
         if task.kind == ANSWER:
             return self._send_answer()
         if task.iteration > 1:
             return self._send_state()
-        self._mine.state_first()
+        self._mine.set_first_state()
         return self._send_state()
 
-    def _measure(self) -> None:
+    def _update_states(self) -> None:
         iteration, relaxation = self.schedule.task.iteration, self.schedule.settings.relaxation
         self._mine.update(iteration, relaxation, is_rebased=iteration in self.schedule.rebased)
         self._mine.forget(self.schedule.oldest_needed)
@@ -511,41 +538,41 @@ class SiteGroup:
         states = self._mine.next_states(self.schedule.mixtures.get(iteration))
         if iteration in self.schedule.rebased:
             states = self._mine.with_points(states, iteration)
-        kept: list[Effect] = []
-        if iteration % STATES_KEPT_INTERVAL == 0:
-            kept.append(Persist(SplittingStates(self._mine.own, self._mine.packed())))
-        return [*kept, *self._submit(states, self._name())]
+        persist: list[Effect] = []
+        if iteration % CHECKPOINT_INTERVAL == 0:
+            persist.append(Persist(SplittingStates(self._mine.own, self._mine.pack())))
+        return [*persist, *self._submit(states, self._task_label())]
 
-    def _name(self) -> str:
+    def _task_label(self) -> str:
         task = self.schedule.task
         return f"{task.kind} {task.number}"
 
     def _send_answer(self) -> list[Effect]:
-        return self._submit(self._mine.answers(), self._name())
+        return self._submit(self._mine.answers(), self._task_label())
 
     def _checked_prices(self) -> list[Floats]:
-        return self._mine.checked_prices(self.schedule.spot_check, self.schedule.register_of)
+        return self._mine.checked_prices(self.schedule.spot_check, self.schedule.params_of)
 
     def _send_proof(self) -> list[Effect]:
-        found = self._cheapest
-        invariant(found is not None, "the cheapest answers are known")
+        responses = self._best_responses
+        invariant(responses is not None, "the cheapest answers are known")
         agreement, task = self.agreement, self.schedule.task
-        kept = Persist(Proved(agreement.attempt, task.number, self._outcome()))
-        return [kept, *self._submit(self._mine.proofs(found), self._name())]  # type: ignore[arg-type]
+        persist = Persist(Proved(agreement.attempt, task.number, self._outcome()))
+        return [persist, *self._submit(self._mine.proofs(responses), self._task_label())]  # type: ignore[arg-type]
 
     def salts(self) -> dict[int, bytes]:
         """Return each site's salt of commitments on this day, from its own key [sealed 6.5]."""
         return {bus: keys.salt(self.agreement.day, bus) for bus, keys in self._keys.items()}
 
     def _outcome(self) -> SiteOutcome:
-        mine = self._mine
+        local = self._mine
         if self.schedule.status == LIMIT:  # Every site takes its fallback [sealed 4.11].
             return SiteOutcome({}, {}, {}, {}, {}, self.schedule.outcome())
         return SiteOutcome(
-            setpoints=_octets(mine.own, mine.setpoints),
+            setpoints=_bytes_by_bus(local.own, local.setpoints),
             payments=self._payments,
             own_costs=self._own_costs,
-            price_p=_octets(mine.own, mine.price_p),
-            price_q=_octets(mine.own, mine.price_q),
+            price_p=_bytes_by_bus(local.own, local.price_p),
+            price_q=_bytes_by_bus(local.own, local.price_q),
             public=self.schedule.outcome(),
         )
