@@ -60,15 +60,14 @@ def test_what_a_feed_pays_covers_a_device_and_a_day(way: str, intervals: int, pe
 
 
 def in_the_clear(
-    committee: Any, clients: Any, inputs: Any, task: Any, *, processes: bool = False
+    asked: Any, committee: Any, inputs: Any, *, processes: bool = False
 ) -> SecureResult:
     """Run the round on plain numbers, noise and all; as fast as tests need it."""
-    del clients, processes
-    asked = task.question
+    del processes
     mpc = Plain(int.from_bytes(committee.randomness.octets(4), "little"))
     names = list(inputs)
-    rows = np.array([line or [7] * asked.layout().size for line in inputs.values()])
-    batch = plain_batch(mpc, asked.layout(), rows, names)
+    rows = np.array([line or [7] * asked.layout.size for line in inputs.values()])
+    batch = plain_batch(mpc, asked.layout, rows, names)
     numbers = mpc.run(release_interval(mpc, asked, batch))
     flags = {name: "invalid" if inputs[name] else "missing" for name in batch.flags}
     result = {
@@ -108,7 +107,7 @@ def test_a_feed_grows_keeps_what_it_said_and_is_paid_once(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Totals within their noise; old numbers for ever; the day's budget is gone for others."""
-    monkeypatch.setattr(run_continual, "secure_round", in_the_clear)
+    monkeypatch.setattr(run_continual, "run_round", in_the_clear)
     more = options(tmp_path)
     path = written(tmp_path / "a.csv", [1, 2])
     code, out, err = called(capsys, str(path), *more, "--out", str(tmp_path / "out"))
@@ -146,7 +145,7 @@ def test_a_feed_grows_keeps_what_it_said_and_is_paid_once(
 def test_a_series_that_cannot_be_is_refused_at_once(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(run_continual, "secure_round", in_the_clear)
+    monkeypatch.setattr(run_continual, "run_round", in_the_clear)
     more = options(tmp_path)
     assert called(capsys, str(written(tmp_path / "a.csv", [1, 2])), *more)[0] == 0
     path = written(tmp_path / "b.csv", [2, 4, 9], more=1.0)
@@ -181,7 +180,7 @@ def test_what_was_begun_and_lost_costs_once_more_or_is_refused(
 
     losses = []
     for turn in range(12):
-        monkeypatch.setattr(run_continual, "secure_round", lost)
+        monkeypatch.setattr(run_continual, "run_round", lost)
         code, _, err = called(capsys, str(path), *more)
         with open_budget(tmp_path / "budget", None, 1e-6) as ledger:
             losses.append(ledger.budget.loss(DAY).epsilon(1e-6))
@@ -200,7 +199,7 @@ from veilgrid.cli import main
 from veilgrid.analytics.dp import run_continual
 def killed(*_, **__):
     os.kill(os.getpid(), signal.SIGKILL)
-run_continual.secure_round = killed
+run_continual.run_round = killed
 main(sys.argv[1:])
 """
 

@@ -17,17 +17,17 @@ from veilgrid.analytics.dp.mechanisms import (
 )
 from veilgrid.analytics.dp.query import (
     CalibratedQuery,
-    PrivateRound,
     PrivateSource,
     calibrate,
     decode_answer,
     histogram_statistic,
     predict_error,
 )
+from veilgrid.analytics.local_committee import run_round
 from veilgrid.errors import InputError, RunAborted
 from veilgrid.mpc.cleartext import Plain
 from veilgrid.mpc.inputs.batch import plain_batch
-from veilgrid.mpc.session.run_local import Committee, NamedProgram, secure_round
+from veilgrid.mpc.session.run_local import Committee
 from veilgrid.secret import SeededRandomness
 
 PROMISE = Guarantee(1.0, 1e-6)
@@ -47,8 +47,8 @@ def round_of(question: CalibratedQuery, values: dict[str, int], **changed: Any) 
     inputs: dict[str, Any] = dict(program.inputs_of(question, values, SeededRandomness(9)))
     inputs.update(changed)
     committee = Committee.fresh(who.parties, who.degree, b"private", 11)
-    task = NamedProgram(program.program_of, PrivateRound(question, 2), program.mailbox_of)
-    return secure_round(committee, names, inputs, task).result
+    ordered = {name: inputs.get(name) for name in names}
+    return run_round(program.PrivateRound(question, 2), committee, ordered).result
 
 
 def numbers_of(result: dict[str, Any]) -> list[int]:

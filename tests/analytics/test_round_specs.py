@@ -1,24 +1,22 @@
-"""What processes are told of a round is enough to play it: here by machines of one process."""
+"""The arguments of a round's processes suffice to run it, shown with in-process machines."""
 
 from typing import Any
 
 import msgspec
 import numpy as np
 
-from veilgrid.analytics.aggregate.program import AggregateRound, mailbox_of, program_of
+from veilgrid.analytics.aggregate.program import AggregateRound
 from veilgrid.analytics.aggregate.query import AggregateSpec, Source
-from veilgrid.mpc.inputs.gateways import gateways_of
+from veilgrid.analytics.local_committee import Gateways, portable_program, run_round
 from veilgrid.mpc.session.messages import Message
 from veilgrid.mpc.session.run_local import (
     COORDINATOR,
     Committee,
-    NamedProgram,
     Timing,
     _result,
     build_coordinator,
     build_member,
     round_specs,
-    secure_round,
 )
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.supervisor.supervisor import run_machines
@@ -26,15 +24,16 @@ from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
 
 
-def test_machines_made_of_what_processes_are_told_give_the_same_figure() -> None:
+def test_machines_built_from_process_arguments_give_the_same_result() -> None:
     sources = tuple(Source(f"m{row}", "household", 0.0, 20.0) for row in range(9))
-    round_ = AggregateRound(question=AggregateSpec(function="sum"), sources=sources, silent=(4,))
+    round_ = AggregateRound(question=AggregateSpec(function="sum"), sources=sources)
     plan = round_.plan()
     encoded = plan.encode([float(row) for row in range(9)])
-    rows = gateways_of(9, plan.layout.size, round_.silent)
+    gateways = Gateways(plan.names, silent=(4,))
+    rows = gateways.rows(plan.layout)
     inputs: Any = {name: encoded[own].reshape(-1) for name, own in rows.items()}
     names = list(rows)
-    task = NamedProgram(program_of, round_, mailbox_of)
+    task = portable_program(round_, gateways)
     committee = Committee.fresh(3, 1, b"told", 7)
     specs = round_specs(committee, names, inputs, task, Timing())
     signers = {spec.node: Signer(Secret(bytes([k]) * 32)) for k, spec in enumerate(specs, 1)}
@@ -48,6 +47,6 @@ def test_machines_made_of_what_processes_are_told_give_the_same_figure() -> None
         machines[spec.node] = build(spec.node, told, (), draw, signers[spec.node], keys)
     results = run_machines(machines, codecs={name: Codec(Message) for name in machines})
     apart = _result(results, 0.0, "as told").result
-    assert apart == secure_round(committee, names, inputs, task).result
+    assert apart == run_round(round_, committee, inputs, gateways=gateways).result
     assert apart["flags"] == {"m4": "missing"}
     assert int(apart["numbers"][0]) == round(sum(np.delete(np.arange(9), 4)) * plan.scale)

@@ -1,8 +1,24 @@
-"""Configuration of a committee whose parties all run on this machine."""
+"""Run a query on a committee whose parties are all on this machine."""
 
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 
-from veilgrid.mpc.session.run_local import Committee
+import msgspec
+
+from veilgrid.analytics.query import QueryRound, program_of
+from veilgrid.mpc import Mailbox, Program
+from veilgrid.mpc.inputs.batch import BulkMailbox, ProgressCallback, no_progress
+from veilgrid.mpc.inputs.gateways import GatewayMailbox, gateways_of
+from veilgrid.mpc.inputs.layout import Integers, Layout
+from veilgrid.mpc.session.run_local import (
+    Committee,
+    Input,
+    NamedProgram,
+    SecureResult,
+    secure_round,
+)
+from veilgrid.runtime.supervisor.control import load_name
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,3 +46,97 @@ class CommitteeConfig:
         """Return a committee with a new session; ``index`` separates committees under one seed."""
         seed = None if self.seed is None else self.seed + index
         return Committee.fresh(self.parties, self.degree, purpose, seed)
+
+
+@dataclass(frozen=True, slots=True)
+class Gateways:
+    """Sources whose inputs are submitted in bulk by gateways [figures 1.4].
+
+    Attributes
+    ----------
+    sources
+        The names of all sources, in order.
+    silent
+        Indices of the sources that have no reading.
+    """
+
+    sources: tuple[str, ...]
+    silent: tuple[int, ...] = ()
+
+    def rows(self, layout: Layout) -> dict[str, Integers]:
+        """Return the source indices of each gateway."""
+        return gateways_of(len(self.sources), layout.size, self.silent)
+
+
+def run_round(
+    round_: QueryRound,
+    committee: Committee,
+    inputs: Mapping[str, Input | None],
+    *,
+    gateways: Gateways | None = None,
+    processes: bool = False,
+    progress: ProgressCallback = no_progress,
+) -> SecureResult:
+    """Share the clients' inputs and let the committee evaluate one round.
+
+    Parameters
+    ----------
+    round_, committee
+        The round to evaluate and the parties that evaluate it.
+    inputs
+        The encoded input of every client, in order; ``None`` for a client that sends nothing.
+    gateways
+        The sources behind the clients, if the clients are gateways.
+    processes
+        Whether each party runs as a separate process. The round must then be a dataclass.
+    progress
+        Receives progress messages if the parties run in this process.
+
+    Raises
+    ------
+    RunAborted
+        The parties ended without a result.
+    """
+    if processes:
+        task = portable_program(round_, gateways)
+    else:
+        task = NamedProgram(program_of, round_, partial(_mailboxes, gateways=gateways))
+    return secure_round(committee, list(inputs), inputs, task, processes=processes, told=progress)
+
+
+def _mailboxes(round_: QueryRound, gateways: Gateways | None) -> Callable[..., Mailbox]:
+    """Return the factory of a party's mailbox."""
+    layout = round_.layout
+    if gateways is None:
+        return partial(BulkMailbox, layout=layout)
+    rows = gateways.rows(layout)
+    return partial(GatewayMailbox, names=gateways.sources, layout=layout, rows=rows)
+
+
+class _EncodedRound(msgspec.Struct, frozen=True):
+    """A round as it is sent to a party's process, with the name of its class."""
+
+    class_name: str
+    parameters: bytes
+    gateways: Gateways | None
+
+    def decode(self) -> QueryRound:
+        round_: QueryRound = msgspec.msgpack.decode(
+            self.parameters, type=load_name(self.class_name)
+        )
+        return round_
+
+
+def portable_program(round_: QueryRound, gateways: Gateways | None = None) -> NamedProgram:
+    """Return the program of a round in a form that another process can load."""
+    class_name = f"{type(round_).__module__}:{type(round_).__qualname__}"
+    encoded = _EncodedRound(class_name, msgspec.msgpack.encode(round_), gateways)
+    return NamedProgram(_load_program, encoded, _load_mailboxes)
+
+
+def _load_program(encoded: _EncodedRound, mailbox: Mailbox) -> Program:
+    return program_of(encoded.decode(), mailbox)
+
+
+def _load_mailboxes(encoded: _EncodedRound) -> Callable[..., Mailbox]:
+    return _mailboxes(encoded.decode(), encoded.gateways)

@@ -1,11 +1,19 @@
-"""The interface of a private query, shared by the one-shot commands and the standing committee."""
+"""The common form of a private query, for the one-shot commands and the committee service.
+
+Every query runs the same program: the parties agree on the inputs, validate them against a layout,
+and evaluate a function on the valid ones. A :class:`QueryRound` supplies the layout and the
+function. A :class:`Query` adds what is needed to repeat it in every interval.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
 from veilgrid.analytics.aggregate.query import AggregateAnswer
 from veilgrid.analytics.reputation.weights import Reputation
-from veilgrid.mpc import Mailbox, Program
+from veilgrid.errors import invariant
+from veilgrid.mpc import Engine, Mailbox, Program, Steps
+from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, bulk_intake
+from veilgrid.mpc.inputs.gateways import GatewayMailbox
 from veilgrid.mpc.inputs.layout import Layout
 
 Reputations = Mapping[str, Reputation]
@@ -19,14 +27,44 @@ REJECTION_REASONS: Final = {
     "unreadable": "no party could read its share",
     "contradictory": "sent different messages to different parties",
 }
-"""Why an input was rejected, by the parties' flag.
+"""The reason for rejecting an input, by the parties' flag.
 
 These texts are part of signed results, so all parties must use the same spelling.
 """
 
 
+class QueryRound(Protocol):
+    """The public parameters of one execution of a query, which are the same at every party."""
+
+    @property
+    def layout(self) -> Layout:
+        """The layout of the vector that every client sends."""
+        ...
+
+    @property
+    def count_min(self) -> int:
+        """The number of valid inputs without which nothing is revealed."""
+        ...
+
+    def evaluate(self, mpc: Engine, batch: BulkBatch) -> Steps[Any]:
+        """Compute on the validated inputs and return the public output."""
+        ...
+
+
+def program_of(round_: QueryRound, mailbox: Mailbox) -> Program:
+    """Return the MPC program of one party, which validates the inputs and evaluates the round."""
+
+    def program(mpc: Engine) -> Steps[Any]:
+        is_bulk = isinstance(mailbox, BulkMailbox | GatewayMailbox)
+        invariant(is_bulk, "the mailbox holds inputs of one layout")
+        batch = yield from bulk_intake(mpc, mailbox, round_.count_min)  # type: ignore[arg-type]
+        return (yield from round_.evaluate(mpc, batch))
+
+    return program
+
+
 class Query(Protocol):
-    """A statistic of secret-shared inputs: its input encoding, MPC program and result decoding.
+    """A repeatable query: the encoding of its inputs, its rounds and the decoding of their output.
 
     Attributes
     ----------
@@ -51,8 +89,8 @@ class Query(Protocol):
         """Return the typical value by which a source divides its reading."""
         ...
 
-    def program(self, mailbox: Mailbox, reputations: Reputations) -> Program:
-        """Return the MPC program of one party."""
+    def next_round(self, reputations: Reputations, session: bytes, /) -> QueryRound:
+        """Return the round to run, given the sources' reputations and the round's identifier."""
         ...
 
     def answer(
@@ -65,6 +103,6 @@ class Query(Protocol):
         estimate
             The value to compare with a rating; None if the query has no such value.
         fields
-            The JSON fields that a standing committee signs.
+            The JSON fields that the committee service signs.
         """
         ...

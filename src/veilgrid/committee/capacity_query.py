@@ -1,12 +1,13 @@
-"""The firm capacity of a standing committee's fleet, computed in every interval [figures 5].
+"""The firm capacity of a fleet, for the committee service [figures 5].
 
 A device reports its available power like any other reading, as a value with its bin and its offset
 in the bin. The bounds and failure probabilities of all devices are public.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Final
+from typing import Any, Final, Self
 
 import numpy as np
 
@@ -19,14 +20,19 @@ from veilgrid.analytics.capacity.program import (
     FailureModel,
 )
 from veilgrid.analytics.capacity.query import CapacityQuery, method_for
+from veilgrid.analytics.query import Reputations
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
+from veilgrid.mpc import Engine, Steps
+from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers
 
 GROUP_MIN: Final = 5
 """Minimum number of devices in a small fleet that share their failure probabilities."""
 _WIDTH: Final = 2**14
 """Width of a uniform bin in fixed-point units."""
+_DIGITS: Final = 9
+"""Significant digits on which numerical libraries agree, so that all parties sign the same text."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -58,7 +64,7 @@ class Fleet:
 
 
 class FleetCapacity(CapacityQuery):
-    """The capacity query of a standing committee, whose bins follow from the public bounds.
+    """The capacity query of the committee service, whose bins follow from the public bounds.
 
     Parameters
     ----------
@@ -85,6 +91,7 @@ class FleetCapacity(CapacityQuery):
             count_min=count_min,
         )
         self.scale, self.edges = scale, tuple(edges.tolist())
+        self.remarks: list[str] = []
         if is_exact:
             self.remarks.append(
                 f"with at most {EXACT_MAX} devices, the result reveals how many have which size; "
@@ -95,6 +102,42 @@ class FleetCapacity(CapacityQuery):
                 f"failure probabilities shared by fewer than {GROUP_MIN} devices are raised to "
                 "those of similar devices, so that no device can be identified by them"
             )
+
+    def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all devices
+        """Return 1: capacities are not divided by a typical value."""
+        return 1.0
+
+    def next_round(self, _reputations: Reputations, _session: bytes) -> Self:
+        """Return the query itself, because every round is the same."""
+        return self
+
+    def evaluate(self, mpc: Engine, batch: BulkBatch) -> Steps[dict[str, Any]]:
+        """Compute the capacity and round it, so that all parties sign the same output."""
+        fields = yield from super().evaluate(mpc, batch)
+        return {
+            "flags": batch.flags,
+            "figures": _round_floats(fields),
+            "devices": int(batch.is_counted.sum()),
+        }
+
+    def answer(
+        self,
+        result: Mapping[str, Any],
+        reputations: Reputations,  # noqa: ARG002 - devices are not weighted
+    ) -> tuple[None, dict[str, Any]]:
+        """Return the fields of ``veilgrid capacity``; ``value`` repeats ``capacity_kw``."""
+        fields, count = result["figures"], result["devices"]
+        header = {"value": fields["capacity_kw"], "accepted": count, "devices": count}
+        return None, {**header, **fields, "method": self.method}
+
+
+def _round_floats(value: Any) -> Any:
+    """Round every float in a JSON value to the digits that all processors agree on."""
+    if isinstance(value, float):
+        return float(f"{value:.{_DIGITS}g}")
+    if isinstance(value, dict):
+        return {key: _round_floats(item) for key, item in value.items()}
+    return [_round_floats(item) for item in value] if isinstance(value, list) else value
 
 
 def group_failure_probabilities(history: FailureModel) -> FailureModel:

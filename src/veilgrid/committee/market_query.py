@@ -1,30 +1,26 @@
-"""The market query of a standing committee: one price per interval, and private allocations.
+"""The market query of the committee service: one price per interval, and private allocations.
 
 A source's side is as secret as its price, because it always sends a buy order and a sell order, of
 which one may be empty. Its trade is revealed under a one-time pad that only it knows [mpc 7.9].
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any, Final
 
 import numpy as np
 
 from veilgrid.analytics.aggregate.query import AggregateAnswer
-from veilgrid.analytics.market.allocation import start_allocation
-from veilgrid.analytics.market.auction import PLACE, RADIX, Price, digit_count, layout_of, rule_for
+from veilgrid.analytics.market.auction import PLACE, RADIX, Price, digit_count, rule_for
 from veilgrid.analytics.market.orders import ORDERS_USUAL, STEP_DECIMALS, STEPS_MAX
+from veilgrid.analytics.market.program import SIDES, TwoSidedRound
 from veilgrid.analytics.query import Reputations
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
-from veilgrid.mpc import Engine, Mailbox, Program, Steps
-from veilgrid.mpc.inputs.batch import BulkBatch, bulk_intake
 from veilgrid.mpc.inputs.layout import Equal, Integers, Layout, Number, OneHot, Scaled
-from veilgrid.mpc.inputs.private_output import open_padded
 from veilgrid.source.messages import OrderForm
 
-SIDES: Final = ("buy", "sell")
 _DIGITS_MAX: Final = 8
 _WIDTH: Final = 16
 
@@ -81,15 +77,17 @@ class MarketQuery:
         if self._digits > _DIGITS_MAX:
             advice = "use a larger step"
             raise InputError([Finding("--price-step", f"gives {prices.count} prices", advice)])
-        most = [np.maximum(upper, 0.0), np.maximum(-lower, 0.0)]
-        if not (most[0].any() and most[1].any()):
-            problem = "nobody may buy" if not most[0].any() else "nobody may sell"
+        largest = [np.maximum(upper, 0.0), np.maximum(-lower, 0.0)]
+        if not (largest[0].any() and largest[1].any()):
+            problem = "nobody may buy" if not largest[0].any() else "nobody may sell"
             advice = "an upper bound above zero lets a source buy, a lower one below zero sell"
             raise InputError([Finding("lower and upper bounds of a market", problem, advice)])
-        self.scale = _scale_of(float(np.max(most)), len(names))
-        self._most = np.floor(np.stack(most, axis=1) * self.scale + 0.5).astype(np.int64)
+        self.scale = _scale_of(float(np.max(largest)), len(names))
+        self._quantities_max = np.floor(np.stack(largest, axis=1) * self.scale + 0.5).astype(
+            np.int64
+        )
         self.rule = rule or rule_for(len(names) // 2, len(names) // 2)
-        self.layout = _layout_of(self._most, self._digits, prices.count)
+        self.layout = _layout_of(self._quantities_max, self._digits, prices.count)
         self.remarks: list[str] = []
 
     def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all
@@ -107,44 +105,15 @@ class MarketQuery:
         lower, step = float(self._prices.lower), float(self._prices.step)
         return OrderForm(self.scale, buy, sell, lower, step, price, self._digits)
 
-    def program(self, mailbox: Mailbox, reputations: Reputations) -> Program:  # noqa: ARG002
-        """Return the computation of one party."""
-
-        def steps(mpc: Engine) -> Steps[dict[str, Any]]:
-            batch = yield from bulk_intake(mpc, mailbox, self._count_min)  # type: ignore[arg-type]
-            batch = batch.kept()
-            count = len(batch.names)
-            # A rationed side is served in a public order that rotates from round to round.
-            order = np.roll(np.arange(count), -(int.from_bytes(mailbox.session[:8]) % count))
-            orders = self._orders(batch, order)
-            is_buy = np.arange(2 * count) % 2 == 0
-            weights = np.ones(2 * count, np.int64)
-            allocation = yield from start_allocation(mpc, orders, is_buy, weights, self.rule)
-            awards = yield from allocation.rest
-            net = (awards[0::2] - awards[1::2])[np.argsort(order)]
-            opened, padded = yield from open_padded(mpc, batch, net, allocation.volume)
-            return {
-                "flags": batch.flags,
-                "counted": np.flatnonzero(batch.is_counted).tolist(),
-                "ticks": [allocation.low, allocation.high],
-                "volume": opened[0],
-                "padded": padded,
-            }
-
-        return steps
-
-    def _orders(self, batch: BulkBatch, order: Integers) -> BulkBatch:
-        """Return the orders of all sources, one to buy and one to sell of each."""
-        layout = layout_of(self._most[order].reshape(-1), self._digits)
-        data = batch.elements[order].reshape(2 * len(order), -1, 2)[:, : layout.size]
-        names = tuple(f"{batch.names[row]} {side}" for row in order for side in SIDES)
-        return replace(
-            batch,
-            names=names,
-            layout=layout,
-            data=np.ascontiguousarray(data),
-            is_counted=np.repeat(batch.is_counted[order], 2),
-            is_replaced=np.repeat(batch.is_replaced[order], 2),
+    def next_round(self, _reputations: Reputations, session: bytes) -> TwoSidedRound:
+        """Return the round, in which the serving order starts at a source given by the session."""
+        return TwoSidedRound(
+            layout=self.layout,
+            count_min=self._count_min,
+            rule=self.rule,
+            quantities_max=self._quantities_max,
+            digits=self._digits,
+            first_served=int.from_bytes(session[:8]) % len(self._names),
         )
 
     def answer(
@@ -184,19 +153,19 @@ def _scale_of(largest: float, count: int) -> float:
     return 10.0**decimals
 
 
-def _layout_of(most: Integers, digits: int, price_count: int) -> Layout:
+def _layout_of(largest: Integers, digits: int, price_count: int) -> Layout:
     """Return a source's input layout: two orders as in [figures 6.1], and their prices.
 
     Sending the prices as bounded numbers too keeps the orders within the price range.
     """
-    bits = int(most.max()).bit_length()
+    bits = int(largest.max()).bit_length()
     parts: list[Number | OneHot | Scaled] = []
     equations = []
     for column, side in enumerate(SIDES):
         quantity, place, price = f"{side} quantity", f"{side} {PLACE}", f"{side} price"
         further = [f"{side} digit {k}" for k in range(1, digits)]
         parts += [
-            Number(quantity, 0, most[:, column], bits),
+            Number(quantity, 0, largest[:, column], bits),
             OneHot(place, RADIX),
             Scaled(f"{side} digit 0", place, quantity),
             *(OneHot(name, RADIX) for name in further),

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.analytics.aggregate.rating_check import check_rating
-from veilgrid.analytics.query import REJECTION_REASONS, Reputations
+from veilgrid.analytics.query import REJECTION_REASONS, Reputations, program_of
 from veilgrid.analytics.reputation.update import encode_reputations
 from veilgrid.committee.config import Agreed
 from veilgrid.committee.dp_budget import DayBudget, present_days
@@ -276,7 +276,8 @@ class CommitteeParty:
         return mailbox
 
     def _program(self, mailbox: Mailbox) -> Program:
-        return self._agreed.computation.program(mailbox, self._memory.standings)
+        round_ = self._agreed.computation.next_round(self._memory.standings, mailbox.session)
+        return program_of(round_, mailbox)
 
     def _entry(self, entered: Entered) -> Send:
         members, degree = self._together

@@ -13,7 +13,7 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.report.page import _page
 from veilgrid.report.plots.style import Picture, axis, fixed, layout, level, names_axis, plain, safe
-from veilgrid.report.results import REPORT, _built_aside, check_target
+from veilgrid.report.results import REPORT, check_target, replacing_folder
 from veilgrid.report.schedules import spreadsheet_csv
 from veilgrid.report.text import Fact
 from veilgrid.tables.cells import escape_formula
@@ -38,7 +38,7 @@ def write_backtest(path: Path, result: Backtest) -> Path:
     """Write the folder of results completely or not at all; return the path of the report."""
     path = Path(path).resolve()
     check_folder(path)
-    with _built_aside(path) as folder:
+    with replacing_folder(path) as folder:
         for name, table in result.tables().items():
             for column in {"device", "bus", "site"} & set(table.columns):
                 table[column] = table[column].map(

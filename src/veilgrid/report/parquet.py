@@ -7,7 +7,6 @@ Each table begins with the columns ``feeder`` and ``day``. A feeder's ``days`` f
 and holds a digest of its task, so that an interrupted run can skip the finished feeders.
 """
 
-import secrets
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -18,6 +17,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.files import atomic_file
 from veilgrid.report.file_names import file_names
 
 DAYS: Final = "days"
@@ -135,13 +135,8 @@ class DataSet:
 
 
 def _write(table: pa.Table, path: Path) -> None:
-    """Write a file atomically, through a temporary name with a dot that data-set readers ignore."""
-    aside = path.with_name(f".{secrets.token_hex(4)}")
-    try:
-        pq.write_table(table, aside)
-        aside.replace(path)
-    finally:
-        aside.unlink(missing_ok=True)
+    with atomic_file(path) as temporary:
+        pq.write_table(table, temporary)
 
 
 def _not_writable(folder: Path, error: OSError) -> SetupError:

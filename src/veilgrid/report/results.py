@@ -15,8 +15,6 @@ import errno
 import hashlib
 import json
 import os
-import secrets
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -27,6 +25,7 @@ import pandas as pd
 import pyarrow
 
 from veilgrid.errors import Finding, InputError, SetupError, invariant
+from veilgrid.files import atomic_folder, write_file
 from veilgrid.plan.tables import COLUMNS, Tables, starts_of
 from veilgrid.report import page
 from veilgrid.report.file_names import file_names
@@ -96,9 +95,19 @@ def write_run(path: Path, record: RunRecord) -> Path:
     """
     path = Path(path).resolve()
     check_target(path)
-    with _built_aside(path) as fresh:
-        _write_files(fresh, record)
+    with replacing_folder(path) as temporary:
+        _write_files(temporary, record)
     return path / REPORT
+
+
+@contextmanager
+def replacing_folder(path: Path) -> Iterator[Path]:
+    """Yield a temporary folder that replaces ``path`` atomically; raise SetupError on failure."""
+    try:
+        with atomic_folder(path, overwrite=True) as temporary:
+            yield temporary
+    except OSError as error:
+        raise _not_writable(path, error) from error
 
 
 def write_report(path: Path) -> Path:
@@ -123,15 +132,11 @@ def write_page(target: Path, text: str) -> None:
     SetupError
         It cannot be written.
     """
-    aside = target.with_name(f".{target.name}.{secrets.token_hex(4)}")
     try:
         target.parent.mkdir(parents=True, exist_ok=True)
-        aside.write_text(text, encoding="utf-8")
-        aside.replace(target)
+        write_file(target, text)
     except OSError as error:
         raise _not_writable(target, error) from error
-    finally:
-        aside.unlink(missing_ok=True)
 
 
 def read_run(path: Path) -> RunRecord:
@@ -228,29 +233,6 @@ def _check_target(path: Path) -> None:
     if foreign:
         advice = "replacing the run would delete it; move it away or name another folder"
         raise InputError([Finding(str(path / name), "is not ours", advice) for name in foreign])
-
-
-@contextmanager
-def _built_aside(path: Path) -> Iterator[Path]:
-    """Yield a fresh sibling folder; rename it to ``path`` at the end, remove it on failure."""
-    fresh = path.with_name(f".{path.name}.{secrets.token_hex(4)}.new")
-    old = path.with_name(f".{path.name}.{secrets.token_hex(4)}.old")
-    try:
-        fresh.mkdir(parents=True)
-        yield fresh
-        if path.exists():
-            path.rename(old)
-        try:
-            fresh.rename(path)
-        except OSError:
-            if old.exists():
-                old.rename(path)
-            raise
-    except OSError as error:
-        raise _not_writable(path, error) from error
-    finally:
-        shutil.rmtree(fresh, ignore_errors=True)
-        shutil.rmtree(old, ignore_errors=True)
 
 
 def _not_writable(path: Path, error: OSError) -> SetupError:

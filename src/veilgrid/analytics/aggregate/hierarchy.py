@@ -5,9 +5,8 @@ its gateway or on shares by a small regional committee. The main committee recei
 region, checks it against the bounds of the region's sources, and reveals only the overall result.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -15,9 +14,8 @@ import numpy as np
 from veilgrid.analytics.aggregate.program import AggregateRound
 from veilgrid.analytics.aggregate.query import RoundPlan, histogram_statistic, pack_result
 from veilgrid.analytics.aggregate.robust import Histogram, SharedStatistic, number_layout
-from veilgrid.errors import invariant
-from veilgrid.mpc import Engine, Mailbox, Mpc, Program, Shares, Steps, concatenate
-from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, bulk_intake
+from veilgrid.mpc import Mpc, Shares, Steps, concatenate
+from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Equal, Integers, Layout, Number
 
 SUMMED: Final = ("sum", "mean", "weighted-mean", "variance")
@@ -52,6 +50,20 @@ class CrossRegionalRound:
     def counted(self) -> list[int]:
         """Return the indices of all accepted sources."""
         return sorted(row for rows in self.members for row in rows)
+
+    @property
+    def layout(self) -> Layout:
+        """The layout of a region's input."""
+        return layout_of(self)
+
+    @property
+    def count_min(self) -> int:
+        """Two regions are needed, or the result would be that of a single region."""
+        return 2
+
+    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> Steps[dict[str, Any]]:
+        """Open the statistic of all regions, in the form of a flat round's output."""
+        return answer_steps(mpc, batch, self, self.plan())
 
 
 def is_summed(plan: RoundPlan) -> bool:
@@ -117,14 +129,8 @@ def _sums_layout(plan: RoundPlan, parameters: CrossRegionalRound) -> Layout:
 
 def inputs_of(parameters: CrossRegionalRound, summaries: Sequence[Mapping[str, int]]) -> Integers:
     """Encode each region's sums or histogram, given by part name, as (region, element)."""
-    layout = layout_of(parameters)
-    rows = [
-        layout.encode(
-            {name: np.array([value]) for name, value in summary.items()}, np.array([index])
-        )
-        for index, summary in enumerate(summaries)
-    ]
-    return np.concatenate(rows)
+    columns = {name: np.array([summary[name] for summary in summaries]) for name in summaries[0]}
+    return layout_of(parameters).encode(columns)
 
 
 def summarise_sums(parameters: CrossRegionalRound, first: int, second: int) -> dict[str, int]:
@@ -157,23 +163,6 @@ def summarise_histogram(
 
 
 # -- the main committee --------------------------------------------------------------------------
-
-
-def mailbox_of(parameters: CrossRegionalRound) -> Callable[..., Mailbox]:
-    """Return the factory of a party's mailbox for the cross-regional round."""
-    return _mailboxes(layout_of(parameters))
-
-
-def program_of(parameters: CrossRegionalRound, mailbox: Mailbox) -> Program:
-    """Return a party's cross-regional program, whose result has the form of a flat round's."""
-    plan = parameters.plan()
-
-    def program(mpc: Engine) -> Steps[dict[str, Any]]:
-        invariant(isinstance(mailbox, BulkMailbox), "the mailbox is one for many clients")
-        batch = yield from bulk_intake(mpc, mailbox, 2)  # type: ignore[arg-type]
-        return (yield from answer_steps(mpc, batch, parameters, plan))
-
-    return program
 
 
 def answer_steps(
@@ -242,38 +231,28 @@ class RegionRound:
     round_: AggregateRound
     rows: tuple[int, ...]
 
+    @property
     def layout(self) -> Layout:
-        """Return the layout of a source's input: one reading within its bounds."""
+        """The layout of a source's input: one reading within its bounds."""
         plan, rows = self.round_.plan(), list(self.rows)
         return number_layout(plan.lower[rows], plan.upper[rows])
 
+    @property
+    def count_min(self) -> int:
+        """The number of valid readings without which the region's sums are not revealed."""
+        return self.round_.count_min
 
-def region_mailbox_of(parameters: RegionRound) -> Callable[..., Mailbox]:
-    """Return the factory of a party's mailbox for a regional round."""
-    return _mailboxes(parameters.layout())
-
-
-def region_program_of(parameters: RegionRound, mailbox: Mailbox) -> Program:
-    """Return the program of a regional party, which opens only the region's sums."""
-    plan = parameters.round_.plan()
-    listed = [int(weight) for weight in plan.weights[list(parameters.rows)]]
-
-    def program(mpc: Engine) -> Steps[dict[str, Any]]:
-        invariant(isinstance(mailbox, BulkMailbox), "the mailbox is one for many clients")
-        batch = yield from bulk_intake(mpc, mailbox, plan.question.count_min)  # type: ignore[arg-type]
+    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> Steps[dict[str, Any]]:
+        """Open only the region's sums."""
+        plan = self.round_.plan()
+        weights = [int(weight) for weight in plan.weights[list(self.rows)]]
         value = batch.number("value")
-        sums = [value.weighted_sum(listed)]
+        sums = [value.weighted_sum(weights)]
         if needs_squares(plan):
-            sums.append((yield from mpc.inner(value * listed, value)))
+            sums.append((yield from mpc.inner(value * weights, value)))
         numbers = yield from mpc.open(concatenate(sums))
         return {
             "numbers": [str(number) for number in numbers],
             "counted": np.flatnonzero(batch.is_counted).tolist(),
             "flags": batch.flags,
         }
-
-    return program
-
-
-def _mailboxes(layout: Layout) -> Callable[..., Mailbox]:
-    return partial(BulkMailbox, layout=layout)

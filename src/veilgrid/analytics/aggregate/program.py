@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from veilgrid.analytics.aggregate.query import (
@@ -15,6 +15,7 @@ from veilgrid.analytics.aggregate.query import (
     plan_of,
 )
 from veilgrid.analytics.query import Reputations
+from veilgrid.analytics.query import program_of as round_program
 from veilgrid.analytics.reputation.update import (
     conduct_of,
     encode_reputations,
@@ -22,14 +23,13 @@ from veilgrid.analytics.reputation.update import (
     update_reputations,
 )
 from veilgrid.analytics.reputation.weights import TrustSettings
-from veilgrid.errors import invariant
 from veilgrid.mpc import Engine, Mailbox, Program, Steps
-from veilgrid.mpc.inputs.batch import BulkMailbox, bulk_intake
+from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.gateways import GatewayMailbox, gateways_of
 from veilgrid.mpc.inputs.layout import Layout
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class AggregateRound:
     """The public parameters of a round, from which every party derives the same plan.
 
@@ -37,49 +37,52 @@ class AggregateRound:
     ----------
     reliabilities : (source,)
         Reliabilities from earlier rounds; if empty, each source's own is used.
-    silent
-        Indices of the sources that have no reading.
     """
 
     question: AggregateSpec
     sources: tuple[Source, ...]
     settings: TrustSettings = field(default_factory=TrustSettings)
     reliabilities: tuple[float, ...] = ()
-    silent: tuple[int, ...] = ()
 
     def plan(self) -> RoundPlan:
         """Return the plan, which is identical at every party."""
+        return self._plan
+
+    @cached_property
+    def _plan(self) -> RoundPlan:
         return plan_of(self.question, self.sources, self.settings, self.reliabilities or None)
+
+    @property
+    def layout(self) -> Layout:
+        """The layout of the vector that every source sends."""
+        return self._plan.layout
+
+    @property
+    def count_min(self) -> int:
+        """The number of valid readings without which nothing is revealed."""
+        return self._plan.question.count_min
+
+    def evaluate(self, mpc: Engine, batch: BulkBatch) -> Steps[dict[str, Any]]:
+        """Compute and open the statistic."""
+        return answer_steps(mpc, batch, self._plan)
 
 
 def mailbox_of(round_: AggregateRound) -> Callable[..., Mailbox]:
     """Return the factory of a party's mailbox, whose clients are gateways."""
     plan = round_.plan()
-    rows = gateways_of(len(plan.names), plan.layout.size, round_.silent)
+    rows = gateways_of(len(plan.names), plan.layout.size)
     return partial(GatewayMailbox, names=plan.names, layout=plan.layout, rows=rows)
 
 
 def program_of(round_: AggregateRound, mailbox: Mailbox) -> Program:
     """Return the MPC program of one party."""
-    return planned_program(round_.plan(), mailbox)
-
-
-def planned_program(plan: RoundPlan, mailbox: Mailbox) -> Program:
-    """Return a party's program, which validates the inputs and computes the result."""
-
-    def program(mpc: Engine) -> Steps[dict[str, Any]]:
-        is_bulk = isinstance(mailbox, BulkMailbox | GatewayMailbox)
-        invariant(is_bulk, "the mailbox is one for many clients")
-        batch = yield from bulk_intake(mpc, mailbox, plan.question.count_min)  # type: ignore[arg-type]
-        return (yield from answer_steps(mpc, batch, plan))
-
-    return program
+    return round_program(round_, mailbox)
 
 
 class AggregateQuery:
     """The :class:`~veilgrid.analytics.query.Query` for a statistic without noise.
 
-    If the question has ``is_watched`` set, sources are weighted by their reputation.
+    If the specification has ``is_watched`` set, sources are weighted by their reputation.
     """
 
     def __init__(
@@ -103,28 +106,19 @@ class AggregateQuery:
         """Return the typical value by which a source divides its reading; 1 without baselines."""
         return 1.0 if self._plan.usual is None else float(self._plan.usual[row])
 
-    def parameters(self, reputations: Reputations) -> AggregateRound:
+    def next_round(self, reputations: Reputations, _session: bytes = b"") -> AggregateRound:
         """Return the public parameters of a round, with reliabilities from the reputations."""
         if not self._round.question.is_watched:
             return self._round
-        given = [source.reliability for source in self._round.sources]
-        known = reliabilities_of(self._plan.names, reputations, self._round.settings, given)
-        return replace(self._round, reliabilities=tuple(known))
-
-    def plan(self, reputations: Reputations) -> RoundPlan:
-        """Return the encoding and the weights of a round."""
-        is_watched = self._round.question.is_watched
-        return self.parameters(reputations).plan() if is_watched else self._plan
-
-    def program(self, mailbox: Mailbox, reputations: Reputations) -> Program:
-        """Return the MPC program of one party."""
-        return planned_program(self.plan(reputations), mailbox)
+        initial = [source.reliability for source in self._round.sources]
+        current = reliabilities_of(self._plan.names, reputations, self._round.settings, initial)
+        return replace(self._round, reliabilities=tuple(current))
 
     def answer(
         self, result: Mapping[str, Any], reputations: Reputations
     ) -> tuple[AggregateAnswer, dict[str, Any]]:
         """Return the estimate and its JSON fields, with updated reputations if they are tracked."""
-        estimate = decode_answer(self.plan(reputations), result)
+        estimate = decode_answer(self.next_round(reputations).plan(), result)
         fields = estimate.to_fields(len(result["counted"]))
         if not self._round.question.is_watched:
             return estimate, fields

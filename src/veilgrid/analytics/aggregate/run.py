@@ -10,8 +10,6 @@ import numpy as np
 from veilgrid.analytics.aggregate.program import (
     AggregateQuery,
     AggregateRound,
-    mailbox_of,
-    program_of,
 )
 from veilgrid.analytics.aggregate.query import (
     AggregateAnswer,
@@ -22,7 +20,7 @@ from veilgrid.analytics.aggregate.query import (
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.report import build_report, describe_cost, list_rejected
 from veilgrid.analytics.aggregate.run_hierarchy import HierarchyRun, RegionMode, run_hierarchy
-from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.local_committee import CommitteeConfig, Gateways, run_round
 from veilgrid.analytics.query import Reputations
 from veilgrid.analytics.reputation.store import RoundHistory
 from veilgrid.analytics.reputation.update import conduct_of, update_reputations
@@ -30,9 +28,8 @@ from veilgrid.analytics.reputation.weights import Conduct, TrustSettings
 from veilgrid.errors import VeilgridError
 from veilgrid.grid.network import Floats
 from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
-from veilgrid.mpc.inputs.gateways import gateways_of
 from veilgrid.mpc.inputs.layout import Integers
-from veilgrid.mpc.session.run_local import NamedProgram, SecureResult, secure_round
+from veilgrid.mpc.session.run_local import SecureResult
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,10 +60,11 @@ def aggregate_readings(
     reputations = history.standings() if history else {}
     question = replace(question, is_watched=history is not None)
     query = AggregateQuery(question, readings.sources, trust)
-    plan = query.plan(reputations)
+    round_ = query.next_round(reputations)
+    plan = round_.plan()
     number = history.reserve(question.function) if history else None
     try:
-        run = _run_parties(query.parameters(reputations), plan, readings, config, progress)
+        run = _run_parties(round_, readings, config, progress)
     except VeilgridError:
         if history and number:
             history.fail(number)
@@ -83,8 +81,7 @@ def aggregate_readings(
 
 
 def _run_parties(
-    parameters: AggregateRound,
-    plan: RoundPlan,
+    round_: AggregateRound,
     readings: Readings,
     config: CommitteeConfig,
     progress: ProgressCallback,
@@ -92,14 +89,19 @@ def _run_parties(
     """Share the readings through gateways and run the parties."""
     silent = tuple(row for row, value in enumerate(readings.values) if value is None)
     values = np.array([0.0 if value is None else value for value in readings.values], np.float64)
-    gateways = gateways_of(len(plan.names), plan.layout.size, silent)
-    return secure_round(
+    plan = round_.plan()
+    gateways = Gateways(plan.names, silent)
+    inputs = {
+        name: partial(_encode_rows, plan, values, rows)
+        for name, rows in gateways.rows(plan.layout).items()
+    }
+    return run_round(
+        round_,
         config.create(b"aggregate"),
-        list(gateways),
-        {name: partial(_encode_rows, plan, values, rows) for name, rows in gateways.items()},
-        NamedProgram(program_of, replace(parameters, silent=silent), mailbox_of),
+        inputs,
+        gateways=gateways,
         processes=config.processes,
-        told=progress,
+        progress=progress,
     )
 
 

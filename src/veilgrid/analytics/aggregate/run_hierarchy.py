@@ -14,10 +14,6 @@ from veilgrid.analytics.aggregate.hierarchy import (
     RegionRound,
     inputs_of,
     is_summed,
-    mailbox_of,
-    program_of,
-    region_mailbox_of,
-    region_program_of,
     summarise_histogram,
     summarise_sums,
     sums_of,
@@ -25,11 +21,11 @@ from veilgrid.analytics.aggregate.hierarchy import (
 from veilgrid.analytics.aggregate.program import AggregateRound
 from veilgrid.analytics.aggregate.query import AggregateSpec, RoundPlan
 from veilgrid.analytics.aggregate.readings import Readings
-from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.local_committee import CommitteeConfig, run_round
 from veilgrid.analytics.reputation.weights import TrustSettings
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.inputs.layout import Integers
-from veilgrid.mpc.session.run_local import Committee, NamedProgram, SecureResult, secure_round
+from veilgrid.mpc.session.run_local import Committee, SecureResult
 
 RegionMode = Literal["clear", "committee"]
 _SIGNATURE: Final = 64
@@ -242,19 +238,13 @@ def _sum_in_committee(
     config: CommitteeConfig,
 ) -> RegionSums:
     parameters = RegionRound(round_=round_, rows=tuple(rows))
-    plan, layout = round_.plan(), parameters.layout()
+    plan, layout = round_.plan(), parameters.layout
     encoded = layout.encode({"value": _to_fixed_point(plan, readings)[list(rows)]})
     inputs = {
         plan.names[row]: None if readings.values[row] is None else line.tolist()
         for row, line in zip(rows, encoded, strict=True)
     }
-    run = secure_round(
-        committee,
-        list(inputs),
-        inputs,
-        NamedProgram(region_program_of, parameters, region_mailbox_of),
-        processes=config.processes,
-    )
+    run = run_round(parameters, committee, inputs, processes=config.processes)
     numbers = [int(text) for text in run.result["numbers"]]
     accepted = tuple(rows[place] for place in run.result["counted"])
     flags = dict(run.result["flags"])
@@ -277,10 +267,4 @@ def _run_main_committee(
         summaries = [summarise_histogram(parameters, region.rows, steps) for region in parts]
     encoded = inputs_of(parameters, summaries)
     inputs = {name: row.tolist() for name, row in zip(parameters.regions, encoded, strict=True)}
-    return secure_round(
-        config.create(b"regions", 0),
-        list(inputs),
-        inputs,
-        NamedProgram(program_of, parameters, mailbox_of),
-        processes=config.processes,
-    )
+    return run_round(parameters, config.create(b"regions", 0), inputs, processes=config.processes)

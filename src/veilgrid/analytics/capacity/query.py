@@ -1,11 +1,10 @@
 """The query for the firm capacity of a fleet: its program and its JSON fields [figures 5]."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.analytics.aggregate.query import AggregateAnswer
 from veilgrid.analytics.capacity.program import (
     EXACT_MAX,
     Bins,
@@ -16,9 +15,8 @@ from veilgrid.analytics.capacity.program import (
     tally,
 )
 from veilgrid.analytics.capacity.tail_bounds import normal_quantile
-from veilgrid.analytics.query import Reputations
-from veilgrid.mpc import Engine, Mailbox, Program, Steps
-from veilgrid.mpc.inputs.batch import BulkBatch, bulk_intake
+from veilgrid.mpc import Engine, Steps
+from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Layout
 
 BASE_SCENARIO: Final = "usual"
@@ -32,9 +30,6 @@ LEVELS: Final = tuple(
 APPROXIMATED_MIN: Final = 100
 """Number of devices from which the saddlepoint approximation is accurate."""
 
-_DIGITS: Final = 9
-"""Significant digits on which numerical libraries agree, so that all parties sign the same text."""
-
 
 def method_for(device_count: int) -> str:
     """Return the method used for a fleet of this size."""
@@ -42,7 +37,7 @@ def method_for(device_count: int) -> str:
 
 
 class CapacityQuery:
-    """The :class:`~veilgrid.analytics.query.Query` for the firm capacity of a fleet.
+    """The :class:`~veilgrid.analytics.query.QueryRound` for the firm capacity of a fleet.
 
     Parameters
     ----------
@@ -70,17 +65,11 @@ class CapacityQuery:
         count_min: int = 1,
     ) -> None:
         self._history, self._scenarios, self._confidence = history, scenarios, confidence
-        self._bins, self._fill, self._count_min = bins, fill, count_min
+        self._bins, self._fill, self.count_min = bins, fill, count_min
         self._count = history.failure.shape[1]
         self._classes = history.classes()
         self.method = method_for(self._count)
-        self.layout, self.scale = layout, 1.0
-        self.edges: tuple[int, ...] = ()
-        self.remarks: list[str] = []
-
-    def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all devices
-        """Return 1: capacities are not divided by a typical value."""
-        return 1.0
+        self.layout = layout
 
     def evaluate(self, mpc: Engine, batch: BulkBatch) -> Steps[dict[str, Any]]:
         """Compute the capacity from validated inputs and return its JSON fields, in kW."""
@@ -90,30 +79,6 @@ class CapacityQuery:
             mpc, sums, self._bins, self._history, self._classes, self._confidence, LEVELS
         )
         return _to_fields(capacity, self._history, self._scenarios, self._confidence)
-
-    def program(self, mailbox: Mailbox, reputations: Reputations) -> Program:  # noqa: ARG002
-        """Return the MPC program of one party."""
-
-        def steps(mpc: Engine) -> Steps[dict[str, Any]]:
-            batch = yield from bulk_intake(mpc, mailbox, self._count_min)  # type: ignore[arg-type]
-            fields = yield from self.evaluate(mpc, batch)
-            return {
-                "flags": batch.flags,
-                "figures": _round_floats(fields),
-                "devices": int(batch.is_counted.sum()),
-            }
-
-        return steps
-
-    def answer(
-        self,
-        result: Mapping[str, Any],
-        reputations: Reputations,  # noqa: ARG002 - devices are not weighted
-    ) -> tuple[AggregateAnswer | None, dict[str, Any]]:
-        """Return the fields of ``veilgrid capacity``; ``value`` repeats ``capacity_kw``."""
-        fields, count = result["figures"], result["devices"]
-        header = {"value": fields["capacity_kw"], "accepted": count, "devices": count}
-        return None, {**header, **fields, "method": self.method}
 
 
 def _to_fields(
@@ -143,12 +108,3 @@ def _to_fields(
             for level, value in zip(answer.tail.levels, answer.tail.quantiles, strict=True)
         ],
     }
-
-
-def _round_floats(value: Any) -> Any:
-    """Round every float in a JSON value to the digits that all processors agree on."""
-    if isinstance(value, float):
-        return float(f"{value:.{_DIGITS}g}")
-    if isinstance(value, dict):
-        return {key: _round_floats(item) for key, item in value.items()}
-    return [_round_floats(item) for item in value] if isinstance(value, list) else value

@@ -7,10 +7,9 @@ from typing import Any, Final
 
 from veilgrid.analytics.aggregate.query import TRIM, AggregateAnswer, AggregateSpec, Source
 from veilgrid.analytics.dp.mechanisms import Guarantee, Participants, delta_default, warnings_of
-from veilgrid.analytics.dp.program import layout_of, program_of
+from veilgrid.analytics.dp.program import PrivateRound
 from veilgrid.analytics.dp.query import (
     CalibratedQuery,
-    PrivateRound,
     PrivateSource,
     calibrate,
     decode_answer,
@@ -19,7 +18,6 @@ from veilgrid.analytics.dp.query import (
 from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.query import Reputations
 from veilgrid.analytics.reputation.weights import TrustSettings, weights_for
-from veilgrid.mpc import Mailbox, Program
 from veilgrid.mpc.inputs.layout import Layout
 
 _STEPS_BITS: Final = 39
@@ -91,15 +89,15 @@ class NoisyAggregateQuery:
     @cached_property
     def layout(self) -> Layout:
         """Return the layout of the vector that every source sends."""
-        return layout_of(self.parameters.question)
+        return self.parameters.layout
 
     def usual(self, row: int) -> float:  # noqa: ARG002 - the same for all sources
         """Return 1: readings are not divided by a typical value."""
         return 1.0
 
-    def program(self, mailbox: Mailbox, reputations: Reputations) -> Program:  # noqa: ARG002
-        """Return the MPC program of one party."""
-        return program_of(self.parameters, mailbox)
+    def next_round(self, _reputations: Reputations, _session: bytes) -> PrivateRound:
+        """Return the round, which does not depend on reputations."""
+        return self.parameters
 
     def answer(
         self,

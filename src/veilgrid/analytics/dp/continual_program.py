@@ -5,9 +5,8 @@ charged separately, because its first result may have been seen.
 """
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -15,9 +14,8 @@ import numpy as np
 from veilgrid.analytics.dp.accountant import Charge
 from veilgrid.analytics.dp.continual import FACTOR_BITS, FeedPlan, column_norm, publish
 from veilgrid.analytics.dp.mechanisms import Guarantee
-from veilgrid.errors import invariant
-from veilgrid.mpc import Engine, Mailbox, Mpc, Program, Shares, Steps, concatenate
-from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, bulk_intake
+from veilgrid.mpc import Mpc, Shares, Steps, concatenate
+from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers, Layout, Number
 from veilgrid.mpc.noise import SIGMA_MAX, gaussian_slack
 
@@ -109,35 +107,24 @@ class FeedRound:
     upper: tuple[int, ...]
     count_min: int
 
+    @property
     def layout(self) -> Layout:
-        """Return what every client sends."""
+        """The layout of a client's input: one reading within its bounds."""
         lower, upper = np.array(self.lower, np.int64), np.array(self.upper, np.int64)
         return Layout((Number("value", lower, upper),))
 
     def encode(self, steps: Integers) -> Integers:
-        """Return inputs for readings in steps; out of bounds gives an invalid one."""
-        return self.layout().encode({"value": steps})
+        """Encode fixed-point readings; a reading outside its bounds gives an invalid input."""
+        return self.layout.encode({"value": steps})
 
-
-def mailbox_of(parameters: FeedRound) -> Callable[..., Mailbox]:
-    """Return the factory of a party's mailbox for this round."""
-    return partial(BulkMailbox, layout=parameters.layout())
-
-
-def program_of(parameters: FeedRound, mailbox: Mailbox) -> Program:
-    """Return a party's program; it opens the next number of the feed and nothing else."""
-
-    def program(mpc: Engine) -> Steps[dict[str, Any]]:
-        invariant(isinstance(mailbox, BulkMailbox), "the mailbox is one for many clients")
-        batch = yield from bulk_intake(mpc, mailbox, parameters.count_min)  # type: ignore[arg-type]
-        numbers = yield from release_interval(mpc, parameters, batch)
+    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> Steps[dict[str, Any]]:
+        """Open the next value of the feed and nothing else."""
+        numbers = yield from release_interval(mpc, self, batch)
         return {
             "numbers": [str(number) for number in numbers],
             "counted": np.flatnonzero(batch.is_counted).tolist(),
             "flags": batch.flags,
         }
-
-    return program
 
 
 def release_interval(mpc: Mpc, parameters: FeedRound, batch: BulkBatch) -> Steps[list[int]]:

@@ -4,9 +4,8 @@ If the parties add the noise, each acts as one extra client per opened value. Th
 client has no weight, and the devices' noise is then fixed at zero.
 """
 
-from collections.abc import Callable, Mapping
-from dataclasses import replace
-from functools import partial
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -15,15 +14,14 @@ from veilgrid.analytics.dp.query import (
     BINS,
     NOISE,
     CalibratedQuery,
-    PrivateRound,
     check_presence,
     local_bounds,
     sample_noise_shares,
     to_coarse_units,
 )
 from veilgrid.errors import invariant
-from veilgrid.mpc import Engine, Mailbox, Mpc, Program, Shares, Steps
-from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, bulk_intake
+from veilgrid.mpc import Mpc, Shares, Steps
+from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers, Layout, Number
 from veilgrid.mpc.noise import coarsened, discrete_gaussian
 from veilgrid.secret import Randomness
@@ -94,27 +92,29 @@ def inputs_of(
     return {name: row.tolist() for name, row in rows if name in values or name in parties}
 
 
-def mailbox_of(round_: PrivateRound) -> Callable[..., Mailbox]:
-    """Return the factory of a party's mailbox for this round."""
-    return partial(BulkMailbox, layout=layout_of(round_.question))
+@dataclass(frozen=True, slots=True)
+class PrivateRound:
+    """A calibrated query and the number of valid readings without which nothing is opened."""
 
+    question: CalibratedQuery
+    count_min: int
 
-def program_of(round_: PrivateRound, mailbox: Mailbox) -> Program:
-    """Return a party's program: check inputs, add noise, open.
+    @property
+    def layout(self) -> Layout:
+        """The layout of a client's input."""
+        return layout_of(self.question)
 
-    Its result maps ``numbers`` to the opened integers, ``clients`` to the devices that counted,
-    ``flags`` to why others did not, and ``silent`` to parties without valid noise.
-    """
-    question, count_min = round_.question, round_.count_min
+    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> Steps[dict[str, object]]:
+        """Add noise to the statistic and open it.
 
-    def program(mpc: Engine) -> Steps[dict[str, object]]:
-        invariant(isinstance(mailbox, BulkMailbox), "the mailbox is one for many clients")
-        batch = yield from bulk_intake(mpc, mailbox, count_min)  # type: ignore[arg-type]
-        noisy = _parties(question)
+        The output maps ``numbers`` to the opened integers, ``clients`` to the accepted devices,
+        ``flags`` to the reasons for rejections, and ``silent`` to parties without valid noise.
+        """
+        noisy = _parties(self.question)
         silent = sorted({noisy[name] for name in batch.flags if name in noisy})
         devices = [name for name in batch.clients if name not in noisy]
-        check_presence(question, len(devices), len(silent), count_min)
-        opened = yield from release_statistic(mpc, question, batch)
+        check_presence(self.question, len(devices), len(silent), self.count_min)
+        opened = yield from release_statistic(mpc, self.question, batch)
         return {
             "numbers": [str(value) for value in opened],
             "clients": devices,
@@ -122,8 +122,6 @@ def program_of(round_: PrivateRound, mailbox: Mailbox) -> Program:
             "replaced": [],
             "silent": silent,
         }
-
-    return program
 
 
 def release_statistic(mpc: Mpc, question: CalibratedQuery, batch: BulkBatch) -> Steps[list[int]]:

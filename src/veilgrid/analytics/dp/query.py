@@ -188,14 +188,6 @@ def sample_noise_shares(plan: ReleasePlan, count: int, randomness: Randomness) -
 # -- the round -----------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class PrivateRound:
-    """A calibrated query and the number of valid readings without which nothing is opened."""
-
-    question: CalibratedQuery
-    count_min: int
-
-
 def check_presence(question: CalibratedQuery, devices: int, silent: int, count_min: int) -> None:
     """Abort the round if too few devices or parties contributed readings or noise."""
     who, plan = question.who, question.plan

@@ -15,9 +15,8 @@ from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
 from veilgrid.analytics.dp.budget import BudgetFile, open_budget
 from veilgrid.analytics.dp.mechanisms import delta_default
 from veilgrid.analytics.dp.query import CalibratedQuery
-from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.local_committee import CommitteeConfig, run_round
 from veilgrid.analytics.reputation.weights import TrustSettings
-from veilgrid.mpc.session.run_local import NamedProgram, secure_round
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,13 +133,9 @@ def _run_parties(
         for source, value in zip(readings.sources, readings.values, strict=True)
         if value is not None
     }
-    run = secure_round(
-        committee,
-        program.clients_of(calibrated),
-        program.inputs_of(calibrated, values, committee.randomness),
-        NamedProgram(program.program_of, query.parameters, program.mailbox_of),
-        processes=config.processes,
-    )
+    encoded = program.inputs_of(calibrated, values, committee.randomness)
+    inputs = {name: encoded.get(name) for name in program.clients_of(calibrated)}
+    run = run_round(query.parameters, committee, inputs, processes=config.processes)
     estimate, fields = query.answer(run.result, {})
     report = build_report(
         question,

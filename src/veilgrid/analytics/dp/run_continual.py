@@ -26,8 +26,6 @@ from veilgrid.analytics.dp.continual_program import (
     FeedRound,
     interval_values,
     is_covered,
-    mailbox_of,
-    program_of,
 )
 from veilgrid.analytics.dp.mechanisms import (
     DEVICES_MIN,
@@ -37,10 +35,9 @@ from veilgrid.analytics.dp.mechanisms import (
     predicted_error,
 )
 from veilgrid.analytics.dp.run import PrivacySettings, describe_budget
-from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.local_committee import CommitteeConfig, run_round
 from veilgrid.analytics.query import REJECTION_REASONS
 from veilgrid.errors import Finding, InputError
-from veilgrid.mpc.session.run_local import NamedProgram, secure_round
 
 _STEPS_BITS: Final = 24
 _STEPS_MAX: Final = 1_000_000
@@ -290,14 +287,7 @@ def _run_interval(
         name: None if values[row] is None else line.tolist()
         for name, (_, row), line in zip(names, rows, parameters.encode(steps), strict=True)
     }
-    committee = config.create(b"feed")
-    run = secure_round(
-        committee,
-        list(names),
-        inputs,
-        NamedProgram(program_of, parameters, mailbox_of),
-        processes=config.processes,
-    )
+    run = run_round(parameters, config.create(b"feed"), inputs, processes=config.processes)
     prefix, flags = f"{interval + 1}/", run.result["flags"]
     return {
         "opened": int(run.result["numbers"][0]),

@@ -5,6 +5,7 @@ from decimal import Decimal, InvalidOperation
 from fractions import Fraction
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 
 from veilgrid.analytics.inputs.table import TableInput, at_least_zero, cell, raise_errors, read
@@ -43,35 +44,49 @@ def read_orders(
     check_strangers(table, (*COLUMNS, *OPTIONAL), notes)
     price_factor = _per_quantity(table, notes)
     skipped = [(entry.where.rpartition(" row ")[2], str(entry)) for entry in notes.findings]
-    rows = []
+    participants: list[str] = []
+    buses: list[str] = []
+    exact_prices: list[Fraction] = []
+    parsed_prices: dict[str, Fraction] = {}  # Orders at the same price share one object.
+    is_buy = np.empty(len(table.rows), bool)
+    numbers = np.empty((4, len(table.rows)), np.float64)
     for row in source.track(table.rows, "checked"):
         row_notes = Notes()
         order = _parse_order(table, row, price_factor, row_notes)
         if row_notes.findings:
-            why = "; ".join(str(entry) for entry in row_notes.findings)
-            skipped.append((row.cells["participant"] or f"{row.line}", why))
+            reason = "; ".join(str(entry) for entry in row_notes.findings)
+            skipped.append((row.cells["participant"] or f"{row.line}", reason))
             notes.findings.extend(row_notes.findings)
-        else:
-            rows.append((row, order))
+            continue
+        price = parsed_prices.setdefault(row.cells["price"], order.price or Fraction(0))
+        is_buy[len(participants)] = row.cells["side"] == "buy"
+        numbers[:, len(participants)] = (
+            float(price),
+            order.quantity,
+            np.nan if order.capability is None else order.capability,
+            1.0 if order.weight is None else order.weight,
+        )
+        participants.append(row.cells["participant"])
+        buses.append(row.cells.get("bus", ""))
+        exact_prices.append(price)
     if not skips_bad_rows:
         raise_errors(notes)
-    book = OrderBook(
-        [row.cells["participant"] for row, _ in rows],
-        np.array([row.cells["side"] == "buy" for row, _ in rows], bool),
-        np.array([float(order.price or 0) for _, order in rows], np.float64),
-        np.array([order.quantity for _, order in rows], np.float64),
-        np.array([np.nan if entry.able is None else entry.able for _, entry in rows], np.float64),
-    )
-    parts = [1.0 if order.weight is None else order.weight for _, order in rows]
+    units = _units(table, with_bus=with_bus)
+    # The names lie scattered among the table's cells and would keep Python from releasing that
+    # memory, about 500 bytes per order. They are therefore rebuilt after the table is deleted.
+    packed = msgspec.msgpack.encode((participants, buses))
+    del table, participants, buses
+    participants, buses = msgspec.msgpack.decode(packed)
+    prices, quantities, capabilities, weights = numbers[:, : len(participants)]
     return (
         Orders(
-            book,
-            np.array([int(entry * WEIGHT_STEPS + 1e-9) for entry in parts], np.int64),
-            [order.price or Fraction(0) for _, order in rows],
-            [row.cells.get("bus", "") for row, _ in rows],
+            OrderBook(participants, is_buy[: len(participants)], prices, quantities, capabilities),
+            (weights * WEIGHT_STEPS + 1e-9).astype(np.int64),
+            exact_prices,
+            buses,
             tuple(skipped),
         ),
-        _units(table, with_bus=with_bus),
+        units,
         notes.remarks,
     )
 
@@ -81,7 +96,7 @@ class _Order:
     price: Fraction | None
     quantity: float | None
     weight: float | None
-    able: float | None
+    capability: float | None
 
 
 def _parse_order(table: Table, row: Row, times: Fraction, notes: Notes) -> _Order:

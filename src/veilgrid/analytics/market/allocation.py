@@ -19,6 +19,7 @@ from veilgrid.analytics.market.auction import (
     search,
     tick_of,
 )
+from veilgrid.analytics.market.order_shares import project_by_side
 from veilgrid.mpc import clip
 from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.field.prime import running_sums
@@ -127,12 +128,12 @@ def _select_inframarginal(
 
     A price is above if it agrees up to some digit and is larger there: one product an order.
     """
-    places = np.arange(RADIX)
-    columns: list[Shares] = []
-    for level in range(len(point.low)):
-        beyond = [places > edges[0][level], places < edges[1][level]]
-        table = np.where(is_buy[:, np.newaxis], beyond[0], beyond[1]).astype(np.int64)
-        columns.append(batch.project(f"digit {level}", table))
+    digits = np.arange(RADIX)
+    beyond = {
+        f"digit {level}": ((digits > buy).astype(np.int64), (digits < sell).astype(np.int64))
+        for level, (buy, sell) in enumerate(zip(*edges, strict=True))
+    }
+    columns = project_by_side(batch, is_buy, beyond)
     largest = int(columns[0].bound) * max(int(weights.max(initial=0)), 1)
     total: Shares = apply_weights(columns[0], weights).claim(largest)
     if len(columns) == 1:

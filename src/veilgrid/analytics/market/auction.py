@@ -14,9 +14,10 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from veilgrid.analytics.market.order_shares import select_part
+from veilgrid.analytics.market.order_shares import CHUNK, read_in_chunks
 from veilgrid.errors import invariant
 from veilgrid.mpc.comparison import Mpc
+from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import Words
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers, Layout, Number, OneHot, Scaled
@@ -182,7 +183,7 @@ class ClearingPoint:
 
 def search(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers) -> Steps[ClearingPoint]:
     """Find the lowest and the highest clearing price, digit by digit [figures 6.2]."""
-    sides = {"buy": np.flatnonzero(is_buy), "sell": np.flatnonzero(~is_buy)}
+    sides = ("buy", "sell")
     first = {
         side: batch.column_sums("digit 0", np.where(is_buy == (side == "buy"), weights, 0))
         for side in sides
@@ -192,16 +193,12 @@ def search(mpc: Mpc, batch: BulkBatch, is_buy: Mask, weights: Integers) -> Steps
     searches = [_Search((), dict.fromkeys(sides, nothing)) for _ in range(2)]
     active: dict[tuple[int, ...], Shares] = {}
     counts: dict[tuple[int, ...], dict[str, Shares]] = {(): first}
-    digit = batch  # From the second level on, only the shares of the current digit.
     for level in range(digits_of(batch.layout)):
         if level:
             prefixes = sorted({entry.prefix for entry in searches})
-            active |= yield from _select_by_prefix(mpc, digit, weights, prefixes, active)
-            digit = select_part(batch, f"digit {level}")
-            counted = [
-                _sum_by_digit(mpc, digit.elements, active[entry], sides) for entry in prefixes
-            ]
-            counts = dict(zip(prefixes, (yield from together(*counted)), strict=True))
+            active |= yield from _select_by_prefix(mpc, batch, weights, prefixes, active)
+            selected = {prefix: active[prefix] for prefix in prefixes}
+            counts = yield from _count_by_digit(mpc, batch, f"digit {level}", selected, is_buy)
         yield from _descend(mpc, searches, counts, demand)
     low, high = searches
     at = [
@@ -239,6 +236,25 @@ def _select_by_prefix(
 def apply_weights(x: Shares, weights: Integers) -> Shares:
     """Multiply by public weights."""
     return x if (weights == 1).all() else x * weights.tolist()
+
+
+def _count_by_digit(
+    mpc: Mpc, batch: BulkBatch, digit: str, active: dict[tuple[int, ...], Shares], is_buy: Mask
+) -> Steps[dict[tuple[int, ...], dict[str, Shares]]]:
+    """Return the active quantities by prefix, side and value of the next digit."""
+    totals = {
+        prefix: dict.fromkeys(("buy", "sell"), mpc.constant([0] * RADIX)) for prefix in active
+    }
+    for rows, shares in read_in_chunks(batch, digit):
+        sides = {"buy": np.flatnonzero(is_buy[rows]), "sell": np.flatnonzero(~is_buy[rows])}
+        chunk_sums = yield from together(
+            *(_sum_by_digit(mpc, shares, quantities[rows], sides) for quantities in active.values())
+        )
+        for total, sums in zip(totals.values(), chunk_sums, strict=True):
+            total.update({side: total[side] + sums[side] for side in sides})
+        if isinstance(mpc, Engine) and CHUNK <= len(rows) < len(is_buy):
+            yield from mpc.check()  # The engine holds all operands until they are verified.
+    return totals
 
 
 def _sum_by_digit(

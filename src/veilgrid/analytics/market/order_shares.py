@@ -4,20 +4,78 @@ A large batch is :class:`~veilgrid.mpc.inputs.batch.Blockwise`: each pass over i
 shares from the submitted messages. That costs time, but a party stores only the part it works on.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from typing import Final
 
 import numpy as np
 
+from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.field.fields import Words
-from veilgrid.mpc.inputs.batch import Blockwise, BulkBatch
-from veilgrid.mpc.inputs.layout import Integers, Layout
+from veilgrid.mpc.inputs.batch import Blockwise, BulkBatch, Mask
+from veilgrid.mpc.inputs.layout import Integers
+from veilgrid.mpc.rounds import Steps
+from veilgrid.mpc.shares import Shares, concatenate
+
+CHUNK: Final = 1 << 17
+"""The number of orders that a party multiplies at a time, to bound its memory."""
+
+COMPARISONS_MAX: Final = 1 << 17
+"""The number of values that are compared at a time; each takes about 400 bytes per party."""
 
 
-def select_part(batch: BulkBatch, name: str) -> BulkBatch:
-    """Return the batch of one part, which must not refer to other parts, with its shares stored."""
-    shares = batch.rows(name).data.reshape(len(batch.names), -1, 2)
-    return replace(batch, layout=Layout((batch.layout.part(name),)), data=shares)
+def read_in_chunks(batch: BulkBatch, name: str) -> Iterator[tuple[Integers, Words]]:
+    """Yield order indices and their shares (order, element, 2) of one part.
+
+    A stored batch is a single chunk; otherwise a chunk has about :data:`CHUNK` orders.
+    """
+    start = batch.layout.start(name)
+    columns = slice(start, start + batch.layout.size_of(batch.layout.part(name)))
+    if not isinstance(batch.data, Blockwise):
+        yield np.arange(len(batch.names)), batch.data[:, columns]
+        return
+    indices: list[Integers] = []
+    shares: list[Words] = []
+
+    def take_chunk() -> tuple[Integers, Words]:
+        chunk = np.concatenate(indices), np.concatenate(shares)
+        indices.clear()
+        shares.clear()
+        return chunk
+
+    for rows, block in batch.data.blocks():
+        indices.append(rows)
+        shares.append(block[:, columns].copy())
+        if sum(map(len, indices)) >= CHUNK:
+            yield take_chunk()
+    if indices:
+        yield take_chunk()
+
+
+def project_by_side(
+    batch: BulkBatch, is_buy: Mask, factors: Mapping[str, tuple[Integers, Integers]]
+) -> list[Shares]:
+    """Return each order's weighted sum of several parts, reading the shares only once.
+
+    ``factors`` maps the name of a part to its public factors for buy orders and for sell orders.
+    """
+    sums = np.zeros((len(factors), len(batch.names), 2), np.uint64)
+    bounds = [0] * len(factors)
+    for rows, block in batch.parts():
+        for index, (name, (buying, selling)) in enumerate(factors.items()):
+            projected = block.project(name, np.where(is_buy[rows, np.newaxis], buying, selling))
+            sums[index, rows] = projected.data
+            bounds[index] = max(bounds[index], projected.bound)
+    return [batch.mpc.wrap(data, bound) for data, bound in zip(sums, bounds, strict=True)]
+
+
+def is_negative_in_chunks(mpc: Mpc, values: Shares) -> Steps[Shares]:
+    """Return shared bits for the negative values, comparing a limited number at a time."""
+    bits = []
+    for start in range(0, len(values), COMPARISONS_MAX):
+        chunk = values[start : start + COMPARISONS_MAX]
+        bits.append((yield from mpc.is_negative(chunk)))
+    return concatenate(bits)
 
 
 def select_orders(batch: BulkBatch, rows: Integers) -> BulkBatch:

@@ -1,13 +1,18 @@
-"""The MPC program of a market round: flags, caps, price and allocation [figures 6.2, 6.6].
+"""The MPC programs of a market round: flags, caps, price and allocation [figures 6.2, 6.6].
 
 The price, the volume and the flags are revealed to everybody. Each order's traded quantity is
-revealed only to its owner.
+revealed only to its owner. :class:`OrderBookRound` clears a table of orders with public sides, and
+:class:`TwoSidedRound` the orders of the committee service's sources, whose sides are secret.
 """
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+import numpy as np
 
 from veilgrid.analytics.market.allocation import start_allocation
-from veilgrid.analytics.market.auction import Price
+from veilgrid.analytics.market.auction import Mask, Price, layout_of
 from veilgrid.analytics.market.surveillance import (
     Groups,
     decode_flags,
@@ -16,10 +21,12 @@ from veilgrid.analytics.market.surveillance import (
 )
 from veilgrid.mpc.comparison import Mpc
 from veilgrid.mpc.inputs.batch import BulkBatch
-from veilgrid.mpc.inputs.layout import Integers
+from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.inputs.private_output import open_padded
 from veilgrid.mpc.rounds import Steps, together
-from veilgrid.mpc.shares import concatenate
+from veilgrid.mpc.shares import Shares, concatenate
+
+SIDES: Final = ("buy", "sell")
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,34 +59,25 @@ def trade(
     weights: Integers,
     rule: str,
     unit: int = 1,
-    *,
-    screens: bool = True,
 ) -> Steps[RoundOutput]:
-    """Run a round.
+    """Screen the orders, clear the market and screen the outcome.
 
     Parameters
     ----------
     mpc
-        Engine or plain numbers.
+        The MPC engine, or its cleartext counterpart.
     batch
-        Validated orders with the quantities asked for.
+        The validated orders, before caps.
     groups
-        Who owns which order.
+        The owner and side of each order.
     weights : (order,), >= 0
-        Public, fixed before the round: what each quantity is multiplied by.
+        Public multipliers of the quantities, fixed before the round.
     rule
         :data:`~veilgrid.analytics.market.auction.UNIFORM` or
         :data:`~veilgrid.analytics.market.auction.REDUCTION`.
     unit
-        The weight that stands for one.
-    screens
-        Whether flags and caps are worked out; without, quantities count as they are.
+        The weight that represents one.
     """
-    if not screens:
-        allocation = yield from start_allocation(mpc, batch, groups.is_buy, weights, rule)
-        awards = yield from allocation.rest
-        opened, padded = yield from open_padded(mpc, batch, awards, allocation.volume)
-        return RoundOutput(allocation.price(opened[0]), {}, 0, padded)
     screening = yield from screen_orders(mpc, batch, groups)
     allocation = yield from start_allocation(mpc, screening.batch, groups.is_buy, weights, rule)
     awards, marks = yield from together(
@@ -90,7 +88,113 @@ def trade(
         mpc, batch, awards, concatenate([allocation.volume, marks])
     )
     kinds = dict(screening.kinds)
-    if opened[0]:  # Where nothing is traded, nobody would have gained.
+    if opened[0]:  # Without any trade, nobody could have gained.
         for owner, more in decode_flags(groups, opened[1:]).items():
             kinds[owner] = (*kinds.get(owner, ()), *more)
     return RoundOutput(allocation.price(opened[0]), kinds, screening.draw, padded)
+
+
+def _trade_unscreened(
+    mpc: Mpc,
+    orders: BulkBatch,
+    is_buy: Mask,
+    weights: Integers,
+    rule: str,
+    recipients: BulkBatch,
+    per_recipient: Callable[[Shares], Shares] = lambda awards: awards,
+) -> Steps[RoundOutput]:
+    """Clear the market without flags or caps.
+
+    ``per_recipient`` turns the orders' allocations into one value per client of ``recipients``.
+    """
+    allocation = yield from start_allocation(mpc, orders, is_buy, weights, rule)
+    awards = yield from allocation.rest
+    opened, padded = yield from open_padded(
+        mpc, recipients, per_recipient(awards), allocation.volume
+    )
+    return RoundOutput(allocation.price(opened[0]), {}, 0, padded)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, eq=False)
+class OrderBookRound:
+    """The :class:`~veilgrid.analytics.query.QueryRound` in which each client sends one order.
+
+    Attributes
+    ----------
+    groups, weights, rule, unit
+        As for :func:`trade`.
+    screens
+        Whether flags and caps are computed. Otherwise all quantities count in full.
+    """
+
+    layout: Layout
+    groups: Groups
+    weights: Integers
+    rule: str
+    unit: int = 1
+    screens: bool = True
+    count_min: int = 1
+
+    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> Steps[RoundOutput]:
+        """Clear the market and open each order's traded quantity under its owner's pad."""
+        if self.screens:
+            return trade(mpc, batch, self.groups, self.weights, self.rule, self.unit)
+        return _trade_unscreened(mpc, batch, self.groups.is_buy, self.weights, self.rule, batch)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, eq=False)
+class TwoSidedRound:
+    """The :class:`~veilgrid.analytics.query.QueryRound` with a buy and a sell order per client.
+
+    Attributes
+    ----------
+    quantities_max : (source, side), fixed-point units
+        The public bound of each order.
+    digits
+        The number of hexadecimal digits of a price.
+    first_served
+        The index of the source at which the public serving order of a rationed side starts.
+    """
+
+    layout: Layout
+    count_min: int
+    rule: str
+    quantities_max: Integers
+    digits: int
+    first_served: int
+
+    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> Steps[dict[str, Any]]:
+        """Clear the market and open each source's net trade under its pad."""
+        batch = batch.kept()
+        count = len(batch.names)
+        order = np.roll(np.arange(count), -self.first_served)
+        output = yield from _trade_unscreened(
+            mpc,
+            self._split_orders(batch, order),
+            np.arange(2 * count) % 2 == 0,
+            np.ones(2 * count, np.int64),
+            self.rule,
+            batch,
+            lambda awards: (awards[0::2] - awards[1::2])[np.argsort(order)],
+        )
+        return {
+            "flags": batch.flags,
+            "counted": np.flatnonzero(batch.is_counted).tolist(),
+            "ticks": [output.price.low, output.price.high],
+            "volume": output.price.volume,
+            "padded": output.padded,
+        }
+
+    def _split_orders(self, batch: BulkBatch, order: Integers) -> BulkBatch:
+        """Return a batch with the buy and the sell order of each source, in serving order."""
+        layout = layout_of(self.quantities_max[order].reshape(-1), self.digits)
+        data = batch.elements[order].reshape(2 * len(order), -1, 2)[:, : layout.size]
+        names = tuple(f"{batch.names[row]} {side}" for row in order for side in SIDES)
+        return replace(
+            batch,
+            names=names,
+            layout=layout,
+            data=np.ascontiguousarray(data),
+            is_counted=np.repeat(batch.is_counted[order], 2),
+            is_replaced=np.repeat(batch.is_replaced[order], 2),
+        )

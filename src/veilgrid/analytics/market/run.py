@@ -1,5 +1,6 @@
 """Clear one market round on a local committee and build its JSON object."""
 
+import gc
 from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any
@@ -22,8 +23,9 @@ from veilgrid.analytics.market.auction import (
     rule_for,
 )
 from veilgrid.analytics.market.counterfactual_price import Curves
+from veilgrid.analytics.market.order_shares import CHUNK
 from veilgrid.analytics.market.orders import WEIGHT_STEPS, Orders, QuantisedOrders, quantise_orders
-from veilgrid.analytics.market.program import RoundOutput, trade
+from veilgrid.analytics.market.program import OrderBookRound, RoundOutput
 from veilgrid.analytics.market.surveillance_cleartext import (
     ON_SHARES,
     Flag,
@@ -34,11 +36,9 @@ from veilgrid.analytics.market.surveillance_cleartext import (
 )
 from veilgrid.errors import invariant
 from veilgrid.mpc.cleartext import Plain
-from veilgrid.mpc.engine import Engine
-from veilgrid.mpc.inputs.batch import BulkBatch, ProgressCallback, no_progress, plain_batch
+from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress, plain_batch
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.inputs.private_output import read_each
-from veilgrid.mpc.rounds import Steps
 from veilgrid.mpc.session.run_local_batch import bulk_round
 
 
@@ -95,15 +95,21 @@ def clear_orders(
     bits = max(int(grid.quantities.max(initial=0)).bit_length(), 1)
     layout = layout_of(2**bits - 1, digits)
     names = [str(row) for row in range(len(is_buy))]
-    groups, unit = grid.book.groups, 1 if scaled is not weights else WEIGHT_STEPS
-
-    def program(mpc: Engine, batch: BulkBatch) -> Steps[RoundOutput]:
-        return (yield from trade(mpc, batch, groups, scaled, rule, unit, screens=screens))
+    round_ = OrderBookRound(
+        layout=layout,
+        groups=grid.book.groups,
+        weights=scaled,
+        rule=rule,
+        unit=1 if scaled is not weights else WEIGHT_STEPS,
+        screens=screens,
+    )
 
     def inputs(rows: Integers) -> Integers:
         return encode(layout, grid.ticks[rows], grid.quantities[rows])
 
-    run = bulk_round(b"market", layout, names, inputs, program, seed=seed, told=told)
+    run = bulk_round(b"market", layout, names, inputs, round_.evaluate, seed=seed, told=told)
+    if len(names) > CHUNK:
+        gc.collect()  # The parties form reference cycles, which hold all submitted messages.
     first: RoundOutput = run.told[0]
     counted = cap_fixed_point(grid.book, first.draw) if screens else grid.quantities.copy()
     for name in run.flags:

@@ -13,7 +13,11 @@ from typing import Final
 import numpy as np
 
 from veilgrid.analytics.market.auction import PLACE, RADIX, Mask, digits_of
-from veilgrid.analytics.market.order_shares import replace_part, select_orders
+from veilgrid.analytics.market.order_shares import (
+    is_negative_in_chunks,
+    replace_part,
+    select_orders,
+)
 from veilgrid.analytics.market.outliers import (
     CLASSES,
     DEVIATIONS,
@@ -207,7 +211,8 @@ def _flag_outliers(
     if not differences:
         return nothing, nothing, []
     comparisons = _cut(
-        (yield from mpc.is_negative(concatenate(differences))), [len(part) for part in differences]
+        (yield from is_negative_in_chunks(mpc, concatenate(differences))),
+        [len(part) for part in differences],
     )
     over = comparisons[-1] if len(known) else nothing
     if not sides:
@@ -227,7 +232,7 @@ def _flag_outliers(
         limit - totals[side.groups] * (side.count << SCALE_BITS)
         for side, limit in zip(sides, limits, strict=True)
     ]
-    spoofs = yield from mpc.is_negative(concatenate(excess))
+    spoofs = yield from is_negative_in_chunks(mpc, concatenate(excess))
     listed = np.concatenate([side.groups for side in sides])
     proved = np.flatnonzero(able[listed] >= 0)
     if len(proved):
@@ -424,7 +429,8 @@ def screen_outcome(
             -groups.sums(mpc, willing)[able],
         ]
     comparisons = _cut(
-        (yield from mpc.is_negative(concatenate(differences))), [len(part) for part in differences]
+        (yield from is_negative_in_chunks(mpc, concatenate(differences))),
+        [len(part) for part in differences],
     )
     if not len(able):
         return comparisons[0]
