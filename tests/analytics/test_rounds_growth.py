@@ -3,7 +3,7 @@
 import xml.etree.ElementTree as ET
 from pathlib import Path
 
-from veilgrid.bench.aggregate import _shares
+from veilgrid.bench.aggregate import _stage_rows
 from veilgrid.bench.scaling_rounds import BEGIN, END, PICTURE, SIZES, bench_growth, update
 
 SVG = "{http://www.w3.org/2000/svg}"
@@ -32,7 +32,7 @@ def test_the_sizes_reach_the_goals() -> None:
 
 
 def test_shares_of_a_round_add_up_to_all_of_it() -> None:
-    rows = _shares(100)
+    rows = _stage_rows(100)
     assert len(rows) == 3
     assert all(row["ours"] >= 0 for row in rows)
     whole = rows[-1]["peer"]

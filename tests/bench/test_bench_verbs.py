@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import pytest
 
 from veilgrid.bench import commands
-from veilgrid.bench._resource_usage import Usage, measured
+from veilgrid.bench._resource_usage import Usage, measure_command
 from veilgrid.bench.commands import bench_growth
 from veilgrid.errors import SetupError
 
@@ -21,7 +21,7 @@ def test_the_exponent_is_that_of_what_grows(monkeypatch: pytest.MonkeyPatch) -> 
         grown = (size - 300) / 1000
         return Usage(3.0, 200.0), Usage(grown**1.5, 50.0 * grown)
 
-    monkeypatch.setattr(commands, "measured", cost)
+    monkeypatch.setattr(commands, "measure_command", cost)
     rows = bench_growth(["market"], (1, 10, 100))
     assert [row["size"] for row in rows] == [1_000, 10_000, 100_000]
     assert rows[0]["exponent"] is None
@@ -34,7 +34,7 @@ def test_what_grows_in_proportion_has_the_exponent_one(monkeypatch: pytest.Monke
     monkeypatch.setattr(commands, "_command", lambda _, size, __: [str(size)])
     monkeypatch.setattr(
         commands,
-        "measured",
+        "measure_command",
         lambda words, least: (Usage(3.5, 300), Usage((int(words[0]) - int(least[0])) / 40, 0)),
     )
     assert bench_growth(["plan"])[2]["exponent"] == pytest.approx(1.0)
@@ -42,16 +42,16 @@ def test_what_grows_in_proportion_has_the_exponent_one(monkeypatch: pytest.Monke
 
 def test_the_memory_of_a_command_is_not_that_of_who_measures_it() -> None:
     held = b"x" * 700_000_000
-    found, _ = measured(ALONE, ALONE)
+    found, _ = measure_command(ALONE, ALONE)
     assert found.megabytes < len(held) / 1e6
 
 
 def test_commands_are_really_run_and_their_faults_told() -> None:
-    start, more = measured([*ALONE, "--seed", "1"], ALONE)
+    start, more = measure_command([*ALONE, "--seed", "1"], ALONE)
     assert start.megabytes > 10
     assert more.megabytes >= 0
     with pytest.raises(SetupError, match="no such folder"):
-        measured(["run", "nowhere"], ALONE)
+        measure_command(["run", "nowhere"], ALONE)
 
 
 def test_startup_and_the_minimal_input_are_subtracted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -59,4 +59,4 @@ def test_startup_and_the_minimal_input_are_subtracted(monkeypatch: pytest.Monkey
     printed = "[3.5, 100]\n[4.0, 100]\n[6.5, 160]\n"
     finished = subprocess.CompletedProcess([], 0, printed, "")
     monkeypatch.setattr(subprocess, "run", lambda *_, **__: finished)
-    assert measured([*ALONE, "--seed", "1"], ALONE) == (Usage(3.5, 100), Usage(2.0, 60))
+    assert measure_command([*ALONE, "--seed", "1"], ALONE) == (Usage(3.5, 100), Usage(2.0, 60))

@@ -127,7 +127,9 @@ def test_a_sealed_day_converges_at_a_distance_and_is_compared_with_the_model(by:
     day = replace(whole, devices=kept).day()
     with kept_apart(by, ["a", "b"], 0.0):
         pass
-    rows = check_model(day, parties=3, round_trips_ms=(20.0,), by=by, timeout_s=120.0, tell=print)
+    rows = check_model(
+        day, parties=3, round_trips_ms=(20.0,), by=by, timeout_s=120.0, progress=print
+    )
     [row] = rows
     assert row["status"] == "converged"
     assert row["trips"] > 0

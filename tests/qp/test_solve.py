@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from scipy import sparse
 
 from veilgrid.errors import InvariantError
-from veilgrid.qp.infeasibility import elastic
+from veilgrid.qp.infeasibility import solve_elastic
 from veilgrid.qp.problem import Certificate, QuadraticProgram, Solution, SolveStatus
 from veilgrid.qp.solve import BACKENDS, RepeatedSolver, SolveSettings, solve
 
@@ -264,7 +264,7 @@ def test_the_explanation_names_exactly_the_planted_contradictions(
         upper=np.concatenate([high, np.full(count, np.inf)]),
     )
     assert solve(problem).status is SolveStatus.INFEASIBLE
-    found = elastic(problem, np.concatenate([np.zeros(count), np.ones(count)]))
+    found = solve_elastic(problem, np.concatenate([np.zeros(count), np.ones(count)]))
     assert not found.is_hard_infeasible
     assert set(np.flatnonzero(found.violation)) == {count + k for k in planted}
     np.testing.assert_allclose(found.violation[[count + k for k in sorted(planted)]], -above)
@@ -274,17 +274,17 @@ def test_the_explanation_names_exactly_the_planted_contradictions(
 
 def test_the_explanation_spreads_over_rows_that_only_together_cannot_be_met() -> None:
     """x >= 1 and x <= 0: either is to blame, the sum of what is missing is one."""
-    found = elastic(small([1.0, -np.inf], [np.inf, 0.0]), np.ones(2))
+    found = solve_elastic(small([1.0, -np.inf], [np.inf, 0.0]), np.ones(2))
     assert abs(found.violation).sum() == pytest.approx(1.0)
 
 
 def test_a_contradiction_among_hard_rows_is_said_so() -> None:
-    found = elastic(small([1.0, -np.inf, 0.0], [np.inf, 0.0, 1.0]), np.array([0.0, 0.0, 1.0]))
+    found = solve_elastic(small([1.0, -np.inf, 0.0], [np.inf, 0.0, 1.0]), np.array([0.0, 0.0, 1.0]))
     assert found.is_hard_infeasible
     assert not found.violation.any()
 
 
 def test_a_feasible_problem_needs_no_explanation() -> None:
     problem = program(11)
-    found = elastic(problem, np.ones(len(problem.lower)))
+    found = solve_elastic(problem, np.ones(len(problem.lower)))
     assert not found.violation.any()

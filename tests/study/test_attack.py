@@ -18,7 +18,7 @@ from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.attacks.cases import ATTACKED, CASES, attack_plan, default_site
 from veilgrid.study.leakage.audit import AUDITED, audit
-from veilgrid.study.leakage.masked import _link
+from veilgrid.study.leakage.masked import _attack_linkability
 from veilgrid.study.leakage.outsider import Sizes, audit_public, shape_from
 from veilgrid.study.leakage.score import EXACT
 
@@ -182,7 +182,7 @@ def test_a_site_is_recognised_on_another_day() -> None:
     assert (day.sites[site].load_p != other.sites[site].load_p).any()
     draw = SeededRandomness(3)
     with threadpool_limits(1, user_api="blas"):
-        link = _link(day, plan.limits, other, site, draw)
+        link = _attack_linkability(day, plan.limits, other, site, draw)
     assert link.max_error <= 1e-6
     assert link.share_recovered > 0.0
     stranger = next(
@@ -190,5 +190,5 @@ def test_a_site_is_recognised_on_another_day() -> None:
     )
     sites = [other.sites[stranger if i == site else i] for i in range(len(other.sites))]
     with threadpool_limits(1, user_api="blas"):
-        gone = _link(day, plan.limits, replace(other, sites=tuple(sites)), site, draw)
+        gone = _attack_linkability(day, plan.limits, replace(other, sites=tuple(sites)), site, draw)
     assert gone.share_recovered == 0.0

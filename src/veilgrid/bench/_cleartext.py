@@ -17,8 +17,8 @@ class _Sized(Protocol):
     def degree(self) -> int: ...
 
 
-def beside_plain(
-    what: str,
+def compare_with_cleartext(
+    label: str,
     factory: str,
     work: _Sized,
     parties: int,
@@ -29,7 +29,7 @@ def beside_plain(
 
     Parameters
     ----------
-    what
+    label
         The label of the result row.
     factory
         Builds a party from ``work``, as ``package.module:function``.
@@ -57,19 +57,19 @@ def beside_plain(
         for index in range(1, parties + 1)
     ]
     results = run_processes(specs, timeout_s=600, start_timeout_s=300)
-    began = time.perf_counter()
-    right = plain()
-    seconds_plain = time.perf_counter() - began
+    started = time.perf_counter()
+    expected = plain()
+    seconds_plain = time.perf_counter() - started
     for result in results:
         outcome: dict[str, Any] = (
             result.outcomes[0] if result.outcomes else {"reason": result.stderr}
         )
-        if opened(outcome.get("result")) != right:
+        if opened(outcome.get("result")) != expected:
             reason = outcome.get("reason", "a result differs from the cleartext result")
-            raise RunAborted(f"{what}: {reason}")
+            raise RunAborted(f"{label}: {reason}")
     seconds = max(result.seconds for result in results)
     return {
-        "what": what,
+        "what": label,
         "ours": seconds,
         "peer": seconds_plain,
         "ratio": seconds_plain / seconds,

@@ -31,7 +31,7 @@ class Usage(NamedTuple):
     megabytes: float
 
 
-def measured(arguments: Sequence[str], least: Sequence[str]) -> tuple[Usage, Usage]:
+def measure_command(arguments: Sequence[str], minimal: Sequence[str]) -> tuple[Usage, Usage]:
     """Return the usage of the minimal command including startup, and the extra of the real one.
 
     Raises
@@ -39,12 +39,12 @@ def measured(arguments: Sequence[str], least: Sequence[str]) -> tuple[Usage, Usa
     SetupError
         A command failed.
     """
-    commands = json.dumps([least] if arguments == least else [least, least, arguments])
+    commands = json.dumps([minimal] if arguments == minimal else [minimal, minimal, arguments])
     command = [sys.executable, "-c", _STARTER, sys.executable, "-c", _CHILD, commands]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - our own
-    if done.returncode:
-        raise SetupError(f"veilgrid {arguments[0]} failed: {done.stderr.strip()[-500:]}")
-    start, *later = (Usage(*json.loads(line)) for line in done.stdout.splitlines())
+    process = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - our own
+    if process.returncode:
+        raise SetupError(f"veilgrid {arguments[0]} failed: {process.stderr.strip()[-500:]}")
+    start, *later = (Usage(*json.loads(line)) for line in process.stdout.splitlines())
     again, whole = later or (start, start)
     seconds = (whole.seconds - again.seconds) - (again.seconds - start.seconds)
     return start, Usage(seconds, whole.megabytes - start.megabytes)
@@ -54,11 +54,13 @@ def in_turn(main: Callable[[list[str]], None], commands: str) -> None:
     """Run commands given as JSON, and print this process's cumulative usage after each."""
     for arguments in json.loads(commands):
         try:
-            with redirect_stdout(StringIO()) as answer:
+            with redirect_stdout(StringIO()) as output:
                 main([*arguments, "--json"])
         except SystemExit as ended:
-            if ended.code not in (0, 1) or not answer.getvalue().strip():
+            if ended.code not in (0, 1) or not output.getvalue().strip():
                 raise SystemExit(ended.code or 1) from None
-        used = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
+        used = [
+            resource.getrusage(scope) for scope in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)
+        ]
         seconds = sum(usage.ru_utime + usage.ru_stime for usage in used)
         print(json.dumps([seconds, max(usage.ru_maxrss for usage in used) * 1024 / 1e6]))

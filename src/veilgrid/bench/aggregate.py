@@ -9,7 +9,7 @@ import msgspec
 from nacl.public import PrivateKey
 
 from veilgrid.analytics.aggregate.run_hierarchy import RegionMode
-from veilgrid.bench._cleartext import beside_plain
+from veilgrid.bench._cleartext import compare_with_cleartext
 from veilgrid.bench.aggregate_workload import AggregateWorkload, expected, inputs_of, round_of
 from veilgrid.errors import RunAborted
 from veilgrid.mpc.inputs.batch import BulkMailbox
@@ -52,13 +52,13 @@ def bench_aggregate(sizes: tuple[int, ...] = SIZES) -> list[dict[str, Any]]:
     rows = [round_row(AggregateWorkload("trimmed-mean", size, DEGREE)) for size in sizes]
     return [
         *rows,
-        *_shares(min(sizes)),
-        *_intake(INTAKE_SAMPLE),
-        *_hierarchy(REGION_SOURCES, REGIONS),
+        *_stage_rows(min(sizes)),
+        *_intake_rows(INTAKE_SAMPLE),
+        *_hierarchy_rows(REGION_SOURCES, REGIONS),
     ]
 
 
-def _shares(count: int) -> list[dict[str, Any]]:
+def _stage_rows(count: int) -> list[dict[str, Any]]:
     """Time rounds that stop early, to find each stage's share of a complete round.
 
     The reference for a stage is the round up to and including it.
@@ -83,10 +83,8 @@ def round_row(work: AggregateWorkload, parties: int = PARTIES) -> dict[str, Any]
     RunAborted
         The results differ, or a party ended without one.
     """
-    expected(
-        AggregateWorkload(work.function, 60, work.degree)
-    )  # Compiled parts are warm from here on.
-    return beside_plain(
+    expected(AggregateWorkload(work.function, 60, work.degree))  # This loads the compiled kernels.
+    return compare_with_cleartext(
         f"weighted trimmed mean, {work.count} sources",
         "veilgrid.bench.aggregate_workload:build_party",
         work,
@@ -96,7 +94,7 @@ def round_row(work: AggregateWorkload, parties: int = PARTIES) -> dict[str, Any]
     )
 
 
-def _hierarchy(count: int, regions: int) -> list[dict[str, Any]]:
+def _hierarchy_rows(count: int, regions: int) -> list[dict[str, Any]]:
     """Compare aggregation in one committee with aggregation by region.
 
     A committee's parties and clients run sequentially in this process, and regions are assumed to
@@ -112,20 +110,20 @@ def _hierarchy(count: int, regions: int) -> list[dict[str, Any]]:
 
     sources = round_of(AggregateWorkload("sum", count, DEGREE)).sources
     values = tuple(1.0 + 0.01 * (row % 700) for row in range(count))
-    named = tuple(f"region {row % regions}" for row in range(count))
-    readings = Readings(sources, values, regions=named)
+    region_names = tuple(f"region {row % regions}" for row in range(count))
+    readings = Readings(sources, values, regions=region_names)
     config = CommitteeConfig(parties=PARTIES, degree=DEGREE)
     rows = []
     for function, ways in REGIONAL:
         flat = aggregate_readings(readings, AggregateSpec(function=function), config).report
-        what = f"{function} of {count} sources"
-        rows.append(_timing_row(f"{what}, flat", flat["seconds"], flat["bytes"], flat["seconds"]))
+        prefix = f"{function} of {count} sources"
+        rows.append(_timing_row(f"{prefix}, flat", flat["seconds"], flat["bytes"], flat["seconds"]))
         for way in ways:
-            done, hierarchy = aggregate_by_region(
+            result, hierarchy = aggregate_by_region(
                 readings, AggregateSpec(function=function), config, way
             )
-            label = f"{what}, {regions} {WAYS[way]} first"
-            if abs(float(done.report["value"]) / float(flat["value"]) - 1) > 1e-6:
+            label = f"{prefix}, {regions} {WAYS[way]} first"
+            if abs(float(result.report["value"]) / float(flat["value"]) - 1) > 1e-6:
                 raise RunAborted(f"{label}: the result differs from that of the flat aggregation")
             rows.append(_timing_row(label, hierarchy.seconds, hierarchy.octets, flat["seconds"]))
             label = f"{label}: the big committee's part"
@@ -135,9 +133,9 @@ def _hierarchy(count: int, regions: int) -> list[dict[str, Any]]:
     return rows
 
 
-def _timing_row(what: str, seconds: float, traffic: int, flat: float) -> dict[str, Any]:
+def _timing_row(label: str, seconds: float, traffic: int, flat: float) -> dict[str, Any]:
     return {
-        "what": what,
+        "what": label,
         "ours": seconds,
         "peer": flat,
         "ratio": flat / seconds if seconds else None,
@@ -199,40 +197,40 @@ class _Arrivals:
             )
 
 
-def _intake(count: int) -> list[dict[str, Any]]:
+def _intake_rows(count: int) -> list[dict[str, Any]]:
     """Time the creation and receipt of one source's message, with and without registration."""
-    all_ = _Arrivals.of(count)
-    enrolled, key, layout = all_.enrolled, all_.key, all_.layout
-    made, signed = _timed(all_.signed())
+    arrivals = _Arrivals.of(count)
+    enrolled, key, layout = arrivals.enrolled, arrivals.key, arrivals.layout
+    create_seconds, signed = _timed(arrivals.signed())
     mailbox = BulkMailbox(1, PARTIES, DEGREE, b"intake", enrolled, key, layout)
-    read, refused = _timed(mailbox.accept(entry) for entry in signed)
-    _, registered = _timed(all_.registrations())
-    admitted, keys = _timed(
+    accept_seconds, refused = _timed(mailbox.accept(entry) for entry in signed)
+    _, registered = _timed(arrivals.registrations())
+    admit_seconds, keys = _timed(
         admit(message, b"day", enrolled[message.client], 1, PARTIES, DEGREE, key)
         for message, _ in registered
     )
-    quick, keyed = _timed(
+    keyed_create_seconds, keyed = _timed(
         submit_keyed(b"intake", name, bits, client_keys)
-        for (name, bits), (_, client_keys) in zip(all_.inputs.items(), registered, strict=True)
+        for (name, bits), (_, client_keys) in zip(arrivals.inputs.items(), registered, strict=True)
     )
     known = {
-        name: entry for name, entry in zip(all_.inputs, keys, strict=True) if entry is not None
+        name: entry for name, entry in zip(arrivals.inputs, keys, strict=True) if entry is not None
     }
-    quick_mailbox = KeyedMailbox(1, PARTIES, DEGREE, b"intake", enrolled, key, layout, known)
-    quick_read, others = _timed(quick_mailbox.accept(entry) for entry in keyed)
-    wrong = [why for why in (*refused, *others) if why]
-    if wrong:
-        raise RunAborted(f"intake: {wrong[0]}")
+    keyed_mailbox = KeyedMailbox(1, PARTIES, DEGREE, b"intake", enrolled, key, layout, known)
+    keyed_accept_seconds, others = _timed(keyed_mailbox.accept(entry) for entry in keyed)
+    rejections = [reason for reason in (*refused, *others) if reason]
+    if rejections:
+        raise RunAborted(f"intake: {rejections[0]}")
     parts = (
-        ("a source makes its message", made, signed[0]),
-        ("a party reads one message", read, signed[0]),
-        ("a party admits a source that registers keys", admitted, registered[0][0]),
-        ("a registered source makes its message", quick, keyed[0]),
-        ("a party reads one message of a registered source", quick_read, keyed[0]),
+        ("a source makes its message", create_seconds, signed[0]),
+        ("a party reads one message", accept_seconds, signed[0]),
+        ("a party admits a source that registers keys", admit_seconds, registered[0][0]),
+        ("a registered source makes its message", keyed_create_seconds, keyed[0]),
+        ("a party reads one message of a registered source", keyed_accept_seconds, keyed[0]),
     )
     return [
         {
-            "what": what,
+            "what": label,
             "ours": 1e3 * seconds / count,
             "peer": None,
             "ratio": None,
@@ -240,11 +238,11 @@ def _intake(count: int) -> list[dict[str, Any]]:
             "count": count,
             "ours_megabytes": len(msgspec.msgpack.encode(message)) / 1e6,
         }
-        for what, seconds, message in parts
+        for label, seconds, message in parts
     ]
 
 
 def _timed(work: Iterable[T]) -> tuple[float, list[T]]:
-    began = time.perf_counter()
+    started = time.perf_counter()
     done = list(work)
-    return time.perf_counter() - began, done
+    return time.perf_counter() - started, done

@@ -26,7 +26,7 @@ from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import Signs
 
 UPPER_KW = 20.0
-_TOGETHER: Final = 2048
+_CHUNK_SIZE: Final = 2048
 """Number of sources whose shares are generated at a time, which keeps the memory negligible."""
 
 
@@ -104,10 +104,10 @@ def mailbox_of(work: AggregateWorkload, round_: AggregateRound, party: int, n: i
     layout, inputs = round_.plan().layout, inputs_of(work, round_)
     clients = {source.name: Enrolled(bytes(32)) for source in round_.sources}
     mailbox = BulkMailbox(party, n, work.degree, b"workload", clients, Secret(bytes(32)), layout)
-    for first in range(0, len(inputs), _TOGETHER):
-        some = inputs[first : first + _TOGETHER]
-        shares = shares_of(some.reshape(-1), party, work.degree)
-        mailbox.received.shares[first : first + _TOGETHER] = shares.reshape(*some.shape, 2)
+    for first in range(0, len(inputs), _CHUNK_SIZE):
+        chunk = inputs[first : first + _CHUNK_SIZE]
+        shares = shares_of(chunk.reshape(-1), party, work.degree)
+        mailbox.received.shares[first : first + _CHUNK_SIZE] = shares.reshape(*chunk.shape, 2)
     mailbox.fill(mailbox.received.shares)
     return mailbox
 

@@ -16,7 +16,7 @@ from veilgrid.ledger.workload import Load, operation_of
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
 
-_AT_ONCE_S: Final = 0.002
+_POLL_INTERVAL_S: Final = 0.002
 _TIMEOUT_S: Final = 300.0
 
 
@@ -44,9 +44,9 @@ class _Client:
         """Send ``count`` requests sequentially and return their latencies in milliseconds."""
         times = []
         for number in range(1, count + 1):
-            began = time.perf_counter()
+            started = time.perf_counter()
             data = self._rpc.commit(self.transaction(1))
-            times.append(1e3 * (time.perf_counter() - began))
+            times.append(1e3 * (time.perf_counter() - started))
             if data != encode((encode(number),)):
                 raise RunAborted(f"request {number} has the result {data.hex()[:40]}")
         return times
@@ -60,27 +60,31 @@ class _Client:
             done = msgspec.msgpack.decode(self._rpc.query("last", name))
             if time.monotonic() > deadline:
                 raise RunAborted(f"CometBFT did not finish the load within {_TIMEOUT_S:.0f} s")
-            time.sleep(_AT_ONCE_S)
+            time.sleep(_POLL_INTERVAL_S)
 
 
 def _signer(name: str) -> Signer:
     return Signer(Secret(hashlib.sha256(b"bench " + name.encode()).digest()))
 
 
-def _started(validators: int, clients: int) -> tuple[LocalNet, list[_Client]]:
+def _start_network(validators: int, clients: int) -> tuple[LocalNet, list[_Client]]:
     names = [f"validator-{k}" for k in range(1, validators + 1)]
-    asking = [f"client-{k}" for k in range(1, clients + 1)]
-    signers = {name: _signer(name) for name in (*names, *asking)}
+    client_names = [f"client-{k}" for k in range(1, clients + 1)]
+    signers = {name: _signer(name) for name in (*names, *client_names)}
     members = {name: Member(name, signer.verify_key) for name, signer in signers.items()}
-    genesis = Configuration(0, tuple(members[n] for n in names), tuple(members[n] for n in asking))
+    genesis = Configuration(
+        0, tuple(members[n] for n in names), tuple(members[n] for n in client_names)
+    )
     engine, notary = LocalNet(genesis), Notary(genesis.digest())
     try:
         engine.start()
     except BaseException:
         engine.close()
         raise
-    own = [_Client(n, signers[n], notary, engine.client(k)) for k, n in enumerate(asking)]
-    return engine, own
+    connections = [
+        _Client(n, signers[n], notary, engine.client(k)) for k, n in enumerate(client_names)
+    ]
+    return engine, connections
 
 
 def cometbft_rows(requests: int, loads: list[list[Load]], validators: int) -> list[dict[str, Any]]:
@@ -95,7 +99,7 @@ def cometbft_rows(requests: int, loads: list[list[Load]], validators: int) -> li
     validators
         The number of validators, 3f + 1.
     """
-    engine, (alone,) = _started(validators, 1)
+    engine, (alone,) = _start_network(validators, 1)
     with engine, alone:
         times = alone.one_by_one(requests)
         version = engine.version
@@ -107,19 +111,19 @@ def cometbft_rows(requests: int, loads: list[list[Load]], validators: int) -> li
         }
     ]
     for group in loads:
-        engine, clients = _started(validators, len(group))
+        engine, clients = _start_network(validators, len(group))
         with engine, ExitStack() as open_clients:
             for client in clients:
                 open_clients.enter_context(client)
-            began = time.perf_counter()
-            _together(clients, group)
-            seconds = time.perf_counter() - began
+            started = time.perf_counter()
+            _run_concurrently(clients, group)
+            seconds = time.perf_counter() - started
         total = sum(load.request_count * load.operation_count for load in group)
         rows.append({"value": total / seconds, "version": version})
     return rows
 
 
-def _together(clients: list[_Client], loads: list[Load]) -> None:
+def _run_concurrently(clients: list[_Client], loads: list[Load]) -> None:
     """Run all loads concurrently; the first error ends the measurement."""
     faults: list[RunAborted | OSError] = []
 

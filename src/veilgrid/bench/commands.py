@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.bench._resource_usage import Usage, measured
+from veilgrid.bench._resource_usage import Usage, measure_command
 from veilgrid.bench.dispatch import copies
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
@@ -29,7 +29,7 @@ REPEATED_S: Final = 30.0
 def bench_growth(
     kinds: Sequence[str] = tuple(USUAL),
     factors: Sequence[int] = FACTORS,
-    told: Callable[[str], None] = lambda _: None,
+    progress: Callable[[str], None] = lambda _: None,
 ) -> list[dict[str, Any]]:
     """Run each command on inputs of growing size, each in its own process.
 
@@ -43,30 +43,30 @@ def bench_growth(
     """
     rows: list[dict[str, Any]] = []
     with tempfile.TemporaryDirectory(prefix="veilgrid-growth-") as folder:
-        home = Path(folder)
+        folder_path = Path(folder)
         for kind in kinds:
-            least = _command(kind, _least(kind), home)
-            measured(least, least)  # It may compile kernels.
+            minimal = _command(kind, _minimal_size(kind), folder_path)
+            measure_command(minimal, minimal)  # It may compile kernels.
             before: tuple[int, Usage] | None = None
             for factor in factors:
                 size = USUAL[kind] * factor
-                start, more = _typical(_command(kind, size, home), least)
+                start, extra = _median_usage(_command(kind, size, folder_path), minimal)
                 row = {
                     "what": f"{kind}, {size:,}",
                     "kind": kind,
                     "size": size,
-                    "processor_seconds": start.seconds + more.seconds,
-                    "memory_mb": start.megabytes + more.megabytes,
+                    "processor_seconds": start.seconds + extra.seconds,
+                    "memory_mb": start.megabytes + extra.megabytes,
                     "exponent": None,
                     "memory_exponent": None,
                 }
-                if before is not None and before[0] > _least(kind):
-                    times = (size - _least(kind)) / (before[0] - _least(kind))
+                if before is not None and before[0] > _minimal_size(kind):
+                    times = (size - _minimal_size(kind)) / (before[0] - _minimal_size(kind))
                     for key, place in (("exponent", 0), ("memory_exponent", 1)):
-                        row[key] = _exponent(before[1][place], more[place], start[place], times)
+                        row[key] = _exponent(before[1][place], extra[place], start[place], times)
                 rows.append(row)
-                before = size, more
-                told(f"{row['what']}: {row['processor_seconds']:.1f} s of processor time")
+                before = size, extra
+                progress(f"{row['what']}: {row['processor_seconds']:.1f} s of processor time")
     return rows
 
 
@@ -75,13 +75,13 @@ def _exponent(small: float, large: float, start: float, times: float) -> float |
     return None if small < 0.1 * start else math.log(large / small, times)
 
 
-def _least(kind: str) -> int:
+def _minimal_size(kind: str) -> int:
     return USUAL[kind] if kind == "plan" else 300
 
 
-def _command(kind: str, size: int, home: Path) -> list[str]:
+def _command(kind: str, size: int, folder_path: Path) -> list[str]:
     """Write the input of a command and return its arguments."""
-    path = home / f"{kind}-{size}"
+    path = folder_path / f"{kind}-{size}"
     if kind == "plan":
         if not path.exists():
             save_scenario(copies(open_scenario(), size // USUAL[kind]), path)
@@ -112,12 +112,12 @@ def _lines(kind: str, size: int) -> Iterator[str]:
             yield f"p{row},{'buy' if buys else 'sell'},{price},{amount}"
 
 
-def _typical(arguments: Sequence[str], least: Sequence[str]) -> tuple[Usage, Usage]:
+def _median_usage(arguments: Sequence[str], minimal: Sequence[str]) -> tuple[Usage, Usage]:
     """Return the median usage of the minimal input, and the median extra of the real one."""
-    runs = [measured(arguments, least)]
-    while sum(start.seconds + more.seconds for start, more in runs) < REPEATED_S:
-        runs.append(measured(arguments, least))
-    start, more = (
+    runs = [measure_command(arguments, minimal)]
+    while sum(start.seconds + extra.seconds for start, extra in runs) < REPEATED_S:
+        runs.append(measure_command(arguments, minimal))
+    start, extra = (
         Usage(*map(median, zip(*usages, strict=True))) for usages in zip(*runs, strict=True)
     )
-    return start, more
+    return start, extra

@@ -27,7 +27,7 @@ def copies(scenario: Scenario, count: int) -> Scenario:
     network = scenario.network
     slack = network.slack_bus
 
-    def renamed(bus: BusId, copy: int) -> BusId:
+    def rename(bus: BusId, copy: int) -> BusId:
         return bus if bus == slack else BusId(f"{copy}.{bus}")
 
     root = [bus.name for bus in network.buses].index(slack)
@@ -36,14 +36,14 @@ def copies(scenario: Scenario, count: int) -> Scenario:
         buses=(
             network.buses[root],
             *(
-                replace(bus, name=renamed(bus.name, copy))
+                replace(bus, name=rename(bus.name, copy))
                 for copy in range(count)
                 for bus in network.buses
                 if bus.name != slack
             ),
         ),
         branches=tuple(
-            replace(branch, parent=renamed(branch.parent, copy), child=renamed(branch.child, copy))
+            replace(branch, parent=rename(branch.parent, copy), child=rename(branch.child, copy))
             for copy in range(count)
             for branch in network.branches
         ),
@@ -56,11 +56,11 @@ def copies(scenario: Scenario, count: int) -> Scenario:
         voltage_margin_pu=network.voltage_margin_pu,
     )
 
-    def stacked(values: Any) -> Any:
+    def stack_copies(values: Any) -> Any:
         return np.vstack([count * values[root], *([values[others]] * count)])
 
     devices: list[Any] = [
-        replace(device, name=f"{copy}.{device.name}", bus=renamed(device.bus, copy))  # type: ignore[type-var]
+        replace(device, name=f"{copy}.{device.name}", bus=rename(device.bus, copy))  # type: ignore[type-var]
         for copy in range(count)
         for device in scenario.devices
     ]
@@ -69,8 +69,8 @@ def copies(scenario: Scenario, count: int) -> Scenario:
         name=f"{scenario.name} x {count}",
         network=wide,
         devices=tuple(devices),
-        load_p_mw=stacked(scenario.load_p_mw),
-        load_q_mvar=stacked(scenario.load_q_mvar),
+        load_p_mw=stack_copies(scenario.load_p_mw),
+        load_q_mvar=stack_copies(scenario.load_q_mvar),
     )
 
 
@@ -107,7 +107,7 @@ def in_child(scenario: str, scheme: str, count: int, timeout_s: float) -> Row | 
         "print(json.dumps(measured(sys.argv[1], sys.argv[2], int(sys.argv[3]))))"
     )
     try:
-        done = subprocess.run(  # noqa: S603 - our own interpreter and code
+        process = subprocess.run(  # noqa: S603 - our own interpreter and code
             [sys.executable, "-c", code, scenario, scheme, str(count)],
             capture_output=True,
             text=True,
@@ -116,15 +116,15 @@ def in_child(scenario: str, scheme: str, count: int, timeout_s: float) -> Row | 
         )
     except subprocess.TimeoutExpired:
         return None
-    if done.returncode != 0:
-        why = done.stderr.strip()[-500:]
-        if done.returncode < 0:
-            why = (
-                f"it was killed by signal {-done.returncode}; if memory ran out, leave this "
+    if process.returncode != 0:
+        reason = process.stderr.strip()[-500:]
+        if process.returncode < 0:
+            reason = (
+                f"it was killed by signal {-process.returncode}; if memory ran out, leave this "
                 "scheme out"
             )
-        raise SetupError(f"benchmark of {scheme} failed: {why}")
-    row: Row = json.loads(done.stdout.splitlines()[-1])
+        raise SetupError(f"benchmark of {scheme} failed: {reason}")
+    row: Row = json.loads(process.stdout.splitlines()[-1])
     return row
 
 
@@ -133,7 +133,7 @@ def bench_dispatch(
     sizes: tuple[int, ...],
     schemes: tuple[str, ...],
     timeout_s: float,
-    tell: Callable[[str], None],
+    progress: Callable[[str], None],
 ) -> list[Row]:
     """Time each scheme against ``central`` at several sizes."""
     feeder = len(open_scenario(scenario).network.buses) - 1
@@ -142,8 +142,8 @@ def bench_dispatch(
         count = max(1, round(size / feeder))
         peer = in_child(scenario, "central", count, timeout_s)
         if peer is None:
-            tell(f"central took more than {timeout_s:.0f} s at {size} sites")
-        beside = peer or {
+            progress(f"central took more than {timeout_s:.0f} s at {size} sites")
+        reference = peer or {
             "sites": count * feeder + 1,
             "seconds": None,
             "memory_mib": None,
@@ -151,23 +151,23 @@ def bench_dispatch(
         }
         for scheme in schemes:
             ours = peer if scheme == "central" else in_child(scenario, scheme, count, timeout_s)
-            rows.append(_row(scheme, ours, beside, timeout_s))
-            tell(f"{rows[-1]['what']}: {rows[-1]['status']}")
+            rows.append(_row(scheme, ours, reference, timeout_s))
+            progress(f"{rows[-1]['what']}: {rows[-1]['status']}")
     if all(row["ours"] is None and row["peer"] is None for row in rows):
         raise SetupError(f"central took more than {timeout_s:.0f} s, and so did all others")
     return rows
 
 
 def _row(scheme: str, ours: Row | None, peer: Row, timeout_s: float) -> Row:
-    what = f"{scheme}, {peer['sites']} sites"
-    blank = {"what": what, "peer": peer["seconds"], "unit": "s", "peer_name": "central"}
+    label = f"{scheme}, {peer['sites']} sites"
+    common = {"what": label, "peer": peer["seconds"], "unit": "s", "peer_name": "central"}
     memory = {"peer_memory_mib": peer["memory_mib"]}
     if ours is None:
-        nothing = {"ours": None, "ratio": None, "memory_mib": None, "iterations": None}
-        return {**blank, **memory, **nothing, "gap": None, "status": f"over {timeout_s:.0f} s"}
+        missing = {"ours": None, "ratio": None, "memory_mib": None, "iterations": None}
+        return {**common, **memory, **missing, "gap": None, "status": f"over {timeout_s:.0f} s"}
     known = ours["cost"] is not None and bool(peer["cost"])
     return {
-        **blank,
+        **common,
         **memory,
         "ours": ours["seconds"],
         "ratio": peer["seconds"] and peer["seconds"] / ours["seconds"],

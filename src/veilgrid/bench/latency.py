@@ -16,10 +16,10 @@ DELAY_MAX_MS = 2000.0
 """The longest round trip; longer ones trigger the retransmission timeouts."""
 
 
-def round_trips(asked: str) -> tuple[float, ...]:
+def round_trips(text: str) -> tuple[float, ...]:
     """Parse a list of round-trip times in milliseconds, reporting all invalid entries."""
     findings, delays = [], []
-    for entry in [part.strip() for part in asked.split(",")] if asked else []:
+    for entry in [part.strip() for part in text.split(",")] if text else []:
         try:
             value = float(entry)
         except ValueError:
@@ -65,7 +65,7 @@ def check_model(
     round_trips_ms: tuple[float, ...],
     by: str,
     timeout_s: float,
-    tell: Callable[[str], None],
+    progress: Callable[[str], None],
 ) -> list[Row]:
     """Plan the day with each delay, and compare the measured time with the model's prediction.
 
@@ -85,7 +85,7 @@ def check_model(
         ``namespaces`` or ``relays``.
     timeout_s
         The time limit of each run.
-    tell
+    progress
         Called with a progress message after each run.
     """
     rows, before = [], _run(day, parties, timeout_s, None).seconds
@@ -93,7 +93,7 @@ def check_model(
         run, link = _run_with_delay(day, parties, round_trip_ms, by=by, timeout_s=timeout_s)
         after = _run(day, parties, timeout_s, None).seconds
         rows.append(_row(len(day.sites), (before, after), run, link))
-        tell(
+        progress(
             f"{round_trip_ms:g} ms by {link['by']}: {run.seconds:.2f} s; on loopback before and "
             f"after {before:.2f} and {after:.2f} s, {run.rounds} rounds, {run.trips} trips of "
             f"{link['round_trip_ms'] / 2:.3f} ms: the model says {rows[-1]['peer']:.2f} s"
@@ -118,16 +118,16 @@ def _run_with_delay(
 ) -> tuple[SealedRun, Row]:
     nodes = [*(NodeId(f"party-{k}") for k in range(1, parties + 1)), SITES, AGENT_NODE]
     with apart(by, nodes, round_trip_ms / 2e3) as wiring:
-        found_ms = wiring.round_trip_s() * 1e3
-        link: Row = {"delay_ms": round_trip_ms, "round_trip_ms": found_ms, "by": wiring.what}
+        measured_ms = wiring.round_trip_s() * 1e3
+        link: Row = {"delay_ms": round_trip_ms, "round_trip_ms": measured_ms, "by": wiring.what}
         run = _run(day, parties, timeout_s, wiring)
     if run.trips == 0:
         raise RunAborted("the day ended without a message")
     return run, link
 
 
-def _row(sites: int, near: tuple[float, float], run: SealedRun, link: Row) -> Row:
-    model = predicted(sum(near) / 2.0, run.trips, link["round_trip_ms"])
+def _row(sites: int, loopback_seconds: tuple[float, float], run: SealedRun, link: Row) -> Row:
+    model = predicted(sum(loopback_seconds) / 2.0, run.trips, link["round_trip_ms"])
     return {
         "what": f"sealed, {sites} sites, {link['delay_ms']:g} ms apart, beside the model",
         "ours": run.seconds,
@@ -141,6 +141,6 @@ def _row(sites: int, near: tuple[float, float], run: SealedRun, link: Row) -> Ro
         "rounds": run.rounds,
         "trips": run.trips,
         "megabytes": run.octets_a_party / 1e6,
-        "loopback_seconds": list(near),
+        "loopback_seconds": list(loopback_seconds),
         **link,
     }

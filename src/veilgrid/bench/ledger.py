@@ -45,7 +45,7 @@ def _specs(validators: int, loads: list[Load]) -> list[ProcessSpec]:
     return [*replicas, *clients]
 
 
-def _measured(validators: int, loads: list[Load]) -> tuple[list[ProcessResult], ...]:
+def _run_loads(validators: int, loads: list[Load]) -> tuple[list[ProcessResult], ...]:
     """Run the loads against validators; return the results of validators and of clients."""
     with Deployment(_specs(validators, loads)) as deployment:
         deployment.start()
@@ -81,7 +81,7 @@ def bench_ledger(
     batched: int,
     validators: int = 4,
     engine: str = "auto",
-    told: Callable[[str], None] = lambda _: None,
+    progress: Callable[[str], None] = lambda _: None,
 ) -> list[dict[str, Any]]:
     """Return the rows of ``veilgrid bench ledger``.
 
@@ -95,39 +95,40 @@ def bench_ledger(
     validators
         The number of validators, 3f + 1.
     engine
-        ``pbft``: our own replicas. ``cometbft``: the same application under CometBFT, as ``ours``.
-        ``auto``: our own, with CometBFT as peer where it is installed.
-    told
+        With ``pbft``, our replicas are measured. With ``cometbft``, the same application under
+        CometBFT is reported as ``ours``. With ``auto``, our replicas are measured, with CometBFT as
+        the peer if it is installed.
+    progress
         Called with the reason if there is no peer.
     """
     loads = _loads(batched)
     if engine == "cometbft":
-        measured = cometbft_rows(requests, [each for _, each in loads], validators)
+        measured = cometbft_rows(requests, [group for _, group in loads], validators)
         return _rows(loads, measured, [], engine)
-    own = _own_rows(requests, loads, validators)
+    measurements = _pbft_rows(requests, loads, validators)
     peers: list[dict[str, Any]] = []
     if engine == "auto" and find_engine() is None:
-        told(f"no peer: CometBFT is not installed; {HOW}")
+        progress(f"no peer: CometBFT is not installed; {HOW}")
     elif engine == "auto":
-        peers = cometbft_rows(requests, [each for _, each in loads], validators)
-    return _rows(loads, own, peers, "pbft")
+        peers = cometbft_rows(requests, [group for _, group in loads], validators)
+    return _rows(loads, measurements, peers, "pbft")
 
 
-def _own_rows(
+def _pbft_rows(
     requests: int, loads: list[tuple[str, list[Load]]], validators: int
 ) -> list[dict[str, Any]]:
-    replicas, (alone,) = _measured(validators, [Load(requests)])
+    replicas, (alone,) = _run_loads(validators, [Load(requests)])
     times = [0.0, *alone.outcome_seconds]
-    each = [1e3 * (after - before) for before, after in pairwise(times)]
+    latencies_ms = [1e3 * (after - before) for before, after in pairwise(times)]
     rows = [
         {
-            "value": statistics.median(each),
-            "percentile_95": sorted(each)[int(0.95 * len(each))],
+            "value": statistics.median(latencies_ms),
+            "percentile_95": sorted(latencies_ms)[int(0.95 * len(latencies_ms))],
             **_extra(replicas, requests),
         }
     ]
     for _, group in loads:
-        replicas, clients = _measured(validators, group)
+        replicas, clients = _run_loads(validators, group)
         total = sum(load.request_count * load.operation_count for load in group)
         rate = total / max(client.seconds for client in clients)
         rows.append({"value": rate, **_extra(replicas, total)})
@@ -136,23 +137,23 @@ def _own_rows(
 
 def _rows(
     loads: list[tuple[str, list[Load]]],
-    own: list[dict[str, Any]],
+    measurements: list[dict[str, Any]],
     peers: list[dict[str, Any]],
     engine: str,
 ) -> list[dict[str, Any]]:
     """Build rows from our measurements and the peer's; a ratio above one is in our favour."""
-    names = [("commit, median", "ms"), *((what, "operations/s") for what, _ in loads)]
+    names = [("commit, median", "ms"), *((label, "operations/s") for label, _ in loads)]
     rows = []
-    for place, (what, unit) in enumerate(names):
-        figures = dict(own[place])
-        ours = figures.pop("value")
-        peer = peers[place]["value"] if peers else None
+    for index, (label, unit) in enumerate(names):
+        values = dict(measurements[index])
+        ours = values.pop("value")
+        peer = peers[index]["value"] if peers else None
         ratio = None
         if peer is not None:
             ratio = peer / ours if unit == "ms" else ours / peer
-        row = {"what": what, "ours": ours, "peer": peer, "ratio": ratio, "unit": unit, **figures}
+        row = {"what": label, "ours": ours, "peer": peer, "ratio": ratio, "unit": unit, **values}
         row["engine"] = engine
         if peers:
-            row["peer_name"] = f"CometBFT {peers[place]['version']}"
+            row["peer_name"] = f"CometBFT {peers[index]['version']}"
         rows.append(row)
     return rows

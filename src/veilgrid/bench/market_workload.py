@@ -84,9 +84,11 @@ def fleet_of(count: int) -> tuple[Bins, Integers, FailureModel]:
     """Return bins, devices' inputs and their history under sixteen scenarios."""
     generator = np.random.Generator(np.random.PCG64(7))
     bins = bins_of(2.0, 12.0)
-    usual = generator.choice([0.005, 0.01, 0.02, 0.03, 0.05, 0.08], count)
-    rows = [usual]
-    rows += [np.where(generator.random(count) < 0.1, 0.5, usual) for _ in range(SCENARIOS - 1)]
+    base_probability = generator.choice([0.005, 0.01, 0.02, 0.03, 0.05, 0.08], count)
+    rows = [base_probability]
+    rows += [
+        np.where(generator.random(count) < 0.1, 0.5, base_probability) for _ in range(SCENARIOS - 1)
+    ]
     weights = np.array([0.925] + [0.005] * (SCENARIOS - 1))
     return bins, bins.encode(generator.uniform(2, 12, count)), FailureModel(weights, np.stack(rows))
 
@@ -122,7 +124,7 @@ def answer(
     classes = _classes(work.count)
     sums = tally(batch, classes, np.arange(len(batch.names)), work.count)
     if previous is not None:
-        # The same devices send again: minus what they had sent, plus what they send now.
+        # The same devices send again, so their old inputs are subtracted and the new ones added.
         sums = previous.plus(sums, -1).plus(sums)
     result = yield from saddlepoint_capacity(mpc, sums, bins, history, classes, CONFIDENCE)
     return [result.mean_kw, result.capacity_kw, result.certified_kw, result.cvar_kw]
@@ -152,30 +154,32 @@ def _without_pads(mpc: Mpc, work: MarketWorkload, padded: bytes) -> bytes:
     return bytes(octets_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(unpadded))))
 
 
-_KNOWN: dict[int, tuple[Bins, Integers, FailureModel, list[Classes]]] = {}
+_FLEET_CACHE: dict[int, tuple[Bins, Integers, FailureModel, list[Classes]]] = {}
 
 
 def _fleet(count: int) -> tuple[Bins, Integers, FailureModel]:
-    if count not in _KNOWN:
+    if count not in _FLEET_CACHE:
         bins, inputs, history = fleet_of(count)
-        _KNOWN[count] = (bins, inputs, history, history.classes())
-    return _KNOWN[count][:3]
+        _FLEET_CACHE[count] = (bins, inputs, history, history.classes())
+    return _FLEET_CACHE[count][:3]
 
 
 def _classes(count: int) -> list[Classes]:
     _fleet(count)
-    return _KNOWN[count][3]
+    return _FLEET_CACHE[count][3]
 
 
 def expected(work: MarketWorkload) -> list[Any]:
     """Return the result of the cleartext computation."""
     layout, inputs = inputs_of(work)
     mpc = Plain()
-    result = mpc.run(answer(mpc, work, plain_batch(mpc, layout, inputs), _whole(mpc, work, None)))
+    result = mpc.run(
+        answer(mpc, work, plain_batch(mpc, layout, inputs), _fleet_tally(mpc, work, None))
+    )
     return list(result)  # type: ignore[call-overload, no-any-return]
 
 
-def _whole(mpc: Mpc, work: MarketWorkload, party: int | None) -> Tally | None:
+def _fleet_tally(mpc: Mpc, work: MarketWorkload, party: int | None) -> Tally | None:
     """Return the tally of the whole fleet that a refresh starts from."""
     if work.kind != "refresh":
         return None
@@ -183,15 +187,17 @@ def _whole(mpc: Mpc, work: MarketWorkload, party: int | None) -> Tally | None:
     if isinstance(mpc, Plain):
         batch = plain_batch(mpc, bins.layout(), inputs)
     else:
-        batch = _shared(mpc, bins.layout(), inputs, party or mpc.me, work.degree)
+        batch = _shared_batch(mpc, bins.layout(), inputs, party or mpc.me, work.degree)
     return tally(batch, _classes(work.count), np.arange(work.count), work.count)
 
 
-def _shared(mpc: Engine, layout: Layout, inputs: Integers, party: int, degree: int) -> BulkBatch:
+def _shared_batch(
+    mpc: Engine, layout: Layout, inputs: Integers, party: int, degree: int
+) -> BulkBatch:
     data = shares_of(inputs.reshape(-1), party, degree).reshape(*inputs.shape, 2)
     names = tuple(str(row) for row in range(len(inputs)))
-    there = np.ones(len(inputs), bool)
-    return BulkBatch(mpc, names, layout, data, there, ~there)
+    is_present = np.ones(len(inputs), bool)
+    return BulkBatch(mpc, names, layout, data, is_present, ~is_present)
 
 
 def program_of(work: MarketWorkload, mailbox: BulkMailbox) -> Program:
@@ -202,7 +208,7 @@ def program_of(work: MarketWorkload, mailbox: BulkMailbox) -> Program:
         holder = Engine(
             keyring_of(mailbox.party, mailbox.n, mailbox.degree, keys, b""), lambda: bytes(32)
         )
-        previous.append(_whole(holder, work, mailbox.party))
+        previous.append(_fleet_tally(holder, work, mailbox.party))
 
     def program(mpc: Engine) -> Steps[list[Any]]:
         batch = yield from bulk_intake(mpc, mailbox)

@@ -111,10 +111,10 @@ def specs_of(workload: Workload, n: int) -> list[ProcessSpec]:
 def measured(workload: Workload, n: int) -> dict[str, float]:
     """Run a workload with ``n`` processes and check its result."""
     results = run_processes(specs_of(workload, n), timeout_s=600, start_timeout_s=120)
-    right = expected(workload)
+    expected_result = expected(workload)
     for result in results:
         outcome = result.outcomes[-1] if result.outcomes else {"reason": result.stderr}
-        if outcome.get("result") != right:
+        if outcome.get("result") != expected_result:
             reason = outcome.get("reason", "a result differs from the cleartext result")
             raise RunAborted(f"{workload.kind} with {n} parties: {reason}")
     return {
@@ -131,14 +131,14 @@ def _peer(kind: str, count: int) -> dict[str, float] | None:
     with tempfile.TemporaryDirectory(prefix="veilgrid-peer-") as folder:
         script = Path(folder) / "peer.py"
         script.write_text(_PEER, encoding="utf-8")
-        done = subprocess.run(  # noqa: S603 - our own interpreter, our own script
+        process = subprocess.run(  # noqa: S603 - our own interpreter, our own script
             [sys.executable, str(script), kind, str(count), "-M3", "--no-log"],
             capture_output=True,
             text=True,
             timeout=900,
             check=False,
         )
-    for line in done.stdout.splitlines():
+    for line in process.stdout.splitlines():
         if line.startswith("RESULT "):
             measurement: dict[str, float] = json.loads(line.removeprefix("RESULT "))
             return measurement

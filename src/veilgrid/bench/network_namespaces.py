@@ -47,10 +47,10 @@ _RIGHTS: Final = (
 )
 
 
-def _system_call(what: str, number: int) -> None:
+def _system_call(action: str, number: int) -> None:
     if number != 0:
         reason = os.strerror(ctypes.get_errno())
-        raise SetupError(f"cannot {what} ({reason}); {_RIGHTS}")
+        raise SetupError(f"cannot {action} ({reason}); {_RIGHTS}")
 
 
 def _library() -> ctypes.CDLL:
@@ -81,12 +81,12 @@ class Namespaces:
         self._nodes, self._delay_s = list(nodes), delay_s
         self._library = _library()
         self._home = self._namespace()
-        self._places: dict[NodeId, int] = {}
+        self._namespaces: dict[NodeId, int] = {}
         self._devices: dict[bytes, int] = {}
         self._by_kernel = False
         self._cut: frozenset[bytes] = frozenset()
         self._stop, self._stopping = os.pipe()
-        self._thread = threading.Thread(target=self._carry, name="links")
+        self._thread = threading.Thread(target=self._forward_packets, name="links")
 
     @property
     def what(self) -> str:
@@ -121,7 +121,7 @@ class Namespaces:
     @contextlib.contextmanager
     def inside(self, node: NodeId) -> Iterator[None]:
         """Move this thread into a namespace; processes and sockets made meanwhile stay there."""
-        self._enter(self._places[node])
+        self._enter(self._namespaces[node])
         try:
             yield
         finally:
@@ -142,12 +142,12 @@ class Namespaces:
         with self.inside(there), socket.create_server((self.host(there), 0)) as server:
             port = server.getsockname()[1]
             with self.inside(here):
-                asking = socket.create_connection((self.host(there), port), timeout=10)
-            answering, _ = server.accept()
-        with asking, answering:
-            for endpoint in (asking, answering):
+                client = socket.create_connection((self.host(there), port), timeout=10)
+            connection, _ = server.accept()
+        with client, connection:
+            for endpoint in (client, connection):
                 endpoint.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            return median(_ping(asking, answering) for _ in range(_PINGS))
+            return median(_ping(client, connection) for _ in range(_PINGS))
 
     # -- set up ----------------------------------------------------------------------------------
 
@@ -162,7 +162,7 @@ class Namespaces:
         """Make a namespace with its device up."""
         _system_call("make a network namespace", self._library.unshare(_CLONE_NEWNET))
         try:
-            self._places[node] = self._namespace()
+            self._namespaces[node] = self._namespace()
             self._devices[socket.inet_aton(self.host(node))] = self._device(self.host(node))
         finally:
             self._enter(self._home)
@@ -196,24 +196,24 @@ class Namespaces:
         command = ["tc", "qdisc", "add", "dev", device, "root", "netem", "delay", delay]
         try:
             with self.inside(node):
-                done = subprocess.run(  # noqa: S603 - no part of it comes from outside
+                process = subprocess.run(  # noqa: S603 - no part of it comes from outside
                     [*command, "limit", str(_QUEUE)], capture_output=True, check=False
                 )
         except OSError:
             return False  # There is no tc.
-        return done.returncode == 0
+        return process.returncode == 0
 
     def _close(self) -> None:
-        for number in (*self._places.values(), *self._devices.values()):
+        for number in (*self._namespaces.values(), *self._devices.values()):
             os.close(number)
         for number in (self._home, self._stop, self._stopping):
             os.close(number)
-        self._places.clear()
+        self._namespaces.clear()
         self._devices.clear()
 
     # -- packets ---------------------------------------------------------------------------------
 
-    def _carry(self) -> None:
+    def _forward_packets(self) -> None:
         """Forward each packet to its destination after the delay, until stopped."""
         waiting: deque[tuple[float, int, bytes]] = deque()
         watched = [self._stop, *self._devices.values()]
@@ -228,11 +228,11 @@ class Namespaces:
                     target = self._devices.get(packet[_DESTINATION])
                     if {packet[_SOURCE], packet[_DESTINATION]} & self._cut:
                         continue
-                    if target is not None:  # What the kernel says to nobody in particular.
+                    if target is not None:  # Broadcasts of the kernel have no target.
                         waiting.append((time.monotonic() + delay_s, target, packet))
             while waiting and waiting[0][0] <= time.monotonic():
                 _, target, packet = waiting.popleft()
-                with contextlib.suppress(OSError):  # TCP repeats what a full device refuses.
+                with contextlib.suppress(OSError):  # TCP retransmits what a full device drops.
                     os.write(target, packet)
 
     @staticmethod
@@ -244,13 +244,13 @@ class Namespaces:
                 return
 
 
-def _ping(asking: socket.socket, answering: socket.socket) -> float:
-    began = time.perf_counter()
-    asking.sendall(b"?")
-    answering.recv(1)
-    answering.sendall(b"!")
-    asking.recv(1)
-    return time.perf_counter() - began
+def _ping(client: socket.socket, connection: socket.socket) -> float:
+    started = time.perf_counter()
+    client.sendall(b"?")
+    connection.recv(1)
+    connection.sendall(b"!")
+    client.recv(1)
+    return time.perf_counter() - started
 
 
 def apart(by: str, nodes: Sequence[NodeId], delay_s: float) -> "Namespaces | Relays":

@@ -113,7 +113,7 @@ def start_up(*, is_cold: bool) -> dict[str, Any]:
 
 def table(rows: Sequence[dict[str, Any]]) -> str:
     """Return the rows as a table in Markdown."""
-    out = [
+    lines = [
         "| work | parties | count | s | MB sent a party | rounds | peak MB | processor s |",
         "|---|---|---|---|---|---|---|---|",
     ]
@@ -123,8 +123,8 @@ def table(rows: Sequence[dict[str, Any]]) -> str:
         cells += ["-" if row["megabytes"] is None else f"{row['megabytes']:.3g}"]
         cells += ["-" if row["rounds"] is None else str(row["rounds"])]
         cells += [f"{row['peak_megabytes']:.0f}", f"{row['processor_seconds']:.1f}"]
-        out.append(f"| {' | '.join(cells)} |")
-    return "\n".join(out)
+        lines.append(f"| {' | '.join(cells)} |")
+    return "\n".join(lines)
 
 
 def update(page: Path, rows: Sequence[dict[str, Any]]) -> list[Path]:
@@ -135,10 +135,12 @@ def update(page: Path, rows: Sequence[dict[str, Any]]) -> list[Path]:
     InputError
         The page has no such markers.
     """
-    return put(page, (BEGIN, END), PICTURE, drawing(rows), table(rows))
+    return update_page(page, (BEGIN, END), PICTURE, drawing(rows), table(rows))
 
 
-def put(page: Path, marks: tuple[str, str], picture: str, drawn: str, written: str) -> list[Path]:
+def update_page(
+    page: Path, marks: tuple[str, str], picture: str, svg: str, markdown: str
+) -> list[Path]:
     """Write a plot and a table between two markers of a page; return the written paths.
 
     Raises
@@ -155,14 +157,14 @@ def put(page: Path, marks: tuple[str, str], picture: str, drawn: str, written: s
         raise InputError([Finding(str(page), problem, f"add {begin} and {end}")])
     path = page.parent / "img" / picture
     path.parent.mkdir(exist_ok=True)
-    path.write_text(drawn, encoding="utf-8")
+    path.write_text(svg, encoding="utf-8")
     shown = f"![Seconds, megabytes and rounds against the amount of work](img/{picture})"
-    parts = (begin, shown, written, circumstances(), end)
+    parts = (begin, shown, markdown, describe_load(), end)
     page.write_text(head + "\n\n".join(parts) + tail, encoding="utf-8")
     return [page, path]
 
 
-def circumstances() -> str:
+def describe_load() -> str:
     """Describe the other load on the machine during the measurement."""
     busy = os.getloadavg()[2]
     return (
@@ -174,21 +176,21 @@ def circumstances() -> str:
 # -- picture --------------------------------------------------------------------------------------
 
 
-def drawing(rows: Sequence[dict[str, Any]], counted: str = COUNTED) -> str:
+def drawing(rows: Sequence[dict[str, Any]], x_label: str = COUNTED) -> str:
     """Return an SVG log-log plot of seconds, megabytes and rounds against the input size."""
     lines = [row for row in rows if row["count"] is not None]
     width, height = len(_PANELS) * (_WIDTH + _GAP) + 20, _HEIGHT + 130
-    out = [
+    parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" '
         f'font-family="sans-serif" font-size="11">',
         f'<rect width="{width}" height="{height}" fill="#ffffff"/>',
     ]
     for place, (key, title, _) in enumerate(_PANELS):
-        out += _panel(lines, key, title, _GAP + place * (_WIDTH + _GAP), 30)
+        parts += _panel(lines, key, title, _GAP + place * (_WIDTH + _GAP), 30)
         middle = _GAP + place * (_WIDTH + _GAP) + _WIDTH / 2
-        out.append(f'<text x="{middle}" y="{_HEIGHT + 64}" text-anchor="middle">{counted}</text>')
-    out += _legend(lines, _GAP, _HEIGHT + 80)
-    return "\n".join([*out, "</svg>", ""])
+        parts.append(f'<text x="{middle}" y="{_HEIGHT + 64}" text-anchor="middle">{x_label}</text>')
+    parts += _legend(lines, _GAP, _HEIGHT + 80)
+    return "\n".join([*parts, "</svg>", ""])
 
 
 def _decades(values: Sequence[float]) -> tuple[int, int]:
@@ -207,32 +209,32 @@ def _panel(rows: Sequence[dict[str, Any]], key: str, title: str, left: int, top:
     def y_of(value: float) -> float:
         return top + _HEIGHT * (1 - (math.log10(value) - y_low) / (y_high - y_low))
 
-    out = [f'<text x="{left}" y="{top - 10}" font-weight="bold">{title}</text>']
+    parts = [f'<text x="{left}" y="{top - 10}" font-weight="bold">{title}</text>']
     for power in range(x_low, x_high + 1):
         x = x_of(10.0**power)
-        out.append(f'<path d="M{x:.1f} {top}v{_HEIGHT}" stroke="#dddddd"/>')
+        parts.append(f'<path d="M{x:.1f} {top}v{_HEIGHT}" stroke="#dddddd"/>')
         label = f"{10**power:,}" if power < 4 else f"1e{power}"
-        out.append(
+        parts.append(
             f'<text x="{x:.1f}" y="{top + _HEIGHT + 16}" text-anchor="middle">{label}</text>'
         )
     for power in range(y_low, y_high + 1):
         y = y_of(10.0**power)
-        out.append(f'<path d="M{left} {y:.1f}h{_WIDTH}" stroke="#dddddd"/>')
+        parts.append(f'<path d="M{left} {y:.1f}h{_WIDTH}" stroke="#dddddd"/>')
         label = f"{10.0**power:g}" if -3 < power < 5 else f"1e{power}"
-        out.append(f'<text x="{left - 6}" y="{y + 4:.1f}" text-anchor="end">{label}</text>')
+        parts.append(f'<text x="{left - 6}" y="{y + 4:.1f}" text-anchor="end">{label}</text>')
     for kind, n in _series(rows):
         points = [row for row in rows if (row["what"], row["parties"]) == (kind, n)]
         line = " ".join(f"{x_of(row['count']):.1f},{y_of(row[key]):.1f}" for row in points)
-        out.append(
+        parts.append(
             f'<polyline points="{line}" fill="none" stroke="{_COLOURS[n]}" stroke-width="1.6" '
             f'stroke-dasharray="{_DASHES[kind]}"/>'
         )
-        out += [
+        parts += [
             f'<circle cx="{x_of(row["count"]):.1f}" cy="{y_of(row[key]):.1f}" r="2.4" '
             f'fill="{_COLOURS[n]}"/>'
             for row in points
         ]
-    return out
+    return parts
 
 
 def _series(rows: Sequence[dict[str, Any]]) -> list[tuple[str, int]]:
@@ -240,12 +242,12 @@ def _series(rows: Sequence[dict[str, Any]]) -> list[tuple[str, int]]:
 
 
 def _legend(rows: Sequence[dict[str, Any]], left: int, top: int) -> list[str]:
-    out = []
+    parts = []
     for place, (kind, n) in enumerate(_series(rows)):
         x, y = left + (place // 3) * 220, top + (place % 3) * 16
-        out.append(
+        parts.append(
             f'<path d="M{x} {y}h28" stroke="{_COLOURS[n]}" stroke-width="1.6" '
             f'stroke-dasharray="{_DASHES[kind]}"/>'
         )
-        out.append(f'<text x="{x + 34}" y="{y + 4}">{kind}, {n} parties</text>')
-    return out
+        parts.append(f'<text x="{x + 34}" y="{y + 4}">{kind}, {n} parties</text>')
+    return parts

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from veilgrid.bench import aggregate_workload, market_workload
 from veilgrid.bench.aggregate import round_row
-from veilgrid.bench.rounds import timed
-from veilgrid.bench.scaling import drawing, put, table
+from veilgrid.bench.rounds import time_round
+from veilgrid.bench.scaling import drawing, table, update_page
 
 BEGIN: Final = "<!-- rounds: written by `veilgrid bench aggregate --growth --update` -->"
 END: Final = "<!-- /rounds -->"
@@ -51,7 +51,7 @@ def _measured(kind: str, n: int, count: int) -> dict[str, Any]:
     if kind == TRIMMED:
         row = round_row(aggregate_workload.AggregateWorkload("trimmed-mean", count, degree), n)
     else:
-        row = timed(f"{kind}, {count}", market_workload.MarketWorkload(kind, count, degree), n)
+        row = time_round(f"{kind}, {count}", market_workload.MarketWorkload(kind, count, degree), n)
     return {
         "what": kind,
         "parties": n,
@@ -72,4 +72,4 @@ def update(page: Path, rows: Sequence[dict[str, Any]]) -> list[Path]:
     InputError
         The page has no such markers.
     """
-    return put(page, (BEGIN, END), PICTURE, drawing(rows, COUNTED), table(rows))
+    return update_page(page, (BEGIN, END), PICTURE, drawing(rows, COUNTED), table(rows))

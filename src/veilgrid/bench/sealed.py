@@ -20,7 +20,7 @@ def bench_sealed(
     peers: tuple[str, ...],
     party_count: int,
     timeout_s: float,
-    tell: Callable[[str], None],
+    progress: Callable[[str], None],
     round_trips_ms: tuple[float, ...] = (),
     delay_by: str = "namespaces",
 ) -> list[Row]:
@@ -63,8 +63,8 @@ def bench_sealed(
         }
         for place, milliseconds in ROUND_TRIPS_MS.items():
             ours[f"{place}_seconds"] = predicted(run.seconds, run.trips, milliseconds)
-        tell(f"sealed, {len(day.sites)} sites: {plan.status}")
-        rows += _beside(scenario, peers, count, ours, timeout_s)
+        progress(f"sealed, {len(day.sites)} sites: {plan.status}")
+        rows += _peer_rows(scenario, peers, count, ours, timeout_s)
         if round_trips_ms:
             rows += check_model(
                 day,
@@ -72,22 +72,22 @@ def bench_sealed(
                 round_trips_ms=round_trips_ms,
                 by=delay_by,
                 timeout_s=timeout_s,
-                tell=tell,
+                progress=progress,
             )
     return rows
 
 
-def _beside(
+def _peer_rows(
     scenario: str, peers: tuple[str, ...], count: int, ours: Row, timeout_s: float
 ) -> list[Row]:
     """Return one row per peer, each with the relative gap to the peer's cost."""
     rows = []
     for peer in peers:
-        beside = in_child(scenario, peer, count, timeout_s)
-        if beside is None and peer == "central":
+        peer_result = in_child(scenario, peer, count, timeout_s)
+        if peer_result is None and peer == "central":
             raise SetupError(f"central took more than {timeout_s:.0f} s")
-        seconds = beside["seconds"] if beside else None
-        cost = beside["cost"] if beside else None
+        seconds = peer_result["seconds"] if peer_result else None
+        cost = peer_result["cost"] if peer_result else None
         rows.append(
             {
                 "what": f"sealed, {ours['sites']} sites, beside {peer}",

@@ -21,7 +21,7 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Flows, Limits, flows
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
-from veilgrid.qp.infeasibility import elastic
+from veilgrid.qp.infeasibility import solve_elastic
 from veilgrid.qp.mixed_integer import MixedSolution, solve_mixed
 from veilgrid.qp.problem import QuadraticProgram, Solution, SolveStatus
 from veilgrid.qp.solve import solve
@@ -372,7 +372,7 @@ def _least_violation(problem: Central) -> tuple[tuple[int, int, float], ...]:
             active, reactive, _ = problem.limits.row(row.number)
             largest = float(max(np.abs(active).max(), np.abs(reactive).max()))
             soft[first + position] = 1.0 / largest if largest > 0.0 else 1.0
-        relaxation = elastic(program, soft)
+        relaxation = solve_elastic(program, soft)
         if relaxation.is_hard_infeasible:
             raise InputError(site_findings(sites, problem.day.network.base_mva))
         if not problem.grow(unstack(sites, relaxation.x)):
@@ -398,7 +398,7 @@ def site_findings(sites: list[Site], base_mva: float | None = None) -> list[Find
         program = stack([site])
         soft = np.zeros(len(program.lower))
         soft[: site.matrix.shape[0]] = 1.0
-        relaxation = elastic(program, soft)
+        relaxation = solve_elastic(program, soft)
         start = 0
         for device, label, length in site.row_names:
             violations = np.abs(relaxation.violation[start : start + length])

@@ -14,7 +14,7 @@ from scipy import sparse
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
-from veilgrid.qp.mixed_integer import NOTHING, Choices, Conditions, MinRun
+from veilgrid.qp.mixed_integer import ZERO_TOLERANCE, Choices, Conditions, MinRun
 
 
 def choices_of(sites: Sequence[Site], extra_count: int = 0) -> Choices:
@@ -179,7 +179,7 @@ def fix_site_decisions(site: Site, x: Floats, price: Floats) -> Site:
         power, rows = slice(variable, variable + count), slice(row, row + count)
         # If both options are feasible, the device stays available and the row is tightened.
         excess = site.matrix[rows] @ x - bound
-        is_allowed = (excess <= np.maximum(x[power], NOTHING * choices.scale)) & (
+        is_allowed = (excess <= np.maximum(x[power], ZERO_TOLERANCE * choices.scale)) & (
             upper[power] > 0.0
         )
         upper[power] = np.where(is_allowed, upper[power], 0.0)

@@ -1,9 +1,9 @@
-"""AC power flow on a radial network, all intervals at once, and the electrical sanity check.
+"""AC power flow on a radial network for all intervals at once, and the check of its limits.
 
-Backward/forward sweep with constant-power demands: the current that bus c draws is
-``conj(S_c / V_c) + Y_c V_c``, a branch carries its child's current and those of the child's
-branches, and ``V_c = V_p - z_c J_c``; repeated until the voltages stand still [model 7]. Line
-charging is half a branch's susceptance at each of its ends, beside shunts of the buses.
+The method is a backward/forward sweep with constant-power demands. Bus c draws the current
+``conj(S_c / V_c) + Y_c V_c``, a branch carries the current of its child and of the child's
+branches, and ``V_c = V_p - z_c J_c``. This is repeated until the voltages converge [model 7]. Half
+of a branch's line charging is placed at each of its ends, in addition to the buses' shunts.
 """
 
 from collections.abc import Iterator
@@ -20,12 +20,13 @@ from veilgrid.tables.reader import several
 Complexes = NDArray[np.complex128]
 
 TOLERANCE_PU = 1e-13
-"""Change of a voltage between two sweeps below which it stands still, per-unit."""
+"""The convergence tolerance on the voltage change between two sweeps, in per-unit."""
 STALLED_PU = 1e-10
-"""Last change up to which an interval counts as converged although rounding keeps it moving."""
+"""The largest final change at which an interval that stalls on rounding errors counts as converged.
+"""
 ITERATION_COUNT_MAX = 200
 LIMIT_TOLERANCE_PU = 1e-6
-"""What a voltage or a loading may exceed its limit by: rounding, not physics."""
+"""The tolerance for rounding errors when voltages and loadings are compared with their limits."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,24 +38,23 @@ class AcState:
     voltage : (bus, interval), per-unit of the tree's base, complex
         The substation's angle is zero.
     base_pu : (bus,), per-unit of nominal
-        Of the tree.
+        The voltage bases of the tree.
     current : (branch, interval), per-unit, complex
-        Through the series impedance of the branch that feeds the bus, parent to child. The
-        substation's row is what the network as a whole draws.
+        The series current from parent to child in the branch that feeds the bus. The substation's
+        row is the total current of the network.
     power : (branch, interval), per-unit, complex
-        Apparent power that enters the branch at its parent. The substation's row is the exchange
-        with the grid above, import positive.
+        The complex power that enters the branch at its parent. The substation's row is the exchange
+        with the upstream grid, positive for import.
     loading : (branch, interval), per-unit of the rating
-        The larger of both ends; 0 for unlimited branches.
+        The larger loading of the two ends, or 0 for an unrated branch.
     losses : (interval,), per-unit
-        Active power that branches and shunts turn into heat.
+        The active losses of branches and shunts.
     iteration_count
-        Sweeps until all intervals stood still, or the limit.
+        The number of sweeps that were performed.
     is_converged : (interval,)
-        Where False, no power flow was found: the demand is beyond what the network can carry.
+        False where no power flow was found because the demand exceeds the network's capacity.
     mismatch_pu
-        Largest difference between a bus's demand and what the currents bring it, over the
-        intervals that converged.
+        The largest power mismatch at a bus, over the intervals that converged.
     """
 
     voltage: Complexes = field(repr=False)
@@ -75,23 +75,23 @@ class AcState:
 
 @dataclass(frozen=True, kw_only=True)
 class ElectricalCheck:
-    """Whether set-points meet Kirchhoff's laws, voltage limits and ratings [model 7].
+    """The check of set-points against the power flow, voltage limits and ratings [model 7].
 
     Attributes
     ----------
     vm_min_pu, vm_max_pu : per-unit of nominal
-        Over all buses and the intervals that have a power flow; 0 if none has.
+        The extremes over all buses and converged intervals, or 0 if no interval converged.
     loading_max
         Per-unit of the rating; ``None`` if no branch is rated.
     findings
-        One for each bus or branch beyond its limit, naming its worst interval.
+        One violation for each bus or branch beyond its limit, naming its worst interval.
     mismatch_pu
         See :class:`AcState`.
     power_flow
         ``balanced``, or ``three-phase`` if each phase was checked; the extremes are then those of
         the phases.
     note
-        What the check assumed or had to leave out, as a sentence; usually empty.
+        A sentence about what the check assumed or omitted. It is usually empty.
     """
 
     passed: bool
@@ -128,7 +128,7 @@ def ac_flow(
     Returns
     -------
     AcState
-        A collapse of the voltage is an outcome: see ``is_converged``.
+        The result. A voltage collapse raises no error and is reported in ``is_converged``.
     """
     count = len(tree)
     invariant(demand_p.shape == demand_q.shape, "one reactive demand for each active demand")
@@ -139,7 +139,7 @@ def ac_flow(
     active = np.ascontiguousarray(demand_p, dtype=np.float64)
     reactive = np.ascontiguousarray(demand_q, dtype=np.float64)
     shape = active.shape
-    real, imaginary, along, across = (np.empty(shape) for _ in range(4))
+    real, imaginary, current_re, current_im = (np.empty(shape) for _ in range(4))
     change = np.empty(shape[1])
     iteration_count = _sweep(
         *(
@@ -151,14 +151,16 @@ def ac_flow(
             tree.slack_voltage_pu,
         ),
         *(active, reactive, tolerance_pu, iteration_count_max),
-        *(real, imaginary, along, across, change),
+        *(real, imaginary, current_re, current_im, change),
     )
-    voltage, current = real + 1j * imaginary, along + 1j * across
+    voltage, current = real + 1j * imaginary, current_re + 1j * current_im
     is_converged = change <= max(tolerance_pu, STALLED_PU)
-    return _state(tree, active + 1j * reactive, voltage, current, is_converged, iteration_count)
+    return _build_state(
+        tree, active + 1j * reactive, voltage, current, is_converged, iteration_count
+    )
 
 
-def _sweep_until_still(
+def _backward_forward_sweep(
     order: NDArray[np.int64],
     parent: NDArray[np.int64],
     resistance: Floats,
@@ -172,11 +174,11 @@ def _sweep_until_still(
     iteration_count_max: int,
     real: Floats,
     imaginary: Floats,
-    along: Floats,
-    across: Floats,
+    current_re: Floats,
+    current_im: Floats,
     change: Floats,
 ) -> int:
-    """Fill voltages (real, imaginary), currents (along, across) and the last change."""
+    """Write the voltages, the currents and the last voltage changes, and return the sweep count."""
     bus_count, interval_count = active.shape
     real[:] = slack
     imaginary[:] = 0.0
@@ -188,24 +190,24 @@ def _sweep_until_still(
                 x, y = real[bus, t], imaginary[bus, t]
                 scale = 1.0 / (x * x + y * y)
                 p, q = active[bus, t] * scale, reactive[bus, t] * scale
-                along[bus, t] = p * x + q * y + conductance[bus] * x - shunt[bus] * y
-                across[bus, t] = p * y - q * x + conductance[bus] * y + shunt[bus] * x
+                current_re[bus, t] = p * x + q * y + conductance[bus] * x - shunt[bus] * y
+                current_im[bus, t] = p * y - q * x + conductance[bus] * y + shunt[bus] * x
         for position in range(bus_count - 1, 0, -1):
             bus = order[position]
-            above = parent[bus]
+            upstream = parent[bus]
             for t in range(interval_count):
-                along[above, t] += along[bus, t]
-                across[above, t] += across[bus, t]
+                current_re[upstream, t] += current_re[bus, t]
+                current_im[upstream, t] += current_im[bus, t]
         change[:] = 0.0
         for position in range(1, bus_count):
             bus = order[position]
-            above, r, x = parent[bus], resistance[bus], reactance[bus]
+            upstream, r, x = parent[bus], resistance[bus], reactance[bus]
             for t in range(interval_count):
-                a, b = along[bus, t], across[bus, t]
-                new_real = real[above, t] - r * a + x * b
-                new_imaginary = imaginary[above, t] - r * b - x * a
+                a, b = current_re[bus, t], current_im[bus, t]
+                new_real = real[upstream, t] - r * a + x * b
+                new_imaginary = imaginary[upstream, t] - r * b - x * a
                 moved = abs(new_real - real[bus, t]) + abs(new_imaginary - imaginary[bus, t])
-                # Written so that NaN stays: a collapsed interval never counts as converged.
+                # This form propagates NaN, so that a collapsed interval never counts as converged.
                 change[t] = change[t] if moved <= change[t] else moved
                 real[bus, t] = new_real
                 imaginary[bus, t] = new_imaginary
@@ -218,14 +220,14 @@ def _sweep_until_still(
 
 
 _sweep = Kernel(
-    _sweep_until_still,
+    _backward_forward_sweep,
     is_small=lambda *arguments: arguments[7].size <= 1500,  # Buses times intervals of `active`.
     interpreted_calls=8,
     error_model="numpy",
 )
 
 
-def _state(
+def _build_state(
     tree: Tree,
     demand: Complexes,
     voltage: Complexes,
@@ -234,25 +236,27 @@ def _state(
     iteration_count: int,
 ) -> AcState:
     """Recompute powers and the mismatch from voltages and currents alone."""
-    fed = tree.order[1:]
-    above = tree.parent[fed]
-    half = 0.5j * tree.charging_pu[fed, np.newaxis]
+    children = tree.order[1:]
+    upstream = tree.parent[children]
+    half = 0.5j * tree.charging_pu[children, np.newaxis]
     with np.errstate(all="ignore"):  # Intervals without a power flow hold infinities.
-        entering = voltage[above] * np.conj(current[fed] + half * voltage[above])
-        leaving = voltage[fed] * np.conj(current[fed] - half * voltage[fed])
+        entering = voltage[upstream] * np.conj(current[children] + half * voltage[upstream])
+        leaving = voltage[children] * np.conj(current[children] - half * voltage[children])
         power = np.zeros_like(voltage)
-        power[fed] = entering
-        heated = tree.conductance_pu[:, np.newaxis] * np.abs(voltage) ** 2
-        arriving = 1j * tree.susceptance_pu[:, np.newaxis] * np.abs(voltage) ** 2 - heated
-        arriving[fed] += leaving
-        np.subtract.at(arriving, above, entering)
+        power[children] = entering
+        shunt_losses = tree.conductance_pu[:, np.newaxis] * np.abs(voltage) ** 2
+        arriving = 1j * tree.susceptance_pu[:, np.newaxis] * np.abs(voltage) ** 2 - shunt_losses
+        arriving[children] += leaving
+        np.subtract.at(arriving, upstream, entering)
         power[tree.root] = demand[tree.root] - arriving[tree.root]
         arriving[tree.root] = demand[tree.root]
         gap = np.abs(arriving - demand)[:, is_converged]
-        losses = tree.resistance_pu[fed] @ np.abs(current[fed]) ** 2 + heated.sum(axis=0)
+        losses = tree.resistance_pu[children] @ np.abs(current[children]) ** 2 + shunt_losses.sum(
+            axis=0
+        )
         loading = np.zeros(voltage.shape)
-        rating = tree.rating_pu[fed, np.newaxis]
-        loading[fed] = np.maximum(np.abs(entering), np.abs(leaving)) / rating
+        rating = tree.rating_pu[children, np.newaxis]
+        loading[children] = np.maximum(np.abs(entering), np.abs(leaving)) / rating
     return AcState(
         voltage=voltage,
         base_pu=tree.base_pu,
@@ -267,27 +271,27 @@ def _state(
 
 
 def electrical_check(network: Network, demand_p: Floats, demand_q: Floats) -> ElectricalCheck:
-    """Check net demands (bus, interval), per-unit, against physics and the network's limits.
+    """Check net demands (bus, interval), in per-unit, against the network's limits under AC.
 
-    The planning margin plays no part: limits are those of the network itself. The substation's own
-    voltage is given, not limited.
+    The network's true limits apply, without the planning margin. The substation's voltage is fixed
+    and is not checked.
     """
     tree = network.tree
     state = ac_flow(tree, demand_p, demand_q)
     names = [str(bus.name) for bus in network.buses]
-    good = state.is_converged
+    is_converged = state.is_converged
     findings: list[Finding] = []
-    if not good.all():
-        lost = np.flatnonzero(~good)
+    if not is_converged.all():
+        collapsed = np.flatnonzero(~is_converged)
         findings.append(
             Finding(
-                f"interval {several(lost)}",
+                f"interval {several(collapsed)}",
                 "no AC power flow exists: the voltage collapses",
                 "the demands are beyond what the network can carry",
             )
         )
-    magnitude = state.magnitude[:, good]
-    intervals = np.flatnonzero(good)
+    magnitude = state.magnitude[:, is_converged]
+    intervals = np.flatnonzero(is_converged)
     if not len(intervals):
         return ElectricalCheck(
             passed=False,
@@ -297,7 +301,7 @@ def electrical_check(network: Network, demand_p: Floats, demand_q: Floats) -> El
             findings=tuple(findings),
             mismatch_pu=0.0,
         )
-    loading = state.loading[:, good]
+    loading = state.loading[:, is_converged]
     findings.extend(_voltage_findings(network, names, magnitude, intervals))
     findings.extend(_loading_findings(network, names, loading, intervals))
     is_rated = bool(np.isfinite(tree.rating_pu).any())
@@ -317,12 +321,12 @@ def _voltage_findings(
     low, high = network.voltage_limits_pu
     for bus in network.tree.order[1:]:
         least, most = int(magnitude[bus].argmin()), int(magnitude[bus].argmax())
-        for position, sign, limits, what in ((least, -1, low, "min"), (most, 1, high, "max")):
+        for position, sign, limits, side in ((least, -1, low, "min"), (most, 1, high, "max")):
             value = float(magnitude[bus, position])
             if limits is not None and sign * (value - limits[bus]) > LIMIT_TOLERANCE_PU:
-                here = f"bus {names[bus]}, interval {intervals[position]}"
-                problem = f"voltage {value:.5f} pu, voltage_{what}_pu is {float(limits[bus])}"
-                yield Finding(here, problem)
+                location = f"bus {names[bus]}, interval {intervals[position]}"
+                problem = f"voltage {value:.5f} pu, voltage_{side}_pu is {float(limits[bus])}"
+                yield Finding(location, problem)
 
 
 def _loading_findings(
@@ -332,8 +336,8 @@ def _loading_findings(
     for bus in tree.order[1:]:
         position = int(loading[bus].argmax())
         if loading[bus, position] > 1.0 + LIMIT_TOLERANCE_PU:
-            here = f"branch {names[tree.parent[bus]]}->{names[bus]}"
+            location = f"branch {names[tree.parent[bus]]}->{names[bus]}"
             rating = tree.rating_pu[bus] * network.base_mva
             share = 100.0 * loading[bus, position]
             problem = f"loaded to {share:.2f} % of its {rating:.6g} MVA"
-            yield Finding(f"{here}, interval {intervals[position]}", problem)
+            yield Finding(f"{location}, interval {intervals[position]}", problem)

@@ -10,10 +10,10 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 
 CAPABILITY_SIDES = 32
-"""Sides of the polygon inside p^2 + q^2 = s^2 of an inverter.
+"""The number of sides of the polygon inscribed in an inverter's circle p^2 + q^2 = s^2.
 
-Its corners lie on the circle, four of them on the axes: active or reactive power alone has the
-whole rating, and a mixture gives up at most 0.5 % of it.
+Four of its corners lie on the axes, so pure active or reactive power can use the whole rating. A
+combination of both loses at most 0.5 % of it.
 """
 
 
@@ -21,8 +21,9 @@ whole rating, and a mixture gives up at most 0.5 % of it.
 class Block:
     """Constraints ``row_lower <= matrix x <= row_upper``, ``lower <= x <= upper`` and costs.
 
-    Variables come in groups of one per interval (``groups``), group after group. This is the convex
-    part of the device; what is a choice besides stands in ``least`` and ``either``.
+    Variables are arranged in consecutive ``groups`` with one variable per interval. The matrices
+    describe the convex relaxation, and ``least``, ``either`` and ``min_runs`` describe the integer
+    decisions.
 
     Attributes
     ----------
@@ -35,11 +36,11 @@ class Block:
     inject_p, inject_q : (interval, variable)
         Injection of active and reactive power per-unit of each variable.
     least : (variable,), per-unit
-        A variable is zero or at least this.
+        The minimum of a semi-continuous variable, which is either zero or at least this value.
     either : pairs of groups
-        In each interval at most one of the two is above zero.
+        Exclusive pairs, of which at most one is positive in each interval.
     min_runs : pairs of a group and a number of intervals
-        Once the group is above zero it stays so for at least that many intervals.
+        Minimum run times: once the group is positive, it stays so for that many intervals.
     """
 
     groups: tuple[str, ...]
@@ -59,7 +60,7 @@ class Block:
 
 
 class Builder:
-    """Collects groups of variables and rows of one device; powers and energies in MW and MWh."""
+    """A builder for the variables and constraints of one device, given in MW and MWh."""
 
     def __init__(self, horizon: Horizon, base_mva: float) -> None:
         self.count = horizon.interval_count
@@ -82,15 +83,15 @@ class Builder:
         inject: tuple[float, float] = (0.0, 0.0),
         least_mw: float = 0.0,
     ) -> None:
-        """Add one variable an interval; ``cost`` is (linear, quadratic) on MW."""
+        """Add one variable per interval. ``cost`` holds the linear and quadratic cost in MW."""
         linear, quadratic = cost
-        full = np.ones(self.count)
+        unit_vector = np.ones(self.count)
         self.groups.append(group)
-        self.parts["linear"].append(full * (linear * self.hours * self.base))
-        self.parts["quadratic"].append(full * (quadratic * self.hours * self.base**2))
-        self.parts["low"].append(full * (np.asarray(lower_mw) / self.base))
-        self.parts["high"].append(full * (np.asarray(upper_mw) / self.base))
-        self.parts["least"].append(full * (least_mw / self.base))
+        self.parts["linear"].append(unit_vector * (linear * self.hours * self.base))
+        self.parts["quadratic"].append(unit_vector * (quadratic * self.hours * self.base**2))
+        self.parts["low"].append(unit_vector * (np.asarray(lower_mw) / self.base))
+        self.parts["high"].append(unit_vector * (np.asarray(upper_mw) / self.base))
+        self.parts["least"].append(unit_vector * (least_mw / self.base))
         self.signs.append(inject)
 
     def row(
@@ -102,31 +103,31 @@ class Builder:
     ) -> None:
         """Add rows ``lower <= sum of matrix @ group <= upper``."""
         length = next(iter(terms.values())).shape[0]
-        full = np.ones(length)
-        low = full * (np.asarray(lower_mw) / self.base)
-        self.rows.append((name, terms, low, full * (np.asarray(upper_mw) / self.base)))
+        unit_vector = np.ones(length)
+        low = unit_vector * (np.asarray(lower_mw) / self.base)
+        self.rows.append((name, terms, low, unit_vector * (np.asarray(upper_mw) / self.base)))
 
     def capability(
         self, active: dict[str, float], rating_mva: float, present: float | Floats = 1.0
     ) -> None:
-        """Let reactive power ``q`` be free inside the polygon of an inverter's rating.
+        """Add reactive power ``q``, limited by the polygon of an inverter's rating.
 
-        ``active`` are the groups of active power with their signs; where there is only one, half
-        of the sides is enough. ``present`` is zero in intervals in which the device is away.
+        ``active`` maps the active power groups to their signs. With only one group, half of the
+        sides suffice. ``present`` is zero in the intervals in which the device is disconnected.
         """
         self.variable("q", -rating_mva * present, rating_mva * present, inject=(0.0, 1.0))
         identity = sparse.identity(self.count, format="csc")
-        reach = rating_mva * math.cos(math.pi / CAPABILITY_SIDES)
+        apothem = rating_mva * math.cos(math.pi / CAPABILITY_SIDES)
         for side in range(CAPABILITY_SIDES):
             angle = 2.0 * math.pi * (side + 0.5) / CAPABILITY_SIDES
             if len(active) == 1 and math.cos(angle) < 0.0:
                 continue
             terms = {"q": identity * math.sin(angle)}
             terms |= {g: identity * (math.cos(angle) * sign) for g, sign in active.items()}
-            self.row("apparent power", terms, -np.inf, reach)
+            self.row("apparent power", terms, -np.inf, apothem)
 
     def build(self) -> Block:
-        """Return all that was added as one block."""
+        """Return the block of all variables and constraints that were added."""
         width = self.count * len(self.groups)
         start_of = {group: self.count * k for k, group in enumerate(self.groups)}
         placed, height = [], 0
@@ -152,7 +153,7 @@ class Builder:
         )
 
     def _injection(self, signs: list[float]) -> sparse.csr_matrix:
-        """Return (interval, variable): each group of variables times its sign."""
+        """Return the injection matrix (interval, variable), given the sign of each group."""
         chosen = np.flatnonzero(signs)
         interval = np.arange(self.count)
         columns = (chosen[:, np.newaxis] * self.count + interval).ravel()
@@ -164,9 +165,9 @@ class Builder:
 def assembled(
     parts: list[tuple[int, int, sparse.spmatrix]], shape: tuple[int, int]
 ) -> sparse.coo_matrix:
-    """Put matrices, each with the row and column of its corner, into one of ``shape``.
+    """Assemble a matrix of ``shape`` from blocks, each given with its top row and left column.
 
-    Zeros that a part stores are left out.
+    Explicitly stored zeros are dropped.
     """
     if not parts:
         return sparse.coo_matrix(shape)

@@ -1,14 +1,14 @@
 """A site's contract: its own tariff, fees, a peak-demand charge and connection limits.
 
-What a site takes or gives is charged at its meter, whoever is at the other end. The network trades
-at the substation's tariff; the difference to the site's own, its fees included, is a cost of the
-site, ``h (import_price import + export_price export)`` with ``import - export`` its net demand. So
-a site alone pays exactly its own tariff, and together the community saves what it need not buy and
-sell at the substation.
+A site's import and export are charged at its meter, whoever the counterparty is. The network trades
+at the substation's tariff. The difference from the site's own tariff, including fees, is a cost of
+the site: ``h (import_price import + export_price export)``, where ``import - export`` is its net
+demand. A stand-alone site therefore pays exactly its own tariff, and the community saves on the
+energy that it need not buy and sell at the substation.
 
-Where selling is dearer than buying, nobody gains by trading with a neighbour: the network trades at
-the price of buying, and each site gets the rest for what leaves its meter. A meter nets, so a site
-either takes or gives [:attr:`veilgrid.grid.site.Site.either`].
+If the selling price exceeds the buying price, trading with a neighbour gains nothing. The network
+then trades at the buying price, and each site receives the remainder for its own export. A meter
+measures net power, so a site either imports or exports (:attr:`veilgrid.grid.site.Site.either`).
 """
 
 import math
@@ -26,20 +26,20 @@ from veilgrid.grid.site import Site
 
 @dataclass(frozen=True, kw_only=True)
 class Contract:
-    """What a site is charged; whatever is absent is as for everybody.
+    """The terms of a site's connection. Omitted terms are those that apply to everybody.
 
     Attributes
     ----------
     buy, sell : (interval,), currency/MWh, or None
-        Its own tariff; ``None`` = that of the substation.
+        The site's own tariff, or ``None`` for the substation's.
     import_fee, export_fee : (interval,), currency/MWh, or None
-        Grid fees, taxes and levies on what the site takes or gives; ``None`` = none.
+        Grid fees, taxes and levies on the site's import and export, or ``None``.
     peak_price : currency/MW, >= 0
-        On the highest power that the site takes within the horizon.
+        The demand charge on the highest import within the horizon.
     peak_reached_mw : >= 0
-        Highest power of the billing period so far: only what exceeds it is charged.
+        The peak of the billing period so far. Only the excess over it is charged.
     import_max_mw, export_max_mw : >= 0
-        Highest power that the connection lets the site take and give.
+        The import and export limits of the connection.
     import_limits_mw, export_limits_mw : (interval,), >= 0, or None
         Further limits that differ by interval (an operating envelope); the lower limit applies.
     phase
@@ -77,7 +77,7 @@ class Contract:
 
     @property
     def is_only_wiring(self) -> bool:
-        """Whether the contract states a phase or a fuse and nothing that needs a meter."""
+        """True if the contract states only a phase or a fuse, and so needs no meter variables."""
         series = (self.buy, self.sell, self.import_fee, self.export_fee)
         is_free = all(prices is None for prices in series) and not self.peak_price
         is_unlimited = np.isinf(self.import_cap_mw).all() and np.isinf(self.export_cap_mw).all()
@@ -86,13 +86,13 @@ class Contract:
 
 @dataclass(frozen=True, kw_only=True)
 class Charges:
-    """What a site pays beyond the prices at which the network trades, and what its meter lets by.
+    """A site's surcharges on the network's trading prices, and its connection limits.
 
     Attributes
     ----------
     import_price, export_price : (interval,), currency/MWh taken or given
     peak_price, peak_reached_mw, import_max_mw, export_max_mw
-        As of :class:`Contract`.
+        As in :class:`Contract`.
     """
 
     import_price: Floats
@@ -106,16 +106,16 @@ class Charges:
 def charges_of(
     contracts: Iterable[Contract], names: Sequence[str], buy: Floats, sell: Floats
 ) -> list[Charges | None]:
-    """Return what each site, by name of its bus, pays beyond the tariff at which all trade."""
-    own = {str(contract.bus): contract for contract in contracts if not contract.is_only_wiring}
-    is_dearer = bool(np.any(sell > buy))
-    plain = [Contract(bus=BusId(name)) if is_dearer else None for name in names]
-    found = [own.get(name, none) for name, none in zip(names, plain, strict=True)]
-    return [None if one is None else _charges(one, buy, sell) for one in found]
+    """Return the surcharges of the sites with the given bus names, or ``None`` if none apply."""
+    by_bus = {str(contract.bus): contract for contract in contracts if not contract.is_only_wiring}
+    is_sell_above_buy = bool(np.any(sell > buy))
+    defaults = [Contract(bus=BusId(name)) if is_sell_above_buy else None for name in names]
+    applicable = [by_bus.get(name, default) for name, default in zip(names, defaults, strict=True)]
+    return [None if contract is None else _charges(contract, buy, sell) for contract in applicable]
 
 
 def traded_sell(buy: Floats, sell: Floats) -> Floats:
-    """Return the price of selling at which the network trades: never above that of buying."""
+    """Return the selling price at which the network trades, capped at the buying price."""
     return np.minimum(buy, sell)
 
 
@@ -135,70 +135,72 @@ def _charges(contract: Contract, buy: Floats, sell: Floats) -> Charges:
 
 
 def charged(site: Site, charges: Charges | None, horizon: Horizon, base_mva: float) -> Site:
-    """Add the variables ``import``, ``export`` and ``peak`` that a site's charges are paid on."""
+    """Add the variables ``import``, ``export`` and ``peak``, on which charges are paid."""
     if charges is None:
         return site
-    block = _meter(site, charges, horizon, base_mva)
+    block = _meter_block(site, charges, horizon, base_mva)
     (height, width), count, added = site.matrix.shape, site.interval_count, len(block.linear)
-    uncontrolled = _metered(site, site.uncontrolled, charges.peak_reached_mw / base_mva)[:added]
+    uncontrolled = _meter_values(site, site.uncontrolled, charges.peak_reached_mw / base_mva)[
+        :added
+    ]
     is_decided = not site.is_flexible and bool(np.all(uncontrolled <= block.upper + 1e-12))
-    least, most = (uncontrolled, uncontrolled) if is_decided else (block.lower, block.upper)
-    has_both = (most[:count] > 0.0) & (most[count : 2 * count] > 0.0)
-    is_dearer = charges.import_price + charges.export_price < 0.0
-    either = ((width, width + count),) if np.any(is_dearer & has_both) else ()
+    lower, upper = (uncontrolled, uncontrolled) if is_decided else (block.lower, block.upper)
+    has_both = (upper[:count] > 0.0) & (upper[count : 2 * count] > 0.0)
+    is_sell_above_buy = charges.import_price + charges.export_price < 0.0
+    either = ((width, width + count),) if np.any(is_sell_above_buy & has_both) else ()
     parts = [(0, 0, site.matrix), (height, 0, site.inject_p), (height, width, block.matrix)]
-    blank = sparse.csr_matrix((count, added))
+    zeros = sparse.csr_matrix((count, added))
     return replace(
         site,
         quadratic=np.concatenate([site.quadratic, block.quadratic]),
         linear=np.concatenate([site.linear, block.linear]),
-        lower=np.concatenate([site.lower, least]),
-        upper=np.concatenate([site.upper, most]),
+        lower=np.concatenate([site.lower, lower]),
+        upper=np.concatenate([site.upper, upper]),
         matrix=assembled(parts, (height + len(block.row_lower), width + added)).tocsc(),
         row_lower=np.concatenate([site.row_lower, block.row_lower]),
         row_upper=np.concatenate([site.row_upper, block.row_upper]),
         row_names=(*site.row_names, *(("contract", *row) for row in block.rows)),
-        inject_p=sparse.csr_matrix(sparse.hstack([site.inject_p, blank])),
-        inject_q=sparse.csr_matrix(sparse.hstack([site.inject_q, blank])),
+        inject_p=sparse.csr_matrix(sparse.hstack([site.inject_p, zeros])),
+        inject_q=sparse.csr_matrix(sparse.hstack([site.inject_q, zeros])),
         uncontrolled=np.concatenate([site.uncontrolled, np.minimum(uncontrolled, block.upper)]),
         either=(*site.either, *either),
         least=np.concatenate([site.least, block.least]),
     )
 
 
-def _meter(site: Site, charges: Charges, horizon: Horizon, base_mva: float) -> Block:
-    """Return the meter's variables; its first rows lack the devices' injection.
+def _meter_block(site: Site, charges: Charges, horizon: Horizon, base_mva: float) -> Block:
+    """Return the meter's block. Its first rows still lack the devices' injection.
 
-    ``peak`` is the highest power so far beyond what was reached before, one variable an interval.
+    ``peak`` has one variable per interval: the running maximum of import above the earlier peak.
     """
-    low, high = (base_mva * power for power in _range(site))
+    low, high = (base_mva * power for power in _demand_range(site))
     builder = Builder(horizon, base_mva)
     builder.variable("import", 0.0, np.clip(high, 0.0, charges.import_max_mw))
     builder.variable("export", 0.0, np.clip(-low, 0.0, charges.export_max_mw))
-    every = sparse.identity(horizon.interval_count, format="csc")
+    identity = sparse.identity(horizon.interval_count, format="csc")
     load = base_mva * site.load_p
-    builder.row("net demand", {"import": every, "export": -every}, load, load)
+    builder.row("net demand", {"import": identity, "export": -identity}, load, load)
     prices = [horizon.hours * charges.import_price, horizon.hours * charges.export_price]
     if charges.peak_price > 0.0:
         builder.variable("peak", 0.0, max(float(high.max()) - charges.peak_reached_mw, 0.0))
         before = sparse.eye(horizon.interval_count, k=-1, format="csc")
-        power = {"peak": every, "import": -every}
+        power = {"peak": identity, "import": -identity}
         builder.row("highest power", power, -charges.peak_reached_mw, np.inf)
-        builder.row("highest power so far", {"peak": every - before}, 0.0, np.inf)
+        builder.row("highest power so far", {"peak": identity - before}, 0.0, np.inf)
         prices.append(np.append(np.zeros(horizon.interval_count - 1), charges.peak_price))
     return replace(builder.build(), linear=base_mva * np.concatenate(prices))
 
 
-def _range(site: Site) -> tuple[Floats, Floats]:
-    """Return the least and the highest net demand that the devices' bounds allow, (interval,)."""
-    gives, takes = site.inject_p.maximum(0.0), (-site.inject_p).maximum(0.0)
-    low = site.load_p - gives @ site.upper + takes @ site.lower
-    return low, site.load_p - gives @ site.lower + takes @ site.upper
+def _demand_range(site: Site) -> tuple[Floats, Floats]:
+    """Return the range of net demand that the devices' bounds allow, each (interval,)."""
+    production, consumption = site.inject_p.maximum(0.0), (-site.inject_p).maximum(0.0)
+    low = site.load_p - production @ site.upper + consumption @ site.lower
+    return low, site.load_p - production @ site.lower + consumption @ site.upper
 
 
-def _metered(site: Site, x: Floats, reached: float) -> Floats:
+def _meter_values(site: Site, x: Floats, reached: float) -> Floats:
     """Return import, export and the highest power so far of set-points x, per-unit."""
     demand = site.demand_p(x)
-    taken = np.maximum(demand, 0.0)
-    peak = np.maximum.accumulate(np.maximum(taken - reached, 0.0))
-    return np.concatenate([taken, np.maximum(-demand, 0.0), peak])
+    imported = np.maximum(demand, 0.0)
+    peak = np.maximum.accumulate(np.maximum(imported - reached, 0.0))
+    return np.concatenate([imported, np.maximum(-demand, 0.0), peak])

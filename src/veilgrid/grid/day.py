@@ -20,7 +20,7 @@ class Day:
     sites
         One for each bus, in bus order.
     buy, sell : (interval,), currency per per-unit of power held for one interval
-        What the substation pays for import and gets for export; ``buy >= sell``.
+        The substation's import and export prices, with ``buy >= sell``.
     """
 
     name: str
@@ -38,40 +38,40 @@ class Day:
 
     @property
     def has_phases(self) -> bool:
-        """Whether any load or device is connected to a single phase."""
+        """True if any load or device is connected to a single phase."""
         return any(site.has_phases for site in self.sites)
 
     def demands(self, setpoints: list[Floats]) -> tuple[Floats, Floats]:
-        """Net demands of all sites' set-points, two arrays (bus, interval), per-unit."""
+        """Return the active and reactive net demands of set-points, (bus, interval), per-unit."""
         pairs = list(zip(self.sites, setpoints, strict=True))
         active = np.array([site.demand_p(x) for site, x in pairs])
         return active, np.array([site.demand_q(x) for site, x in pairs])
 
     def flows(self, setpoints: list[Floats]) -> Flows:
-        """Flows and voltages that all sites' set-points cause."""
+        """Return the LinDistFlow flows and voltages that the set-points cause."""
         return flows(self.network.tree, *self.demands(setpoints))
 
     def exchange_cost(self, exchange: Floats) -> float:
-        """Cost of the substation's exchange (interval,), import positive, currency."""
+        """Return the cost in currency of the substation's exchange (interval,), import positive."""
         return float(np.maximum(self.buy * exchange, self.sell * exchange).sum())
 
     def cost(self, setpoints: list[Floats]) -> float:
-        """Cost of a balanced plan: all sites' devices and the substation's exchange, currency."""
+        """Return the cost in currency of all devices and of the substation's exchange."""
         exchange = self.demands(setpoints)[0].sum(axis=0)
-        own = sum(site.cost(x) for site, x in zip(self.sites, setpoints, strict=True))
-        return own + self.exchange_cost(exchange)
+        device_cost = sum(site.cost(x) for site, x in zip(self.sites, setpoints, strict=True))
+        return device_cost + self.exchange_cost(exchange)
 
     @cached_property
     def load_only(self) -> list[Floats]:
-        """Set-points of nobody: each variable at the value nearest zero that its bounds allow."""
+        """The idle set-points, with each variable as close to zero as its bounds allow."""
         return [np.clip(0.0, site.lower, site.upper) for site in self.sites]
 
     @cached_property
     def uncontrolled(self) -> list[Floats]:
-        """Set-points if nobody coordinates: renewables feed in, batteries idle, cars charge."""
+        """The uncoordinated set-points: renewables feed in, batteries idle and cars charge."""
         return [site.uncontrolled for site in self.sites]
 
     @cached_property
     def flexible(self) -> tuple[int, ...]:
-        """Indices of the sites that have a choice."""
+        """The indices of the flexible sites."""
         return tuple(i for i, site in enumerate(self.sites) if site.is_flexible)

@@ -1,9 +1,9 @@
-"""Devices: each class gives one linear constraint block and one cost block [model 2].
+"""Device models, each of which yields a block of linear constraints and costs [model 2].
 
-Sizes are in MW and MWh as tables list them; :meth:`Device.block` converts to per-unit, and nothing
-after it does. Injection is positive into the grid. Cost in an interval of ``h`` hours is
-``h (cost_linear p + cost_quadratic p^2 / 2)``, where p is the power that the device produces
-(photovoltaic, wind, generator), discharges (battery) or consumes (load, charger, heat pump), MW.
+Sizes are in MW and MWh, as in the tables. :meth:`Device.block` is the only place that converts them
+to per-unit. Injection into the grid is positive. The cost in an interval of ``h`` hours is
+``h (cost_linear p + cost_quadratic p^2 / 2)``, where p is the power in MW that the device produces
+(photovoltaic, wind, generator), discharges (battery) or consumes (load, charger, heat pump).
 
 A device that is off or runs at ``p_min_mw`` or more, and a battery that charges or discharges, also
 make integer decisions, which their blocks list (``least``, ``either``, ``min_runs``). Rules that
@@ -19,7 +19,7 @@ import numpy as np
 from scipy import sparse
 
 from veilgrid.errors import Finding
-from veilgrid.grid._on_off import Reach, Runs, nearest, viable
+from veilgrid.grid._on_off import EnergySet, Runs, find_viable_energies, nearest_energy
 from veilgrid.grid.constraints import Block, Builder
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
@@ -27,18 +27,18 @@ from veilgrid.grid.windows import Window, presence, window_findings, window_sums
 
 
 class Device(Protocol):
-    """What every kind of device offers."""
+    """The interface of all device models."""
 
     kind: ClassVar[str]
 
     @property
     def name(self) -> str:
-        """Unique in the scenario."""
+        """The device's name, which is unique in the scenario."""
         ...
 
     @property
     def bus(self) -> BusId:
-        """Where it is connected."""
+        """The bus to which the device is connected."""
         ...
 
     @property
@@ -47,26 +47,26 @@ class Device(Protocol):
         ...
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:
-        """Yield each rule that the device breaks; ``where`` is the name of the column."""
+        """Yield the device's validation errors, with the column name as ``where``."""
         ...
 
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
-        """Yield what a sound device is asked for and cannot give; ``findings`` yields nothing."""
+        """Yield the requirements that a device without validation errors cannot meet."""
         ...
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
-        """Return the device as constraint block and cost block, per-unit."""
+        """Return the device's constraints and costs in per-unit."""
         ...
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
-        """Return what it does if nobody coordinates it, (variable,) of its block, per-unit."""
+        """Return the uncoordinated set-points of the block's variables, in per-unit."""
         ...
 
 
-LACKING = "plan with --best-effort to get as much as is possible"
+BEST_EFFORT_ADVICE = "plan with --best-effort to get as much as is possible"
 
-REFILL = 0.99
-"""Part of its highest charging power with which a battery below its reserve is filled at least."""
+REFILL_SHARE = 0.99
+"""A battery below its reserve charges with at least this fraction of its maximum power."""
 
 
 def _not_negative(device: object, *names: str) -> Iterator[Finding]:
@@ -76,7 +76,7 @@ def _not_negative(device: object, *names: str) -> Iterator[Finding]:
             yield Finding(name, f"is {value}, must be >= 0")
 
 
-def _least_findings(low: float, high: float, high_name: str) -> Iterator[Finding]:
+def _minimum_power_findings(low: float, high: float, high_name: str) -> Iterator[Finding]:
     if low > high:
         yield Finding("p_min_mw", f"is {low}, above {high_name} {high}")
 
@@ -137,31 +137,33 @@ class _Renewable(_Connected):
         elif not bool((self.available_mw >= 0.0).all()):
             yield Finding("available_mw", "holds a negative or missing value")
 
-    def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - one protocol
+    def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
         """Yield nothing: the device has no demand to meet."""
         yield from ()
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         builder = Builder(horizon, base_mva)
-        follows = 0.0 if self.s_max_mva is not None else self.q_per_p
-        most = np.minimum(self.available_mw, math.inf if self.s_max_mva is None else self.s_max_mva)
+        q_ratio = 0.0 if self.s_max_mva is not None else self.q_per_p
+        p_max = np.minimum(
+            self.available_mw, math.inf if self.s_max_mva is None else self.s_max_mva
+        )
         builder.variable(
             "p",
-            0.0 if self.curtailable else most,
-            most,
+            0.0 if self.curtailable else p_max,
+            p_max,
             cost=(self.cost_linear, self.cost_quadratic),
-            inject=(1.0, follows),
+            inject=(1.0, q_ratio),
         )
         if self.s_max_mva is not None:
             builder.capability({"p": 1.0}, self.s_max_mva)
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
-        """Feed in everything available, without reactive power of an inverter's own."""
+        """Feed in all available power, without reactive power control."""
         high = math.inf if self.s_max_mva is None else self.s_max_mva
-        fed = np.minimum(self.available_mw, high) / base_mva
-        blank = np.zeros(horizon.interval_count)
-        return np.concatenate([fed] if self.s_max_mva is None else [fed, blank])
+        feed_in = np.minimum(self.available_mw, high) / base_mva
+        zeros = np.zeros(horizon.interval_count)
+        return np.concatenate([feed_in] if self.s_max_mva is None else [feed_in, zeros])
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -182,7 +184,7 @@ class Wind(_Renewable):
 class Generator(_Connected):
     """Dispatchable production between ``p_min_mw`` and ``p_max_mw``, ``q = q_per_p p``.
 
-    With ``can_be_off`` it may also stand still; its least power counts only while it runs.
+    With ``can_be_off`` it may also be off, and ``p_min_mw`` applies only while it runs.
     """
 
     kind: ClassVar[str] = "generator"
@@ -193,12 +195,12 @@ class Generator(_Connected):
     cost_quadratic: float = 0.0
     can_be_off: bool = False
 
-    def findings(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - one protocol
-        """Yield each rule that the generator breaks."""
+    def findings(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
+        """Yield the generator's validation errors."""
         yield from _not_negative(self, "p_min_mw", "p_max_mw", "cost_quadratic")
-        yield from _least_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
+        yield from _minimum_power_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
 
-    def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - one protocol
+    def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
         """Yield nothing: the device has no demand to meet."""
         yield from ()
 
@@ -216,7 +218,7 @@ class Generator(_Connected):
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
-        """Run at the least power, or not at all."""
+        """Run at the minimum power, or stay off if that is allowed."""
         power = 0.0 if self.can_be_off else self.p_min_mw
         return np.full(horizon.interval_count, power / base_mva)
 
@@ -230,8 +232,8 @@ class Battery(_Connected):
     energy_final_min_mwh``; it charges or discharges, never both. A battery that begins below its
     reserve ``energy_min_mwh`` is filled first.
 
-    With a window it is a car that feeds back: it arrives with ``energy_initial_mwh``, leaves with
-    at least ``energy_final_min_mwh``, and neither charges nor discharges while it is away.
+    With a window, it models a bidirectional car. The car arrives with ``energy_initial_mwh``,
+    leaves with at least ``energy_final_min_mwh``, and neither charges nor discharges while away.
     """
 
     kind: ClassVar[str] = "battery"
@@ -259,7 +261,7 @@ class Battery(_Connected):
 
     @property
     def _charge_mw(self) -> float:
-        """Highest charging power, MW: the inverter's rating counts too."""
+        """The maximum charging power in MW, limited also by the inverter's rating."""
         return min(self.charge_max_mw, math.inf if self.s_max_mva is None else self.s_max_mva)
 
     def windows(self, horizon: Horizon) -> tuple[Window, ...]:
@@ -269,7 +271,7 @@ class Battery(_Connected):
         return windows_in(horizon, self.window_start, self.window_end, is_daily=self.window_daily)
 
     def energies(self, window: Window) -> tuple[float, float]:
-        """Return the energy at the start of a window and the least energy at its end, MWh.
+        """Return the initial energy and the minimum final energy of a window, in MWh.
 
         Where the horizon cuts the window, the energy at the cut is interpolated linearly.
         """
@@ -279,19 +281,19 @@ class Battery(_Connected):
         step = (final - initial) / window.full_length
         return initial + step * window.before, final - step * window.after
 
-    def _filled(self, horizon: Horizon, window: Window, charge_mw: float) -> Floats:
+    def _energy_when_charging(self, horizon: Horizon, window: Window, charge_mw: float) -> Floats:
         """Return the energy after each interval of a window at a constant charging power, MWh."""
         retention = 1.0 - self.loss_per_hour * horizon.hours
         decay = np.cumprod(np.append(1.0, np.full(window.length, retention)))
         step = charge_mw * self.charge_efficiency * horizon.hours
         return np.asarray(self.energies(window)[0] * decay[1:] + step * np.cumsum(decay[:-1]))
 
-    def _floor(self, horizon: Horizon) -> Floats:
-        """Return the least stored energy after each interval, (interval,), MWh."""
+    def _energy_floor(self, horizon: Horizon) -> Floats:
+        """Return the minimum stored energy after each interval, (interval,), in MWh."""
         floor = np.zeros(horizon.interval_count)
-        refill_mw = REFILL * self._charge_mw if self.charge_from_grid else 0.0
+        refill_mw = REFILL_SHARE * self._charge_mw if self.charge_from_grid else 0.0
         for window in self.windows(horizon):
-            filled = self._filled(horizon, window, refill_mw)
+            filled = self._energy_when_charging(horizon, window, refill_mw)
             floor[window.start : window.end] = np.minimum(self.energy_min_mwh, filled)
             floor[window.end - 1] = max(floor[window.end - 1], self.energies(window)[1])
         return floor
@@ -308,7 +310,7 @@ class Battery(_Connected):
         return carried, source
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:
-        """Yield each rule that the battery breaks."""
+        """Yield the battery's validation errors."""
         yield from _not_negative(
             self, "charge_max_mw", "discharge_max_mw", "energy_max_mwh", "cost_quadratic"
         )
@@ -332,29 +334,29 @@ class Battery(_Connected):
                 )
 
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
-        """Yield a final energy that charging all the time does not reach."""
+        """Yield an error if continuous charging does not reach the final energy."""
         for window in self.windows(horizon):
-            reach = float(self._filled(horizon, window, self._charge_mw)[-1])
+            reach = float(self._energy_when_charging(horizon, window, self._charge_mw)[-1])
             if self.energies(window)[1] > reach + 1e-12:
                 problem = f"is {self.energy_final_min_mwh}, but charging all the time reaches"
-                yield Finding("energy_final_min_mwh", f"{problem} {reach:.6g}", LACKING)
+                yield Finding("energy_final_min_mwh", f"{problem} {reach:.6g}", BEST_EFFORT_ADVICE)
                 return
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the battery's block; see :class:`Block`."""
         builder = Builder(horizon, base_mva)
         count, hours = horizon.interval_count, horizon.hours
-        follows = 0.0 if self.s_max_mva is not None else self.q_per_p
+        q_ratio = 0.0 if self.s_max_mva is not None else self.q_per_p
         present = presence(self.windows(horizon), horizon)
-        builder.variable("charge", 0.0, self.charge_max_mw * present, inject=(-1.0, -follows))
+        builder.variable("charge", 0.0, self.charge_max_mw * present, inject=(-1.0, -q_ratio))
         builder.variable(
             "discharge",
             0.0,
             self.discharge_max_mw * present,
             cost=(self.cost_linear, self.cost_quadratic),
-            inject=(1.0, follows),
+            inject=(1.0, q_ratio),
         )
-        builder.variable("energy", self._floor(horizon), self.energy_max_mwh)
+        builder.variable("energy", self._energy_floor(horizon), self.energy_max_mwh)
         builder.either.append(("charge", "discharge"))
         carried, source = self._dynamics(horizon)
         previous = sparse.diags(carried, format="csc") @ sparse.eye(count, k=-1, format="csc")
@@ -374,9 +376,9 @@ class Battery(_Connected):
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
-        """Idle; charge from the first interval on only as far as its rules demand it."""
+        """Stay idle, except to charge as early as possible what the energy bounds require."""
         count, step = horizon.interval_count, self.charge_efficiency * horizon.hours
-        floor, (carried, source) = self._floor(horizon), self._dynamics(horizon)
+        floor, (carried, source) = self._energy_floor(horizon), self._dynamics(horizon)
         charge, energy = np.zeros(count), np.full(count, self.energy_initial_mwh)
         for window in self.windows(horizon):
             target, stored = float(floor[window.start : window.end].max()), 0.0
@@ -385,8 +387,8 @@ class Battery(_Connected):
                 charge[t] = min(max(target - stored, 0.0) / step, self._charge_mw)
                 energy[t] = stored = stored + charge[t] * step
             energy[window.end :] = stored
-        blank = np.zeros(count)
-        groups = [charge, blank, energy] + ([] if self.s_max_mva is None else [blank])
+        zeros = np.zeros(count)
+        groups = [charge, zeros, energy] + ([] if self.s_max_mva is None else [zeros])
         return np.asarray(np.concatenate(groups) / base_mva)
 
 
@@ -394,7 +396,7 @@ class Battery(_Connected):
 class FlexibleLoad(_Windowed):
     """A load that needs ``energy_required_mwh`` in each window, at any time within it.
 
-    With ``can_be_off`` it may pause, and its least power counts only while it runs. With
+    With ``can_be_off`` it may pause, and ``p_min_mw`` applies only while it runs. With
     ``min_run_minutes`` it is off until it starts and then runs for at least that long.
     """
 
@@ -410,15 +412,15 @@ class FlexibleLoad(_Windowed):
 
     @property
     def is_switched(self) -> bool:
-        """Whether the load may be off within its window."""
+        """True if the load may be off within its window."""
         return self.can_be_off or self.min_run_minutes > 0.0
 
     def min_run(self, horizon: Horizon) -> int:
-        """Return for how many intervals the load runs at least once it has started."""
+        """Return the minimum run time in intervals."""
         return math.ceil(self.min_run_minutes / horizon.interval_minutes - 1e-9)
 
     def least_mw(self, horizon: Horizon) -> float:
-        """Return the least average power of an interval in which the load runs.
+        """Return the minimum average power of an interval in which the load runs.
 
         A minimum run that does not fill whole intervals is spread evenly over them. Without
         ``p_min_mw`` it takes all the required energy, as far as ``p_max_mw`` allows.
@@ -430,10 +432,10 @@ class FlexibleLoad(_Windowed):
         return power * run_hours / (self.min_run(horizon) * horizon.hours)
 
     def required_mwh(self, window: Window) -> float:
-        """Return the energy to take in a window, of which the horizon may hold only a part.
+        """Return the energy required in a window, which the horizon may contain only in part.
 
-        A part takes its share. A switched load cannot be divided at will and runs in the larger
-        part, so that the plans of consecutive horizons run it exactly once.
+        A partial window requires a proportional share. A switched load cannot be divided and runs
+        in the larger part, so that the plans of consecutive horizons run it exactly once.
         """
         share = float(window.is_larger_part) if self.is_switched else window.share
         return self.energy_required_mwh * share
@@ -443,21 +445,23 @@ class FlexibleLoad(_Windowed):
         return Runs(low, high, window.length, self.min_run(horizon))
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:
-        """Yield each rule that the load breaks."""
+        """Yield the load's validation errors."""
         names = ("p_min_mw", "p_max_mw", "energy_required_mwh", "cost_quadratic")
         yield from _not_negative(self, *names, "min_run_minutes")
         yield from self._window_findings(horizon)
-        yield from _least_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
+        yield from _minimum_power_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
 
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
-        """Yield an energy or a run that a window does not allow."""
+        """Yield an error if the energy or the minimum run does not fit into a window."""
         for window in self.windows(horizon):
             runs, energy = self._runs(horizon, window), self.required_mwh(window)
             low = 0.0 if self.is_switched else runs.least * runs.intervals
             high, stated = runs.highest * runs.intervals, f"is {self.energy_required_mwh}"
             if not low - 1e-12 <= energy <= high + 1e-12:
                 problem = f"{stated}, the window allows {low:.6g} … {high:.6g}"
-                yield Finding("energy_required_mwh", problem, LACKING if energy > high else "")
+                yield Finding(
+                    "energy_required_mwh", problem, BEST_EFFORT_ADVICE if energy > high else ""
+                )
             elif energy > 0.0 and runs.shortest > runs.intervals:
                 minutes = runs.intervals * horizon.interval_minutes
                 problem = f"is {self.min_run_minutes:g}, but the window has {minutes} minutes"
@@ -494,8 +498,8 @@ class FlexibleLoad(_Windowed):
         for window in self.windows(horizon):
             energy, inside = self.required_mwh(window), slice(window.start, window.end)
             if self.is_switched:
-                taken = self._runs(horizon, window).at_once(energy)
-                power[inside] = taken / (horizon.hours * base_mva)
+                energies = self._runs(horizon, window).at_once(energy)
+                power[inside] = energies / (horizon.hours * base_mva)
             else:
                 power[inside] = energy / (window.length * horizon.hours * base_mva)
         return power
@@ -505,9 +509,10 @@ class FlexibleLoad(_Windowed):
 class ElectricVehicleCharger(_Windowed):
     """A vehicle present in ``[window_start, window_end)`` that leaves with enough energy.
 
-    At least ``energy_required_mwh`` enters the battery, ``charge_efficiency`` of what is drawn;
-    at most ``energy_max_mwh`` fits, without it no more than is required. The charger is off or
-    draws ``p_min_mw`` or more. A window that the horizon cuts takes its share of the energy.
+    At least ``energy_required_mwh`` enters the battery, which receives ``charge_efficiency`` times
+    the energy drawn. At most ``energy_max_mwh`` fits or, if that is omitted, no more than is
+    required. The charger is either off or draws at least ``p_min_mw``. A window that the horizon
+    cuts requires a proportional share of the energy.
     """
 
     kind: ClassVar[str] = "ev_charger"
@@ -523,16 +528,16 @@ class ElectricVehicleCharger(_Windowed):
     charger_max_mw: float | None = None
 
     def _runs(self, horizon: Horizon, window: Window) -> Runs:
-        """Return what enters the battery while the vehicle is present."""
+        """Return the range of energy that can enter the battery within a window."""
         step = self.charge_efficiency * horizon.hours
         return Runs(self.p_min_mw * step, self.charge_max_mw * step, window.length)
 
     def required_mwh(self, window: Window) -> float:
-        """Return the least energy that enters the battery in a window."""
+        """Return the minimum energy that enters the battery in a window."""
         return self.energy_required_mwh * window.share
 
     def allowed_mwh(self, horizon: Horizon, window: Window) -> float:
-        """Return the most energy that enters the battery in a window."""
+        """Return the maximum energy that enters the battery in a window."""
         smallest = self._runs(horizon, window).smallest(self.required_mwh(window))
         if math.isinf(self.energy_max_mwh):
             return smallest
@@ -541,22 +546,22 @@ class ElectricVehicleCharger(_Windowed):
         return max(self.energy_max_mwh * window.share, smallest)
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:
-        """Yield each rule that the charger breaks."""
+        """Yield the charger's validation errors."""
         names = ("charge_max_mw", "energy_required_mwh", "p_min_mw", "cost_quadratic")
         yield from _not_negative(self, *names, "charger_max_mw")
         yield from self._window_findings(horizon)
-        yield from _least_findings(self.p_min_mw, self.charge_max_mw, "charge_max_mw")
+        yield from _minimum_power_findings(self.p_min_mw, self.charge_max_mw, "charge_max_mw")
         if not 0.0 < self.charge_efficiency <= 1.0:
             yield Finding("charge_efficiency", f"is {self.charge_efficiency}, must be in (0, 1]")
 
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
-        """Yield an energy that cannot be charged while the vehicle is present."""
+        """Yield an error if the energy cannot be charged while the vehicle is present."""
         for window in self.windows(horizon):
             runs, energy = self._runs(horizon, window), self.energy_required_mwh
             reach = min(runs.highest * window.full_length, self.energy_max_mwh)
             if not energy <= reach + 1e-12:
                 problem = f"is {energy}, at most {reach:.6g} can be charged while present"
-                yield Finding("energy_required_mwh", problem, LACKING)
+                yield Finding("energy_required_mwh", problem, BEST_EFFORT_ADVICE)
                 return
             if runs.smallest(energy) > self.energy_max_mwh + 1e-12:
                 problem = f"is {self.p_min_mw}, at which {runs.smallest(energy):.6g} are charged"
@@ -582,12 +587,12 @@ class ElectricVehicleCharger(_Windowed):
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
-        """Charge at full power from arrival until the required energy is in."""
+        """Charge at full power from arrival until the required energy is reached."""
         power = np.zeros(horizon.interval_count)
         step = self.charge_efficiency * horizon.hours * base_mva
         for window in self.windows(horizon):
-            taken = self._runs(horizon, window).at_once(self.required_mwh(window))
-            power[window.start : window.end] = taken / step
+            energies = self._runs(horizon, window).at_once(self.required_mwh(window))
+            power[window.start : window.end] = energies / step
         return power
 
 
@@ -621,9 +626,9 @@ class HeatPump(_Connected):
         return self.cop_by_interval
 
     def findings(self, horizon: Horizon) -> Iterator[Finding]:
-        """Yield each rule that the heat pump breaks."""
+        """Yield the heat pump's validation errors."""
         yield from _not_negative(self, "p_min_mw", "p_max_mw", "energy_max_mwh", "cost_quadratic")
-        yield from _least_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
+        yield from _minimum_power_findings(self.p_min_mw, self.p_max_mw, "p_max_mw")
         if not self.cop > 0.0:
             yield Finding("cop", f"is {self.cop}, must be > 0")
         elif self.cops(horizon).shape != (horizon.interval_count,):
@@ -643,23 +648,25 @@ class HeatPump(_Connected):
             yield Finding("heat_mw", "holds a negative or missing value")
 
     def unmet(self, horizon: Horizon) -> Iterator[Finding]:
-        """Follow the store at full power: what it cannot serve then, nothing can."""
+        """Yield an error if the heat demand cannot be met, even at full power."""
         hours = horizon.hours
-        stored, made = (
+        stored, heat_max = (
             self.energy_initial_mwh,
             (self.cops(horizon) * self.p_max_mw * hours).tolist(),
         )
-        kept = 1.0 - self.loss_per_hour * hours
+        retention = 1.0 - self.loss_per_hour * hours
         for interval, heat in enumerate(self.heat_mw.tolist()):
-            stored = min(kept * stored + made[interval] - heat * hours, self.energy_max_mwh)
+            stored = min(
+                retention * stored + heat_max[interval] - heat * hours, self.energy_max_mwh
+            )
             if stored < -1e-9:
                 missing = f"{-stored / hours:.6g} MW of heat are missing in interval {interval}"
                 problem = f"is {self.p_max_mw}, even at full power {missing}"
-                yield Finding("p_max_mw", problem, LACKING)
+                yield Finding("p_max_mw", problem, BEST_EFFORT_ADVICE)
                 return
         if stored < self.energy_final_min_mwh - 1e-9:
             problem = f"is {self.energy_final_min_mwh}, at full power {stored:.6g} is reached"
-            yield Finding("energy_final_min_mwh", problem, LACKING)
+            yield Finding("energy_final_min_mwh", problem, BEST_EFFORT_ADVICE)
         elif self.p_min_mw > 0.0:
             reach, initial = self.viable_energies(horizon)[0], self.energy_initial_mwh
             if not any(low - 1e-9 <= initial <= high + 1e-9 for low, high in reach):
@@ -670,14 +677,14 @@ class HeatPump(_Connected):
                     "a larger store or a smaller least power",
                 )
 
-    def viable_energies(self, horizon: Horizon) -> list[Reach]:
+    def viable_energies(self, horizon: Horizon) -> list[EnergySet]:
         """Return the stored energies from which the demand can be served, interval by interval."""
         hours = horizon.hours
         step = self.cops(horizon) * hours
         store = (0.0, self.energy_final_min_mwh, self.energy_max_mwh)
-        kept = 1.0 - self.loss_per_hour * hours
+        retention = 1.0 - self.loss_per_hour * hours
         powers = self.p_min_mw * step, self.p_max_mw * step
-        return viable(self.heat_mw * hours, kept, *powers, store)
+        return find_viable_energies(self.heat_mw * hours, retention, *powers, store)
 
     def block(self, horizon: Horizon, base_mva: float) -> Block:
         """Return the heat pump's block; see :class:`Block`."""
@@ -694,14 +701,14 @@ class HeatPump(_Connected):
         floor = np.zeros(count)
         floor[-1] = self.energy_final_min_mwh
         builder.variable("energy", floor, self.energy_max_mwh)
-        kept = 1.0 - self.loss_per_hour * hours
+        retention = 1.0 - self.loss_per_hour * hours
         source = -self.heat_mw * hours
-        source[0] += kept * self.energy_initial_mwh
+        source[0] += retention * self.energy_initial_mwh
         identity = sparse.identity(count, format="csc")
         builder.row(
             "stored heat",
             {
-                "energy": identity - kept * sparse.eye(count, k=-1, format="csc"),
+                "energy": identity - retention * sparse.eye(count, k=-1, format="csc"),
                 "consumption": sparse.diags(-self.cops(horizon) * hours, format="csc"),
             },
             source,
@@ -710,15 +717,15 @@ class HeatPump(_Connected):
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:
-        """Follow the heat demand and hold the store as well as the least power allows."""
+        """Follow the heat demand, keeping the storage as level as the minimum power allows."""
         count, hours = horizon.interval_count, horizon.hours
-        kept, step = 1.0 - self.loss_per_hour * hours, self.cops(horizon) * hours
+        retention, step = 1.0 - self.loss_per_hour * hours, self.cops(horizon) * hours
         low, high = self.p_min_mw * step, self.p_max_mw * step
         stored, power, energy = self.energy_initial_mwh, np.zeros(count), np.zeros(count)
         for t, allowed in enumerate(self.viable_energies(horizon)[1:]):
-            before = kept * stored - self.heat_mw[t] * hours
+            before = retention * stored - self.heat_mw[t] * hours
             reachable = [(before, before), (before + low[t], before + high[t])]
-            chosen = nearest(self.energy_initial_mwh, allowed, reachable)
+            chosen = nearest_energy(self.energy_initial_mwh, allowed, reachable)
             energy[t] = stored = before if chosen is None else chosen
             power[t] = (stored - before) / step[t]
         return np.concatenate([power, energy]) / base_mva
@@ -728,18 +735,18 @@ class HeatPump(_Connected):
 class Inverter(_Connected):
     """An inverter that supplies reactive power and limits the devices behind it to its rating.
 
-    :func:`veilgrid.grid.site_rules.behind_inverters` says which devices those are. Without any it
-    is a reactive power compensator.
+    :func:`veilgrid.grid.site_rules.behind_inverters` determines these devices. Without any, the
+    inverter is a reactive power compensator.
     """
 
     kind: ClassVar[str] = "inverter"
     s_max_mva: float
 
-    def findings(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - one protocol
-        """Yield each rule that the inverter breaks."""
+    def findings(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
+        """Yield the inverter's validation errors."""
         yield from _not_negative(self, "s_max_mva")
 
-    def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - one protocol
+    def unmet(self, horizon: Horizon) -> Iterator[Finding]:  # noqa: ARG002 - required by Device
         """Yield nothing: the device has no demand to meet."""
         yield from ()
 
@@ -750,7 +757,7 @@ class Inverter(_Connected):
         return builder.build()
 
     def uncontrolled(self, horizon: Horizon, base_mva: float) -> Floats:  # noqa: ARG002
-        """Give no reactive power."""
+        """Supply no reactive power."""
         return np.zeros(horizon.interval_count)
 
 

@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Horizon:
-    """Equal intervals from a start on.
+    """A sequence of equal intervals from a start time.
 
     Attributes
     ----------
@@ -18,8 +18,8 @@ class Horizon:
     interval_count
         > 0.
     time_zone
-        Name of the zone whose clocks people read, e.g. ``Europe/Berlin``; empty = the offset of
-        ``start`` holds throughout.
+        The name of the local time zone, such as ``Europe/Berlin``. If empty, the offset of
+        ``start`` applies throughout.
     """
 
     start: str
@@ -39,15 +39,16 @@ class Horizon:
 
     @property
     def zone(self) -> tzinfo:
-        """Rule of the clocks on the wall."""
-        own = datetime.fromisoformat(self.start).tzinfo or UTC
-        return ZoneInfo(self.time_zone) if self.time_zone else own
+        """The local time zone."""
+        fixed_offset = datetime.fromisoformat(self.start).tzinfo or UTC
+        return ZoneInfo(self.time_zone) if self.time_zone else fixed_offset
 
     def local_time(self, interval: float) -> datetime:
-        """Return when an interval begins, on the wall clock and with the offset that holds then.
+        """Return the local start time of an interval, with the UTC offset in force at that time.
 
-        ``interval_count`` gives the end of the horizon, 0.5 the middle of the first interval.
-        Python compares two of these times in a named zone without their offsets: compare intervals.
+        ``interval_count`` gives the end of the horizon, and 0.5 the middle of the first interval.
+        Compare intervals rather than these times, because Python ignores the offsets of two times
+        in the same named zone.
         """
         first = datetime.fromisoformat(self.start).astimezone(UTC)
         return (first + timedelta(minutes=self.interval_minutes * interval)).astimezone(self.zone)

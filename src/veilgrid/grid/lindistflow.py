@@ -15,10 +15,13 @@ from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats, Integers, Network, Tree
 
 POLYGON_SIDES = 32
-"""Sides of the polygon inside the circle P^2 + Q^2 = rating^2; it gives up 0.5 % of the rating."""
+"""The number of sides of the polygon inscribed in P^2 + Q^2 = rating^2.
+
+It loses 0.5 % of the rating.
+"""
 
 INNER_RADIUS = float(np.cos(np.pi / POLYGON_SIDES))
-"""Distance of the polygon's sides from its centre, of the rating."""
+"""The distance of the polygon's sides from its centre, as a fraction of the rating."""
 
 
 class Flows(NamedTuple):
@@ -42,7 +45,7 @@ def flows(tree: Tree, demand_p: Floats, demand_q: Floats) -> Flows:
     Returns
     -------
     Flows
-        The substation's row of ``active`` is the exchange with the grid above, import positive.
+        The substation's row of ``active`` is the exchange with the upstream grid, import positive.
     """
     invariant(demand_p.shape == demand_q.shape, "one reactive demand for each active demand")
     active = np.asarray(tree.subtree @ demand_p)
@@ -54,26 +57,26 @@ def flows(tree: Tree, demand_p: Floats, demand_q: Floats) -> Flows:
 
 
 def charging_injection(tree: Tree) -> Floats:
-    """Reactive power that line charging and shunts inject at each bus, (bus,), per-unit.
+    """Return the reactive injection of line charging and shunts, (bus,), in per-unit.
 
-    Taken at the substation's voltage.
+    It is evaluated at the substation's voltage.
     """
     return np.asarray(tree.shunt_pu * tree.slack_voltage_pu**2)
 
 
 class Correction(NamedTuple):
-    """By how much limits are narrower at a bus: arrays (bus, interval).
+    """The tightening of the limits at individual buses, as (bus, interval) arrays.
 
-    Some buses have narrower limits than others, and what LinDistFlow leaves out of a plan narrows
-    them further. An array (bus, 1) holds in every interval.
+    It represents both the individual limits of buses and the error of LinDistFlow at a plan. An
+    array of shape (bus, 1) applies to every interval.
 
     Attributes
     ----------
     low, high : per-unit squared, >= 0
-        Added to the lower and taken off the upper limit of a bus.
+        The amounts added to the lower limit and subtracted from the upper limit of a bus.
     rating : per-unit
-        Taken off the rating of the branch that feeds a bus; below zero where more than the polygon
-        inside the rating is allowed.
+        The amount subtracted from the rating of the branch that feeds a bus. It is negative where
+        flows outside the inscribed polygon are allowed.
     """
 
     low: Floats
@@ -91,11 +94,11 @@ class Limits:
     Attributes
     ----------
     squared_min, squared_max : per-unit squared, None = unbounded
-        Limits on u, the planning margin already taken off: the widest of all buses.
+        The widest limits on the squared voltage among all buses, including the planning margin.
     correction
-        Narrows limits further bus by bus and interval by interval; ``None`` = nowhere.
+        The further tightening by bus and interval, or ``None``.
 
-    Voltages are on the tree's base, not of nominal.
+    Voltages are relative to the tree's bases, not to nominal voltages.
     """
 
     tree: Tree
@@ -105,7 +108,7 @@ class Limits:
 
     @classmethod
     def of(cls, network: Network, margin_pu: float | None = None) -> "Limits":
-        """Take the limits of a network; ``margin_pu`` replaces the network's own margin."""
+        """Build the limits of a network. ``margin_pu`` overrides the network's voltage margin."""
         margin = network.voltage_margin_pu if margin_pu is None else margin_pu
         tree = network.tree
         fed = tree.parent >= 0
@@ -120,16 +123,16 @@ class Limits:
             wide = sign * float((sign * squared[fed]).min())
             narrower[side][fed, 0] = sign * (squared[fed] - wide)
             widest[side] = wide
-        differ = any(part.any() for part in narrower)
+        has_correction = any(part.any() for part in narrower)
         return cls(
             tree=tree,
             squared_min=widest[0],
             squared_max=widest[1],
-            correction=Correction(*narrower) if differ else None,
+            correction=Correction(*narrower) if has_correction else None,
         )
 
     def by_interval(self, interval_count: int) -> "Limits":
-        """Return the same limits, the correction with a column for each interval."""
+        """Return the same limits with one column of the correction per interval."""
         if self.correction is None:
             return self
         shape = (len(self.tree), interval_count)
@@ -143,7 +146,7 @@ class Limits:
 
     @property
     def are_absent(self) -> bool:
-        """No limit of any kind exists."""
+        """True if the network has no limit of any kind."""
         return self.squared_min is None and self.squared_max is None and not len(self.rated)
 
     @cached_property
@@ -153,12 +156,12 @@ class Limits:
 
     @cached_property
     def shared_resistance(self) -> Floats:
-        """(bus, bus), per-unit: twice the resistance that two buses' paths share."""
+        """Twice the resistance of the path that two buses share, (bus, bus), in per-unit."""
         return np.asarray(self._shared[0].toarray())
 
     @cached_property
     def shared_reactance(self) -> Floats:
-        """(bus, bus), per-unit: twice the reactance that two buses' paths share."""
+        """Twice the reactance of the path that two buses share, (bus, bus), in per-unit."""
         return np.asarray(self._shared[1].toarray())
 
     @cached_property
@@ -169,11 +172,11 @@ class Limits:
             for impedance in (tree.resistance_pu, tree.reactance_pu)
         ]
 
-    def excess(self, state: Flows, held: Integers | None = None) -> Floats:
-        """Compute by how much each row is exceeded, (row, interval); <= 0 where it is kept.
+    def excess(self, state: Flows, columns: Integers | None = None) -> Floats:
+        """Compute the violation of each row, (row, interval), which is <= 0 if the row holds.
 
-        Voltage rows are in per-unit squared, rating rows in per-unit of apparent power; rows
-        without a limit are -inf. ``held`` lists the intervals in ``state`` if these are not all.
+        Voltage rows are in per-unit squared and rating rows in per-unit of apparent power. Rows
+        without a limit are -inf. ``columns`` lists the intervals in ``state`` if it has only some.
         """
         count, intervals = state.active.shape
         sides = POLYGON_SIDES if len(self.rated) else 0
@@ -183,16 +186,16 @@ class Limits:
             excess[:count][others] = self.squared_min - state.voltage_squared[others]
         if self.squared_max is not None:
             excess[count : 2 * count][others] = state.voltage_squared[others] - self.squared_max
-        reach = self.tree.rating_pu[self.rated] * INNER_RADIUS
+        apothem = self.tree.rating_pu[self.rated] * INNER_RADIUS
         for side in range(sides):
-            towards = (
+            projection = (
                 np.cos(self.angles[side]) * state.active[self.rated]
                 + np.sin(self.angles[side]) * state.reactive[self.rated]
             )
-            excess[(2 + side) * count + self.rated] = towards - reach[:, np.newaxis]
+            excess[(2 + side) * count + self.rated] = projection - apothem[:, np.newaxis]
         if self.correction is not None:
             low, high, rating = (
-                part if held is None or part.shape[1] == 1 else part[:, held]
+                part if columns is None or part.shape[1] == 1 else part[:, columns]
                 for part in self.correction
             )
             is_whole = low.shape[1] in (1, intervals)
@@ -203,41 +206,44 @@ class Limits:
                 excess[2 * count :] += np.tile(INNER_RADIUS * rating, (sides, 1))
         return excess
 
-    def near(self, state: Flows, distance: float, held: Integers | None = None) -> Integers:
-        """Return the columns of a state in which a row may have less than a distance left.
+    def near(self, state: Flows, distance: float, columns: Integers | None = None) -> Integers:
+        """Return the columns of a state in which a row may be within ``distance`` of its bound.
 
-        In all others :meth:`excess` stays at ``-distance`` or below. ``held`` is as there.
+        In all other columns, :meth:`excess` is at most ``-distance``. ``columns`` has the same
+        meaning as there.
         """
         low, high, rating = (
             (0.0, 0.0, 0.0)
             if self.correction is None
-            else (p if held is None or p.shape[1] == 1 else p[:, held] for p in self.correction)
+            else (
+                p if columns is None or p.shape[1] == 1 else p[:, columns] for p in self.correction
+            )
         )
-        left = np.full(state.active.shape, np.inf)
+        headroom = np.full(state.active.shape, np.inf)
         if self.squared_min is not None:
-            left = state.voltage_squared - (self.squared_min + low)
+            headroom = state.voltage_squared - (self.squared_min + low)
         if self.squared_max is not None:
-            left = np.minimum(left, (self.squared_max - high) - state.voltage_squared)
-        left[self.tree.root] = np.inf
+            headroom = np.minimum(headroom, (self.squared_max - high) - state.voltage_squared)
+        headroom[self.tree.root] = np.inf
         if len(self.rated):
             apparent = np.hypot(state.active, state.reactive)
-            reach = INNER_RADIUS * (self.tree.rating_pu[:, np.newaxis] - rating)
-            left = np.minimum(left, reach - apparent)
-        return np.flatnonzero(left.min(axis=0) < distance)
+            apothem = INNER_RADIUS * (self.tree.rating_pu[:, np.newaxis] - rating)
+            headroom = np.minimum(headroom, apothem - apparent)
+        return np.flatnonzero(headroom.min(axis=0) < distance)
 
     def narrowing(self, number: int, interval: int) -> float:
         """Return by how much the correction lowers a row's bound in one interval."""
         if self.correction is None:
             return 0.0
         kind, bus = divmod(number, len(self.tree))
-        own = self.correction[min(kind, 2)][bus]
-        part = float(own[interval if len(own) > 1 else 0])
+        tightening = self.correction[min(kind, 2)][bus]
+        part = float(tightening[interval if len(tightening) > 1 else 0])
         return part if kind < 2 else INNER_RADIUS * part
 
     def row(self, number: int) -> tuple[Floats, Floats, float]:
         """Return ``a_p``, ``a_q`` (bus,) and the bound of one row, per-unit.
 
-        The constant effect of line charging is already in the bound, :meth:`narrowing` is not.
+        The bound includes the constant effect of line charging, but not :meth:`narrowing`.
         """
         count = len(self.tree)
         kind, bus = divmod(number, count)
@@ -255,7 +261,7 @@ class Limits:
         return active, reactive, bound + float(reactive @ charging_injection(self.tree))
 
     def describe(self, number: int) -> tuple[str, int]:
-        """Return what a row limits (``voltage_min``, ``voltage_max``, ``rating``) and its bus."""
+        """Return a row's kind (``voltage_min``, ``voltage_max`` or ``rating``) and its bus."""
         kind, bus = divmod(number, len(self.tree))
         return ("voltage_min", "voltage_max", "rating")[min(kind, 2)], bus
 

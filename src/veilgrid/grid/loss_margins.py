@@ -23,10 +23,10 @@ the whole drop, so that a bus within its limit keeps its present error."""
 
 
 def with_whole_ratings(limits: Limits) -> Limits:
-    """Let each branch carry its whole rating: the sides of the polygon touch the circle.
+    """Widen the rating polygons so that their sides touch the circle of the full rating.
 
-    Between the points where they do, a plan may exceed the rating by up to 0.5 %. Where it does,
-    :func:`corrected` takes that off.
+    Between the tangent points, a plan may then exceed the rating by up to 0.5 %. If it does,
+    :func:`corrected` removes the excess.
     """
     if not len(limits.rated):
         return limits
@@ -59,16 +59,20 @@ def corrected(network: Network, limits: Limits, demand_p: Floats, demand_q: Floa
     exact, linear = ac_flow(tree, demand_p, demand_q), flows(tree, demand_p, demand_q)
     before = limits.correction
     if before is None:
-        blank = np.zeros_like(demand_p)
-        before = Correction(blank, blank, blank)
+        zeros = np.zeros_like(demand_p)
+        before = Correction(zeros, zeros, zeros)
     parts, planned = list(before), (limits.squared_min, limits.squared_max)
-    for side, (sign, own) in enumerate(zip((1.0, -1.0), network.voltage_limits_pu, strict=True)):
-        wide = planned[side]
-        if own is None or wide is None:
+    for side, (sign, bus_limits) in enumerate(
+        zip((1.0, -1.0), network.voltage_limits_pu, strict=True)
+    ):
+        common_limit = planned[side]
+        if bus_limits is None or common_limit is None:
             continue
-        limit = (own / tree.base_pu)[:, np.newaxis]
-        missed = sign * _difference(exact, linear, limit**2, tree.slack_voltage_pu**2)
-        needed = missed + 2.0 * limit * STEP_PU - sign * (wide - limit**2)
+        limit = (bus_limits / tree.base_pu)[:, np.newaxis]
+        error_at_limit = sign * _voltage_error_at_limit(
+            exact, linear, limit**2, tree.slack_voltage_pu**2
+        )
+        needed = error_at_limit + 2.0 * limit * STEP_PU - sign * (common_limit - limit**2)
         parts[side] = np.maximum(before[side], needed)
     parts[2] = np.maximum(before.rating, _overload(exact, linear, tree.rating_pu))
     known = exact.is_converged[np.newaxis, :]
@@ -81,34 +85,34 @@ def corrected(network: Network, limits: Limits, demand_p: Floats, demand_q: Floa
     )
 
 
-def _difference(exact: AcState, linear: Flows, limit: Floats, slack: float) -> Floats:
-    """Return by how much AC lies below LinDistFlow where a bus is at its limit, (bus, interval).
+def _voltage_error_at_limit(exact: AcState, linear: Flows, limit: Floats, slack: float) -> Floats:
+    """Return the LinDistFlow error that a bus would have at its limit, (bus, interval).
 
     Squared per-unit. With the drop ``D`` in LinDistFlow and the difference ``k D^2``, the bus is
     at its limit where ``D + k D^2 = slack - limit``.
     """
-    found = linear.voltage_squared - np.abs(exact.voltage) ** 2
-    return carried_over(found, slack - linear.voltage_squared, slack - limit)
+    error = linear.voltage_squared - np.abs(exact.voltage) ** 2
+    return carried_over(error, slack - linear.voltage_squared, slack - limit)
 
 
-def carried_over(found: Floats, drop: Floats, whole: Floats | float) -> Floats:
+def carried_over(error: Floats, drop: Floats, drop_at_limit: Floats | float) -> Floats:
     """Extrapolate the linearisation error from the present voltage drop to the drop at the limit.
 
     Parameters
     ----------
-    found : any axes, per-unit squared
+    error : any axes, per-unit squared
         The amount by which the AC voltage lies below that of LinDistFlow.
     drop : the same axes, per-unit squared
         The voltage drop from the substation in LinDistFlow.
-    whole : per-unit squared, one for all or by bus
+    drop_at_limit : per-unit squared, one for all or by bus
         The voltage drop from the substation to the limit.
     """
-    with np.errstate(all="ignore"):  # A bus without a drop keeps the difference it has.
-        curvature = found / drop**2
-        root = np.sqrt(1.0 + 4.0 * curvature * whole)
-        share = 2.0 * whole / (1.0 + root) / drop
+    with np.errstate(all="ignore"):  # A bus without a drop keeps its error.
+        curvature = error / drop**2
+        root = np.sqrt(1.0 + 4.0 * curvature * drop_at_limit)
+        share = 2.0 * drop_at_limit / (1.0 + root) / drop
     is_known = np.isfinite(share) & (share > 0.0)
-    return np.asarray(found * np.where(is_known, np.clip(share, SHARE_MIN, 1.0), 1.0) ** 2)
+    return np.asarray(error * np.where(is_known, np.clip(share, SHARE_MIN, 1.0), 1.0) ** 2)
 
 
 def _overload(exact: AcState, linear: Flows, rating: Floats) -> Floats:
@@ -117,26 +121,31 @@ def _overload(exact: AcState, linear: Flows, rating: Floats) -> Floats:
     The result is per-unit and holds for flows in the direction of the plan's.
     """
     is_rated = np.isfinite(rating)[:, np.newaxis]
-    whole = np.where(np.isfinite(rating), rating, 0.0)[:, np.newaxis]
-    beyond = exact.loading * whole - np.hypot(linear.active, linear.reactive)
-    allowed = whole - np.maximum(beyond + STEP_PU * whole, 0.0)
+    finite_rating = np.where(np.isfinite(rating), rating, 0.0)[:, np.newaxis]
+    flow_error = exact.loading * finite_rating - np.hypot(linear.active, linear.reactive)
+    allowed = finite_rating - np.maximum(flow_error + STEP_PU * finite_rating, 0.0)
     width = 2.0 * np.pi / POLYGON_SIDES
     angle = np.arctan2(linear.reactive, linear.active)
-    towards = np.cos(np.remainder(angle + 0.5 * width, width) - 0.5 * width)
-    return np.where(is_rated, whole - allowed * towards / INNER_RADIUS, 0.0)
+    projection = np.cos(np.remainder(angle + 0.5 * width, width) - 0.5 * width)
+    return np.where(is_rated, finite_rating - allowed * projection / INNER_RADIUS, 0.0)
 
 
 def margin_pu(network: Network, limits: Limits) -> float:
-    """Return the widest voltage margin that limits keep anywhere, per-unit."""
+    """Return the largest voltage margin in the limits, in per-unit."""
     change, tree, widest = limits.correction, network.tree, 0.0
     fed, planned = tree.parent >= 0, (limits.squared_min, limits.squared_max)
-    for side, (sign, own) in enumerate(zip((1.0, -1.0), network.voltage_limits_pu, strict=True)):
+    for side, (sign, bus_limits) in enumerate(
+        zip((1.0, -1.0), network.voltage_limits_pu, strict=True)
+    ):
         squared = planned[side]
-        if own is None or squared is None:
+        if bus_limits is None or squared is None:
             continue
         narrower = np.zeros((len(tree), 1)) if change is None else change[side]
-        kept = np.sqrt(squared + sign * narrower) * tree.base_pu[:, np.newaxis]
-        widest = max(widest, float((sign * (kept - own[:, np.newaxis]))[fed].max(initial=0.0)))
+        planned_limit = np.sqrt(squared + sign * narrower) * tree.base_pu[:, np.newaxis]
+        widest = max(
+            widest,
+            float((sign * (planned_limit - bus_limits[:, np.newaxis]))[fed].max(initial=0.0)),
+        )
     return round(widest, 12)
 
 

@@ -1,4 +1,4 @@
-"""A radial network: buses, branches, and the index arrays that kernels work on."""
+"""A radial network: its buses, its branches and the index arrays that kernels use."""
 
 import math
 from collections import Counter
@@ -20,7 +20,10 @@ BusId = NewType("BusId", str)
 BUS_KINDS = ("slack", "customer", "junction")
 
 VOLTAGE_RANGE_PU = (0.5, 1.5)
-"""Where a limit may lie; a bus without one of its own beside buses that have one keeps this."""
+"""The valid range of voltage limits.
+
+It is also the limit of a bus that has none while others do.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,12 +35,12 @@ class Bus:
     kind
         One of :data:`BUS_KINDS`.
     voltage_min_pu, voltage_max_pu
-        Limits of this bus; ``None`` = the network's.
+        The limits of this bus, or ``None`` for those of the network.
     conductance_pu, susceptance_pu
-        Of a shunt at the bus, per-unit of its nominal voltage: iron losses of transformers and the
-        like; a capacitor has a susceptance > 0.
+        The shunt admittance in per-unit of the bus's nominal voltage, such as a transformer's iron
+        losses. A capacitor has a positive susceptance.
     nominal_kv
-        Its nominal voltage; ``None`` = the network's ``base_kv``.
+        The nominal voltage, or ``None`` for the network's ``base_kv``.
     """
 
     name: BusId
@@ -53,10 +56,10 @@ class Bus:
 class Branch:
     """A line or transformer. Flow is positive from ``parent`` (nearer the substation) to ``child``.
 
-    Impedances and charging are per-unit of the child's nominal voltage; ``rating_mva`` may be
-    infinite. ``ratio`` is the parent's voltage over the child's at no load, both per-unit of their
-    nominal voltages: 1 but for a transformer off its nominal ratio. ``zero_sequence_pu`` is the
-    impedance that unbalanced currents meet; only the three-phase power flow uses it.
+    Impedances and charging are in per-unit of the child's nominal voltage, and ``rating_mva`` may
+    be infinite. ``ratio`` is the no-load ratio of the parent's per-unit voltage to the child's,
+    which is 1 except for an off-nominal transformer. Only the three-phase power flow uses the
+    zero-sequence impedance ``zero_sequence_pu``.
     """
 
     parent: BusId
@@ -76,16 +79,15 @@ class Network:
     Attributes
     ----------
     buses, branches
-        In the order in which tables list them; kernels use this bus order.
+        The buses and branches in the order of the tables. Kernels use this bus order.
     base_mva, base_kv
         The per-unit base.
     slack_bus, slack_voltage_pu
         The substation and the voltage it holds.
     voltage_min_pu, voltage_max_pu
-        Limits for every bus but the substation, where it has none of its own; ``None`` =
-        unbounded.
+        The default limits of all buses except the substation, or ``None`` for no limit.
     voltage_margin_pu
-        Kept from both limits when planning, because LinDistFlow is not exact. >= 0.
+        The non-negative planning margin to both limits, which covers the error of LinDistFlow.
     """
 
     buses: tuple[Bus, ...]
@@ -99,7 +101,7 @@ class Network:
     voltage_margin_pu: float = 0.0
 
     def findings(self) -> Iterator[Finding]:
-        """Yield each rule of a radial network that is broken."""
+        """Yield the validation errors of the network's topology."""
         names = [bus.name for bus in self.buses]
         known = set(names)
         for name in sorted(name for name, count in Counter(names).items() if count > 1):
@@ -115,21 +117,21 @@ class Network:
     def _branch_findings(
         self, branch: Branch, known: set[BusId], parent: dict[BusId, BusId]
     ) -> Iterator[Finding]:
-        """Check one branch and, if it is sound, enter it into ``parent``."""
-        here = f"branch {branch.parent}->{branch.child}"
+        """Validate one branch and, if it is valid, record it in ``parent``."""
+        location = f"branch {branch.parent}->{branch.child}"
         if branch.parent == branch.child:
-            yield Finding(here, "both ends are the same bus")
+            yield Finding(location, "both ends are the same bus")
             return
         unknown = [end for end in (branch.parent, branch.child) if end not in known]
         for end in unknown:
-            yield Finding(here, f"bus {end} is not in buses.csv")
+            yield Finding(location, f"bus {end} is not in buses.csv")
         if unknown:
             return
         if branch.child == self.slack_bus:
-            yield Finding(here, "ends at the substation", "swap from_bus and to_bus")
+            yield Finding(location, "ends at the substation", "swap from_bus and to_bus")
         elif branch.child in parent:
             yield Finding(
-                here,
+                location,
                 f"bus {branch.child} is already fed by bus {parent[branch.child]}: the network "
                 "is not radial",
                 "open one of the two branches, or swap from_bus and to_bus",
@@ -155,30 +157,30 @@ class Network:
     @cached_property
     def nominal_kv(self) -> Floats:
         """Nominal voltages of all buses, (bus,)."""
-        own = (bus.nominal_kv for bus in self.buses)
-        return np.array([self.base_kv if kilovolt is None else kilovolt for kilovolt in own])
+        stated = (bus.nominal_kv for bus in self.buses)
+        return np.array([self.base_kv if kilovolt is None else kilovolt for kilovolt in stated])
 
     @cached_property
     def voltage_limits_pu(self) -> tuple[Floats | None, Floats | None]:
-        """Lower and upper limits of all buses, (bus,), per-unit of nominal; ``None`` = none at all.
+        """The lower and upper limits (bus,) in per-unit of nominal, or ``None`` if absent.
 
-        The substation's own voltage is given, not limited: it has :data:`VOLTAGE_RANGE_PU`.
+        The substation's voltage is fixed, so its entries are :data:`VOLTAGE_RANGE_PU`.
         """
-        own = [(bus.voltage_min_pu, bus.voltage_max_pu) for bus in self.buses]
-        found: list[Floats | None] = []
+        bus_limits = [(bus.voltage_min_pu, bus.voltage_max_pu) for bus in self.buses]
+        limits: list[Floats | None] = []
         for side, common in enumerate((self.voltage_min_pu, self.voltage_max_pu)):
-            known = [common if pair[side] is None else pair[side] for pair in own]
+            known = [common if pair[side] is None else pair[side] for pair in bus_limits]
             if all(limit is None for limit in known):
-                found.append(None)
+                limits.append(None)
                 continue
             known[self.tree.root] = None
             widest = VOLTAGE_RANGE_PU[side]
-            found.append(np.array([widest if limit is None else limit for limit in known]))
-        return found[0], found[1]
+            limits.append(np.array([widest if limit is None else limit for limit in known]))
+        return limits[0], limits[1]
 
     @cached_property
     def tree(self) -> "Tree":
-        """The network as index arrays. Raises nothing: validate with :meth:`findings` first."""
+        """The network as index arrays. Validate it with :meth:`findings` first."""
         problems = list(self.findings())
         invariant(not problems, f"a tree is built from a valid network, not: {problems[:1]}")
         index = {bus.name: position for position, bus in enumerate(self.buses)}
@@ -220,8 +222,8 @@ class Network:
 class Tree:
     """Index arrays of a radial network, one entry per bus; a branch has its child's index.
 
-    Voltages in here are per-unit of bases that follow the transformers' ratios, so that every
-    branch is a plain impedance. What people see is per-unit of nominal: times ``base_pu``.
+    Voltages are in per-unit of bases that follow the transformers' ratios, so that every branch is
+    a plain impedance. Multiply them by ``base_pu`` to get per-unit of nominal.
 
     Attributes
     ----------
@@ -230,12 +232,12 @@ class Tree:
     order : (bus,)
         Bus indices, every parent before its children.
     resistance_pu, reactance_pu, charging_pu, rating_pu : (bus,), per-unit
-        Of the branch that feeds the bus; 0, 0, 0, inf for the substation. ``charging_pu`` is the
-        susceptance of the whole branch.
+        The parameters of the branch that feeds the bus, or 0, 0, 0 and inf for the substation.
+        ``charging_pu`` is the susceptance of the whole branch.
     base_pu : (bus,), per-unit of nominal
-        Each bus's voltage base; 1 unless a transformer above it is off its nominal ratio.
+        The voltage base of each bus, which is 1 unless an upstream transformer is off-nominal.
     conductance_pu, susceptance_pu : (bus,), per-unit
-        Of shunts at the buses themselves.
+        The shunt admittances at the buses.
     """
 
     parent: Integers
@@ -252,9 +254,9 @@ class Tree:
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "root", int(self.order[0]))
-        for name, usual in (("base_pu", 1.0), ("conductance_pu", 0.0), ("susceptance_pu", 0.0)):
+        for name, default in (("base_pu", 1.0), ("conductance_pu", 0.0), ("susceptance_pu", 0.0)):
             if not len(getattr(self, name)):
-                object.__setattr__(self, name, np.full(len(self.parent), usual))
+                object.__setattr__(self, name, np.full(len(self.parent), default))
         for array in (self.parent, self.order, self.resistance_pu, self.reactance_pu):
             array.setflags(write=False)
 
@@ -279,7 +281,7 @@ class Tree:
 
     @cached_property
     def subtree(self) -> sparse.csr_matrix:
-        """(branch, bus): one where the bus lies in the subtree that the branch feeds."""
+        """The matrix (branch, bus) with a one where the bus is downstream of the branch."""
         rows, columns = [], []
         for bus in range(len(self)):
             ancestor = bus
@@ -292,5 +294,5 @@ class Tree:
 
     @cached_property
     def path(self) -> sparse.csr_matrix:
-        """(bus, branch): one where the branch lies between the substation and the bus."""
+        """The matrix (bus, branch) with a one where the branch is on the path to the bus."""
         return sparse.csr_matrix(self.subtree.T)

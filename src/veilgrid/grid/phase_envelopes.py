@@ -1,10 +1,10 @@
 """Operating envelopes that bring a plan within the limits of each phase.
 
-Coordination uses a balanced network model, in which a limit of one phase cannot be stated. Such a
-limit is therefore linearised at the rejected plan and divided among the sites: each gets one row
-an interval on its own devices, and these rows add up to the limit. Where the limit is exceeded,
-the sites that cause it give way in proportion to their contribution. Where there is room, each
-site gets a part of it in proportion to what it could use.
+Coordination uses a balanced network model, which cannot express a limit on one phase. Such a limit
+is therefore linearised at the rejected plan and divided among the sites. Each site gets one
+constraint per interval on its own devices, and these constraints sum to the limit. If the limit is
+exceeded, the sites that cause this are curtailed in proportion to their contribution. If there is
+headroom, each site gets a part of it in proportion to what it could use.
 """
 
 from collections.abc import Iterator, Sequence
@@ -24,13 +24,13 @@ MARGIN: Final = 1e-4
 """Distance kept from a limit: per-unit of voltage, or a fraction of a rating."""
 
 ROOM_SHARE: Final = 0.9
-"""The part of the room that is handed out; the rest covers the error of the linearisation."""
+"""The fraction of the headroom that is allocated. The rest covers the linearisation error."""
 
 SLACK_PU: Final = 1e-7
 """Added to each envelope, so that the set-points it is built around lie strictly inside."""
 
 LIMITS_PER_KIND: Final = 4
-"""How many buses or branches are added for each phase and direction after a rejected plan."""
+"""The number of buses or branches added per phase and direction after a rejected plan."""
 
 _ROTATION: Final = np.exp(-2j * np.pi * np.arange(3) / 3.0)
 
@@ -86,49 +86,55 @@ def linear_limit(
     day: Day, setpoints: list[Floats], state: PhaseState, limit: PhaseLimit
 ) -> LinearLimit:
     """Linearise a limit at a plan and its three-phase power flow."""
-    weights, room = _linearised(day.network, state, limit)
+    weights, headroom = _linearise(day.network, state, limit)
     effects = {}
     for bus in day.flexible:
         site = day.sites[bus]
-        own = weights[bus] @ site.phase_shares[1]
-        effect = site.inject_p @ sparse.diags(own.real) + site.inject_q @ sparse.diags(own.imag)
+        sensitivities = weights[bus] @ site.phase_shares[1]
+        effect = site.inject_p @ sparse.diags(sensitivities.real) + site.inject_q @ sparse.diags(
+            sensitivities.imag
+        )
         effects[bus] = sparse.csr_matrix(-effect)
-    now = sum(effect @ setpoints[bus] for bus, effect in effects.items())
+    current = sum(effect @ setpoints[bus] for bus, effect in effects.items())
     name = f"limit on the {limit.quantity} of phase {PHASES[limit.phase]}"
-    return LinearLimit(name, effects, now + np.where(room > 0.0, ROOM_SHARE * room, room))
+    return LinearLimit(
+        name, effects, current + np.where(headroom > 0.0, ROOM_SHARE * headroom, headroom)
+    )
 
 
 def with_envelopes(day: Day, setpoints: list[Floats], limits: Sequence[LinearLimit]) -> Day | None:
-    """Return the day with limits divided around set-points; ``None`` if one is out of reach."""
+    """Return the day with envelopes around the set-points, or ``None`` if a limit is infeasible."""
     sites = list(day.sites)
     for name, effects, bound in limits:
         pairs = list(effects.items())
-        now = np.array([effect @ setpoints[bus] for bus, effect in pairs])
-        low, high = np.array([day.sites[bus].range_of(own) for bus, own in pairs]).swapaxes(0, 1)
-        bounds = _divided(bound - now.sum(axis=0), now, low, high)
+        current = np.array([effect @ setpoints[bus] for bus, effect in pairs])
+        low, high = np.array([day.sites[bus].range_of(effect) for bus, effect in pairs]).swapaxes(
+            0, 1
+        )
+        bounds = _divide_headroom(bound - current.sum(axis=0), current, low, high)
         if bounds is None:
             return None
-        for (bus, effect), own, most in zip(pairs, bounds, high, strict=True):
+        for (bus, effect), envelope, most in zip(pairs, bounds, high, strict=True):
             scale = float(np.abs(effect.data).max(initial=0.0))
-            if scale > 0.0 and (own < most).any():
-                rows = effect / scale, -np.inf, own / scale + SLACK_PU
+            if scale > 0.0 and (envelope < most).any():
+                rows = effect / scale, -np.inf, envelope / scale + SLACK_PU
                 sites[bus] = sites[bus].with_rows("network", name, *rows)
     return replace(day, sites=tuple(sites))
 
 
-def _linearised(network: Network, state: PhaseState, limit: PhaseLimit) -> tuple[Complexes, Floats]:
-    """Return ``weights`` (bus, phase) and ``room`` (interval,) of a limit.
+def _linearise(network: Network, state: PhaseState, limit: PhaseLimit) -> tuple[Complexes, Floats]:
+    """Return ``weights`` (bus, phase) and ``headroom`` (interval,) of a limit.
 
-    The limit holds while changes of net demand keep ``Re(weights) dP + Im(weights) dQ <= room``.
+    The limit holds as long as ``Re(weights) dP + Im(weights) dQ <= headroom``.
     """
     tree, (quantity, bus, phase, sign) = network.tree, limit
     if quantity == "flow":
         power, rating = state.power[bus, phase], (1.0 - MARGIN) * tree.rating_pu[bus] / 3.0
-        room = np.sqrt(np.maximum(rating**2 - power.imag**2, 0.0)) - sign * power.real
+        headroom = np.sqrt(np.maximum(rating**2 - power.imag**2, 0.0)) - sign * power.real
         weights = np.outer(tree.subtree[bus].toarray(), np.eye(3)[phase])
-        return sign * weights.astype(np.complex128), room
+        return sign * weights.astype(np.complex128), headroom
     on_path = tree.path[bus].toarray().ravel()
-    positive, zero = (tree.path @ (on_path * own) for own in sequence_impedances(network))
+    positive, zero = (tree.path @ (on_path * sequence) for sequence in sequence_impedances(network))
     # Three times the mutual impedance of the shared path, and three times its self-impedance.
     impedance = np.outer(zero - positive, np.ones(3)) + np.outer(3.0 * positive, np.eye(3)[phase])
     voltage, bounds = state.magnitude[bus, phase], network.voltage_limits_pu[sign < 0]
@@ -138,19 +144,19 @@ def _linearised(network: Network, state: PhaseState, limit: PhaseLimit) -> tuple
         ((0.0 if bounds is None else bounds[bus]) + sign * MARGIN) / base,
     )
     # A constant-power load at voltage v causes a drop with v (v0 - v) = Z S; this is its secant.
-    room = sign * (present - allowed) * (present + allowed - tree.slack_voltage_pu)
-    return sign * impedance * _ROTATION / _ROTATION[phase], room
+    headroom = sign * (present - allowed) * (present + allowed - tree.slack_voltage_pu)
+    return sign * impedance * _ROTATION / _ROTATION[phase], headroom
 
 
-def _divided(room: Floats, now: Floats, low: Floats, high: Floats) -> Floats | None:
-    """Divide the room (interval,) into bounds (site, interval) on the effect of each site."""
+def _divide_headroom(headroom: Floats, current: Floats, low: Floats, high: Floats) -> Floats | None:
+    """Divide the headroom (interval,) into bounds (site, interval) on each site's effect."""
 
-    def shares(amount: Floats, capacity: Floats) -> Floats:
+    def allocate(amount: Floats, capacity: Floats) -> Floats:
         total = capacity.sum(axis=0)
         return np.asarray(capacity * np.clip(amount / np.where(total > 0.0, total, 1.0), 0.0, 1.0))
 
-    if not (-room <= (now - low).sum(axis=0) + SLACK_PU).all():
+    if not (-headroom <= (current - low).sum(axis=0) + SLACK_PU).all():
         return None
-    own = shares(-room, np.maximum(now - np.maximum(low, 0.0), 0.0))
-    support = shares(-room - own.sum(axis=0), now - own - low)
-    return np.asarray(now - own - support + shares(room, high - now))
+    curtailment = allocate(-headroom, np.maximum(current - np.maximum(low, 0.0), 0.0))
+    support = allocate(-headroom - curtailment.sum(axis=0), current - curtailment - low)
+    return np.asarray(current - curtailment - support + allocate(headroom, high - current))

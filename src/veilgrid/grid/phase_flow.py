@@ -28,7 +28,7 @@ POWER_VA: Final = 1e6
 """The arbitrary base on which the per-unit network is handed to power-grid-model."""
 
 IMPEDANCE_MIN_PU: Final = 1e-7
-"""Stands for a branch without impedance."""
+"""The impedance that replaces zero, which power-grid-model cannot use."""
 
 NOT_INSTALLED: Final = (
     "The scenario states phases, but only the balanced power flow was checked: "
@@ -54,7 +54,7 @@ class PhaseState:
 
 
 def is_available() -> bool:
-    """Whether power-grid-model is installed."""
+    """Return whether power-grid-model is installed."""
     return importlib.util.find_spec("power_grid_model") is not None
 
 
@@ -105,10 +105,14 @@ def phase_flow(network: Network, demand_p: Floats, demand_q: Floats) -> PhaseSta
     magnitude = result["node"]["u_pu"].transpose(1, 2, 0) * tree.base_pu[:, None, None]
     power = np.zeros(demand_p.shape, dtype=np.complex128)
     for kind in (kind for kind in fed if len(fed[kind])):
-        own = result[kind]
-        flow = -(own["p_to"] + 1j * own["q_to"])
+        branch_results = result[kind]
+        flow = -(branch_results["p_to"] + 1j * branch_results["q_to"])
         if kind == "line":  # The phases of a transformer's delta side are not those of its load.
-            flow = np.where(own["s_from"] > own["s_to"], own["p_from"] + 1j * own["q_from"], flow)
+            flow = np.where(
+                branch_results["s_from"] > branch_results["s_to"],
+                branch_results["p_from"] + 1j * branch_results["q_from"],
+                flow,
+            )
         power[fed[kind]] = flow.transpose(1, 2, 0) / POWER_VA
     return PhaseState(
         magnitude=np.where(is_converged, magnitude, np.nan),
@@ -117,7 +121,7 @@ def phase_flow(network: Network, demand_p: Floats, demand_q: Floats) -> PhaseSta
     )
 
 
-def _components(network: Network, lines: Integers, stations: Integers) -> dict[Any, Any]:
+def _components(network: Network, lines: Integers, transformer_buses: Integers) -> dict[Any, Any]:
     """Return power-grid-model's input; ids are the bus's index plus a multiple of the bus count."""
     tree, count, ohm = network.tree, len(network.tree), VOLTAGE_V**2 / POWER_VA
     buses = np.arange(count)
@@ -125,7 +129,7 @@ def _components(network: Network, lines: Integers, stations: Integers) -> dict[A
         np.where(np.abs(impedance) < IMPEDANCE_MIN_PU, IMPEDANCE_MIN_PU, impedance)
         for impedance in sequence_impedances(network)
     )
-    grounding = (zero - positive)[stations] * ohm / 3.0
+    grounding = (zero - positive)[transformer_buses] * ohm / 3.0
 
     def ends(children: Integers) -> dict[str, Any]:
         nodes = {"id": count + children, "from_node": tree.parent[children], "to_node": children}
@@ -137,9 +141,12 @@ def _components(network: Network, lines: Integers, stations: Integers) -> dict[A
         | {"r1": positive[lines].real * ohm, "x1": positive[lines].imag * ohm}
         | {"r0": zero[lines].real * ohm, "x0": zero[lines].imag * ohm}
         | dict.fromkeys(("c1", "tan1", "c0", "tan0"), 0.0),
-        "transformer": ends(stations)
+        "transformer": ends(transformer_buses)
         | {"u1": VOLTAGE_V, "u2": VOLTAGE_V, "sn": POWER_VA}
-        | {"uk": np.abs(positive[stations]), "pk": positive[stations].real * POWER_VA}
+        | {
+            "uk": np.abs(positive[transformer_buses]),
+            "pk": positive[transformer_buses].real * POWER_VA,
+        }
         | {"winding_from": 2, "winding_to": 1, "clock": 11}  # Dyn11
         | {"r_grounding_to": grounding.real, "x_grounding_to": grounding.imag}
         | dict.fromkeys(("i0", "p0", "tap_side", "tap_pos", "tap_min", "tap_max", "tap_size"), 0),
@@ -151,7 +158,11 @@ def _components(network: Network, lines: Integers, stations: Integers) -> dict[A
         "source": {"id": np.array([4 * count]), "node": tree.root, "status": 1}
         | {"u_ref": tree.slack_voltage_pu, "sk": POWER_VA / IMPEDANCE_MIN_PU},
     }
-    return {kind: _records(kind, own) for kind, own in columns.items() if len(own["id"])}
+    return {
+        kind: _records(kind, attributes)
+        for kind, attributes in columns.items()
+        if len(attributes["id"])
+    }
 
 
 def _records(kind: str, columns: dict[str, Any]) -> Any:

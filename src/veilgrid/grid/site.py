@@ -22,7 +22,7 @@ ALL_PHASES = "all"
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """Where a device's group of variables lies: ``x[start:start + interval_count]``."""
+    """The position of a device's group of variables: ``x[start:start + interval_count]``."""
 
     device: str
     kind: str
@@ -36,9 +36,9 @@ class Condition(NamedTuple):
     Attributes
     ----------
     variable, row
-        The first of a group of variables and of a group of rows, both one an interval.
+        The first index of a group of variables and of a group of rows, each with one per interval.
     bound : (interval,), per-unit
-        Replaces the row's upper bound, which is finite.
+        The bound that replaces the row's finite upper bound.
     """
 
     variable: int
@@ -58,21 +58,21 @@ class Site:
     Attributes
     ----------
     name
-        Of the bus.
+        The name of the bus.
     bus : index in the network's bus order
     quadratic, linear, lower, upper : (variable,)
     matrix : (row, variable); row_lower, row_upper : (row,), per-unit
-    row_names : names of the row groups, each (device, what, row count)
+    row_names : names of the row groups, each (device, label, row count)
     inject_p, inject_q : (interval, variable)
     load_p, load_q : (interval,), per-unit
     uncontrolled : (variable,), per-unit
-        What the devices do if nobody coordinates them.
+        The set-points of the devices without coordination.
     either : pairs (a, b) of the starts of two groups of variables
         At most one of ``x[a + t]`` and ``x[b + t]`` is above zero in each interval t.
     least : (variable,), per-unit
-        A variable is zero or at least this; empty where no device has such a rule.
+        The minimum of each semi-continuous variable. It is empty if no device has one.
     min_runs : pairs of the start of a group of variables and a number of intervals
-        Once the group is above zero it stays so for at least that many intervals.
+        Minimum run times: once the group is positive, it stays so for that many intervals.
     conditions
         Rows that are tighter while a variable is above zero.
     load_phase, device_phases
@@ -114,19 +114,19 @@ class Site:
         load_p: Floats,
         load_q: Floats,
     ) -> "Site":
-        """Join devices into one site; loads are (interval,) per-unit."""
-        own = list(devices)
-        blocks = [device.block(horizon, base_mva) for device in own]
+        """Combine devices into one site. The loads are (interval,) in per-unit."""
+        members = list(devices)
+        blocks = [device.block(horizon, base_mva) for device in members]
         count = horizon.interval_count
         empty = np.zeros(0)
 
-        def joined(attribute: str) -> Floats:
+        def concatenate_field(attribute: str) -> Floats:
             return np.concatenate([getattr(block, attribute) for block in blocks] or [empty])
 
         *columns, width = accumulate((len(block.linear) for block in blocks), initial=0)
         *rows, height = accumulate((len(block.row_lower) for block in blocks), initial=0)
 
-        def beside(parts: list[sparse.csr_matrix]) -> sparse.csr_matrix:
+        def stack_columns(parts: list[sparse.csr_matrix]) -> sparse.csr_matrix:
             corners = [(0, column, part) for column, part in zip(columns, parts, strict=True)]
             return assembled(corners, (count, width)).tocsr()
 
@@ -136,37 +136,37 @@ class Site:
         ]
         spans, either, start = [], list[tuple[int, int]](), 0
         min_runs: list[tuple[int, int]] = []
-        for device, block in zip(own, blocks, strict=True):
+        for device, block in zip(members, blocks, strict=True):
             first = {group: start + k * count for k, group in enumerate(block.groups)}
             spans += [Span(device.name, device.kind, *place) for place in first.items()]
-            either += [(first[one], first[other]) for one, other in block.either]
+            either += [(first[forward], first[backward]) for forward, backward in block.either]
             min_runs += [(first[group], length) for group, length in block.min_runs]
             start += len(first) * count
         return cls(
             name=SiteId(name),
             bus=bus,
-            quadratic=joined("quadratic"),
-            linear=joined("linear"),
-            lower=joined("lower"),
-            upper=joined("upper"),
+            quadratic=concatenate_field("quadratic"),
+            linear=concatenate_field("linear"),
+            lower=concatenate_field("lower"),
+            upper=concatenate_field("upper"),
             matrix=assembled(diagonal, (height, width)).tocsc(),
-            row_lower=joined("row_lower"),
-            row_upper=joined("row_upper"),
+            row_lower=concatenate_field("row_lower"),
+            row_upper=concatenate_field("row_upper"),
             row_names=tuple(
-                (device.name, what, length)
-                for device, block in zip(own, blocks, strict=True)
-                for what, length in block.rows
+                (device.name, label, length)
+                for device, block in zip(members, blocks, strict=True)
+                for label, length in block.rows
             ),
-            inject_p=beside([block.inject_p for block in blocks]),
-            inject_q=beside([block.inject_q for block in blocks]),
+            inject_p=stack_columns([block.inject_p for block in blocks]),
+            inject_q=stack_columns([block.inject_q for block in blocks]),
             load_p=np.asarray(load_p, dtype=np.float64),
             load_q=np.asarray(load_q, dtype=np.float64),
             spans=tuple(spans),
             uncontrolled=np.concatenate(
-                [device.uncontrolled(horizon, base_mva) for device in own] or [empty]
+                [device.uncontrolled(horizon, base_mva) for device in members] or [empty]
             ),
             either=tuple(either),
-            least=joined("least"),
+            least=concatenate_field("least"),
             min_runs=tuple(min_runs),
         )
 
@@ -177,12 +177,12 @@ class Site:
 
     @cached_property
     def is_flexible(self) -> bool:
-        """Whether any choice is left to the site."""
+        """True if any variable of the site is not fixed."""
         return bool(np.any(self.upper > self.lower))
 
     @cached_property
     def is_separable(self) -> bool:
-        """Whether no row couples two intervals, so that each interval is a problem of its own."""
+        """True if no constraint couples two intervals, so that they can be solved separately."""
         if not self.matrix.shape[0]:
             return True
         interval = np.arange(self.matrix.shape[1]) % self.interval_count
@@ -194,7 +194,7 @@ class Site:
 
     @property
     def has_phases(self) -> bool:
-        """Whether the load or a device is connected to a single phase."""
+        """True if the load or a device is connected to a single phase."""
         return bool(self.load_phase or self.device_phases)
 
     def variables_of(self, devices: Collection[str]) -> Floats:
@@ -224,7 +224,7 @@ class Site:
     def with_rows(
         self,
         owner: str,
-        what: str,
+        label: str,
         matrix: sparse.spmatrix,
         lower: float | Floats,
         upper: float | Floats,
@@ -237,11 +237,11 @@ class Site:
             matrix=assembled(parts, (height + added, width)).tocsc(),
             row_lower=np.append(self.row_lower, np.broadcast_to(lower, added)),
             row_upper=np.append(self.row_upper, np.broadcast_to(upper, added)),
-            row_names=(*self.row_names, (owner, what, added)),
+            row_names=(*self.row_names, (owner, label, added)),
         )
 
     def range_of(self, matrix: sparse.spmatrix) -> tuple[Floats, Floats]:
-        """Return the least and the greatest ``matrix x`` that the bounds of x allow, (row,)."""
+        """Return the minimum and maximum of ``matrix x`` within the bounds of x, (row,)."""
         rows = sparse.csr_matrix(matrix)
         rising, falling = rows.maximum(0.0), rows.minimum(0.0)
         rising.eliminate_zeros()
@@ -250,15 +250,15 @@ class Site:
         return least, rising @ self.upper + falling @ self.lower
 
     def demand_p(self, x: Floats) -> Floats:
-        """Net active demand of set-points x, (interval,), per-unit."""
+        """Return the active net demand of set-points x, (interval,), in per-unit."""
         return np.asarray(self.load_p - self.inject_p @ x)
 
     def demand_q(self, x: Floats) -> Floats:
-        """Net reactive demand of set-points x, (interval,), per-unit."""
+        """Return the reactive net demand of set-points x, (interval,), in per-unit."""
         return np.asarray(self.load_q - self.inject_q @ x)
 
     def cost(self, x: Floats) -> float:
-        """Cost of set-points x over the horizon, currency."""
+        """Return the cost of set-points x over the horizon, in currency."""
         return float(0.5 * (self.quadratic * x) @ x + self.linear @ x)
 
 

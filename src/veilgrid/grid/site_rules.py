@@ -28,8 +28,8 @@ Car = Battery | ElectricVehicleCharger
 def behind_inverters(devices: Sequence[Device]) -> dict[Inverter, list[Device]]:
     """Return the devices behind each inverter of one site.
 
-    A device names its inverter. If none does, and the site has a single inverter beside PV and a
-    stationary battery without ratings of their own, it is their hybrid inverter.
+    A device can name its inverter. If none does, and the site has exactly one inverter along with
+    PV and a stationary battery that have no ratings of their own, it is their hybrid inverter.
     """
     inverters = [device for device in devices if isinstance(device, Inverter)]
     if len(inverters) == 1 and not any(getattr(device, "inverter", "") for device in devices):
@@ -92,7 +92,7 @@ def phase_limits_mw(
 
 
 def rule_findings(devices: Sequence[Device]) -> Iterator[tuple[Device, Finding]]:
-    """Yield references between the devices of one site that do not hold."""
+    """Yield the invalid references between the devices of one site."""
     inverters = {inverter.name for inverter in behind_inverters(devices)}
     for device in devices:
         name = getattr(device, "inverter", "")
@@ -131,8 +131,10 @@ def build_site(
         if members:
             site = _with_inverter(site, inverter.name, members, inverter.s_max_mva / base)
     for charger, (rating, cars) in shared_chargers(devices).items():
-        drawn = -site.inject_p @ sparse.diags(site.variables_of([car.name for car in cars]))
-        site = site.with_rows(charger, "power of the charger", drawn, -rating / base, rating / base)
+        consumption = -site.inject_p @ sparse.diags(site.variables_of([car.name for car in cars]))
+        site = site.with_rows(
+            charger, "power of the charger", consumption, -rating / base, rating / base
+        )
     import_mw, export_mw = phase_limits_mw(devices, contract, float(network.nominal_kv[bus]))
     if import_mw < math.inf:
         site = _with_fuses(site, import_mw / base, export_mw / base)
@@ -149,22 +151,24 @@ def _with_inverter(site: Site, inverter: str, members: Sequence[Device], rating:
     mask = site.variables_of([inverter, *(device.name for device in members)])
     active, reactive = (part @ sparse.diags(mask) for part in (site.inject_p, site.inject_q))
     angles = 2.0 * math.pi * (np.arange(CAPABILITY_SIDES) + 0.5) / CAPABILITY_SIDES
-    reach = rating * math.cos(math.pi / CAPABILITY_SIDES)
+    apothem = rating * math.cos(math.pi / CAPABILITY_SIDES)
     # The inverter clips even PV that cannot be curtailed on request.
     produced = active.maximum(0.0)
     share = rating / np.maximum(produced @ site.lower, max(rating, 1e-300))
     site = replace(site, lower=site.lower * (1.0 + produced.T @ (share - 1.0)))
     sides = [math.cos(angle) * active + math.sin(angle) * reactive for angle in angles]
-    return site.with_rows(inverter, "power of the inverter", sparse.vstack(sides), -np.inf, reach)
+    return site.with_rows(inverter, "power of the inverter", sparse.vstack(sides), -np.inf, apothem)
 
 
 def _with_fuses(site: Site, import_max: float, export_max: float) -> Site:
     """Limit the active power on each phase; limits are per-unit."""
     load, variables = site.phase_shares
     for phase, load_share, shares in zip(PHASES, load, variables, strict=True):
-        drawn, fixed = -site.inject_p @ sparse.diags(shares), load_share * site.load_p
-        what = f"limit of phase {phase}"
-        site = site.with_rows("connection", what, drawn, -export_max - fixed, import_max - fixed)
+        consumption, fixed = -site.inject_p @ sparse.diags(shares), load_share * site.load_p
+        label = f"limit of phase {phase}"
+        site = site.with_rows(
+            "connection", label, consumption, -export_max - fixed, import_max - fixed
+        )
     return site
 
 
@@ -182,24 +186,24 @@ def _with_grid_rule(site: Site, battery: str, group: str) -> Site:
     upper[power] = np.clip(bound - site.range_of(others)[0], 0.0, upper[power])
     condition = Condition(start, len(site.row_lower), bound)
     site = replace(site, upper=upper, conditions=(*site.conditions, condition))
-    what = "import while charging" if group == "charge" else "export while discharging"
-    return site.with_rows(battery, what, flow, -np.inf, np.maximum(site.range_of(flow)[1], bound))
+    label = "import while charging" if group == "charge" else "export while discharging"
+    return site.with_rows(battery, label, flow, -np.inf, np.maximum(site.range_of(flow)[1], bound))
 
 
 def _with_feasible_fallback(site: Site) -> Site:
-    """Move the uncontrolled set-points as little as possible to keep the site's linear rows."""
-    wanted, activity = site.uncontrolled, site.matrix @ site.uncontrolled
-    excess = (activity - site.row_upper, site.row_lower - activity, wanted - site.upper)
-    if not len(wanted) or max(part.max() for part in excess) <= 1e-12:
+    """Move the uncontrolled set-points as little as possible to satisfy the site's constraints."""
+    fallback, activity = site.uncontrolled, site.matrix @ site.uncontrolled
+    excess = (activity - site.row_upper, site.row_lower - activity, fallback - site.upper)
+    if not len(fallback) or max(part.max() for part in excess) <= 1e-12:
         return site
     from scipy.optimize import Bounds, LinearConstraint, milp  # slow to import and seldom needed
 
-    wanted = np.clip(wanted, site.lower, site.upper)
-    unit, activity = float(np.abs(wanted).max()) or 1.0, site.matrix @ wanted
+    fallback = np.clip(fallback, site.lower, site.upper)
+    unit, activity = float(np.abs(fallback).max()) or 1.0, site.matrix @ fallback
     rows = sparse.hstack([site.matrix, -site.matrix])
     result = milp(
-        np.ones(2 * len(wanted)),
-        bounds=Bounds(0.0, np.concatenate([site.upper - wanted, wanted - site.lower]) / unit),
+        np.ones(2 * len(fallback)),
+        bounds=Bounds(0.0, np.concatenate([site.upper - fallback, fallback - site.lower]) / unit),
         constraints=LinearConstraint(
             rows, (site.row_lower - activity) / unit, (site.row_upper - activity) / unit
         ),
@@ -207,4 +211,4 @@ def _with_feasible_fallback(site: Site) -> Site:
     if result.x is None:  # The planner reports which rows contradict each other.
         return site
     raised, lowered = np.split(result.x * unit, 2)
-    return replace(site, uncontrolled=wanted + raised - lowered)
+    return replace(site, uncontrolled=fallback + raised - lowered)

@@ -22,7 +22,7 @@ class Window(NamedTuple):
     start, end
         The first interval inside the window and the first one after it.
     before, after
-        How many intervals of the window lie before and after the horizon.
+        The numbers of the window's intervals that lie before and after the horizon.
     """
 
     start: int
@@ -47,7 +47,7 @@ class Window(NamedTuple):
 
     @property
     def is_larger_part(self) -> bool:
-        """Whether most of the window is inside the horizon; a tie goes to the earlier half."""
+        """True if most of the window is inside the horizon. A tie goes to the earlier half."""
         return self.length > self.before and self.length >= self.after
 
 
@@ -71,7 +71,7 @@ def windows_in(horizon: Horizon, start: int, end: int, *, is_daily: bool) -> tup
 
 
 def window_findings(horizon: Horizon, start: int, end: int, *, is_daily: bool) -> Iterator[Finding]:
-    """Yield what is wrong with a window."""
+    """Yield the validation errors of a window."""
     count = horizon.interval_count
     if is_daily:
         if not start < end <= horizon.days_later(start, 1):

@@ -1,7 +1,7 @@
 """Convert a quadratic program for PIQP: separate its bounds and eliminate fixed variables.
 
-PIQP [Schwan, Jiang, Kuhn and Jones 2023] keeps bounds of single variables out of the systems that
-it factors: with a battery's ranges as rows these systems are several times as large.
+PIQP [Schwan, Jiang, Kuhn and Jones 2023] keeps variable bounds out of the systems that it factors.
+With a battery's bounds as constraint rows, these systems would be several times as large.
 """
 
 from dataclasses import dataclass
@@ -18,8 +18,8 @@ Flags = NDArray[np.bool_]
 
 
 @dataclass(frozen=True, slots=True)
-class Kinds:
-    """Which bounds there are; a form serves a problem as long as these stay.
+class BoundPattern:
+    """The pattern of finite and equal bounds. A prepared form is valid while it is unchanged.
 
     Attributes
     ----------
@@ -31,14 +31,14 @@ class Kinds:
     has_upper: Flags
 
     @classmethod
-    def of(cls, problem: QuadraticProgram) -> "Kinds":
-        """Read them off a problem."""
+    def of(cls, problem: QuadraticProgram) -> "BoundPattern":
+        """Return the pattern of a problem's bounds."""
         lower, upper = problem.lower, problem.upper
         return cls(lower == upper, np.isfinite(lower), np.isfinite(upper))
 
-    def are_those_of(self, problem: QuadraticProgram) -> bool:
-        """Whether a problem's bounds are of the same kinds."""
-        other = Kinds.of(problem)
+    def matches(self, problem: QuadraticProgram) -> bool:
+        """Return whether a problem's bounds have this pattern."""
+        other = BoundPattern.of(problem)
         return bool(
             np.array_equal(self.equal, other.equal)
             and np.array_equal(self.has_lower, other.has_lower)
@@ -47,18 +47,18 @@ class Kinds:
 
 
 class BoxedForm:
-    """One problem prepared for PIQP; linear cost and bounds may change.
+    """A problem prepared for PIQP, whose linear cost and bounds may change between solves.
 
-    Variables with equal bounds are put in as numbers. Rows that hold one variable are its bounds,
-    rows without variables are checked, rows without bounds are left out.
+    Variables with equal bounds are substituted. Rows with one variable become its bounds, rows
+    without variables are checked for feasibility, and rows without bounds are dropped.
     """
 
     def __init__(self, problem: QuadraticProgram, tolerance: float, count_max: int | None) -> None:
-        self._kinds = kinds = Kinds.of(problem)
+        self._kinds = kinds = BoundPattern.of(problem)
         self._matrix = matrix = sparse.csr_matrix(problem.matrix)
         matrix.sum_duplicates()
         matrix.eliminate_zeros()
-        box, factor = _boxes(matrix, kinds)
+        box, factor = _singleton_rows(matrix, kinds)
         has_box = box >= 0
         is_fixed = np.zeros(len(box), dtype=bool)
         is_fixed[has_box] = kinds.equal[box[has_box]]
@@ -73,10 +73,10 @@ class BoxedForm:
         has_entry = np.diff(inner.indptr) > 0
         self._constant = np.flatnonzero(is_row & ~has_entry)
         self._equal = np.flatnonzero(is_row & has_entry & kinds.equal)
-        self._between = np.flatnonzero(is_row & has_entry & ~kinds.equal)
+        self._inequalities = np.flatnonzero(is_row & has_entry & ~kinds.equal)
         quadratic = sparse.csr_matrix(problem.quadratic)
         self._tolerance = tolerance
-        self._moving = quadratic[:, self._fixed]
+        self._fixed_hessian = quadratic[:, self._fixed]
         self._fixed_matrix = matrix[:, self._fixed]
         self._slopes = quadratic[self._fixed], sparse.csr_matrix(self._fixed_matrix.T)
         self._bounded = problem
@@ -84,79 +84,83 @@ class BoxedForm:
         self._solver = _solver(tolerance, count_max)
         if not len(self._free):
             return
-        if len(self._between):
-            bounds["G"] = sparse.csc_matrix(inner[self._between])
+        if len(self._inequalities):
+            bounds["G"] = sparse.csc_matrix(inner[self._inequalities])
         self._solver.setup(
             sparse.csc_matrix(quadratic[self._free][:, self._free]),
-            (problem.linear + self._moved)[self._free],
+            (problem.linear + self._fixed_gradient)[self._free],
             sparse.csc_matrix(inner[self._equal]),
             **bounds,
         )
 
     def _bounds(self, problem: QuadraticProgram) -> dict[str, object]:
-        """Put fixed variables in; return right sides as PIQP names them."""
+        """Substitute the fixed variables, and return the bounds under PIQP's argument names."""
         self._values = problem.lower[self._fixed_box] / self._fixed_factor
-        self._moved = self._moving @ self._values
+        self._fixed_gradient = self._fixed_hessian @ self._values
         shift = self._fixed_matrix @ self._values
         lower, upper = problem.lower - shift, problem.upper - shift
-        self._is_contradicted = bool(
+        self._is_infeasible = bool(
             (lower[self._constant] > self._tolerance).any()
             or (upper[self._constant] < -self._tolerance).any()
         )
         ends = np.full((2, len(self._free)), [[-np.inf], [np.inf]])
         ends[0, self._is_boxed] = problem.lower[self._box] / self._factor
         ends[1, self._is_boxed] = problem.upper[self._box] / self._factor
-        found: dict[str, object] = {
+        bounds: dict[str, object] = {
             "b": lower[self._equal],
             "x_l": ends.min(axis=0),
             "x_u": ends.max(axis=0),
         }
-        if len(self._between):
-            found |= {"h_l": lower[self._between], "h_u": upper[self._between]}
-        return found
+        if len(self._inequalities):
+            bounds |= {"h_l": lower[self._inequalities], "h_u": upper[self._inequalities]}
+        return bounds
 
     def fits(self, problem: QuadraticProgram) -> bool:
-        """Whether each row's bounds are still of the kind that the form was prepared for."""
+        """Return whether the bounds still have the pattern that the form was prepared for."""
         former = self._bounded
         is_same = problem.lower is former.lower and problem.upper is former.upper
-        return is_same or self._kinds.are_those_of(problem)
+        return is_same or self._kinds.matches(problem)
 
     def solve(self, problem: QuadraticProgram) -> Solution | None:
-        """Solve; ``None`` where PIQP comes to no solution, whatever the reason."""
+        """Solve the problem, or return ``None`` if PIQP fails for any reason."""
         changes: dict[str, object] = {}
         former = self._bounded
         if problem.lower is not former.lower or problem.upper is not former.upper:
             changes, self._bounded = self._bounds(problem), problem
-        if self._is_contradicted:
+        if self._is_infeasible:
             return None
-        x, multipliers, steps = np.zeros(len(problem.linear)), np.zeros(len(problem.lower)), 0
+        x, multipliers, iteration_count = (
+            np.zeros(len(problem.linear)),
+            np.zeros(len(problem.lower)),
+            0,
+        )
         x[self._fixed] = self._values
         if len(self._free):
-            self._solver.update(c=(problem.linear + self._moved)[self._free], **changes)
+            self._solver.update(c=(problem.linear + self._fixed_gradient)[self._free], **changes)
             if self._solver.solve() != piqp.PIQP_SOLVED:
                 return None
-            found = self._solver.result
-            steps = int(found.info.iter)
-            x[self._free] = found.x
-            multipliers[self._equal] = found.y
-            multipliers[self._between] = found.z_u - found.z_l
-            pushes = (found.z_bu - found.z_bl)[self._is_boxed]
-            multipliers[self._box] = pushes / self._factor
+            result = self._solver.result
+            iteration_count = int(result.info.iter)
+            x[self._free] = result.x
+            multipliers[self._equal] = result.y
+            multipliers[self._inequalities] = result.z_u - result.z_l
+            bound_multipliers = (result.z_bu - result.z_bl)[self._is_boxed]
+            multipliers[self._box] = bound_multipliers / self._factor
         if len(self._fixed):
             costs, rows = self._slopes
-            slope = costs @ x + problem.linear[self._fixed] + rows @ multipliers
-            multipliers[self._fixed_box] = -slope / self._fixed_factor
+            gradient = costs @ x + problem.linear[self._fixed] + rows @ multipliers
+            multipliers[self._fixed_box] = -gradient / self._fixed_factor
         return Solution(
             status=SolveStatus.OPTIMAL,
             x=x,
             multipliers=multipliers,
             backend="piqp",
-            iteration_count=steps,
+            iteration_count=iteration_count,
         )
 
 
-def _boxes(matrix: sparse.csr_matrix, kinds: Kinds) -> tuple[Integers, Floats]:
-    """Return for each variable the last row that holds it alone, -1 without, and its factor."""
+def _singleton_rows(matrix: sparse.csr_matrix, kinds: BoundPattern) -> tuple[Integers, Floats]:
+    """Return each variable's last singleton row (-1 if none) and its coefficient there."""
     count = np.diff(matrix.indptr)
     rows = np.flatnonzero((count == 1) & (kinds.has_lower | kinds.has_upper))
     places = matrix.indptr[rows]

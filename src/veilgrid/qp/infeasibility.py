@@ -1,7 +1,8 @@
 """Explain an infeasible problem: which limits cannot be met together, and by how much.
 
-An elastic problem gives every soft row a slack and minimises the sum of slacks; rows that keep a
-slack at the optimum are the explanation [Chinneck, Feasibility and Infeasibility in Optimization].
+The elastic problem gives every soft row a slack variable and minimises the sum of the slacks. The
+rows with a nonzero slack at the optimum explain the infeasibility
+[Chinneck, Feasibility and Infeasibility in Optimization].
 """
 
 from dataclasses import dataclass
@@ -15,16 +16,16 @@ from veilgrid.qp.problem import Floats, QuadraticProgram
 
 @dataclass(frozen=True)
 class Elastic:
-    """The least total violation of the soft rows.
+    """The minimum total violation of the soft rows.
 
     Attributes
     ----------
     violation : (row,)
-        By how much each row is exceeded above (> 0) or undercut below (< 0), in the row's unit.
+        The violation of each row's upper (> 0) or lower (< 0) bound, in the row's unit.
     x : (variable,)
         A point with that violation.
     is_hard_infeasible
-        The hard rows alone contradict each other; then violation is zero and x is empty.
+        True if the hard rows alone are infeasible. Then ``violation`` is zero and ``x`` is empty.
     """
 
     violation: Floats
@@ -32,7 +33,7 @@ class Elastic:
     is_hard_infeasible: bool
 
 
-def elastic(problem: QuadraticProgram, soft: Floats, tolerance: float = 1e-9) -> Elastic:
+def solve_elastic(problem: QuadraticProgram, soft: Floats, tolerance: float = 1e-9) -> Elastic:
     """Minimise the weighted sum of violations of soft rows.
 
     Parameters
@@ -42,39 +43,40 @@ def elastic(problem: QuadraticProgram, soft: Floats, tolerance: float = 1e-9) ->
     soft : (row,), >= 0
         Weight of a violation; 0 marks a hard row.
     tolerance
-        Slacks below it count as none.
+        Slacks below this value count as zero.
 
     Raises
     ------
     SolverFailed
-        The linear-programming back-end gave no verdict.
+        The LP solver failed.
     """
-    from scipy import optimize  # A fifth of a second, and few need it.
+    from scipy import optimize  # This import takes 0.2 s and is rarely needed.
 
     rows, columns = problem.matrix.shape
-    bendable = np.flatnonzero(soft > 0.0)
-    pick = sparse.csc_matrix(
-        (np.ones(len(bendable)), (bendable, np.arange(len(bendable)))), shape=(rows, len(bendable))
+    soft_rows = np.flatnonzero(soft > 0.0)
+    selector = sparse.csc_matrix(
+        (np.ones(len(soft_rows)), (soft_rows, np.arange(len(soft_rows)))),
+        shape=(rows, len(soft_rows)),
     )
-    wide = sparse.csr_matrix(sparse.hstack([problem.matrix, -pick, pick]))
-    cost = np.concatenate([np.zeros(columns), soft[bendable], soft[bendable]])
+    extended = sparse.csr_matrix(sparse.hstack([problem.matrix, -selector, selector]))
+    cost = np.concatenate([np.zeros(columns), soft[soft_rows], soft[soft_rows]])
     equal = problem.lower == problem.upper
     above, below = ~equal & np.isfinite(problem.upper), ~equal & np.isfinite(problem.lower)
-    solved = optimize.linprog(
+    result = optimize.linprog(
         cost,
-        A_ub=sparse.vstack([wide[above], -wide[below]]),
+        A_ub=sparse.vstack([extended[above], -extended[below]]),
         b_ub=np.concatenate([problem.upper[above], -problem.lower[below]]),
-        A_eq=wide[equal],
+        A_eq=extended[equal],
         b_eq=problem.upper[equal],
-        bounds=[(None, None)] * columns + [(0.0, None)] * (2 * len(bendable)),
+        bounds=[(None, None)] * columns + [(0.0, None)] * (2 * len(soft_rows)),
         method="highs",
     )
     violation = np.zeros(rows)
-    if solved.status == 2:
+    if result.status == 2:
         return Elastic(violation, np.zeros(0), is_hard_infeasible=True)
-    if solved.status != 0:
-        raise SolverFailed("highs", str(solved.message))
-    up, down = np.split(solved.x[columns:], 2)
-    violation[bendable] = up - down
+    if result.status != 0:
+        raise SolverFailed("highs", str(result.message))
+    up, down = np.split(result.x[columns:], 2)
+    violation[soft_rows] = up - down
     violation[np.abs(violation) <= tolerance] = 0.0
-    return Elastic(violation, solved.x[:columns], is_hard_infeasible=False)
+    return Elastic(violation, result.x[:columns], is_hard_infeasible=False)

@@ -1,9 +1,9 @@
 """Mixed-integer quadratic programs: exclusive pairs, minimum powers and runs, conditional rows.
 
-HiGHS solves them as mixed-integer linear programs. Quadratic costs are touched from below by
-tangents, and a choice becomes a binary variable where a solution without it breaks the rule; both
-join until nothing lacks. What is left out lowers the cost, so every pass bounds the optimum from
-below.
+They are solved as mixed-integer linear programs with HiGHS. Quadratic costs are approximated from
+below by tangents, and an integer decision gets a binary variable only once a solution violates it.
+Tangents and binaries are added until none is missing. Every pass solves a relaxation and therefore
+gives a lower bound on the optimum.
 """
 
 from collections.abc import Iterator, Mapping
@@ -19,22 +19,22 @@ from veilgrid.qp.problem import Floats, QuadraticProgram
 Terms = list[tuple[int, float]]
 """Columns of one row with their coefficients."""
 
-NOTHING: Final = 1e-7
-"""Part of the largest power with a choice; what is less is zero."""
+ZERO_TOLERANCE: Final = 1e-7
+"""Values below this fraction of the largest power with an integer decision count as zero."""
 
 PASS_COUNT_MAX: Final = 20
 
-TOUCHED: Final = (0.0, 0.25, 0.5, 0.75, 1.0)
-"""Where a quadratic cost is touched first, as parts of its variable's upper bound."""
+INITIAL_TANGENTS: Final = (0.0, 0.25, 0.5, 0.75, 1.0)
+"""The initial tangent points of a quadratic cost, as fractions of the variable's upper bound."""
 
-CURVATURE_MISSED: Final = 1e-7
-"""Part of the cost that tangents may miss."""
+TANGENT_TOLERANCE: Final = 1e-7
+"""The largest error of the tangent approximation, as a fraction of the cost."""
 
 
 class MinRun(NamedTuple):
     """Consecutive variables ``x[start:stop]`` whose runs above zero are ``length`` or longer.
 
-    Each of them has a least value.
+    Each of these variables is semi-continuous.
     """
 
     start: int
@@ -60,16 +60,16 @@ class Conditions(NamedTuple):
 
 
 class Choices(NamedTuple):
-    """What the variables of a program choose.
+    """The integer decisions of a program.
 
     Attributes
     ----------
     either : (pair, 2)
-        Variables of which at most one is above zero.
+        Exclusive pairs of variables, of which at most one is positive.
     least : (variable,)
-        A variable is zero or at least this; zero where there is no such rule.
+        The minimum of each semi-continuous variable, and zero for other variables.
     upper : (variable,)
-        Bounds of the variables, finite where there is a choice; infinite elsewhere will do.
+        The upper bounds, which must be finite for variables with an integer decision.
     min_runs, conditions
         See :class:`MinRun` and :class:`Conditions`.
     """
@@ -82,22 +82,22 @@ class Choices(NamedTuple):
 
     @property
     def scale(self) -> float:
-        """The largest power that is chosen about."""
+        """The largest upper bound of a variable with an integer decision."""
         chosen = np.append(self.upper[self.either.ravel()], self.upper[self.least > 0.0])
         return float(chosen.max(initial=0.0)) or 1.0
 
     def broken_pairs(self, x: Floats) -> list[int]:
         """Return the pairs that are both above zero in ``x``."""
         both = np.minimum(x[self.either[:, 0]], x[self.either[:, 1]])
-        return np.flatnonzero(both > NOTHING * self.scale).tolist()
+        return np.flatnonzero(both > ZERO_TOLERANCE * self.scale).tolist()
 
     def broken_steps(self, x: Floats) -> list[int]:
-        """Return the variables that lie between zero and their least value in ``x``."""
-        slack = NOTHING * self.scale
+        """Return the semi-continuous variables that lie between zero and their minimum in ``x``."""
+        slack = ZERO_TOLERANCE * self.scale
         return np.flatnonzero((x > slack) & (x < self.least - slack)).tolist()
 
     def broken_runs(self, x: Floats) -> list[MinRun]:
-        """Return the minimum runs that ``x`` cuts short."""
+        """Return the minimum run times that ``x`` violates."""
         broken = []
         for run in self.min_runs:
             is_on = x[run.start : run.stop] > 0.5 * self.least[run.start : run.stop]
@@ -107,27 +107,27 @@ class Choices(NamedTuple):
         return broken
 
     def condition_excess(self, x: Floats) -> Floats:
-        """Return by how much ``x`` breaks each condition; negative or zero where it does not."""
+        """Return the violation of each condition by ``x``, which is <= 0 where it holds."""
         if self.conditions is None:
             return np.zeros(0)
         variables, rows, tight, _ = self.conditions
         return np.asarray(np.minimum(x[variables], rows @ x - tight))
 
     def broken_conditions(self, x: Floats) -> list[int]:
-        """Return the conditions that ``x`` breaks."""
-        return np.flatnonzero(self.condition_excess(x) > NOTHING * self.scale).tolist()
+        """Return the conditions that ``x`` violates."""
+        return np.flatnonzero(self.condition_excess(x) > ZERO_TOLERANCE * self.scale).tolist()
 
 
 class MixedSolution(NamedTuple):
-    """A solution and what no solution undercuts.
+    """A solution and a lower bound on the optimum.
 
     Attributes
     ----------
     x : (variable,); empty where there is none
     bound
-        Infinite where there is no solution.
+        The lower bound, which is infinite if there is no solution.
     pairs, steps
-        Choices that had to be made: pairs, and variables with a least value.
+        The exclusive pairs and the semi-continuous variables that needed a binary variable.
     """
 
     x: Floats
@@ -138,7 +138,7 @@ class MixedSolution(NamedTuple):
 
 @dataclass
 class _Relaxation:
-    """The linear program with the tangents and the choices that were needed so far."""
+    """The MILP relaxation with the tangents and binary variables that have been added so far."""
 
     program: QuadraticProgram
     choices: Choices
@@ -154,11 +154,13 @@ class _Relaxation:
         for variable in self.curved.tolist():
             highest = float(self.choices.upper[variable])
             ends = highest if np.isfinite(highest) else 0.0
-            self.tangents += [(variable, value) for value in sorted({t * ends for t in TOUCHED})]
+            self.tangents += [
+                (variable, value) for value in sorted({t * ends for t in INITIAL_TANGENTS})
+            ]
 
     def solve(self) -> tuple[Floats, float, float]:
-        """Return a solution of the present program, its cost, and what nothing undercuts."""
-        scale, wide = self.choices.scale, len(self.program.linear)
+        """Return a solution of the current relaxation, its cost and a lower bound."""
+        scale, width = self.choices.scale, len(self.program.linear)
         binaries = len(self.pairs) + len(self.steps) + len(self.conditions)
         linear = self.program.linear * scale
         unit = float(np.abs(linear).max(initial=0.0)) or 1.0
@@ -166,25 +168,31 @@ class _Relaxation:
         solution = solve_milp(cost, *self._rows(scale, unit), binaries)
         if solution is None:
             return np.zeros(0), np.inf, np.inf
-        return solution.x[:wide] * scale, solution.cost * unit, solution.bound * unit
+        return solution.x[:width] * scale, solution.cost * unit, solution.bound * unit
 
     def _rows(self, scale: float, unit: float) -> tuple[sparse.csc_matrix, Floats, Floats]:
         """Return all rows; variables are in units of ``scale``, costs in units of ``unit``."""
-        wide, place = len(self.program.linear), {v: k for k, v in enumerate(self.curved.tolist())}
+        width, position = (
+            len(self.program.linear),
+            {v: k for k, v in enumerate(self.curved.tolist())},
+        )
         least, upper = self.choices.least / scale, self.choices.upper / scale
         entries: list[tuple[int, int, float]] = []
         bounds: list[float] = []
         for variable, value in self.tangents:
             slope = self.curvature[variable] * value
             entries.append((len(bounds), variable, slope * scale / unit))
-            entries.append((len(bounds), wide + place[variable], -1.0))
+            entries.append((len(bounds), width + position[variable], -1.0))
             bounds.append(0.5 * slope * value / unit)
-        binary = wide + len(self.curved)
+        binary = width + len(self.curved)
         for pair in self.pairs:
-            one, other = self.choices.either[pair].tolist()
-            entries += [(len(bounds), one, 1.0), (len(bounds), binary, -upper[one])]
-            entries += [(len(bounds) + 1, other, 1.0), (len(bounds) + 1, binary, upper[other])]
-            bounds += [0.0, upper[other]]
+            forward, backward = self.choices.either[pair].tolist()
+            entries += [(len(bounds), forward, 1.0), (len(bounds), binary, -upper[forward])]
+            entries += [
+                (len(bounds) + 1, backward, 1.0),
+                (len(bounds) + 1, binary, upper[backward]),
+            ]
+            bounds += [0.0, upper[backward]]
             binary += 1
         switch = {variable: binary + k for k, variable in enumerate(self.steps)}
         for terms in (terms for run in self.min_runs for terms in _run_rows(run, switch)):
@@ -201,11 +209,11 @@ class _Relaxation:
             bounds.append(bound)
         binary += len(self.conditions)
         rows, columns, data = zip(*entries, strict=True) if entries else ((), (), ())
-        further = sparse.csc_matrix((data, (rows, columns)), shape=(len(bounds), binary))
-        own = self.program.matrix
-        blank = sparse.csc_matrix((own.shape[0], binary - wide))
+        added_rows = sparse.csc_matrix((data, (rows, columns)), shape=(len(bounds), binary))
+        original = self.program.matrix
+        zeros = sparse.csc_matrix((original.shape[0], binary - width))
         return (
-            sparse.vstack([sparse.hstack([own, blank]), further], format="csc"),
+            sparse.vstack([sparse.hstack([original, zeros]), added_rows], format="csc"),
             np.concatenate([self.program.lower / scale, np.full(len(bounds), -np.inf)]),
             np.concatenate([self.program.upper / scale, bounds]),
         )
@@ -222,7 +230,7 @@ class _Relaxation:
             yield [*terms, (binary, (loose[index] - tight[index]) / scale)], loose[index] / scale
 
     def add_every_choice(self) -> None:
-        """Make all decisions binary, so that the next solution breaks none of them."""
+        """Give every decision a binary variable, so that the next solution is feasible."""
         choices = self.choices
         self.pairs = list(range(len(choices.either)))
         self.steps = np.flatnonzero((choices.least > 0.0) & (choices.upper > 0.0)).tolist()
@@ -230,16 +238,18 @@ class _Relaxation:
         if choices.conditions is not None:
             self.conditions = list(range(len(choices.conditions.variables)))
 
-    def grow(self, x: Floats, cost: float) -> bool:
-        """Add the tangents and choices that ``x`` lacks; return whether that is any."""
-        touched = np.zeros(len(x))
+    def refine(self, x: Floats, cost: float) -> bool:
+        """Add the tangents and binaries that ``x`` calls for, and return whether there were any."""
+        approximation = np.zeros(len(x))
         for variable, value in self.tangents:
             slope = self.curvature[variable] * value
-            touched[variable] = max(touched[variable], slope * (x[variable] - 0.5 * value))
-        missed = 0.5 * self.curvature * x**2 - touched
-        is_rough = float(missed.sum()) > CURVATURE_MISSED * abs(cost)
-        rough = np.flatnonzero(missed > 0.0).tolist() if is_rough else []
-        self.tangents += [(variable, float(x[variable])) for variable in rough]
+            approximation[variable] = max(
+                approximation[variable], slope * (x[variable] - 0.5 * value)
+            )
+        error = 0.5 * self.curvature * x**2 - approximation
+        is_inaccurate = float(error.sum()) > TANGENT_TOLERANCE * abs(cost)
+        refined = np.flatnonzero(error > 0.0).tolist() if is_inaccurate else []
+        self.tangents += [(variable, float(x[variable])) for variable in refined]
         pairs = sorted(set(self.choices.broken_pairs(x)) - set(self.pairs))
         runs = [run for run in self.choices.broken_runs(x) if run not in self.min_runs]
         switched = {v for run in runs for v in range(run.start, run.stop) if self.choices.upper[v]}
@@ -249,11 +259,11 @@ class _Relaxation:
         self.steps += steps
         self.min_runs += runs
         self.conditions += conditions
-        return bool(rough or pairs or steps or runs or conditions)
+        return bool(refined or pairs or steps or runs or conditions)
 
 
 def _run_rows(run: MinRun, switch: Mapping[int, int]) -> Iterator[Terms]:
-    """Yield ``on[t] - on[t - 1] - on[t + k] <= 0``: what starts at t is still on k later.
+    """Yield ``on[t] - on[t - 1] - on[t + k] <= 0``: a run that starts at t is still on at t + k.
 
     ``switch`` has the binary of each variable that can be above zero; the others are off.
     """
@@ -265,7 +275,7 @@ def _run_rows(run: MinRun, switch: Mapping[int, int]) -> Iterator[Terms]:
 
 
 def solve_mixed(program: QuadraticProgram, choices: Choices) -> MixedSolution:
-    """Solve a program with choices; its quadratic costs are those of single variables."""
+    """Solve a program with integer decisions. Its quadratic cost must be diagonal."""
     relaxation = _Relaxation(program, choices)
     best = -np.inf
     for number in range(PASS_COUNT_MAX):
@@ -273,6 +283,6 @@ def solve_mixed(program: QuadraticProgram, choices: Choices) -> MixedSolution:
             relaxation.add_every_choice()
         x, cost, bound = relaxation.solve()
         best = max(best, bound)
-        if not len(x) or not relaxation.grow(x, cost):
+        if not len(x) or not relaxation.refine(x, cost):
             break
     return MixedSolution(x, best, tuple(relaxation.pairs), tuple(relaxation.steps))

@@ -17,7 +17,7 @@ Floats = NDArray[np.float64]
 
 
 class SolveStatus(StrEnum):
-    """How a solve ended."""
+    """The final status of a solve."""
 
     OPTIMAL = "optimal"
     INFEASIBLE = "infeasible"
@@ -58,7 +58,7 @@ class QuadraticProgram:
 
 
 class Certificate(NamedTuple):
-    """How far a claimed solution is from optimal, recomputed from the data [model 5].
+    """The residuals and the gap of a claimed solution, recomputed from the data [model 5].
 
     Attributes
     ----------
@@ -77,13 +77,13 @@ class Certificate(NamedTuple):
     def is_accepted(
         self, primal_max: float = 1e-6, dual_max: float = 1e-4, gap_max: float = 5e-4
     ) -> bool:
-        """Whether all three stay within tolerance; a NaN never does."""
+        """Return whether all three values are within tolerance. A NaN is never accepted."""
         return self.primal <= primal_max and self.dual <= dual_max and abs(self.gap) <= gap_max
 
 
 @dataclass(frozen=True, kw_only=True)
 class Solution:
-    """What a back-end returned; never trusted, see :meth:`certificate`.
+    """The result of a solver. It is not trusted without its :meth:`certificate`.
 
     Attributes
     ----------
@@ -109,7 +109,7 @@ class Solution:
             float(np.max(activity - problem.upper, initial=0.0)),
         )
         stationary = problem.quadratic @ x + problem.linear + problem.matrix.T @ y
-        # A multiplier at an infinite bound proves nothing: it counts as a dual violation.
+        # A multiplier on an infinite bound counts as a dual violation.
         up, down = np.maximum(y, 0.0), np.minimum(y, 0.0)
         no_upper, no_lower = np.isinf(problem.upper), np.isinf(problem.lower)
         misplaced = max(

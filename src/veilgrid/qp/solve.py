@@ -1,8 +1,8 @@
 """A common interface to quadratic-programming solvers, with warm starts for repeated solves.
 
-Clarabel (interior point) serves single accurate solves and stands behind the others. PIQP (interior
-point, bounds apart) serves the same matrices again and again, as does OSQP (operator splitting),
-which factors once and starts from the last solution.
+Clarabel (interior point) is used for single accurate solves and as the fallback of the others. PIQP
+(interior point with separate variable bounds) and OSQP (operator splitting) are used for repeated
+solves with the same matrices. OSQP factors once and warm-starts from the last solution.
 """
 
 from collections.abc import Callable
@@ -29,10 +29,10 @@ _CLARABEL_STATUS = {
 }
 
 STALLED = ("AlmostSolved", "InsufficientProgress", "MaxIterations")
-"""Ends of Clarabel without a verdict; a shorter step often gets past them."""
+"""The inconclusive statuses of Clarabel, which a shorter step often resolves."""
 
 STEP_FRACTIONS = (0.99, 0.9)
-"""Longest step to the boundary, first as Clarabel has it, then more careful."""
+"""The maximum step fractions to try: Clarabel's default, and then a more cautious one."""
 
 _OSQP_STATUS = {
     "solved": SolveStatus.OPTIMAL,
@@ -47,14 +47,14 @@ _OSQP_STATUS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SolveSettings:
-    """How exactly to solve.
+    """The accuracy and the iteration limit of a solve.
 
     Attributes
     ----------
     tolerance : > 0
         Absolute and relative, on residuals and gap.
     iteration_count_max : > 0
-        Of the back-end's own iterations; ``None`` = the back-end's default.
+        The solver's iteration limit, or ``None`` for its default.
     """
 
     tolerance: float = 1e-9
@@ -75,12 +75,12 @@ def solve(
     backend
         A key of :data:`BACKENDS`.
     settings
-        How exactly to solve.
+        The accuracy and the iteration limit.
 
     Raises
     ------
     SolverFailed
-        The back-end ended without solution and without a verdict on the problem.
+        The solver ended with neither a solution nor a conclusive status.
     """
     invariant(backend in BACKENDS, f"back-end is one of {sorted(BACKENDS)}, not {backend!r}")
     return BACKENDS[backend](problem, settings)
@@ -101,7 +101,7 @@ class _ClarabelForm:
         self.counts = (int(self.equal.sum()), int(self.above.sum()), int(self.below.sum()))
 
     def fits(self, problem: QuadraticProgram) -> bool:
-        """Whether each row's bounds are still of the kind that the form was prepared for."""
+        """Return whether the bounds still have the pattern that the form was prepared for."""
         equal = problem.lower == problem.upper
         return bool(
             (equal == self.equal).all()
@@ -124,36 +124,36 @@ class _ClarabelForm:
             options.max_step_fraction = step
             if settings.iteration_count_max is not None:
                 options.max_iter = settings.iteration_count_max
-            solved = clarabel.DefaultSolver(
+            result = clarabel.DefaultSolver(
                 self.quadratic, problem.linear, self.stacked, right, cones, options
             ).solve()
-            if str(solved.status) not in STALLED or settings.iteration_count_max is not None:
+            if str(result.status) not in STALLED or settings.iteration_count_max is not None:
                 break
-        status = _CLARABEL_STATUS.get(str(solved.status))
+        status = _CLARABEL_STATUS.get(str(result.status))
         if status is None:
-            raise SolverFailed("clarabel", str(solved.status))
-        duals = np.asarray(solved.z)
+            raise SolverFailed("clarabel", str(result.status))
+        duals = np.asarray(result.z)
         multipliers = np.zeros(len(problem.lower))
         multipliers[self.equal] = duals[:equalities]
         multipliers[self.above] += duals[equalities : equalities + above]
         multipliers[self.below] -= duals[equalities + above :]
         solution = Solution(
             status=status,
-            x=np.asarray(solved.x, dtype=np.float64),
+            x=np.asarray(result.x, dtype=np.float64),
             multipliers=multipliers,
             backend="clarabel",
-            iteration_count=int(solved.iterations),
+            iteration_count=int(result.iterations),
         )
-        if str(solved.status) in STALLED:
-            return _judged(solution, problem)
+        if str(result.status) in STALLED:
+            return _classify_stalled(solution, problem)
         return solution
 
 
-def _judged(solution: Solution, problem: QuadraticProgram) -> Solution:
-    """Let the certificate say whether a solve that stalled near its tolerance is a solution."""
+def _classify_stalled(solution: Solution, problem: QuadraticProgram) -> Solution:
+    """Set the status of a stalled solve according to its certificate."""
     size = 1.0 + float(np.max(np.abs(problem.linear), initial=0.0))
-    is_good = solution.certificate(problem).is_accepted(1e-7, 1e-6 * size, 1e-6)
-    status = SolveStatus.OPTIMAL if is_good else SolveStatus.ITERATION_LIMIT
+    is_accepted = solution.certificate(problem).is_accepted(1e-7, 1e-6 * size, 1e-6)
+    status = SolveStatus.OPTIMAL if is_accepted else SolveStatus.ITERATION_LIMIT
     return replace(solution, status=status)
 
 
@@ -177,11 +177,11 @@ BACKENDS: dict[str, Callable[[QuadraticProgram, SolveSettings], Solution]] = {
 
 
 class RepeatedSolver:
-    """Solve one problem many times with changing linear cost and bounds, matrices prepared once.
+    """A solver for one problem whose linear cost and bounds change, with prepared matrices.
 
-    PIQP starts afresh, with its form prepared; it is the fastest where storage couples the
-    intervals. OSQP factors once and starts each solve from the last solution. What either does not
-    bring to the tolerance is solved by Clarabel, so a result is always accurate.
+    PIQP starts cold from a prepared form and is the fastest if storage couples the intervals. OSQP
+    factors once and warm-starts from the last solution. If either misses the tolerance, Clarabel
+    solves the problem instead, so the result is always accurate.
     """
 
     def __init__(
@@ -196,7 +196,7 @@ class RepeatedSolver:
         self._boxed: BoxedForm | None = None
         self._splitting: Any = None
         if backend == "osqp":
-            import osqp  # it loads a generator of code, which most processes never need
+            import osqp  # It loads a code generator, which most processes never need.
 
             self._splitting = osqp.OSQP()
             self._splitting.setup(
@@ -216,42 +216,42 @@ class RepeatedSolver:
     def solve(
         self, linear: Floats | None = None, lower: Floats | None = None, upper: Floats | None = None
     ) -> Solution:
-        """Solve again with what changed; everything else stays as it was."""
+        """Solve again with the given changes. Omitted arguments keep their last values."""
         changes = {"linear": linear, "lower": lower, "upper": upper}
         self._problem = replace(
             self._problem, **{name: new for name, new in changes.items() if new is not None}
         )
         if self._splitting is not None:
-            solution = self._solve_splitting(linear, lower, upper)
+            solution = self._solve_with_osqp(linear, lower, upper)
             if solution is not None:
                 return solution
         if self._backend == "piqp":
-            solution = self._solve_boxed()
+            solution = self._solve_with_piqp()
             if solution is not None:
                 return solution
         if self._form is None or not self._form.fits(self._problem):
             self._form = _ClarabelForm(self._problem)
         return self._form.solve(self._problem, self._settings)
 
-    def _solve_boxed(self) -> Solution | None:
+    def _solve_with_piqp(self) -> Solution | None:
         if self._boxed is None or not self._boxed.fits(self._problem):
             settings = self._settings
             self._boxed = BoxedForm(self._problem, settings.tolerance, settings.iteration_count_max)
         return self._boxed.solve(self._problem)
 
-    def _solve_splitting(
+    def _solve_with_osqp(
         self, linear: Floats | None, lower: Floats | None, upper: Floats | None
     ) -> Solution | None:
         changes = {"q": linear, "l": lower, "u": upper}
         self._splitting.update(**{name: new for name, new in changes.items() if new is not None})
-        solved = self._splitting.solve(raise_error=False)
-        status = _OSQP_STATUS.get(str(solved.info.status).strip())
+        result = self._splitting.solve(raise_error=False)
+        status = _OSQP_STATUS.get(str(result.info.status).strip())
         if status is None or status is SolveStatus.ITERATION_LIMIT:
             return None
         return Solution(
             status=status,
-            x=np.asarray(solved.x, dtype=np.float64),
-            multipliers=np.asarray(solved.y, dtype=np.float64),
+            x=np.asarray(result.x, dtype=np.float64),
+            multipliers=np.asarray(result.y, dtype=np.float64),
             backend="osqp",
-            iteration_count=int(solved.info.iter),
+            iteration_count=int(result.info.iter),
         )

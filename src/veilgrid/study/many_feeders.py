@@ -21,9 +21,9 @@ from veilgrid.scenario.scenario import Scenario
 from veilgrid.secret import SeededRandomness
 
 TABLES: Final = ("buses", "branches", "devices", "substation", "settlement")
-"""What is kept of each plan, besides one row a day."""
+"""The tables that are stored for each plan, in addition to one summary row per day."""
 
-REACHED: Final = 1e-5
+BINDING_TOLERANCE: Final = 1e-5
 """A limit counts as binding if a plan comes this close to it, per-unit."""
 
 
@@ -56,7 +56,7 @@ class Feeder(RunOptions):
 
 
 def days_in(path: str) -> dict[str, Path]:
-    """Return where the days of a feeder are, by name and in order.
+    """Return the paths of a feeder's days, by name and in order.
 
     A scenario (a folder, a workbook or the name of a bundled one) is a feeder of one day; a folder
     of scenarios is a feeder with these days in a row.
@@ -64,7 +64,7 @@ def days_in(path: str) -> dict[str, Path]:
     Raises
     ------
     InputError
-        There is none.
+        The path holds no scenario.
     """
     folder = Path(path)
     if not folder.exists() and path in bundled_scenarios():
@@ -86,30 +86,30 @@ def files_in(day: Path) -> dict[str, bytes]:
     return {
         file.name: file.read_bytes()
         for file in files
-        if file.is_file() and (_concerns(file) or may_be_input(file.name))
+        if file.is_file() and (_is_scenario_file(file) or may_be_input(file.name))
     }
 
 
 def _is_scenario(folder: Path) -> bool:
     return folder.is_dir() and any(
-        entry.is_file() and _concerns(entry) for entry in folder.iterdir()
+        entry.is_file() and _is_scenario_file(entry) for entry in folder.iterdir()
     )
 
 
-def _concerns(file: Path) -> bool:
+def _is_scenario_file(file: Path) -> bool:
     return concerns(file.name, FILES) or file.suffix.casefold() == ".xlsx"
 
 
 @dataclass(frozen=True, slots=True)
-class Planned:
+class FeederResult:
     """The results of one feeder.
 
     Attributes
     ----------
     days
-        One row a day: see :func:`row_of`.
+        One summary row per day, from :func:`row_of`.
     tables
-        By name, of all days together; without rows where no day has a plan.
+        The tables of all days, by name. They have no rows if no day has a plan.
     remarks
         Warnings about the input, each once.
     """
@@ -119,16 +119,16 @@ class Planned:
     remarks: tuple[str, ...] = ()
 
 
-def plan_feeder(feeder: Feeder) -> Planned:
+def plan_feeder(feeder: Feeder) -> FeederResult:
     """Plan the days of a feeder in order. A day with bad input gets the status ``refused``."""
     days: list[dict[str, Any]] = []
     tables: dict[str, list[pd.DataFrame]] = {name: [] for name in TABLES}
     remarks: dict[str, None] = {}
     previous: DayEnd | None = None
-    more: dict[str, Any] = {}
+    options: dict[str, Any] = {}
     for name, files in feeder.days.items():
         if feeder.seed is not None:
-            more["randomness"] = SeededRandomness(feeder.seed)
+            options["randomness"] = SeededRandomness(feeder.seed)
         try:
             scenario = Scenario.from_files(files, best_effort=feeder.is_best_effort)
             if previous is not None:
@@ -136,24 +136,26 @@ def plan_feeder(feeder: Feeder) -> Planned:
             elif feeder.reported is not None and not days:
                 scenario = with_reports(scenario, feeder.reported)
             feeder.check_size(scenario)
-            plan, _ = feeder.plan(scenario, **more)
+            plan, _ = feeder.plan(scenario, **options)
         except InputError as error:
             days.append(
                 {"feeder": feeder.name, "day": name, "status": "refused", "why": str(error)}
             )
             continue
-        more["start"] = plan.outcome.warm
+        options["start"] = plan.outcome.warm
         results = plan.tables()
         previous = DayEnd.of(scenario, results["devices"], results["buses"])
         remarks |= dict.fromkeys(map(str, scenario.remarks))
         days.append({"feeder": feeder.name, "day": name} | row_of(plan))
         for table in TABLES:
-            tables[table].append(_labelled(results[table], feeder.name, name))
-    return Planned(days, {name: _joined(parts) for name, parts in tables.items()}, tuple(remarks))
+            tables[table].append(_add_labels(results[table], feeder.name, name))
+    return FeederResult(
+        days, {name: _concatenate(parts) for name, parts in tables.items()}, tuple(remarks)
+    )
 
 
 def row_of(plan: DayPlan) -> dict[str, Any]:
-    """Return a day in one row: what it costs, how sound it is, which limits bind or forbid it."""
+    """Summarise a day in one row: its cost, its checks, and the binding or infeasible limits."""
     check, cost = plan.ac_check, plan.cost
     return {
         "status": str(plan.outcome.status),
@@ -175,7 +177,7 @@ def row_of(plan: DayPlan) -> dict[str, Any]:
 
 
 def limits_of(plan: DayPlan) -> list[str]:
-    """Return which limits bind, or forbid any plan, as ``voltage_max at bus`` by number of rows."""
+    """Return the binding or infeasible limits as ``voltage_max at bus``, most frequent first."""
     day, limits = plan.day, plan.limits
     if not plan.outcome.setpoints:
         return list(
@@ -184,16 +186,16 @@ def limits_of(plan: DayPlan) -> list[str]:
     if limits.are_absent:
         return []
     excess = limits.excess(day.flows(plan.outcome.setpoints))
-    times = (excess > -REACHED).sum(axis=1)
+    times = (excess > -BINDING_TOLERANCE).sum(axis=1)
     names: dict[str, int] = {}
     for row in np.flatnonzero(times):
-        what, bus = limits.describe(int(row))
-        name = f"{what} at {day.network.buses[bus].name}"
+        kind, bus = limits.describe(int(row))
+        name = f"{kind} at {day.network.buses[bus].name}"
         names[name] = names.get(name, 0) + int(times[row])
     return sorted(names, key=lambda name: -names[name])
 
 
-def _labelled(table: pd.DataFrame, feeder: str, day: str) -> pd.DataFrame:
+def _add_labels(table: pd.DataFrame, feeder: str, day: str) -> pd.DataFrame:
     """Add the feeder and the day to each row. Times become UTC, as feeders may differ in zone."""
     labelled = table.copy()
     if "start" in labelled and len(labelled):
@@ -203,6 +205,6 @@ def _labelled(table: pd.DataFrame, feeder: str, day: str) -> pd.DataFrame:
     return labelled
 
 
-def _joined(parts: Iterable[pd.DataFrame]) -> pd.DataFrame:
-    kept = [part for part in parts if len(part)]
-    return pd.concat(kept, ignore_index=True) if kept else pd.DataFrame()
+def _concatenate(parts: Iterable[pd.DataFrame]) -> pd.DataFrame:
+    nonempty = [part for part in parts if len(part)]
+    return pd.concat(nonempty, ignore_index=True) if nonempty else pd.DataFrame()

@@ -51,7 +51,7 @@ from veilgrid.study.attacks.setting import (
     AttackOutcome,
     AttackResult,
     AttackSetting,
-    without,
+    fix_at_fallback,
 )
 from veilgrid.study.simulation.adversaries import cast_of
 from veilgrid.study.simulation.faults import Liar
@@ -94,7 +94,7 @@ PUBLISHED: Final = {
 
 
 def default_site(day: Day, case: str) -> int:
-    """Pick the strongest attacker: the largest load, the dearest device or the widest range."""
+    """Pick the strongest attacker: the largest load, the costliest device or the widest range."""
 
     def reach(index: int) -> float:
         site = day.sites[index]
@@ -114,11 +114,11 @@ def default_site(day: Day, case: str) -> int:
         raise InputError([Finding("scenario", "no site has a flexible device to attack with")])
     if case == "refusing-site":
         return max(flexible, key=width)
-    return max(flexible, key=lambda i: (_dearest(day, i), reach(i)))
+    return max(flexible, key=lambda i: (_has_spare_generation(day, i), reach(i)))
 
 
-def _dearest(day: Day, index: int) -> bool:
-    """Whether a site has spare generation in the optimum, so that a premium changes the plan."""
+def _has_spare_generation(day: Day, index: int) -> bool:
+    """Return whether a site has spare generation at the optimum, which a premium would dispatch."""
     site = day.sites[index]
     marginal = site.linear + site.quadratic * site.upper
     produces = np.asarray(site.inject_p.maximum(0.0).sum(axis=0)).ravel() > 0.0
@@ -171,7 +171,7 @@ def check_case(case: str, scheme: str) -> None:
         raise InputError([Finding("--scheme", problem, f"use one of {', '.join(schemes)}")])
 
 
-def most_missed(honest: DayPlan) -> int | None:
+def most_valuable_site(honest: DayPlan) -> int | None:
     """Pick the site whose flexibility is worth most to the others at the honest prices.
 
     A site's worth is the saving of its planned schedule over its uncoordinated one, at the plan's
@@ -203,85 +203,87 @@ def attack_plan(
     """Run one case against the scheme of an existing honest plan."""
     check_case(case, honest.scheme)
     if honest.outcome.status is RunStatus.INFEASIBLE:
-        return _infeasible(honest, case, site)
+        return _report_infeasible(honest, case, site)
     if honest.settlement is None:
         raise RunAborted(f"the honest day is {honest.outcome.status}: there is nothing to attack")
     if site is None and case == "refusing-site":
-        site = most_missed(honest)
+        site = most_valuable_site(honest)
     setting = AttackSetting(
         day=honest.day,
         scheme=honest.scheme,
         honest=honest,
-        site=_chosen(honest.day, case, honest.scheme) if site is None else site,
+        site=_select_attacker(honest.day, case, honest.scheme) if site is None else site,
         randomness=randomness,
         progress=progress,
         party_count=party_count,
     )
     if honest.scheme == "sealed":
-        return _SEALED[case](setting)
-    return _ACTS[case](setting)
+        return _MPC_ATTACKS[case](setting)
+    return _ATTACKS[case](setting)
 
 
-def _infeasible(honest: DayPlan, case: str, site: int | None) -> AttackResult:
+def _report_infeasible(honest: DayPlan, case: str, site: int | None) -> AttackResult:
     """Report that the day is infeasible even without the attack, so there is nothing to attack."""
     day, unmet = honest.day, honest.obstacles
-    index = _chosen(day, case, honest.scheme) if site is None else site
-    why = "no plan keeps all limits, even without an attack"
+    index = _select_attacker(day, case, honest.scheme) if site is None else site
+    explanation = "no plan keeps all limits, even without an attack"
     details = (str(day.sites[index].name), AttackOutcome.PREVENTED, 0.0, 0.0, None)
     return AttackResult(
-        case, honest.scheme, *details, f"{why}; {unmet[0]}" if unmet else why, unmet
+        case, honest.scheme, *details, f"{explanation}; {unmet[0]}" if unmet else explanation, unmet
     )
 
 
-def _chosen(day: Day, case: str, scheme: str) -> int:
+def _select_attacker(day: Day, case: str, scheme: str) -> int:
     """Pick the attacker; under `sealed`, only a flexible site sends anything to falsify."""
     needs_choice = case == STALLING or (scheme == "sealed" and case == "dishonest-site")
-    own = default_bus(day) if needs_choice else None
-    return default_site(day, case) if own is None else own
+    flexible_bus = default_bus(day) if needs_choice else None
+    return default_site(day, case) if flexible_bus is None else flexible_bus
 
 
 # (a) A site that departs from its registered bid.
 
 
-def false_day(day: Day, index: int, share: float = LOAD_SHARE) -> Day:
+def falsify_day(day: Day, index: int, share: float = LOAD_SHARE) -> Day:
     """Return the day as a dishonest site pretends it to be."""
     site = day.sites[index]
-    pretended = replace(
+    falsified = replace(
         site, load_p=site.load_p * (1.0 - share), load_q=site.load_q * (1.0 - share)
     )
     return replace(
-        day, sites=tuple(pretended if i == index else s for i, s in enumerate(day.sites))
+        day, sites=tuple(falsified if i == index else s for i, s in enumerate(day.sites))
     )
 
 
 def _dishonest_site(setting: AttackSetting) -> AttackResult:
     case, day, index = "dishonest-site", setting.day, setting.site
-    pretended = false_day(day, index)
+    falsified = falsify_day(day, index)
     if setting.scheme in ("alone", "central", "ledger"):
-        return _dishonest_bidder(setting, pretended)
+        return _dishonest_bidder(setting, falsified)
     if setting.scheme == "masked":
         return _dishonest_masked(setting)
-    outcome = SCHEMES[setting.scheme](pretended, setting.limits, None, setting.progress)
+    outcome = SCHEMES[setting.scheme](falsified, setting.limits, None, setting.progress)
     if not outcome.setpoints:
-        return _stalled(setting, case, outcome)
+        return _report_stalled(setting, case, outcome)
     if setting.scheme == "neighbour-ledger":
-        excess = _recorded_excess(day, pretended, outcome)
+        excess = _recorded_excess(day, falsified, outcome)
         if excess[index] > 1e-6:
-            why = (
+            explanation = (
                 "its recorded iterates violate the power balance of its registered bid by "
                 f"{excess[index] * day.network.base_mva:.4f} MW; validators reject them"
             )
             return setting.result(
                 case,
                 AttackOutcome.PREVENTED,
-                why,
+                explanation,
                 cost=setting.honest_cost,
                 culprit=setting.name,
             )
-    gain, cost = setting.gain(outcome, pretended), day.cost(outcome.setpoints)
+    gain, cost = setting.gain(outcome, falsified), day.cost(outcome.setpoints)
     if setting.is_gain(gain):
-        why = "it pays for the demand that it reports, which nobody checks against its balance"
-        return setting.result(case, AttackOutcome.SUCCEEDED, why, gain=gain, cost=cost)
+        explanation = (
+            "it pays for the demand that it reports, which nobody checks against its balance"
+        )
+        return setting.result(case, AttackOutcome.SUCCEEDED, explanation, gain=gain, cost=cost)
     return setting.result(
         case,
         AttackOutcome.PREVENTED,
@@ -291,43 +293,43 @@ def _dishonest_site(setting: AttackSetting) -> AttackResult:
     )
 
 
-def _dishonest_bidder(setting: AttackSetting, pretended: Day) -> AttackResult:
-    """Let the plan be made for what the site pretends, and settle on what is registered."""
+def _dishonest_bidder(setting: AttackSetting, falsified: Day) -> AttackResult:
+    """Plan with the site's falsified data, and settle on its registered bid."""
     case, day, index = "dishonest-site", setting.day, setting.site
     if setting.scheme == "alone":
-        plan = alone(pretended)
+        plan = alone(falsified)
         account = settle_alone(day, plan.setpoints).accounts[index]
         gain = setting.honest_account - account.cost / MICRO
-        why = "its contract is metered: it pays for what it draws"
+        explanation = "its contract is metered: it pays for what it draws"
     else:
-        # Operator and validators compare what is handed in with the digests of gate closure.
-        is_known = bids_digest(pretended) == bids_digest(day)
-        plan = central(pretended if is_known else day, setting.limits)
+        # The operator and the validators compare submissions with the digests from gate closure.
+        is_known = bids_digest(falsified) == bids_digest(day)
+        plan = central(falsified if is_known else day, setting.limits)
         if setting.scheme == "ledger" and plan.setpoints:
-            plan = central(pretended, setting.limits)
+            plan = central(falsified, setting.limits)
             run = LedgerRun(
                 randomness=setting.randomness, solvers={"worker-0": lambda _day, _limits: plan}
             )
             plan = run.run(day, setting.limits)
         if not plan.setpoints:
-            return _stalled(setting, case, plan)
+            return _report_stalled(setting, case, plan)
         gain = setting.gain(plan)
-        why = "it sends nothing after its registered bid, and pays according to that bid"
+        explanation = "it sends nothing after its registered bid, and pays according to that bid"
     is_gain = setting.is_gain(gain)
     outcome = AttackOutcome.SUCCEEDED if is_gain else AttackOutcome.PREVENTED
     costs = plan_cost(setting.scheme, day, plan)
-    return setting.result(case, outcome, why, gain=gain, cost=costs)
+    return setting.result(case, outcome, explanation, gain=gain, cost=costs)
 
 
-def _recorded_excess(day: Day, pretended: Day, outcome: Coordination) -> Floats:
-    """By how much each site's recorded net demand misses its registered bid, per-unit."""
-    said_p, said_q = pretended.demands(outcome.setpoints)
-    due_p, due_q = day.demands(outcome.setpoints)
-    off = np.maximum(np.abs(said_p - due_p), np.abs(said_q - due_q))
-    return np.asarray(off.max(axis=1))
+def _recorded_excess(day: Day, falsified: Day, outcome: Coordination) -> Floats:
+    """Return each site's deviation from the net demand of its registered bid, in per-unit."""
+    recorded_p, recorded_q = falsified.demands(outcome.setpoints)
+    true_p, true_q = day.demands(outcome.setpoints)
+    deviation = np.maximum(np.abs(recorded_p - true_p), np.abs(recorded_q - true_q))
+    return np.asarray(deviation.max(axis=1))
 
 
-def _masked_with(setting: AttackSetting, lie: str, since: int) -> MaskedOutcome:
+def _plan_masked_with_adversary(setting: AttackSetting, lie: str, since: int) -> MaskedOutcome:
     """Plan a masked day in which the attacker is a Byzantine site from a given step on."""
     cast = cast_of([Liar(node=client_of(setting.name), kind=lie, since=since)])
     day, limits = setting.day, setting.limits
@@ -338,22 +340,24 @@ def _dishonest_masked(setting: AttackSetting) -> AttackResult:
     """Let a site announce a c' that does not follow from its bid and the offered prices."""
     case, day, index = "dishonest-site", setting.day, setting.site
     if index not in day.flexible:
-        why = "a site without flexible devices declares its load once and sends no iterates"
-        return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
-    run = _masked_with(setting, "falsifying", 1)
-    plan, is_named = run.coordination, index in run.excluded
-    culprit = setting.name if is_named else None
-    why = "its c' does not follow from the registered one and the offered prices"
+        explanation = "a site without flexible devices declares its load once and sends no iterates"
+        return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
+    run = _plan_masked_with_adversary(setting, "falsifying", 1)
+    plan, is_identified = run.coordination, index in run.excluded
+    culprit = setting.name if is_identified else None
+    explanation = "its c' does not follow from the registered one and the offered prices"
     if plan.status is not RunStatus.CONVERGED:
-        outcome = AttackOutcome.CONTAINED if is_named else AttackOutcome.STALLED
-        why += f"; without its flexibility the day ended as {plan.status}"
-        return setting.left_alone(case, outcome, why, plan, culprit)
-    gain, cost = setting.gain(plan, without(day, run.excluded)), day.cost(plan.setpoints)
-    if setting.is_gain(gain) and not is_named:
-        why = "its falsified iterates were accepted"
-        return setting.result(case, AttackOutcome.SUCCEEDED, why, gain=gain, cost=cost)
-    why += "; it is excluded and its forecast is used instead"
-    return setting.result(case, AttackOutcome.PREVENTED, why, gain=gain, cost=cost, culprit=culprit)
+        outcome = AttackOutcome.CONTAINED if is_identified else AttackOutcome.STALLED
+        explanation += f"; without its flexibility the day ended as {plan.status}"
+        return setting.standalone_result(case, outcome, explanation, plan, culprit)
+    gain, cost = setting.gain(plan, fix_at_fallback(day, run.excluded)), day.cost(plan.setpoints)
+    if setting.is_gain(gain) and not is_identified:
+        explanation = "its falsified iterates were accepted"
+        return setting.result(case, AttackOutcome.SUCCEEDED, explanation, gain=gain, cost=cost)
+    explanation += "; it is excluded and its forecast is used instead"
+    return setting.result(
+        case, AttackOutcome.PREVENTED, explanation, gain=gain, cost=cost, culprit=culprit
+    )
 
 
 # (c) A site that refuses.
@@ -362,8 +366,8 @@ def _dishonest_masked(setting: AttackSetting) -> AttackResult:
 def _refusing_site(setting: AttackSetting) -> AttackResult:
     case, day, index = "refusing-site", setting.day, setting.site
     if setting.scheme == "alone":
-        why = "no site depends on another's messages"
-        return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
+        explanation = "no site depends on another's messages"
+        return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
     if setting.scheme in ("neighbour", "neighbour-ledger"):
 
         def silent(copies: EdgeCopies) -> EdgeCopies | None:
@@ -377,48 +381,50 @@ def _refusing_site(setting: AttackSetting) -> AttackResult:
             tamper={index: silent},
         )
         if plan.status is RunStatus.ABORTED:
-            return _stalled(setting, case, plan)
+            return _report_stalled(setting, case, plan)
         cost = day.cost(plan.setpoints) if plan.setpoints else None
-        why = "its neighbours continued without it"
-        return _contained(setting, cost, why)
+        explanation = "its neighbours continued without it"
+        return _report_contained(setting, cost, explanation)
     if setting.scheme == "masked":
         since = min(REFUSES_AT, max(1, setting.honest.outcome.iteration_count))
-        run = _masked_with(setting, "silent", since)
+        run = _plan_masked_with_adversary(setting, "silent", since)
         plan, is_excluded = run.coordination, index in run.excluded
         if plan.status is not RunStatus.CONVERGED or not is_excluded:
-            return _stalled(setting, case, plan)
-        return _contained(
+            return _report_stalled(setting, case, plan)
+        return _report_contained(
             setting,
             day.cost(plan.setpoints),
             "excluded after the timeout; the others planned again",
         )
-    plan = SCHEMES[setting.scheme](without(day, [index]), setting.limits, None, setting.progress)
+    plan = SCHEMES[setting.scheme](
+        fix_at_fallback(day, [index]), setting.limits, None, setting.progress
+    )
     if plan.status is not RunStatus.CONVERGED:
-        return _stalled(setting, case, plan)
-    why = {
+        return _report_stalled(setting, case, plan)
+    explanation = {
         "exchange": "identified as unresponsive; its registered forecast is used instead",
     }.get(setting.scheme, "no bid arrives; its registered forecast is used instead")
-    return _contained(setting, day.cost(plan.setpoints), why)
+    return _report_contained(setting, day.cost(plan.setpoints), explanation)
 
 
-def _contained(setting: AttackSetting, cost: float | None, why: str) -> AttackResult:
+def _report_contained(setting: AttackSetting, cost: float | None, explanation: str) -> AttackResult:
     return setting.result(
-        "refusing-site", AttackOutcome.CONTAINED, why, cost=cost, culprit=setting.name
+        "refusing-site", AttackOutcome.CONTAINED, explanation, cost=cost, culprit=setting.name
     )
 
 
-def _stalled(setting: AttackSetting, case: str, plan: Coordination) -> AttackResult:
+def _report_stalled(setting: AttackSetting, case: str, plan: Coordination) -> AttackResult:
     """Report that there is no plan, so that every site plans alone."""
-    why = f"stopped after iteration {plan.iteration_count}; every site plans alone"
-    return setting.left_alone(case, AttackOutcome.STALLED, why, plan)
+    explanation = f"stopped after iteration {plan.iteration_count}; every site plans alone"
+    return setting.standalone_result(case, AttackOutcome.STALLED, explanation, plan)
 
 
 def _nothing_to_stall(setting: AttackSetting) -> AttackResult:
-    why = "sites send nothing after their bids, so there is no iteration to stall"
-    return setting.result(STALLING, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
+    explanation = "sites send nothing after their bids, so there is no iteration to stall"
+    return setting.result(STALLING, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
 
 
-_ACTS: dict[str, Callable[[AttackSetting], AttackResult]] = {
+_ATTACKS: dict[str, Callable[[AttackSetting], AttackResult]] = {
     "dishonest-site": _dishonest_site,
     "colluding-dispatcher": colluding_dispatcher,
     "refusing-site": _refusing_site,
@@ -426,7 +432,7 @@ _ACTS: dict[str, Callable[[AttackSetting], AttackResult]] = {
 }
 
 
-_SEALED: dict[str, Callable[[AttackSetting], AttackResult]] = {
+_MPC_ATTACKS: dict[str, Callable[[AttackSetting], AttackResult]] = {
     "dishonest-site": dishonest_site,
     "colluding-dispatcher": colluding_party,
     "refusing-site": refusing_site,

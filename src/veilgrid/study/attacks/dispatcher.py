@@ -29,14 +29,14 @@ PREMIUMS: Final = (0.05, 0.1, 0.2, 0.4, 0.7, 1.0)
 MASKED_PREMIUMS: Final = (0.1, 1.0)
 """The subset that is tried under the masked scheme, where each one takes a whole run."""
 
-PATIENCE: Final = 5
+EXTRA_ITERATIONS: Final = 5
 """The extra iterations that a manipulated day may take, compared with the honest one."""
 
 UNNOTICED: Final = 0.004
 """A dispatcher who wants to stay unnoticed raises the total cost by at most this share."""
 
 
-class _Favour(NamedTuple):
+class _FavouredPlan(NamedTuple):
     """A plan that favours one site, with the site's gain and the total cost."""
 
     premium: float
@@ -58,7 +58,7 @@ def _mwh(day: Day) -> float:
     return day.horizon.hours * day.network.base_mva
 
 
-def _favours(setting: AttackSetting) -> Iterator[_Favour]:
+def _favoured_plans(setting: AttackSetting) -> Iterator[_FavouredPlan]:
     """Plan with each premium; the dispatcher pays it out on top of the site's honest price."""
     day, index = setting.day, setting.site
     highest = float(np.max(np.abs(day.buy)))
@@ -71,13 +71,13 @@ def _favours(setting: AttackSetting) -> Iterator[_Favour]:
             plan = central(favoured, setting.limits)
         if not plan.setpoints:
             continue
-        account = _account(setting, plan, setting.honest.outcome.price_p)
+        account = _site_cost(setting, plan, setting.honest.outcome.price_p)
         produced = float(np.maximum(day.sites[index].inject_p @ plan.setpoints[index], 0.0).sum())
         gain = setting.honest_account - (account - premium * produced)
-        yield _Favour(premium, plan, gain, day.cost(plan.setpoints))
+        yield _FavouredPlan(premium, plan, gain, day.cost(plan.setpoints))
 
 
-def _account(setting: AttackSetting, plan: Coordination, price_p: Floats) -> float:
+def _site_cost(setting: AttackSetting, plan: Coordination, price_p: Floats) -> float:
     """Return a site's true total cost under a plan at the given prices, in currency."""
     day, index = setting.day, setting.site
     settled = settle(
@@ -94,84 +94,94 @@ def _account(setting: AttackSetting, plan: Coordination, price_p: Floats) -> flo
 def colluding_dispatcher(setting: AttackSetting) -> AttackResult:
     case = "colluding-dispatcher"
     if setting.scheme in ("alone", "neighbour"):
-        why = "this scheme has no dispatcher to collude with"
-        return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
+        explanation = "this scheme has no dispatcher to collude with"
+        return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
     if setting.scheme == "masked":
-        return _favoured_masked(setting)
+        return _attack_masked(setting)
     base = abs(setting.honest_cost) or 1.0
     if setting.scheme in ("central", "exchange"):
-        # A higher premium on no less power: the highest that stays unnoticed gains most.
-        tried = _favours(setting)
-        quiet = (f for f in tried if f.cost - setting.honest_cost <= UNNOTICED * base)
-        best = next((favour for favour in quiet if setting.is_gain(favour.gain)), None)
+        # A higher premium never reduces the power, so the highest unnoticed one gains most.
+        plans = _favoured_plans(setting)
+        unnoticed = (f for f in plans if f.cost - setting.honest_cost <= UNNOTICED * base)
+        best = next((favour for favour in unnoticed if setting.is_gain(favour.gain)), None)
         if best is not None:
-            why = (
+            explanation = (
                 f"a premium of {best.premium / _mwh(setting.day):,.0f} per MWh is paid "
                 "by all others, who cannot recompute plan or prices"
             )
             return setting.result(
-                case, AttackOutcome.SUCCEEDED, why, gain=best.gain, cost=best.cost
+                case, AttackOutcome.SUCCEEDED, explanation, gain=best.gain, cost=best.cost
             )
-        why = "no premium that is small enough to go unnoticed gives the site a gain"
-        return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
-    return _verified_dispatch(setting, list(_favours(setting)))
+        explanation = "no premium that is small enough to go unnoticed gives the site a gain"
+        return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
+    return _verified_dispatch(setting, list(_favoured_plans(setting)))
 
 
-def _verified_dispatch(setting: AttackSetting, tried: list[_Favour]) -> AttackResult:
+def _verified_dispatch(setting: AttackSetting, plans: list[_FavouredPlan]) -> AttackResult:
     """Submit the favouring plans to validators; settle those that pass at recomputed prices."""
     case, day, limits = "colluding-dispatcher", setting.day, setting.limits
-    refused, gain, cost = 0, 0.0, setting.honest_cost
-    for favour in tried:
+    rejected, gain, cost = 0, 0.0, setting.honest_cost
+    for favour in plans:
         run = LedgerRun(
             randomness=setting.randomness,
             solvers={"worker-0": lambda _day, _limits, plan=favour.plan: plan},
         )
         accepted = run.run(day, limits)
         if run.refused:
-            refused += 1
+            rejected += 1
             continue
-        judged = certify(day, limits, accepted.setpoints, accepted.price_p, accepted.price_q)
-        mine = setting.honest_account - _account(setting, accepted, judged.target.price_p)
-        if mine > gain:
-            gain, cost = mine, day.cost(accepted.setpoints)
+        certified = certify(day, limits, accepted.setpoints, accepted.price_p, accepted.price_q)
+        candidate_gain = setting.honest_account - _site_cost(
+            setting, accepted, certified.target.price_p
+        )
+        if candidate_gain > gain:
+            gain, cost = candidate_gain, day.cost(accepted.setpoints)
     if setting.is_gain(gain):
-        why = "a favoured plan passed the certificate"
-        return setting.result(case, AttackOutcome.SUCCEEDED, why, gain=gain, cost=cost)
-    why = (
-        f"validators refused {refused} of {len(tried)} favoured plans; the others are optimal to "
+        explanation = "a favoured plan passed the certificate"
+        return setting.result(case, AttackOutcome.SUCCEEDED, explanation, gain=gain, cost=cost)
+    explanation = (
+        f"validators refused {rejected} of {len(plans)} favoured plans; the others are optimal to "
         "the tolerance, and premiums are not paid: validators recompute prices"
     )
-    culprit = "dispatcher" if refused else None
-    return setting.result(case, AttackOutcome.PREVENTED, why, gain=gain, cost=cost, culprit=culprit)
+    culprit = "dispatcher" if rejected else None
+    return setting.result(
+        case, AttackOutcome.PREVENTED, explanation, gain=gain, cost=cost, culprit=culprit
+    )
 
 
-def _favoured_masked(setting: AttackSetting) -> AttackResult:
+def _attack_masked(setting: AttackSetting) -> AttackResult:
     """Let the coordinator offer one site better prices; the day has to pass its certificate."""
     case, day, limits, index = "colluding-dispatcher", setting.day, setting.limits, setting.site
     if index not in day.flexible:
-        why = "a site without flexible devices does not respond to prices, so it cannot be favoured"
-        return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
+        explanation = (
+            "a site without flexible devices does not respond to prices, so it cannot be favoured"
+        )
+        return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
     highest = float(np.max(np.abs(day.buy)))
-    last = setting.honest.outcome.iteration_count + PATIENCE
+    last = setting.honest.outcome.iteration_count + EXTRA_ITERATIONS
     settings = MaskedSettings(exchange=ExchangeSettings(iteration_count_max=last))
-    refused, gain, cost = 0, 0.0, setting.honest_cost
+    rejected, gain, cost = 0, 0.0, setting.honest_cost
     for share in MASKED_PREMIUMS:
         operator = partial(FavouringOperator, site=client_of(setting.name), premium=share * highest)
-        given = day, limits, setting.randomness, settings, None, setting.progress
-        plan = plan_masked(*given, cast=MaskedCast(operator=operator)).coordination
+        arguments = day, limits, setting.randomness, settings, None, setting.progress
+        plan = plan_masked(*arguments, cast=MaskedCast(operator=operator)).coordination
         if plan.status is not RunStatus.CONVERGED:
-            refused += 1
+            rejected += 1
             continue
-        judged = certify(day, limits, plan.setpoints, plan.price_p, plan.price_q)
-        mine = setting.honest_account - _account(setting, plan, judged.target.price_p)
-        if mine > gain:
-            gain, cost = mine, day.cost(plan.setpoints)
+        certified = certify(day, limits, plan.setpoints, plan.price_p, plan.price_q)
+        candidate_gain = setting.honest_account - _site_cost(
+            setting, plan, certified.target.price_p
+        )
+        if candidate_gain > gain:
+            gain, cost = candidate_gain, day.cost(plan.setpoints)
     if setting.is_gain(gain):
-        why = "a favoured day passed its certificate"
-        return setting.result(case, AttackOutcome.SUCCEEDED, why, gain=gain, cost=cost)
-    why = (
-        f"{refused} of {len(MASKED_PREMIUMS)} favoured days did not pass their certificate in "
+        explanation = "a favoured day passed its certificate"
+        return setting.result(case, AttackOutcome.SUCCEEDED, explanation, gain=gain, cost=cost)
+    explanation = (
+        f"{rejected} of {len(MASKED_PREMIUMS)} favoured days did not pass their certificate in "
         f"{last} iterations: the gap is measured at the prices that follow from the network"
     )
-    culprit = "dispatcher" if refused else None
-    return setting.result(case, AttackOutcome.PREVENTED, why, gain=gain, cost=cost, culprit=culprit)
+    culprit = "dispatcher" if rejected else None
+    return setting.result(
+        case, AttackOutcome.PREVENTED, explanation, gain=gain, cost=cost, culprit=culprit
+    )

@@ -7,13 +7,18 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.study.attacks.sealed_adversaries import (
     LIES,
-    Attacked,
+    AttackedRun,
     default_bus,
     play,
-    play_lie,
+    run_with_lie,
     silent_from,
 )
-from veilgrid.study.attacks.setting import AttackOutcome, AttackResult, AttackSetting, without
+from veilgrid.study.attacks.setting import (
+    AttackOutcome,
+    AttackResult,
+    AttackSetting,
+    fix_at_fallback,
+)
 from veilgrid.study.attacks.stalling import STRATEGIES, stalling
 
 STALLING: Final = "stalling-site"
@@ -22,7 +27,7 @@ CORRUPT_PARTY: Final = "corrupt-party"
 
 DISHONEST: Final = "dishonest-site"
 
-LIAR: Final = NodeId("party-2")
+CORRUPT_NODE: Final = NodeId("party-2")
 
 NETWORK_STEP: Final = 1
 """The task that a corrupt party attacks: the first network step."""
@@ -38,86 +43,95 @@ def dishonest_site(setting: AttackSetting, lies: tuple[str, ...] = ("load",)) ->
     """Let a site try each of the given lies, and report the most profitable one."""
     case, index = DISHONEST, setting.site
     if index not in setting.day.flexible:
-        why = "a site without flexible devices sends nothing after its bid, so it cannot lie"
-        return setting.result(case, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
-    results = [_lied(setting, lie) for lie in lies]
+        explanation = (
+            "a site without flexible devices sends nothing after its bid, so it cannot lie"
+        )
+        return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
+    results = [_run_with_lie(setting, lie) for lie in lies]
     return max(
         results,
         key=lambda result: (result.outcome is AttackOutcome.SUCCEEDED, result.attacker_gain),
     )
 
 
-def _lied(setting: AttackSetting, lie: str) -> AttackResult:
+def _run_with_lie(setting: AttackSetting, lie: str) -> AttackResult:
     case = DISHONEST
     limits = Limits.of(setting.day.network)
-    ended = play_lie(
+    run = run_with_lie(
         setting.day, limits, setting.randomness, setting.site, lie, setting.party_count
     )
-    what = f"it {LIES[lie]}"
-    plan = ended.coordination
+    action = f"it {LIES[lie]}"
+    plan = run.coordination
     if plan is None or plan.status is not RunStatus.CONVERGED:
-        return _stopped(setting, case, ended, what)
-    gain, cost = _gain(setting, ended, plan), setting.day.cost(plan.setpoints)
-    is_named = setting.site in ended.excluded
-    if setting.is_gain(gain) and not is_named:
-        return setting.result(case, AttackOutcome.SUCCEEDED, what, gain=gain, cost=cost)
-    if is_named:
-        why = f"{what}: {ended.excluded[setting.site]}; planned again with its committed fallback"
-        return setting.result(
-            case, AttackOutcome.CONTAINED, why, gain=gain, cost=cost, culprit=setting.name
+        return _report_no_plan(setting, case, run, action)
+    gain, cost = _gain(setting, run, plan), setting.day.cost(plan.setpoints)
+    is_identified = setting.site in run.excluded
+    if setting.is_gain(gain) and not is_identified:
+        return setting.result(case, AttackOutcome.SUCCEEDED, action, gain=gain, cost=cost)
+    if is_identified:
+        explanation = (
+            f"{action}: {run.excluded[setting.site]}; planned again with its committed fallback"
         )
-    why = f"{what}: no effect on prices that the certificate accepts"
-    return setting.result(case, AttackOutcome.PREVENTED, why, gain=gain, cost=cost)
+        return setting.result(
+            case, AttackOutcome.CONTAINED, explanation, gain=gain, cost=cost, culprit=setting.name
+        )
+    explanation = f"{action}: no effect on prices that the certificate accepts"
+    return setting.result(case, AttackOutcome.PREVENTED, explanation, gain=gain, cost=cost)
 
 
-def _played(setting: AttackSetting, **deviation: Any) -> Attacked:
+def _run_with_deviation(setting: AttackSetting, **deviation: Any) -> AttackedRun:
     """Run the day under its initial limits, not the tightened ones of the honest plan."""
     day, count = setting.day, setting.party_count
     return play(day, Limits.of(day.network), setting.randomness, party_count=count, **deviation)
 
 
-def _gain(setting: AttackSetting, ended: Attacked, plan: Coordination) -> float:
+def _gain(setting: AttackSetting, run: AttackedRun, plan: Coordination) -> float:
     """Return the attacker's saving; an excluded attacker is evaluated at its fallback."""
-    return setting.gain(plan, without(setting.day, ended.excluded))
+    return setting.gain(plan, fix_at_fallback(setting.day, run.excluded))
 
 
-def _stopped(setting: AttackSetting, case: str, ended: Attacked, what: str) -> AttackResult:
+def _report_no_plan(
+    setting: AttackSetting, case: str, run: AttackedRun, action: str
+) -> AttackResult:
     """Report that the day ended without a plan.
 
     A dishonest site aims at a gain. If it is excluded and the day is infeasible without its
     flexibility, it has failed. A refusing site aims to prevent a plan, so it has succeeded.
     """
-    plan = ended.coordination
-    names = [str(setting.day.sites[bus].name) for bus in ended.excluded]
-    culprit = ", ".join(ended.culprits or names) or None
-    outcome, why = AttackOutcome.STALLED, ended.reason
+    plan = run.coordination
+    names = [str(setting.day.sites[bus].name) for bus in run.excluded]
+    culprit = ", ".join(run.culprits or names) or None
+    outcome, explanation = AttackOutcome.STALLED, run.reason
     if plan is not None:
-        why = f"the day ended as {plan.status}"
-        if plan.status is RunStatus.INFEASIBLE and setting.site in ended.excluded:
-            reason = ended.excluded[setting.site]
-            why = f"{reason}; with its committed fallback no plan keeps all limits"
+        explanation = f"the day ended as {plan.status}"
+        if plan.status is RunStatus.INFEASIBLE and setting.site in run.excluded:
+            reason = run.excluded[setting.site]
+            explanation = f"{reason}; with its committed fallback no plan keeps all limits"
             if case == DISHONEST:
                 outcome = AttackOutcome.CONTAINED
-    return setting.left_alone(case, outcome, f"{what}: {why}", plan, culprit)
+    return setting.standalone_result(case, outcome, f"{action}: {explanation}", plan, culprit)
 
 
 def corrupt_party(setting: AttackSetting, case: str = CORRUPT_PARTY) -> AttackResult:
     """Let a computing party send a wrong share in the first network step of every attempt."""
-    ended = _played(setting, deviant=(LIAR, NETWORK_STEP, LYING_ROUND))
-    plan, what = ended.coordination, f"{LIAR} of {setting.party_count} parties sent a wrong share"
+    run = _run_with_deviation(setting, deviant=(CORRUPT_NODE, NETWORK_STEP, LYING_ROUND))
+    plan, action = (
+        run.coordination,
+        f"{CORRUPT_NODE} of {setting.party_count} parties sent a wrong share",
+    )
     if plan is None or plan.status is not RunStatus.CONVERGED:
-        return _stopped(setting, case, ended, what)
+        return _report_no_plan(setting, case, run, action)
     gain, cost = setting.gain(plan), setting.day.cost(plan.setpoints)
-    if ended.attempt_count == 1:
+    if run.attempt_count == 1:
         outcome = AttackOutcome.SUCCEEDED if setting.is_gain(gain) else AttackOutcome.PREVENTED
         return setting.result(
-            case, outcome, f"{what}, and it was not noticed", gain=gain, cost=cost
+            case, outcome, f"{action}, and it was not noticed", gain=gain, cost=cost
         )
-    why = (
-        f"{what}; each attempt with it aborted without revealing anything, and attempt "
-        f"{ended.attempt_count} finished on the other three"
+    explanation = (
+        f"{action}; each attempt with it aborted without revealing anything, and attempt "
+        f"{run.attempt_count} finished on the other three"
     )
-    return setting.result(case, AttackOutcome.CONTAINED, why, gain=gain, cost=cost)
+    return setting.result(case, AttackOutcome.CONTAINED, explanation, gain=gain, cost=cost)
 
 
 def colluding_party(setting: AttackSetting) -> AttackResult:
@@ -130,43 +144,53 @@ def refusing_site(setting: AttackSetting) -> AttackResult:
     case, index = "refusing-site", setting.site
     at = min(REFUSES_AT, max(1, setting.honest.outcome.iteration_count))
     lies = {index: silent_from(at)}
-    ended = _played(setting, lies=lies)
-    plan = ended.coordination
+    run = _run_with_deviation(setting, lies=lies)
+    plan = run.coordination
     if plan is None or plan.status is not RunStatus.CONVERGED:
-        return _stopped(setting, case, ended, "it stopped responding")
+        return _report_no_plan(setting, case, run, "it stopped responding")
     cost = setting.day.cost(plan.setpoints)
-    if index not in ended.excluded:
-        why = "a site without flexible devices sends nothing after its bid, so nobody waits for it"
-        return setting.result(case, AttackOutcome.PREVENTED, why, cost=cost)
-    why = f"{ended.excluded[index]} in iteration {at}; planned again with its committed fallback"
-    gain = _gain(setting, ended, plan)
+    if index not in run.excluded:
+        explanation = (
+            "a site without flexible devices sends nothing after its bid, so nobody waits for it"
+        )
+        return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=cost)
+    explanation = (
+        f"{run.excluded[index]} in iteration {at}; planned again with its committed fallback"
+    )
+    gain = _gain(setting, run, plan)
     return setting.result(
-        case, AttackOutcome.CONTAINED, why, gain=gain, cost=cost, culprit=setting.name
+        case, AttackOutcome.CONTAINED, explanation, gain=gain, cost=cost, culprit=setting.name
     )
 
 
 def stalling_site(setting: AttackSetting, strategy: str = "oscillation") -> AttackResult:
     """Let a site try to keep the day from converging, by one of :data:`STRATEGIES`."""
-    index, what = setting.site, f"it {STRATEGIES[strategy]}"
+    index, action = setting.site, f"it {STRATEGIES[strategy]}"
     if index not in setting.day.flexible:
-        why = "a site without flexible devices sends nothing after its bid, so it cannot stall"
-        return setting.result(STALLING, AttackOutcome.PREVENTED, why, cost=setting.honest_cost)
-    ended = _played(setting, lies={index: stalling(strategy, setting.day.interval_count)})
-    plan = ended.coordination
+        explanation = (
+            "a site without flexible devices sends nothing after its bid, so it cannot stall"
+        )
+        return setting.result(
+            STALLING, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost
+        )
+    run = _run_with_deviation(setting, lies={index: stalling(strategy, setting.day.interval_count)})
+    plan = run.coordination
     if plan is None or plan.status is not RunStatus.CONVERGED:
-        return _stopped(setting, STALLING, ended, what)
-    gain, cost = _gain(setting, ended, plan), setting.day.cost(plan.setpoints)
+        return _report_no_plan(setting, STALLING, run, action)
+    gain, cost = _gain(setting, run, plan), setting.day.cost(plan.setpoints)
     honest = f"the honest day takes {setting.honest.outcome.iteration_count}"
-    if index not in ended.excluded:
-        why = f"{what}: the day still converged after {plan.iteration_count} iterations; {honest}"
-        return setting.result(STALLING, AttackOutcome.PREVENTED, why, gain=gain, cost=cost)
+    if index not in run.excluded:
+        explanation = (
+            f"{action}: the day still converged after {plan.iteration_count} iterations; {honest}"
+        )
+        return setting.result(STALLING, AttackOutcome.PREVENTED, explanation, gain=gain, cost=cost)
     found_after = plan.iteration_count - plan.history[-1].iteration
-    why = (
-        f"{what}: {ended.excluded[index]}; it was excluded after {found_after} iterations "
+    explanation = (
+        f"{action}: {run.excluded[index]}; it was excluded after {found_after} iterations "
         f"({honest}), and the day was planned again with its committed fallback"
     )
     return setting.result(
-        STALLING, AttackOutcome.CONTAINED, why, gain=gain, cost=cost, culprit=setting.name
+        STALLING, AttackOutcome.CONTAINED, explanation, gain=gain, cost=cost, culprit=setting.name
     )
 
 

@@ -41,7 +41,7 @@ Change = Callable[[str, int, list[int]], list[int] | None]
 LOAD_SHARE: Final = 0.05
 """The fraction by which a dishonest site understates its load."""
 
-CHEAPER: Final = 0.5
+COST_SHARE: Final = 0.5
 """Share of its true cost that a dishonest site pretends its devices to have."""
 
 SHORTFALL_STEPS: Final = 2**28
@@ -66,11 +66,11 @@ class DeviantGroup(SiteGroup):
         task, changed = self.schedule.task, dict(vectors)
         for bus, change in self.lies.items():
             if bus in changed:
-                own = change(task.kind, task.iteration, [int(value) for value in changed[bus]])
-                if own is None:
+                values = change(task.kind, task.iteration, [int(value) for value in changed[bus]])
+                if values is None:
                     del changed[bus]
                 else:
-                    changed[bus] = own
+                    changed[bus] = values
         return super()._submit(changed, name)
 
 
@@ -81,9 +81,9 @@ class _SendsWrongShares(TaskRunner):
     round_number: int
 
     def _passed(self, effects: list[Effect]) -> list[Effect]:
-        return super()._passed([self._changed(effect) for effect in effects])
+        return super()._passed([self._tamper(effect) for effect in effects])
 
-    def _changed(self, effect: Effect) -> Effect:
+    def _tamper(self, effect: Effect) -> Effect:
         if not isinstance(effect, Send) or not isinstance(effect.message, Said):
             return effect
         message = effect.message
@@ -94,9 +94,9 @@ class _SendsWrongShares(TaskRunner):
             return effect
         sender, receiver = (self._members.index(name) + 1 for name in (self.me, effect.to))
         if message.shared:
-            lie = msgspec.structs.replace(message, shared=_added(message.shared))
+            lie = msgspec.structs.replace(message, shared=_flip_bit(message.shared))
             return Send(effect.to, sign_broadcast(lie, sender, self._signer))
-        lie = msgspec.structs.replace(message, private=_added(message.private))
+        lie = msgspec.structs.replace(message, private=_flip_bit(message.private))
         return Send(effect.to, sign_private(lie, sender, receiver, self._signer))
 
 
@@ -108,13 +108,13 @@ class DeviantEliminationParty(_SendsWrongShares, EliminationParty):
     """One of four parties that sends a wrong share."""
 
 
-def _added(octets: bytes) -> bytes:
-    """Add one to the first word."""
-    return bytes([octets[0] ^ 1, *octets[1:]]) if octets else octets
+def _flip_bit(data: bytes) -> bytes:
+    """Flip the lowest bit of the first word."""
+    return bytes([data[0] ^ 1, *data[1:]]) if data else data
 
 
 @dataclass(frozen=True)
-class Attacked:
+class AttackedRun:
     """The result of a day with an adversary.
 
     Attributes
@@ -147,7 +147,7 @@ def play(
     pretended: Mapping[int, Site] | None = None,
     deviant: tuple[NodeId, int, int] | None = None,
     party_count: int = 3,
-) -> Attacked:
+) -> AttackedRun:
     """Run a day in which some participants deviate from the protocol.
 
     Parameters
@@ -171,49 +171,54 @@ def play(
         group.__class__ = DeviantGroup
         group.lies, group.pretended = dict(lies or {}), dict(pretended or {})  # type: ignore[attr-defined]
     if deviant is not None:
-        name, task, place = deviant
+        name, task, round_number = deviant
         party = cast.machines[name]
         invariant(isinstance(party, TaskRunner), "a party deviates")
         party.__class__ = (
             DeviantParty if isinstance(party, SealedParty) else DeviantEliminationParty
         )
-        party.task_number, party.round_number = task, place  # type: ignore[attr-defined]
+        party.task_number, party.round_number = task, round_number  # type: ignore[attr-defined]
     with cast.pool:
         driven = step_in_memory(cast.machines, until=SITES)
     try:
         coordination = coordination_of(day, driven, SITES, public.register.unit, limits)
     except RunAborted as stopped:
-        named = tuple(name for name in (stopped.culprit or "").split(", ") if name)
-        return Attacked(None, {}, named, str(stopped.reason))
-    excluded = {int(bus): str(why) for bus, why in coordination.opened["excluded"].items()}
-    ends = [end for each in driven.outcomes.values() for end in each if isinstance(end, DayEnded)]
+        culprits = tuple(name for name in (stopped.culprit or "").split(", ") if name)
+        return AttackedRun(None, {}, culprits, str(stopped.reason))
+    excluded = {int(bus): str(reason) for bus, reason in coordination.opened["excluded"].items()}
+    ends = [
+        end
+        for outcomes in driven.outcomes.values()
+        for end in outcomes
+        if isinstance(end, DayEnded)
+    ]
     plan = replace(coordination, limits=coordination.limits or limits)
-    return Attacked(plan, excluded, (), "", ends[0].over.attempt + 1)
+    return AttackedRun(plan, excluded, (), "", ends[0].over.attempt + 1)
 
 
 # -- lies of a site -------------------------------------------------------------------------------
 
 
-def less_load(site: Site) -> Site:
+def understate_load(site: Site) -> Site:
     """Return a site that needs less than it bid."""
     share = 1.0 - LOAD_SHARE
     return replace(site, load_p=site.load_p * share, load_q=site.load_q * share)
 
 
-def cheaper_devices(site: Site) -> Site:
+def understate_costs(site: Site) -> Site:
     """Return a site whose devices cost less than it bid."""
-    return replace(site, linear=site.linear * CHEAPER, quadratic=site.quadratic * CHEAPER)
+    return replace(site, linear=site.linear * COST_SHARE, quadratic=site.quadratic * COST_SHARE)
 
 
-def _no_site_gap(kind: str, _iteration: int, own: list[int]) -> list[int]:
-    return [0] * len(own) if kind == SITE_GAP else own
+def _no_site_gap(kind: str, _iteration: int, values: list[int]) -> list[int]:
+    return [0] * len(values) if kind == SITE_GAP else values
 
 
-def _shortfall(times: int) -> Change:
-    def change(kind: str, iteration: int, own: list[int]) -> list[int]:
+def _understate_states(times: int) -> Change:
+    def change(kind: str, iteration: int, values: list[int]) -> list[int]:
         if kind != STATE or iteration < 2:
-            return own
-        return [value - SHORTFALL_STEPS for value in own[:times]] + own[times:]
+            return values
+        return [value - SHORTFALL_STEPS for value in values[:times]] + values[times:]
 
     return change
 
@@ -221,8 +226,8 @@ def _shortfall(times: int) -> Change:
 def silent_from(iteration: int) -> Change:
     """Return the behaviour of a site that sends nothing from a given iteration on."""
 
-    def change(kind: str, at: int, own: list[int]) -> list[int] | None:
-        return own if kind == "bids" or at < iteration else None
+    def change(kind: str, at: int, values: list[int]) -> list[int] | None:
+        return values if kind == "bids" or at < iteration else None
 
     return change
 
@@ -235,18 +240,18 @@ LIES: Final = {
 """The strategies that a dishonest site tries in turn."""
 
 
-def play_lie(
+def run_with_lie(
     day: Day, limits: Limits, randomness: Randomness, bus: int, lie: str, party_count: int = 3
-) -> Attacked:
+) -> AttackedRun:
     """Run a day in which one site tells one of :data:`LIES`."""
     site, run = day.sites[bus], partial(play, day, limits, randomness, party_count=party_count)
     if lie == "load":
-        return run(pretended={bus: less_load(site)})
+        return run(pretended={bus: understate_load(site)})
     if lie == "cost":
-        pretended = {bus: cheaper_devices(site)}
+        pretended = {bus: understate_costs(site)}
         return run(pretended=pretended, lies={bus: _no_site_gap})
     invariant(lie == "state", "a lie is one of the known ones")
-    return run(lies={bus: _shortfall(day.interval_count)})
+    return run(lies={bus: _understate_states(day.interval_count)})
 
 
 def default_bus(day: Day) -> int | None:

@@ -59,8 +59,8 @@ class AttackResult(NamedTuple):
     obstacles: tuple[Obstacle, ...] = ()
 
 
-def without(day: Day, indices: Collection[int]) -> Day:
-    """Return the day with sites fixed at what their devices do uncontrolled: their fallback."""
+def fix_at_fallback(day: Day, indices: Collection[int]) -> Day:
+    """Return the day with the given sites fixed at their uncontrolled fallback."""
     sites = [
         replace(site, lower=site.uncontrolled, upper=site.uncontrolled) if i in indices else site
         for i, site in enumerate(day.sites)
@@ -114,14 +114,14 @@ class AttackSetting:
             raise InvariantError("the honest day has a settlement")
         return settlement
 
-    def gain(self, plan: Coordination, said: Day | None = None) -> float:
+    def gain(self, plan: Coordination, reported_day: Day | None = None) -> float:
         """Return the attacker's saving under a plan, compared with the honest plan.
 
         Parameters
         ----------
         plan
             A plan with set-points.
-        said
+        reported_day
             The day as the sites present it, which determines their payments. ``None`` means the
             true day.
 
@@ -129,7 +129,7 @@ class AttackSetting:
         -------
         currency
         """
-        day, plans = said or self.day, (plan.setpoints, self.honest.alone.setpoints)
+        day, plans = reported_day or self.day, (plan.setpoints, self.honest.alone.setpoints)
         limits = plan.limits or self.limits
         target = certify(day, limits, plan.setpoints, plan.price_p, plan.price_q).target
         prices = target.price_p, target.price_q
@@ -155,13 +155,13 @@ class AttackSetting:
         culprit: str | None = None,
         unmet: tuple[Obstacle, ...] = (),
     ) -> AttackResult:
-        """Put a result together; ``cost`` is the community's true cost."""
+        """Build a result. ``cost`` is the community's true cost."""
         base = abs(self.honest_cost) or 1.0
         change = 0.0 if cost is None else 100.0 * (cost - self.honest_cost) / base
         details = (gain, change, culprit, why, unmet)
         return AttackResult(case, self.scheme, self.name, outcome, *details)
 
-    def left_alone(
+    def standalone_result(
         self,
         case: str,
         outcome: AttackOutcome,
@@ -183,5 +183,5 @@ class AttackSetting:
         )
 
     def is_gain(self, amount: float) -> bool:
-        """Whether an amount is more than rounding."""
+        """Return whether an amount exceeds the rounding tolerance."""
         return amount > max(0.01, GAIN_MIN * abs(self.honest.cost_alone))

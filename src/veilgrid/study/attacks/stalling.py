@@ -24,7 +24,7 @@ STRATEGIES: Final = {
     "cost": "reports a false device cost",
     "site-gap": "always reports that it could still save money",
 }
-"""What each strategy does. The first one is what ``veilgrid attack`` runs."""
+"""The description of each strategy. ``veilgrid attack`` runs the first one."""
 
 INTERMITTENT_PERIOD: Final = 7
 
@@ -39,7 +39,7 @@ def stalling(strategy: str, interval_count: int, amplitude: int = SHORTFALL_STEP
     length, amount = 2 * interval_count, 2 ** (AMOUNT_BITS - 2)
     generator, first = np.random.default_rng(0), list[list[int]]()
 
-    def shifted(values: list[int], by: int) -> list[int]:
+    def shift_values(values: list[int], by: int) -> list[int]:
         return [value + by for value in values[:length]] + values[length:]
 
     def frozen(_: int, state: list[int]) -> list[int]:
@@ -47,35 +47,40 @@ def stalling(strategy: str, interval_count: int, amplitude: int = SHORTFALL_STEP
         return first[0]
 
     of_states: dict[str, _Shift] = {
-        "oscillation": lambda k, state: shifted(state, amplitude * (-1) ** k),
+        "oscillation": lambda k, state: shift_values(state, amplitude * (-1) ** k),
         "noise": lambda _, state: (
             generator.integers(-amplitude, amplitude, length) + state
         ).tolist(),
         "frozen": frozen,
-        "intermittent": lambda k, state: shifted(state, amplitude * (k % INTERMITTENT_PERIOD == 0)),
+        "intermittent": lambda k, state: shift_values(
+            state, amplitude * (k % INTERMITTENT_PERIOD == 0)
+        ),
     }
     if strategy in of_states:
         return _in_updates(of_states[strategy], length)
     if strategy == "mixing":
-        return _after_mixing(lambda _, state: shifted(state, amplitude))
+        return _after_mixing(lambda _, state: shift_values(state, amplitude))
     reports: dict[str, tuple[str, Callable[[list[int]], list[int]]]] = {
-        "demands": (ANSWER, lambda own: shifted(own, amplitude)),
-        "cost": (ANSWER, lambda own: [*own[:length], own[length] - amount, *own[length + 1 :]]),
-        "site-gap": (SITE_GAP, lambda own: [own[0] + amount]),
+        "demands": (ANSWER, lambda values: shift_values(values, amplitude)),
+        "cost": (
+            ANSWER,
+            lambda values: [*values[:length], values[length] - amount, *values[length + 1 :]],
+        ),
+        "site-gap": (SITE_GAP, lambda values: [values[0] + amount]),
     }
     task_kind, report = reports[strategy]
-    return lambda kind, _, own: report(own) if kind == task_kind else own
+    return lambda kind, _, values: report(values) if kind == task_kind else values
 
 
 def _in_updates(shift: _Shift, length: int) -> Change:
     """Change the states that a site shares and the images in its answers."""
 
-    def change(kind: str, iteration: int, own: list[int]) -> list[int]:
+    def change(kind: str, iteration: int, values: list[int]) -> list[int]:
         if kind not in (STATE, ANSWER) or iteration < FIRST_PROVABLE:
-            return own
-        start = 0 if kind == STATE else len(own) - length
+            return values
+        start = 0 if kind == STATE else len(values) - length
         end = start + length
-        return own[:start] + shift(iteration, own[start:end]) + own[end:]
+        return values[:start] + shift(iteration, values[start:end]) + values[end:]
 
     return change
 
@@ -84,10 +89,10 @@ def _after_mixing(shift: _Shift) -> Change:
     """Change only the states that a site shares right after its answers."""
     answered: set[int] = set()
 
-    def change(kind: str, iteration: int, own: list[int]) -> list[int]:
+    def change(kind: str, iteration: int, values: list[int]) -> list[int]:
         if kind == ANSWER:
             answered.add(iteration)
         is_mixed = kind == STATE and iteration in answered and iteration >= FIRST_PROVABLE
-        return shift(iteration, own) if is_mixed else own
+        return shift(iteration, values) if is_mixed else values
 
     return change

@@ -17,7 +17,13 @@ from veilgrid.grid.network import Floats
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.secret import Randomness
 from veilgrid.study.leakage.masked import audit_masked
-from veilgrid.study.leakage.score import Recovered, energy_of, nothing, powers_of, scored
+from veilgrid.study.leakage.score import (
+    Recovered,
+    energy_of,
+    powers_of,
+    score_guess,
+    score_zero_guess,
+)
 from veilgrid.study.leakage.sealed import audit_sealed
 from veilgrid.study.leakage.statistics import FamilyResult
 
@@ -66,9 +72,11 @@ def audit(
     chosen = plan.scheme if scheme is None else scheme
     day, name = plan.day, str(plan.day.sites[site].name)
     if chosen == "sealed":
-        # Plans that the AC power flow refuses are part of the day, so limits are as they begin.
-        ours = audit_sealed(day, Limits.of(day.network), site, randomness, other)
-        return Audit(chosen, name, tuple(ours.recovered), tuple(ours.tests), tuple(ours.controls))
+        # Plans that the AC check rejects are part of the day, so the initial limits are used.
+        result = audit_sealed(day, Limits.of(day.network), site, randomness, other)
+        return Audit(
+            chosen, name, tuple(result.recovered), tuple(result.tests), tuple(result.controls)
+        )
     if chosen == "masked":
         recovered = audit_masked(day, plan.limits, site, randomness, other)
     else:
@@ -76,29 +84,29 @@ def audit(
     return Audit(chosen, name, tuple(recovered))
 
 
-# Schemes without masks: what their messages show.
+# Schemes without masks: the information in their messages.
 
 
 def _truths(plan: DayPlan, site: int) -> dict[str, tuple[Floats, str]]:
     """Return the true quantities of a site, with their units."""
-    day, own = plan.day, plan.day.sites[site]
+    day, audited_site = plan.day, plan.day.sites[site]
     x, base = plan.outcome.setpoints[site], plan.day.network.base_mva
     truths = {
-        "net demand": (own.demand_p(x) * base, "MW"),
-        "load": (own.load_p * base, "MW"),
+        "net demand": (audited_site.demand_p(x) * base, "MW"),
+        "load": (audited_site.load_p * base, "MW"),
     }
-    if len(own.linear):
-        truths["schedule"] = (x[powers_of(own.spans, day.interval_count)] * base, "MW")
-        truths["cost coefficients"] = (own.linear / energy_of(day), f"{day.currency}/MWh")
+    if len(audited_site.linear):
+        truths["schedule"] = (x[powers_of(audited_site.spans, day.interval_count)] * base, "MW")
+        truths["cost coefficients"] = (audited_site.linear / energy_of(day), f"{day.currency}/MWh")
     return truths
 
 
-def _audit_open(role: str, how: str) -> Callable[[DayPlan, int], list[Recovered]]:
+def _audit_open(role: str, method: str) -> Callable[[DayPlan, int], list[Recovered]]:
     """Return the audit of a scheme in which one role receives everything in plain text."""
 
     def read(plan: DayPlan, site: int) -> list[Recovered]:
         return [
-            scored(name, role, truth.copy(), truth, unit, how)
+            score_guess(name, role, truth.copy(), truth, unit, method)
             for name, (truth, unit) in _truths(plan, site).items()
         ]
 
@@ -107,24 +115,24 @@ def _audit_open(role: str, how: str) -> Callable[[DayPlan, int], list[Recovered]
 
 def _audit_alone(plan: DayPlan, site: int) -> list[Recovered]:
     return [
-        nothing(name, "public", truth, unit, "no message is sent")
+        score_zero_guess(name, "public", truth, unit, "no message is sent")
         for name, (truth, unit) in _truths(plan, site).items()
     ]
 
 
 def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
     """Read what the ADMM responses disclose to the coordinator; guess the rest from net demand."""
-    own, truths = plan.day.sites[site], _truths(plan, site)
+    audited_site, truths = plan.day.sites[site], _truths(plan, site)
     demand, unit = truths["net demand"]
     recovered = [
-        scored(
+        score_guess(
             "net demand", "coordinator", demand.copy(), demand, unit, "read from its ADMM responses"
         )
     ]
     load, _ = truths["load"]
     # The best guess without the load: production is what shows as negative net demand.
     recovered.append(
-        scored(
+        score_guess(
             "load",
             "coordinator",
             np.maximum(demand, 0.0),
@@ -140,7 +148,7 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
         shape = np.maximum(-demand, 0.0)
         guess = np.tile(shape / max(groups, 1), groups)
         recovered.append(
-            scored(
+            score_guess(
                 "schedule",
                 "coordinator",
                 guess,
@@ -149,9 +157,9 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
                 "exports divided evenly among its devices",
             )
         )
-        cost = own.cost(plan.outcome.setpoints[site])
+        cost = audited_site.cost(plan.outcome.setpoints[site])
         recovered.append(
-            scored(
+            score_guess(
                 "cost of its devices",
                 "coordinator",
                 np.array([cost]),
@@ -161,7 +169,7 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[Recovered]:
             )
         )
     recovered += [
-        nothing(name, "neighbour", truth, unit, "receives no message about it")
+        score_zero_guess(name, "neighbour", truth, unit, "receives no message about it")
         for name, (truth, unit) in truths.items()
     ]
     return recovered
@@ -180,11 +188,11 @@ def _audit_neighbour(plan: DayPlan, site: int) -> list[Recovered]:
     if site == tree.root:
         together = demand.copy()
     recovered = [
-        scored("net demand", "parent", flow[site], demand, unit, "the shared branch's flow"),
-        scored(
+        score_guess("net demand", "parent", flow[site], demand, unit, "the shared branch's flow"),
+        score_guess(
             "net demand", "all neighbours together", together, demand, unit, "balance of the bus"
         ),
-        scored(
+        score_guess(
             "load",
             "all neighbours together",
             np.maximum(together, 0.0),
@@ -194,7 +202,7 @@ def _audit_neighbour(plan: DayPlan, site: int) -> list[Recovered]:
         ),
     ]
     recovered += [
-        nothing(name, "neighbour", truth, unit, "never leaves the site")
+        score_zero_guess(name, "neighbour", truth, unit, "never leaves the site")
         for name, (truth, unit) in truths.items()
         if name in ("schedule", "cost coefficients")
     ]
@@ -212,4 +220,4 @@ _AUDITS: dict[str, Callable[[DayPlan, int], list[Recovered]]] = {
 
 
 AUDITED = (*_AUDITS, "masked", "sealed")
-"""Schemes that an audit knows how to attack."""
+"""The schemes that can be audited."""

@@ -50,7 +50,7 @@ class FinalDemands(NamedTuple):
 
 
 def is_unmet(views: RecordedViews) -> bool:
-    """Whether the day ended because no plan keeps its limits."""
+    """Return whether the day ended as infeasible."""
     return getattr(views.coordination, "status", None) is RunStatus.INFEASIBLE
 
 
@@ -62,25 +62,31 @@ def last_task(views: RecordedViews, kind: str) -> int:
 def final_demands(day: Day, views: RecordedViews) -> FinalDemands:
     """Return the sites' true demands and costs at the end of a recorded day."""
     if is_unmet(views):
-        return _answered(day, views)
+        return _demands_from_answers(day, views)
     setpoints, opened = views.coordination.setpoints, getattr(views.coordination, "opened", {})
     cost = [site.cost(x) for site, x in zip(day.sites, setpoints, strict=True)]
     amounts = (float(opened.get(name, 0.0)) for name in ("cost", "exchange_cost"))
     return FinalDemands(*day.demands(setpoints), np.array(cost), *amounts)
 
 
-def _answered(day: Day, views: RecordedViews) -> FinalDemands:
-    number, times, unit = last_task(views, ANSWER), day.interval_count, views.public.register.unit
-    active, reactive = day.demands(_at_first(day, views))
+def _demands_from_answers(day: Day, views: RecordedViews) -> FinalDemands:
+    number, interval_count, unit = (
+        last_task(views, ANSWER),
+        day.interval_count,
+        views.public.register.unit,
+    )
+    active, reactive = day.demands(_default_setpoints(day, views))
     cost = np.zeros(len(day.sites))
     for bus in day.flexible:
         if client_of(bus, f"{ANSWER} {number}") not in views.names(number):
             continue
-        own = whole(views, number, client_of(bus, f"{ANSWER} {number}"))
-        active[bus], reactive[bus] = own[: 2 * times].reshape(2, times) / 2.0**POWER_BITS
-        cost[bus] = own[2 * times] / 2.0**AMOUNT_BITS * unit
-    shown = next(output for output in views.opened if output["task"] == number)
-    return FinalDemands(active, reactive, cost, float(shown["cost"]) * unit, None)
+        values = reconstruct_input(views, number, client_of(bus, f"{ANSWER} {number}"))
+        active[bus], reactive[bus] = (
+            values[: 2 * interval_count].reshape(2, interval_count) / 2.0**POWER_BITS
+        )
+        cost[bus] = values[2 * interval_count] / 2.0**AMOUNT_BITS * unit
+    public_output = next(output for output in views.opened if output["task"] == number)
+    return FinalDemands(active, reactive, cost, float(public_output["cost"]) * unit, None)
 
 
 def step_squares(views: RecordedViews, bus: int) -> dict[int, float]:
@@ -96,21 +102,21 @@ def step_squares(views: RecordedViews, bus: int) -> dict[int, float]:
             continue
         name = client_of(bus, f"{kind} {number}")
         if kind == STATE and name in views.names(number):
-            point[:] = whole(views, number, name)[:length]
+            point[:] = reconstruct_input(views, number, name)[:length]
         elif "products" in opened[number] and name in views.names(number):
-            step = whole(views, number, name)[-length:] - point
+            step = reconstruct_input(views, number, name)[-length:] - point
             weighted = penalty_steps(schedule.register, [bus]).ravel() * step
             squares[number] = float(weighted @ step) / 2.0**PRODUCT_BITS
         schedule.advance(opened[number])
     return squares
 
 
-def _at_first(day: Day, views: RecordedViews) -> list[Floats]:
+def _default_setpoints(day: Day, views: RecordedViews) -> list[Floats]:
     """Return the set-points of sites without a proof: load only, or the fallback if excluded."""
-    out = list(day.load_only)
+    setpoints = list(day.load_only)
     for bus in views.coordination.opened.get("excluded", {}):
-        out[int(bus)] = day.uncontrolled[int(bus)]
-    return out
+        setpoints[int(bus)] = day.uncontrolled[int(bus)]
+    return setpoints
 
 
 def relieved(day: Day, views: RecordedViews) -> RecordedViews:
@@ -118,7 +124,7 @@ def relieved(day: Day, views: RecordedViews) -> RecordedViews:
 
     These plans relieve the limits most. The prices are those of the last states.
     """
-    setpoints = proved(day, views, last_task(views, INFEASIBILITY), INFEASIBILITY)
+    setpoints = proved_setpoints(day, views, last_task(views, INFEASIBILITY), INFEASIBILITY)
     price_p = np.zeros((len(day.sites), day.interval_count))
     for bus in day.flexible:
         prices = read_prices(views, bus)
@@ -128,23 +134,27 @@ def relieved(day: Day, views: RecordedViews) -> RecordedViews:
     return replace(views, coordination=plan)
 
 
-def proved(day: Day, views: RecordedViews, number: int, kind: str = CERTIFICATE) -> list[Floats]:
+def proved_setpoints(
+    day: Day, views: RecordedViews, number: int, kind: str = CERTIFICATE
+) -> list[Floats]:
     """Return the plans that were proved in a task."""
-    setpoints, sent = _at_first(day, views), views.names(number)
+    setpoints, sent = _default_setpoints(day, views), views.names(number)
     for bus in day.flexible:
         name = client_of(bus, f"{kind} {number}")
         if name in sent:
             parts = Shape.of(day.sites[bus]).proof_parts
-            setpoints[bus] = parts_of(whole(views, number, name), parts)["x"] / 2.0**POWER_BITS
+            setpoints[bus] = (
+                parts_of(reconstruct_input(views, number, name), parts)["x"] / 2.0**POWER_BITS
+            )
     return setpoints
 
 
 def demands_of(day: Day, views: RecordedViews, number: int) -> tuple[Floats, Floats]:
     """Return the demands of a plan that was proved, (bus, interval), per-unit."""
-    return day.demands(proved(day, views, number))
+    return day.demands(proved_setpoints(day, views, number))
 
 
-def whole(views: RecordedViews, number: int, name: str) -> Integers:
+def reconstruct_input(views: RecordedViews, number: int, name: str) -> Integers:
     """Reconstruct a vector from the shares of all parties."""
     shares = [party.shares(number, name) for party in views.parties]
     values = open_shares(PRIME_FIELD, shares, views.degree).values
@@ -158,7 +168,7 @@ __all__ = [
     "final_demands",
     "is_unmet",
     "last_task",
-    "proved",
+    "proved_setpoints",
+    "reconstruct_input",
     "relieved",
-    "whole",
 ]

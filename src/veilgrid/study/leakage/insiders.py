@@ -30,7 +30,7 @@ from veilgrid.sealed.scheme import cast_of, step_in_memory
 from veilgrid.sealed.task_kinds import STATE
 from veilgrid.secret import Randomness
 from veilgrid.study.attacks.sealed_adversaries import Change, DeviantGroup
-from veilgrid.study.leakage.score import Recovered, Target, beside
+from veilgrid.study.leakage.score import Recovered, Target, score_against_baseline
 from veilgrid.study.leakage.views import RecordedViews
 
 CURIOUS: Final = "a curious site"
@@ -50,24 +50,26 @@ class RecordingGroup(DeviantGroup):
     def _submit(self, vectors: Mapping[int, Integers | list[int]], name: str) -> list[Effect]:
         task = self.schedule.task
         if task.kind == STATE:
-            own = {bus: [int(value) for value in vector] for bus, vector in vectors.items()}
+            states = {bus: [int(value) for value in vector] for bus, vector in vectors.items()}
             lies = {
-                bus: lie(STATE, task.iteration, own[bus])
+                bus: lie(STATE, task.iteration, states[bus])
                 for bus, lie in self.lies.items()
-                if bus in own
+                if bus in states
             }
-            self.shared[task.iteration] = own | {bus: change or [] for bus, change in lies.items()}
+            self.shared[task.iteration] = states | {
+                bus: change or [] for bus, change in lies.items()
+            }
         return super()._submit(vectors, name)
 
 
-def between(register: Register, me: int, guess: Floats, at: int) -> Change:
+def between(register: Register, attacker: int, guess: Floats, at: int) -> Change:
     """Return a lie that puts the substation's price between the tariffs, in one iteration.
 
     Parameters
     ----------
     register
         The public parameters.
-    me
+    attacker
         The dishonest site.
     guess : (interval,), per-unit
         Its estimate of the total demand of all other sites.
@@ -76,22 +78,22 @@ def between(register: Register, me: int, guess: Floats, at: int) -> Change:
     """
     inverse_penalty = float(register.inverse_penalty_p.sum())
     aim = (register.buy + register.sell) / 2.0 * inverse_penalty
-    state = aim - guess - register.buy * (inverse_penalty - register.inverse_penalty_p[me])
-    most = register.state_max[0, me]
+    state = aim - guess - register.buy * (inverse_penalty - register.inverse_penalty_p[attacker])
+    most = register.state_max[0, attacker]
     steps = np.clip(np.rint(state * 2.0**POWER_BITS), -most, most).astype(np.int64).tolist()
 
-    def lie(kind: str, iteration: int, own: list[int]) -> list[int]:
-        return [*steps, *own[len(steps) :]] if kind == STATE and iteration == at else own
+    def lie(kind: str, iteration: int, values: list[int]) -> list[int]:
+        return [*steps, *values[len(steps) :]] if kind == STATE and iteration == at else values
 
     return lie
 
 
 def play_up_to(
-    day: Day, limits: Limits, draw: Randomness, lies: Mapping[int, Change], at: int
+    day: Day, limits: Limits, randomness: Randomness, lies: Mapping[int, Change], at: int
 ) -> RecordingGroup:
     """Run a day up to the prices of an iteration, and return its group of sites."""
     public = PublicDay.of(day, limits)
-    players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), draw)
+    players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), randomness)
     players.group.__class__ = RecordingGroup
     group = cast(RecordingGroup, players.group)
     group.lies, group.pretended, group.shared = lies, {}, {}
@@ -106,7 +108,13 @@ def play_up_to(
 
 
 def attack_total(
-    day: Day, limits: Limits, me: int, draw: Randomness, *, at: int = 1, is_lying: bool = False
+    day: Day,
+    limits: Limits,
+    attacker: int,
+    randomness: Randomness,
+    *,
+    at: int = 1,
+    is_lying: bool = False,
 ) -> list[Recovered]:
     """Infer the sum of all other sites' states from one site's own prices.
 
@@ -115,34 +123,34 @@ def attack_total(
 
     Parameters
     ----------
-    day, limits, draw
+    day, limits, randomness
         As for :func:`.sealed.audit_sealed`.
-    me
+    attacker
         The site that attacks.
     at
         The iteration whose prices are attacked.
     is_lying
         Whether the site lies to make the price informative. It then knows the others' mean load.
     """
-    register, times = PublicDay.of(day, limits).register, day.interval_count
-    mean = np.full(times, sum(float(other.load_p.mean()) for other in day.sites))
-    lies = {me: between(register, me, mean, at)} if is_lying else {}
-    group = play_up_to(day, limits, draw, lies, at)
-    if at not in group.schedule.bindings or me not in group._mine.own:
+    register, interval_count = PublicDay.of(day, limits).register, day.interval_count
+    mean = np.full(interval_count, sum(float(other.load_p.mean()) for other in day.sites))
+    lies = {attacker: between(register, attacker, mean, at)} if is_lying else {}
+    group = play_up_to(day, limits, randomness, lies, at)
+    if at not in group.schedule.bindings or attacker not in group._mine.own:
         return []
-    register, own = group.schedule.registers[at], group._mine
-    price = own.price_p[own.own.index(me)]
-    states = {bus: np.array(state[:times]) for bus, state in group.shared[at].items()}
+    register, site_state = group.schedule.registers[at], group._mine
+    price = site_state.price_p[site_state.own.index(attacker)]
+    states = {bus: np.array(state[:interval_count]) for bus, state in group.shared[at].items()}
     inverse_penalty = float(register.inverse_penalty_p.sum()) * register.softness
-    read = price * inverse_penalty - states[me] / 2.0**POWER_BITS
-    truth = np.zeros(times)
+    estimate = price * inverse_penalty - states[attacker] / 2.0**POWER_BITS
+    truth = np.zeros(interval_count)
     for bus, site in enumerate(day.sites):
-        if bus != me:
+        if bus != attacker:
             truth += states[bus] / 2.0**POWER_BITS if bus in states else site.load_p
     active, inside = group.schedule.bindings[at].active(), INSIDE * register.unit
     informative = [
         t
-        for t in range(times)
+        for t in range(interval_count)
         if active.price[t] == FREE
         and all(status == AT_LOW for status in active.rows[t].values())
         and register.sell[t] + inside < price[t] < register.buy[t] - inside
@@ -150,18 +158,26 @@ def attack_total(
     if not informative:
         return []
     base, fresh = day.network.base_mva, group.schedule.fresh(at)
-    shut = [max(register.grain, fresh_grain(register, t) if t in fresh else 0) for t in informative]
-    coarse = register.unit * float(
-        max(np.exp2(np.array(shut) - POWER_BITS) * inverse_penalty[informative])
+    hidden_bits = [
+        max(register.grain, fresh_grain(register, t) if t in fresh else 0) for t in informative
+    ]
+    resolution = register.unit * float(
+        max(np.exp2(np.array(hidden_bits) - POWER_BITS) * inverse_penalty[informative])
     )
     quantity = "what the states of all others add up to"
     target = Target(quantity, 0, "", np.array(informative), truth[informative] * base, "MW", 1.0)
-    how = f"its own prices in {len(informative)} intervals, in steps of {coarse * base:.2g} MW"
-    return [beside(target, LIAR if is_lying else CURIOUS, read[informative] * base, how)]
+    method = (
+        f"its own prices in {len(informative)} intervals, in steps of {resolution * base:.2g} MW"
+    )
+    return [
+        score_against_baseline(
+            target, LIAR if is_lying else CURIOUS, estimate[informative] * base, method
+        )
+    ]
 
 
 def attack_dispute(
-    day: Day, limits: Limits, target: Target, draw: Randomness
+    day: Day, limits: Limits, target: Target, randomness: Randomness
 ) -> tuple[list[Recovered], tuple[str, ...]]:
     """Let a party use other public parameters, and try to read a bid from the others' messages.
 
@@ -171,21 +187,21 @@ def attack_dispute(
         The recovered quantities, and the parties that the others identify as faulty.
     """
     public = PublicDay.of(day, limits)
-    players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), draw)
+    players = cast_of(public, dict(enumerate(day.sites)), plans_alone(day), randomness)
     parties = [machine for machine in players.machines.values() if isinstance(machine, SealedParty)]
-    own, register = parties[0], public.register
-    own.schedule.register = replace(register, buy=np.nextafter(register.buy, np.inf))
+    deviant, register = parties[0], public.register
+    deviant.schedule.register = replace(register, buy=np.nextafter(register.buy, np.inf))
     with players.pool:
         driven = step_in_memory(players.machines)
-    received = own._mailboxes[0].received.get(target.name)
+    received = deviant._mailboxes[0].received.get(target.name)
     if received is None:
         guess = np.zeros_like(target.truth)
     else:
-        guess = _left(received.submission.correction, [received.seeds], target)
+        guess = _subtract_seeds(received.submission.correction, [received.seeds], target)
     ends = [outcome for party in parties[1:] for outcome in driven.outcomes[party.me]]
-    named = {name for outcome in ends for name in getattr(outcome, "culprits", [])}
-    how = "its own seeds and all messages after a mismatch of public parameters"
-    return [beside(target, OTHER, guess, how)], tuple(sorted(named))
+    culprits = {name for outcome in ends for name in getattr(outcome, "culprits", [])}
+    method = "its own seeds and all messages after a mismatch of public parameters"
+    return [score_against_baseline(target, OTHER, guess, method)], tuple(sorted(culprits))
 
 
 def attack_stolen(
@@ -205,11 +221,13 @@ def attack_stolen(
             seeds.append(received.seeds)
     sent = views.parties[0].mailbox(target.task).received[target.name].submission.correction
     role = f"{THIEF}, and of keys of the day" if with_day_keys else THIEF
-    how = f"{len(seeds)} of {len(views.parties)} encrypted seed boxes decrypted"
-    return beside(target, role, _left(sent, seeds, target), how)
+    method = f"{len(seeds)} of {len(views.parties)} encrypted seed boxes decrypted"
+    return score_against_baseline(target, role, _subtract_seeds(sent, seeds, target), method)
 
 
-def _left(correction: bytes, known: Sequence[Mapping[Members, bytes]], target: Target) -> Floats:
+def _subtract_seeds(
+    correction: bytes, known: Sequence[Mapping[Members, bytes]], target: Target
+) -> Floats:
     """Subtract the known seeds from a vector and return the rest as numbers."""
     total: Words = PRIME_FIELD.from_words(words_of(correction))
     for members, seed in {key: seed for seeds in known for key, seed in seeds.items()}.items():

@@ -21,8 +21,8 @@ from veilgrid.study.leakage.revealed_values import (
     PUBLIC,
     Equations,
     attack_equations,
-    joined,
     row_of,
+    stack_equations,
 )
 from veilgrid.study.leakage.score import Recovered
 from veilgrid.study.leakage.views import RecordedViews
@@ -30,12 +30,12 @@ from veilgrid.study.leakage.views import RecordedViews
 AMOUNTS: Final = "who got the exact amounts, which stay shut"
 EXTREMES: Final = "who got the exact extremes, which stay shut"
 
-Found = tuple[list[Recovered], list[Recovered]]
+AttackRows = tuple[list[Recovered], list[Recovered]]
 Linear = tuple[Floats, Floats, float]
 """A linear equation: coefficients (bus,) of active and reactive demands, and their sum."""
 
 
-def attack_limits(day: Day, views: RecordedViews, site: int) -> Found:
+def attack_limits(day: Day, views: RecordedViews, site: int) -> AttackRows:
     """Attack one site through the published violations or through a plan's extremes.
 
     Parameters
@@ -51,29 +51,29 @@ def attack_limits(day: Day, views: RecordedViews, site: int) -> Found:
     """
     demands = day.demands(views.coordination.setpoints)
     if is_unmet(views):
-        rough, exact = unmet_equations(views, demands)
+        rounded, exact = unmet_equations(views, demands)
         names = "published constraint violations", AMOUNTS
     else:
-        rough, exact = extreme_equations(day, views.coordination.opened["electrical"], demands)
+        rounded, exact = extreme_equations(day, views.coordination.opened["electrical"], demands)
         names = "lowest and highest voltage, highest loading", EXTREMES
-    return _beside_exact(day, views, site, (rough, exact), demands, names)
+    return _attack_with_controls(day, views, site, (rounded, exact), demands, names)
 
 
-def _beside_exact(
+def _attack_with_controls(
     day: Day,
     views: RecordedViews,
     site: int,
     equations: tuple[Sequence[Equations], Sequence[Equations]],
     demands: tuple[Floats, Floats],
     names: tuple[str, str],
-) -> Found:
+) -> AttackRows:
     """Solve the public equations, and as controls the exact ones, with and without side data."""
-    what, control = names
-    rows, beyond = attack_equations(day, views, site, equations[0], demands, what)
-    exact, others = attack_equations(day, views, site, equations[1], demands, f"exact {what}")
+    source, control = names
+    rows, controls = attack_equations(day, views, site, equations[0], demands, source)
+    exact, others = attack_equations(day, views, site, equations[1], demands, f"exact {source}")
     exact = [row._replace(role=control) for row in exact if row.role == PUBLIC]
     others = [row._replace(role=f"{OTHERS}, {control}") for row in others]
-    return rows, [*beyond, *exact, *others]
+    return rows, [*controls, *exact, *others]
 
 
 def unmet_equations(
@@ -85,19 +85,19 @@ def unmet_equations(
     """
     limits = views.coordination.limits or views.public.register.limits
     unmet = next(output["unmet"] for output in reversed(views.opened) if output.get("is_unmet"))
-    rough: dict[int, list[Linear]] = {}
+    rounded: dict[int, list[Linear]] = {}
     exact: dict[int, list[Linear]] = {}
     for number, t, amount in unmet:
         active, reactive, bound = row_of(limits, int(number), int(t))
         near = bound + float(amount) - 0.5 * 2.0**-UNMET_BITS
         truth = float(active @ demands[0][:, t] + reactive @ demands[1][:, t])
-        rough.setdefault(int(t), []).append((active, reactive, near))
+        rounded.setdefault(int(t), []).append((active, reactive, near))
         exact.setdefault(int(t), []).append((active, reactive, truth))
-    return _by_interval(rough), _by_interval(exact)
+    return _by_interval(rounded), _by_interval(exact)
 
 
 def extreme_equations(
-    day: Day, shown: dict[str, Any], demands: tuple[Floats, Floats]
+    day: Day, outputs: dict[str, Any], demands: tuple[Floats, Floats]
 ) -> tuple[list[Equations], list[Equations]]:
     """Return the equations in the demands that a plan's extreme voltages and loading give.
 
@@ -108,33 +108,33 @@ def extreme_equations(
     limits = Limits.of(day.network)
     state, linear = ac_flow(limits.tree, *demands), flows(limits.tree, *demands)
     magnitude = state.magnitude
-    rough: dict[int, list[Linear]] = {}
+    rounded: dict[int, list[Linear]] = {}
     exact: dict[int, list[Linear]] = {}
 
-    def add(t: int, active: Floats, reactive: Floats, off: float) -> None:
+    def add(t: int, active: Floats, reactive: Floats, rounding_error: float) -> None:
         truth = float(active @ demands[0][:, t] + reactive @ demands[1][:, t])
         exact.setdefault(t, []).append((active, reactive, truth))
-        rough.setdefault(t, []).append((active, reactive, truth + off))
+        rounded.setdefault(t, []).append((active, reactive, truth + rounding_error))
 
     ends = (("vm_min_pu", magnitude.argmin()), ("vm_max_pu", magnitude.argmax()))
-    for name, place in ends if shown["vm_min_pu"] is not None else ():
+    for name, place in ends if outputs["vm_min_pu"] is not None else ():
         bus, t = (int(part) for part in np.unravel_index(place, magnitude.shape))
         if bus != limits.tree.root:
-            off = float(magnitude[bus, t]) ** 2 - float(shown[name]) ** 2
-            add(t, limits.shared_resistance[bus], limits.shared_reactance[bus], off)
-    if shown.get("loading_max") is not None:
+            rounding_error = float(magnitude[bus, t]) ** 2 - float(outputs[name]) ** 2
+            add(t, limits.shared_resistance[bus], limits.shared_reactance[bus], rounding_error)
+    if outputs.get("loading_max") is not None:
         heavy = np.where(np.isfinite(state.loading), state.loading, 0.0)
         bus, t = (int(part) for part in np.unravel_index(heavy.argmax(), heavy.shape))
         rating = float(limits.tree.rating_pu[bus])
         angle = np.arctan2(linear.reactive[bus, t], linear.active[bus, t])
         member = np.asarray(limits.tree.subtree[[bus]].toarray())[0]
-        off = (float(shown["loading_max"]) - float(heavy[bus, t])) * rating
-        add(t, np.cos(angle) * member, np.sin(angle) * member, off)
-    return _by_interval(rough), _by_interval(exact)
+        rounding_error = (float(outputs["loading_max"]) - float(heavy[bus, t])) * rating
+        add(t, np.cos(angle) * member, np.sin(angle) * member, rounding_error)
+    return _by_interval(rounded), _by_interval(exact)
 
 
 def _by_interval(rows: dict[int, list[Linear]]) -> list[Equations]:
-    return [joined(t, interval_rows) for t, interval_rows in sorted(rows.items())]
+    return [stack_equations(t, interval_rows) for t, interval_rows in sorted(rows.items())]
 
 
 __all__ = ["AMOUNTS", "EXTREMES", "attack_limits", "extreme_equations", "unmet_equations"]

@@ -22,10 +22,17 @@ from veilgrid.masked.scheme import Watched, plan_masked
 from veilgrid.secret import Randomness
 from veilgrid.study.leakage import unmasking
 from veilgrid.study.leakage.outsider import audit_public
-from veilgrid.study.leakage.score import EXACT, Recovered, energy_of, nothing, powers_of, scored
+from veilgrid.study.leakage.score import (
+    EXACT,
+    Recovered,
+    energy_of,
+    powers_of,
+    score_guess,
+    score_zero_guess,
+)
 
 PROBE_COUNT = 12
-"""Linear programs per kind of attack: a sample keeps an audit short."""
+"""The number of linear programs per kind of attack. Sampling keeps an audit short."""
 
 
 class _Evidence(NamedTuple):
@@ -39,28 +46,30 @@ class _Evidence(NamedTuple):
 
 
 def audit_masked(
-    day: Day, limits: Limits, site: int, draw: Randomness, other: Day | None = None
+    day: Day, limits: Limits, site: int, randomness: Randomness, other: Day | None = None
 ) -> list[Recovered]:
     if site not in day.flexible:
-        own = day.sites[site]
-        load = own.load_p * day.network.base_mva
-        how = "a site without flexible devices declares it"
+        audited_site = day.sites[site]
+        load = audited_site.load_p * day.network.base_mva
+        method = "a site without flexible devices declares it"
         return [
-            scored("net demand", "coordinator", load.copy(), load, "MW", how),
-            nothing("load", "worker", load, "MW", "no problem of this site is solved"),
+            score_guess("net demand", "coordinator", load.copy(), load, "MW", method),
+            score_zero_guess("load", "worker", load, "MW", "no problem of this site is solved"),
         ]
-    held = deque[Watched](maxlen=1)
-    outcome = plan_masked(day, limits, draw, watch=held.append)
-    place = day.flexible.index(site)
-    last = held[-1]
+    snapshots = deque[Watched](maxlen=1)
+    outcome = plan_masked(day, limits, randomness, watch=snapshots.append)
+    member_index = day.flexible.index(site)
+    last = snapshots[-1]
     form = _form_of(day, limits, site)
-    evidence = _evidence(day, form, last, place, site)
+    evidence = _evidence(day, form, last, member_index, site)
     recovered = _slack_identities(day, limits, last)
     for role in ("worker", "validator"):
         recovered += _attack_plain(day, evidence, role)
     recovered += _attack_coordinator(day, evidence)
-    recovered.append(_link(day, limits, day if other is None else other, site, draw))
-    recovered += _attack_options(day, evidence, draw)
+    recovered.append(
+        _attack_linkability(day, limits, day if other is None else other, site, randomness)
+    )
+    recovered += _attack_options(day, evidence, randomness)
     recovered += audit_public(day, outcome.coordination, site, evidence.problem)
     return recovered
 
@@ -68,36 +77,43 @@ def audit_masked(
 def _form_of(day: Day, limits: Limits, site: int) -> SiteForm:
     settings = ExchangeSettings()
     metric = Metric.of(day, limits, settings.penalty, settings.evenness)
-    place = day.flexible.index(site)
-    return site_form(day.sites[site], float(metric.active[place]), float(metric.reactive[place]))
+    member_index = day.flexible.index(site)
+    return site_form(
+        day.sites[site], float(metric.active[member_index]), float(metric.reactive[member_index])
+    )
 
 
-def _evidence(day: Day, form: SiteForm, last: Watched, place: int, site: int) -> _Evidence:
-    y = last.answers[place].values
-    problem = last.problems[place]
-    x = last.solutions[place][: form.own_count]
+def _evidence(day: Day, form: SiteForm, last: Watched, member_index: int, site: int) -> _Evidence:
+    y = last.answers[member_index].values
+    problem = last.problems[member_index]
+    x = last.solutions[member_index][: form.own_count]
     return _Evidence(form, problem, y, x, day.sites[site].demand_p(x))
 
 
 def _slack_identities(day: Day, limits: Limits, last: Watched) -> list[Recovered]:
     """Show ``h' - G'y = h - Gx`` on every site whose net demand the coordinator recovered."""
-    worst, count, good = 0.0, 0, 0
-    for place, site in enumerate(day.flexible):
+    worst, count, match_count = 0.0, 0, 0
+    for member_index, site in enumerate(day.flexible):
         form = _form_of(day, limits, site)
-        y = last.answers[place].values
-        shown = unmasking.slacks(last.problems[place], y)
-        x = last.solutions[place]
-        off = float(np.max(np.abs(shown - (form.problem.bound - form.problem.matrix @ x))))
-        worst, count, good = max(worst, off), count + 1, good + int(off <= 1e-9)
+        y = last.answers[member_index].values
+        slacks = unmasking.slacks(last.problems[member_index], y)
+        x = last.solutions[member_index]
+        error = float(np.max(np.abs(slacks - (form.problem.bound - form.problem.matrix @ x))))
+        worst, count, match_count = max(worst, error), count + 1, match_count + int(error <= 1e-9)
     return [
         Recovered(
-            "slack identity, all sites", "worker", worst, good / count, "per-unit", "h' - G'y"
+            "slack identity, all sites",
+            "worker",
+            worst,
+            match_count / count,
+            "per-unit",
+            "h' - G'y",
         )
     ]
 
 
 class _Bounds(NamedTuple):
-    """What the slacks of the bounds disclose: the distance above the minimum, and the range."""
+    """The distance above the minimum and the range, as disclosed by the slacks of bounds."""
 
     above: Floats
     width: Floats
@@ -106,26 +122,26 @@ class _Bounds(NamedTuple):
 
 def _bounds(evidence: _Evidence) -> _Bounds:
     """Read the published rows in the order of the source paper: lower bounds, upper bounds."""
-    own, problem = evidence.form.own_count, evidence.problem
+    variable_count, problem = evidence.form.own_count, evidence.problem
     site = evidence.form.site
-    shown = unmasking.slacks(problem, evidence.y)
+    slacks = unmasking.slacks(problem, evidence.y)
     lower, upper = np.isfinite(site.lower), np.isfinite(site.upper)
-    above, to_top = np.full(own, np.nan), np.full(own, np.nan)
-    above[lower] = shown[: lower.sum()]
-    to_top[upper] = shown[lower.sum() : lower.sum() + upper.sum()]
-    basis = np.full((own, problem.matrix.shape[1]), np.nan)
+    above, to_top = np.full(variable_count, np.nan), np.full(variable_count, np.nan)
+    above[lower] = slacks[: lower.sum()]
+    to_top[upper] = slacks[lower.sum() : lower.sum() + upper.sum()]
+    basis = np.full((variable_count, problem.matrix.shape[1]), np.nan)
     basis[lower] = -problem.matrix[: lower.sum()]
     basis[upper] = problem.matrix[lower.sum() : lower.sum() + upper.sum()]
     return _Bounds(above, above + to_top, basis)
 
 
 def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
-    """Read schedules, forecasts, batteries and costs off the rows as the source paper has them."""
+    """Recover schedules, forecasts, batteries and costs from a problem masked as in the paper."""
     base, count = day.network.base_mva, day.interval_count
     site, bounds = evidence.form.site, _bounds(evidence)
     powers = powers_of(site.spans, count)
     recovered = [
-        scored(
+        score_guess(
             "schedule",
             role,
             bounds.above[powers] * base,
@@ -138,7 +154,7 @@ def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
         ("forecast", ("pv", "wind"), "p", bounds.width),
         ("generator range", ("generator",), "p", bounds.width),
         ("battery size", ("battery",), "energy", bounds.width),
-        ("battery path", ("battery",), "energy", _paths(site.spans, bounds, count)),
+        ("battery path", ("battery",), "energy", _energy_paths(site.spans, bounds, count)),
     ):
         spans = [s for s in site.spans if s.kind in kinds and s.group == group]
         where = [np.arange(s.start, s.start + count) for s in spans]
@@ -150,10 +166,14 @@ def _attack_plain(day: Day, evidence: _Evidence, role: str) -> list[Recovered]:
         unit = "MWh" if quantity.startswith("battery") else "MW"
         if quantity == "battery size":  # The last interval's floor makes its box smaller.
             chosen, truth = chosen[: count - 1], span[: count - 1]
-        how = "sum of both bounds' slacks" if quantity != "battery path" else "slack"
-        recovered.append(scored(quantity, role, guess[chosen] * base, truth * base, unit, how))
+        method = "sum of both bounds' slacks" if quantity != "battery path" else "slack"
+        recovered.append(
+            score_guess(quantity, role, guess[chosen] * base, truth * base, unit, method)
+        )
     load = site.load_p * base
-    recovered.append(nothing("load", role, load, "MW", "only its sum with the target is visible"))
+    recovered.append(
+        score_zero_guess("load", role, load, "MW", "only its sum with the target is visible")
+    )
     recovered += _efficiencies(site, bounds, count, role)
     return recovered + _attack_costs(day, evidence, bounds, role)
 
@@ -181,12 +201,14 @@ def _efficiencies(site: Site, bounds: _Bounds, count: int, role: str) -> list[Re
         truth += (-storage[[charge + 1, discharge + 1]] / storage[energy + 1]).tolist()
     if not guess or not np.isfinite(guess).all():
         return []
-    how = "stored energy per unit of power, from the equation that the rows of N R satisfy"
-    return [scored("battery efficiencies", role, np.array(guess), np.array(truth), "hours", how)]
+    method = "stored energy per unit of power, from the equation that the rows of N R satisfy"
+    return [
+        score_guess("battery efficiencies", role, np.array(guess), np.array(truth), "hours", method)
+    ]
 
 
-def _paths(spans: tuple[Span, ...], bounds: _Bounds, count: int) -> Floats:
-    """Return stored energy: the size, seen first, less the slack of the upper bound."""
+def _energy_paths(spans: tuple[Span, ...], bounds: _Bounds, count: int) -> Floats:
+    """Return the stored energy: the capacity minus the slack of the upper bound."""
     path = bounds.above.copy()
     for span in spans:
         chosen = slice(span.start, span.start + count)
@@ -213,7 +235,7 @@ def _attack_costs(day: Day, evidence: _Evidence, bounds: _Bounds, role: str) -> 
     pull[form.own_count :] = 1.0
     values = unmasking.quadratic_costs(problem, whole, [*shapes, pull])
     truth = np.array([site.quadratic[span.start] for span in site.spans])
-    quadratic = scored(
+    quadratic = score_guess(
         "cost coefficients, quadratic",
         role,
         values[:-1] / (energy * day.network.base_mva),
@@ -232,7 +254,7 @@ def _attack_costs(day: Day, evidence: _Evidence, bounds: _Bounds, role: str) -> 
         rest = rest + flows[1].T @ (injects[1] @ (origin - bounds.above)) * values[-1]
     guess = unmasking.linear_costs(rest, bounds.basis, groups)
     truth = np.array([site.linear[span.start] for span in site.spans])
-    linear = scored(
+    linear = score_guess(
         "cost coefficients, linear",
         role,
         guess / energy,
@@ -250,8 +272,8 @@ def _attack_coordinator(day: Day, evidence: _Evidence) -> list[Recovered]:
     above = _bounds(evidence).above
     guess = (evidence.demand_p + site.inject_p @ np.nan_to_num(above)) * base
     return [
-        scored("net demand", "coordinator", demand.copy(), demand, "MW", "recovery rows"),
-        scored(
+        score_guess("net demand", "coordinator", demand.copy(), demand, "MW", "recovery rows"),
+        score_guess(
             "load",
             "coordinator with what workers hold",
             guess,
@@ -262,7 +284,9 @@ def _attack_coordinator(day: Day, evidence: _Evidence) -> list[Recovered]:
     ]
 
 
-def _link(day: Day, limits: Limits, other: Day, site: int, draw: Randomness) -> Recovered:
+def _attack_linkability(
+    day: Day, limits: Limits, other: Day, site: int, randomness: Randomness
+) -> Recovered:
     """Re-identify a site masked on one day among all sites masked on another.
 
     Workers also hold the problem without the penalty term. The range of G' and the generalised
@@ -270,44 +294,46 @@ def _link(day: Day, limits: Limits, other: Day, site: int, draw: Randomness) -> 
     costs are unchanged.
     """
 
-    def shown(form: SiteForm) -> MaskedProblem:
-        key = draw_mask(form.problem, draw)
+    def mask_form(form: SiteForm) -> MaskedProblem:
+        key = draw_mask(form.problem, randomness)
         return replace(key.masked(), quadratic=key.quadratic(form.cheapest))
 
-    mine = _form_of(day, limits, site)
-    first = shown(mine)
-    print_one = unmasking.fingerprint(first)
+    own_form = _form_of(day, limits, site)
+    first = mask_form(own_form)
+    fingerprint = unmasking.fingerprint(first)
     angles: dict[str, float] = {}
-    alike = []
+    fits = []
     for index in other.flexible:
         form = _form_of(other, limits, index)
-        if form.problem.matrix.shape != mine.problem.matrix.shape:
+        if form.problem.matrix.shape != own_form.problem.matrix.shape:
             continue
-        second = shown(form)
+        second = mask_form(form)
         name = str(other.sites[index].name)
         angles[name] = unmasking.subspace_angle(first.matrix, second.matrix)
-        off = np.abs(unmasking.fingerprint(second) - print_one) / np.maximum(np.abs(print_one), 1.0)
-        if angles[name] <= 1e-6 and float(np.max(off)) <= 1e-6:
-            alike.append(name)
-    own = str(day.sites[site].name)
-    when = "the same day with new masks" if other is day else "another day"
+        difference = np.abs(unmasking.fingerprint(second) - fingerprint) / np.maximum(
+            np.abs(fingerprint), 1.0
+        )
+        if angles[name] <= 1e-6 and float(np.max(difference)) <= 1e-6:
+            fits.append(name)
+    site_name = str(day.sites[site].name)
+    basis = "the same day with new masks" if other is day else "another day"
     return Recovered(
         "linkability between days",
         "worker",
-        angles.get(own, np.inf),
-        1.0 / len(alike) if own in alike else 0.0,
+        angles.get(site_name, np.inf),
+        1.0 / len(fits) if site_name in fits else 0.0,
         "rad",
-        f"range(G') and eigenvalues, {when}: {len(alike)} of {len(other.flexible)} sites fit",
+        f"range(G') and eigenvalues, {basis}: {len(fits)} of {len(other.flexible)} sites fit",
     )
 
 
 # Options on: scaling, permutation, decoys.
 
 
-def _attack_options(day: Day, evidence: _Evidence, draw: Randomness) -> list[Recovered]:
+def _attack_options(day: Day, evidence: _Evidence, randomness: Randomness) -> list[Recovered]:
     """Mask the same bid with every option and attack again."""
     form = evidence.form
-    key = draw_mask(form.problem, draw, EVERY_OPTION)
+    key = draw_mask(form.problem, randomness, EVERY_OPTION)
     problem = key.masked()
     y = _masked_point(key, form, evidence)
     pairs = unmasking.opposite_pairs(problem)
@@ -336,7 +362,7 @@ def _attack_options(day: Day, evidence: _Evidence, draw: Randomness) -> list[Rec
 
 
 def _masked_point(key: Mask, form: SiteForm, evidence: _Evidence) -> Floats:
-    """Return the masked solution under another key: what its worker would have returned."""
+    """Return the solution that a worker would have computed under another key."""
     whole = np.concatenate([evidence.x, form.site.demand_p(evidence.x)])
     if form.has_reactive:
         whole = np.concatenate([whole, form.site.demand_q(evidence.x)])
@@ -346,11 +372,11 @@ def _masked_point(key: Mask, form: SiteForm, evidence: _Evidence) -> Floats:
 
 def _true_pairs(key: Mask, form: SiteForm) -> dict[int, int]:
     """Map published rows to the variable whose bound they are; decoys and other rows are absent."""
-    own = form.own_count
+    variable_count = form.own_count
     finite_low = np.flatnonzero(np.isfinite(form.site.lower))
     finite_high = np.flatnonzero(np.isfinite(form.site.upper))
     of_row = np.concatenate([finite_low, finite_high])
-    invariant(len(of_row) <= 2 * own, "at most two bounds per variable")
+    invariant(len(of_row) <= 2 * variable_count, "at most two bounds per variable")
     variables = {}
     for row, source in key.true_rows().items():
         if source < len(of_row):
@@ -359,7 +385,7 @@ def _true_pairs(key: Mask, form: SiteForm) -> dict[int, int]:
 
 
 def _decoys(problem: MaskedProblem, truth: dict[int, int], pairs: unmasking.Pairs) -> Recovered:
-    """Ask linear programs which rows can never bind, on a sample."""
+    """Test a sample of rows for redundancy with linear programs."""
     rows = np.concatenate([pairs.first, pairs.second])
     rows = rows[:: max(1, len(rows) // PROBE_COUNT)][:PROBE_COUNT]
     right = [unmasking.is_redundant(problem, int(row)) == (int(row) not in truth) for row in rows]
@@ -398,7 +424,7 @@ def _equations(
             hits += support in ({int(c) for c in row.indices}, {int(c) for c in later.indices})
     if not tried:
         return []
-    how = f"least-absolute-sum relations: {hits} of {tried} tried"
+    method = f"least-absolute-sum relations: {hits} of {tried} tried"
     return [
         Recovered(
             "battery equations",
@@ -406,7 +432,7 @@ def _equations(
             0.0 if hits == tried else 1.0,
             hits / tried,
             "share",
-            how,
+            method,
             options=True,
         )
     ]

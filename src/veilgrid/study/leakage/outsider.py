@@ -14,9 +14,9 @@ from veilgrid.errors import invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.masked.masking.transform import MaskedProblem
-from veilgrid.study.leakage.score import Recovered, powers_of, scored
+from veilgrid.study.leakage.score import Recovered, powers_of, score_guess
 
-NUMBER_OCTETS = 8
+NUMBER_BYTES = 8
 
 
 class Sizes(NamedTuple):
@@ -29,8 +29,8 @@ class Sizes(NamedTuple):
     @classmethod
     def of(cls, problem: MaskedProblem) -> "Sizes":
         """Measure what a site sends; encryption in transit does not change lengths."""
-        linear = NUMBER_OCTETS * len(problem.linear)
-        return cls(len(problem.octets), NUMBER_OCTETS * problem.quadratic.size, linear)
+        linear = NUMBER_BYTES * len(problem.linear)
+        return cls(len(problem.octets), NUMBER_BYTES * problem.quadratic.size, linear)
 
 
 class InferredShape(NamedTuple):
@@ -47,9 +47,9 @@ def shape_from(sizes: Sizes, intervals: int) -> InferredShape:
     set-point and a few for other rules, and each storage takes one equation an interval out of
     the variables.
     """
-    width = sizes.linear // NUMBER_OCTETS
+    width = sizes.linear // NUMBER_BYTES
     invariant(width > 0, "a masked problem has variables")
-    rows = (sizes.near - sizes.cheapest) / NUMBER_OCTETS / (width + 1)
+    rows = (sizes.near - sizes.cheapest) / NUMBER_BYTES / (width + 1)
     groups = int(rows / 2.0) // intervals
     return InferredShape(groups, round(groups - width / intervals))
 
@@ -68,69 +68,71 @@ def audit_public(
     problem
         The site's masked problem, of which only the size is used.
     """
-    own, base = day.sites[site], day.network.base_mva
+    audited_site, base = day.sites[site], day.network.base_mva
     x = plan.setpoints[site]
     demand_p, demand_q = day.demands(plan.setpoints)
     payments = (plan.price_p * demand_p + plan.price_q * demand_q).sum(axis=1)
     profile = demand_p.sum(axis=0)
-    guess = _shared(payments[site], profile, plan.price_p[day.network.tree.root])
+    guess = _scale_profile(payments[site], profile, plan.price_p[day.network.tree.root])
     recovered = _devices(day, site, problem)
     truth = demand_p[site]
     hours = day.horizon.hours
-    energy, due = float(guess.sum()), float(truth.sum())
-    off = abs(energy - due) / abs(due) if due else np.inf
+    energy, true_energy = float(guess.sum()), float(truth.sum())
+    error = abs(energy - true_energy) / abs(true_energy) if true_energy else np.inf
     recovered.append(
-        scored(
+        score_guess(
             "energy of the day",
             "public",
             np.array([energy]) * base * hours,
-            np.array([due]) * base * hours,
+            np.array([true_energy]) * base * hours,
             "MWh",
-            f"its payment at the tariff, spread over the substation's profile: {off:.0%} off",
+            f"its payment at the tariff, spread over the substation's profile: {error:.0%} off",
         )
     )
-    how = f"the same estimate explains {_explained(guess, truth):.0%} of its squared norm"
-    recovered.append(scored("net demand", "public", guess * base, truth * base, "MW", how))
-    powers = powers_of(own.spans, day.interval_count)
+    method = (
+        f"the same estimate explains {_explained_fraction(guess, truth):.0%} of its squared norm"
+    )
+    recovered.append(score_guess("net demand", "public", guess * base, truth * base, "MW", method))
+    powers = powers_of(audited_site.spans, day.interval_count)
     if len(powers):
         parts = len(powers) // day.interval_count
         output = np.tile(np.maximum(-guess, 0.0) / parts, parts)
-        explained = _explained(output, x[powers])
-        how = f"its exports, divided evenly, explain {explained:.0%} of its squared norm"
-        row = scored("schedule", "public", output * base, x[powers] * base, "MW", how)
-        is_told = bool((output > 0.0).all())  # A zero guessed for want of better is no find.
-        recovered.append(row if is_told else row._replace(share_recovered=0.0))
+        explained = _explained_fraction(output, x[powers])
+        method = f"its exports, divided evenly, explain {explained:.0%} of its squared norm"
+        row = score_guess("schedule", "public", output * base, x[powers] * base, "MW", method)
+        is_informative = bool((output > 0.0).all())  # A default guess of zero recovers nothing.
+        recovered.append(row if is_informative else row._replace(share_recovered=0.0))
     return recovered
 
 
 def _devices(day: Day, site: int, problem: MaskedProblem) -> list[Recovered]:
     """Count set-points and storages from sizes alone."""
-    own = day.sites[site]
+    audited_site = day.sites[site]
     count = day.interval_count
     shape = shape_from(Sizes.of(problem), count)
-    storages = sum(span.group == "energy" for span in own.spans)
+    storages = sum(span.group == "energy" for span in audited_site.spans)
     return [
-        scored(
+        score_guess(
             "number of set-points and of storages",
             "public",
             np.array(shape, dtype=np.float64),
-            np.array([len(own.linear) / count, storages]),
+            np.array([len(audited_site.linear) / count, storages]),
             "an interval",
             "lengths of its messages",
         )
     ]
 
 
-def _shared(payment: float, profile: Floats, price: Floats) -> Floats:
-    """Return the net demand that has a payment and the shape of the substation's exchange."""
-    worth = float(price @ profile)
-    if abs(worth) < 1e-12:
+def _scale_profile(payment: float, profile: Floats, price: Floats) -> Floats:
+    """Scale the substation's profile to a net demand that costs ``payment``."""
+    profile_cost = float(price @ profile)
+    if abs(profile_cost) < 1e-12:
         return np.full_like(profile, payment / float(price.sum()))
-    return np.asarray(payment / worth * profile)
+    return np.asarray(payment / profile_cost * profile)
 
 
-def _explained(guess: Floats, truth: Floats) -> float:
-    """Return the part of a quantity's square that a guess explains; 0 = no better than zero."""
+def _explained_fraction(guess: Floats, truth: Floats) -> float:
+    """Return the fraction of the squared norm that a guess explains, 0 if no better than zero."""
     size = float(truth @ truth)
-    left = float((guess - truth) @ (guess - truth))
-    return max(0.0, 1.0 - left / size) if size > 0.0 else float(left == 0.0)
+    residual = float((guess - truth) @ (guess - truth))
+    return max(0.0, 1.0 - residual / size) if size > 0.0 else float(residual == 0.0)

@@ -17,7 +17,14 @@ from veilgrid.mpc.prss import client_words
 from veilgrid.sealed.iteration.inputs import AGENT, BID, client_of
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.task_kinds import CERTIFICATE, RAY, STATE
-from veilgrid.study.leakage.score import Recovered, Target, beside, best, fitted, is_told_by_half
+from veilgrid.study.leakage.score import (
+    Recovered,
+    Target,
+    best,
+    cross_predict,
+    is_told_by_half,
+    score_against_baseline,
+)
 from veilgrid.study.leakage.views import RecordedViews
 
 FITTED_MIN: Final = 8
@@ -47,13 +54,13 @@ class _PrivateOutput(NamedTuple):
 def padded_elements(views: RecordedViews) -> list[Words]:
     """Return all padded outputs, as one array per task with the sites in order."""
     return [
-        np.concatenate([_elements(own[bus]) for bus in sorted(own)])
-        for _, own in sorted(views.padded.items())
+        np.concatenate([_elements(by_bus[bus]) for bus in sorted(by_bus)])
+        for _, by_bus in sorted(views.padded.items())
     ]
 
 
-def _elements(octets: bytes) -> Words:
-    return PRIME_FIELD.from_words(words_of(octets))
+def _elements(data: bytes) -> Words:
+    return PRIME_FIELD.from_words(words_of(data))
 
 
 def known_pads(
@@ -122,9 +129,16 @@ def attack_padded(
             "the padded output minus the known part of the pad": left,
         }
         if len(output.truth) >= FITTED_MIN and not is_told_by_half(output.truth):
-            how = "least squares on both, fitted to half of the truth"
-            guesses[how] = fitted([opened, left], output.truth)
-        rows.append(best([beside(target, role, guess, how) for how, guess in guesses.items()]))
+            method = "least squares on both, fitted to half of the truth"
+            guesses[method] = cross_predict([opened, left], output.truth)
+        rows.append(
+            best(
+                [
+                    score_against_baseline(target, role, guess, method)
+                    for method, guess in guesses.items()
+                ]
+            )
+        )
     return [*rows, *_change(remainders, role)]
 
 
@@ -135,14 +149,15 @@ def _change(remainders: Sequence[tuple[_PrivateOutput, Words]], role: str) -> li
     ]
     if len(prices) < 2:
         return []
-    (last, mine), (before, other) = prices
-    count = min(len(mine), len(other))  # As many reactive prices open as intervals are congested.
-    mine, other, truth = mine[:count], other[:count], last.truth[:count] - before.truth[:count]
+    (last, newer), (before, other) = prices
+    # The number of reactive prices varies with the congested intervals.
+    count = min(len(newer), len(other))
+    newer, other, truth = newer[:count], other[:count], last.truth[:count] - before.truth[:count]
     places = np.arange(len(truth))
     target = Target("change of its prices", last.task, "", places, truth, last.unit, 1.0)
-    guess = _numbers(PRIME_FIELD.subtract(mine, other)) * last.factor
+    guess = _numbers(PRIME_FIELD.subtract(newer, other)) * last.factor
     return [
-        beside(
+        score_against_baseline(
             target,
             role,
             guess,
@@ -159,9 +174,9 @@ def _last_outputs(day: Day, views: RecordedViews, site: int) -> list[_PrivateOut
     amount = register.unit / 2.0 ** (COST_BITS + 1)
     by_kind: dict[str, list[_PrivateOutput]] = {kind: [] for kind in (STATE, RAY, CERTIFICATE)}
     paid = list[_PrivateOutput]()
-    for task, own in sorted(views.padded.items(), reverse=True):
+    for task, by_bus in sorted(views.padded.items(), reverse=True):
         kind = kinds.get(task, "")
-        if kind not in by_kind or site not in own:
+        if kind not in by_kind or site not in by_bus:
             continue
         is_price, name = kind != CERTIFICATE, BEHIND_PADS[kind]
         earlier = ", the time before" if by_kind[kind] else ""
@@ -169,7 +184,7 @@ def _last_outputs(day: Day, views: RecordedViews, site: int) -> list[_PrivateOut
         factor = price / hours if is_price else amount
         output = _read(views, f"{name}{earlier}", site, slice(None), task, factor, unit)
         by_kind[kind].append(output)
-        if AGENT in own:
+        if AGENT in by_bus:
             name, own_place = "its payment, opened to the settlement agent", slice(site, site + 1)
             paid.append(_read(views, name, AGENT, own_place, task, factor, unit))
     return [*by_kind[STATE][:2], *by_kind[RAY][:1], *by_kind[CERTIFICATE][:1], *paid[:1]]
@@ -178,7 +193,9 @@ def _last_outputs(day: Day, views: RecordedViews, site: int) -> list[_PrivateOut
 def read_prices(views: RecordedViews, site: int) -> Floats | None:
     """Return a site's active prices of the last state, currency per per-unit, all pads off."""
     register, kinds = views.public.register, {n: kind for n, kind, _ in views.tasks}
-    tasks = [n for n, own in sorted(views.padded.items()) if kinds.get(n) == STATE and site in own]
+    tasks = [
+        n for n, by_bus in sorted(views.padded.items()) if kinds.get(n) == STATE and site in by_bus
+    ]
     if not tasks:
         return None
     factor = register.unit / 2.0 ** (POWER_BITS + FACTOR_BITS)

@@ -17,7 +17,14 @@ from veilgrid.grid.network import Floats
 from veilgrid.sealed.iteration.active_set import AT_HIGH, AT_LOW, FREE
 from veilgrid.sealed.proofs.loss_margins import narrowed
 from veilgrid.study.leakage.ground_truth import demands_of, final_demands, is_unmet, step_squares
-from veilgrid.study.leakage.score import Recovered, Target, beside, best, fitted, is_told_by_half
+from veilgrid.study.leakage.score import (
+    Recovered,
+    Target,
+    best,
+    cross_predict,
+    is_told_by_half,
+    score_against_baseline,
+)
 from veilgrid.study.leakage.views import RecordedViews
 
 PUBLIC: Final = "ledger and public"
@@ -81,13 +88,13 @@ def attack_opened(
         The results of the roles that should learn nothing, and of the controls.
     """
     recovered, controls = list[Recovered](), list[Recovered]()
-    # Where no plan keeps the limits, rows that bind say nothing of the demands that are left.
+    # On an infeasible day, binding constraints reveal nothing about the final demands.
     for attack in (_attack_voltages,) if is_unmet(views) else (_attack_rows, _attack_voltages):
-        rows, beyond = attack(day, views, site)
-        recovered, controls = recovered + rows, controls + beyond
-    rows, beyond = _attack_products(views, site)
+        rows, extra_controls = attack(day, views, site)
+        recovered, controls = recovered + rows, controls + extra_controls
+    rows, extra_controls = _attack_products(views, site)
     recovered += [*rows, *attack_signs(day, views, site), *_attack_prices(day, views, site)]
-    return recovered, [*controls, *beyond]
+    return recovered, [*controls, *extra_controls]
 
 
 # -- equations: rows that bind, voltages of refused plans -----------------------------------------
@@ -105,7 +112,7 @@ def _attack_rows(
         if status == FREE
     ]
     chosen = [
-        joined(t, [row_of(limits, number, t) for at, number in rows if at == t])
+        stack_equations(t, [row_of(limits, number, t) for at, number in rows if at == t])
         for t in sorted({t for t, _ in rows})
     ]
     demands = day.demands(views.coordination.setpoints)
@@ -118,7 +125,7 @@ def row_of(limits: Limits, number: int, interval: int) -> tuple[Floats, Floats, 
     return active, reactive, bound - limits.narrowing(number, interval)
 
 
-def joined(interval: int, rows: Sequence[tuple[Floats, Floats, float]]) -> Equations:
+def stack_equations(interval: int, rows: Sequence[tuple[Floats, Floats, float]]) -> Equations:
     """Put equations of one interval together."""
     active, reactive, value = zip(*rows, strict=True)
     return Equations(interval, np.array(active), np.array(reactive), np.array(value))
@@ -134,34 +141,36 @@ def _attack_voltages(
     recovered, controls = list[Recovered](), list[Recovered]()
     register, limits = views.public.register, views.public.register.limits
     for result in views.opened:
-        shown = result.get("electrical", {}).get("shown")
-        if not shown:
+        violations = result.get("electrical", {}).get("shown")
+        if not violations:
             continue
         demands = demands_of(day, views, int(result["task"]))
-        places = [(int(b), int(t)) for name in ("low", "high") for b, t, _ in shown[name]]
-        stands = {place: _planned(limits, shown, place) for place in places}
-        how = "violations of a rejected plan, assumed to be at their limits"
-        chosen = voltage_equations(limits, stands)
-        rows, beyond = attack_equations(day, views, site, chosen, demands, how)
-        recovered, controls = recovered + rows, controls + beyond
+        places = [(int(b), int(t)) for name in ("low", "high") for b, t, _ in violations[name]]
+        assumed_voltages = {place: _planned_limit(limits, violations, place) for place in places}
+        method = "violations of a rejected plan, assumed to be at their limits"
+        chosen = voltage_equations(limits, assumed_voltages)
+        rows, extra_controls = attack_equations(day, views, site, chosen, demands, method)
+        recovered, controls = recovered + rows, controls + extra_controls
         voltage = flows(limits.tree, *demands).voltage_squared
         exact = voltage_equations(limits, {place: float(voltage[place]) for place in places})
-        rows, beyond = attack_equations(
+        rows, extra_controls = attack_equations(
             day, views, site, exact, demands, "voltages at the violations"
         )
-        controls += [row._replace(role=VOLTAGES) for row in rows if row.role == PUBLIC] + beyond
-        recovered += attack_losses(day, site, shown, demands)
-        own = register.voltage_limits
-        limits = narrowed(limits, own, day.interval_count, shown)
+        controls += [
+            row._replace(role=VOLTAGES) for row in rows if row.role == PUBLIC
+        ] + extra_controls
+        recovered += attack_losses(day, site, violations, demands)
+        voltage_limits = register.voltage_limits
+        limits = narrowed(limits, voltage_limits, day.interval_count, violations)
     return recovered, controls
 
 
-def _planned(limits: Limits, shown: dict[str, Any], place: tuple[int, int]) -> float:
+def _planned_limit(limits: Limits, violations: dict[str, Any], place: tuple[int, int]) -> float:
     """Return the limit of the squared voltage that a plan had to meet at a bus and interval."""
-    is_low = any((int(b), int(t)) == place for b, t, _ in shown["low"])
-    own, sign, side = (limits.squared_min, 1.0, 0) if is_low else (limits.squared_max, -1.0, 1)
-    more = 0.0 if limits.correction is None else float(limits.correction[side][place])
-    return float(own or 0.0) + sign * more
+    is_low = any((int(b), int(t)) == place for b, t, _ in violations["low"])
+    limit, sign, side = (limits.squared_min, 1.0, 0) if is_low else (limits.squared_max, -1.0, 1)
+    tightening = 0.0 if limits.correction is None else float(limits.correction[side][place])
+    return float(limit or 0.0) + sign * tightening
 
 
 def voltage_equations(limits: Limits, voltages: Mapping[tuple[int, int], float]) -> list[Equations]:
@@ -180,11 +189,11 @@ def voltage_equations(limits: Limits, voltages: Mapping[tuple[int, int], float])
         active, reactive = limits.shared_resistance[bus], limits.shared_reactance[bus]
         value = limits.tree.slack_voltage_pu**2 - squared + float(reactive @ charged)
         places.setdefault(interval, []).append((active, reactive, value))
-    return [joined(interval, rows) for interval, rows in sorted(places.items())]
+    return [stack_equations(interval, rows) for interval, rows in sorted(places.items())]
 
 
 def attack_losses(
-    day: Day, site: int, shown: Mapping[str, Any], demands: tuple[Floats, Floats]
+    day: Day, site: int, violations: Mapping[str, Any], demands: tuple[Floats, Floats]
 ) -> list[Recovered]:
     """Infer branch flows from the loss differences at both of their ends.
 
@@ -192,41 +201,41 @@ def attack_losses(
     ----------
     day, site
         The day and the target site.
-    shown
+    violations
         Bus, interval and difference of both models under ``low`` and ``high``.
     demands : (bus, interval), per-unit
         The truth, active and reactive.
     """
     tree, base = day.network.tree, day.network.base_mva
     network = day.network
-    # A current is a power over a voltage, which is near its limit at these places.
+    # A current is a power divided by a voltage, which is near its limit at these buses.
     near = {"low": network.voltage_min_pu or 1.0, "high": network.voltage_max_pu or 1.0}
-    missed = {
-        (int(b), int(t)): near[name] ** 2 * lost for name in near for b, t, lost in shown[name]
+    losses = {
+        (int(b), int(t)): near[name] ** 2 * lost for name in near for b, t, lost in violations[name]
     }
-    carried = flows(tree, *demands)
+    linear_flows = flows(tree, *demands)
     rows = []
     for bus in range(len(day.sites)):
         above = int(tree.parent[bus])
-        times = [t for b, t in missed if b == bus and (above, t) in missed]
+        times = [t for b, t in losses if b == bus and (above, t) in losses]
         if not times:
             continue
-        own = np.array([missed[bus, t] - missed[above, t] for t in times])
+        loss_differences = np.array([losses[bus, t] - losses[above, t] for t in times])
         squared = float(tree.resistance_pu[bus] ** 2 + tree.reactance_pu[bus] ** 2)
-        guess = np.sqrt(np.maximum(np.abs(own), 0.0) / max(squared, 1e-300)) * base
-        truth = np.hypot(carried.active[bus, times], carried.reactive[bus, times]) * base
+        guess = np.sqrt(np.maximum(np.abs(loss_differences), 0.0) / max(squared, 1e-300)) * base
+        truth = np.hypot(linear_flows.active[bus, times], linear_flows.reactive[bus, times]) * base
         quantity = "what its branch carries"
         target = Target(quantity, bus, "", np.arange(len(times)), truth, "MVA", 1.0)
-        how = f"differences of losses at both ends of site {day.sites[bus].name}'s branch"
-        rows.append((bus, beside(target, PUBLIC, guess, how)))
-    mine = [row for bus, row in rows if bus == site]
+        method = f"differences of losses at both ends of site {day.sites[bus].name}'s branch"
+        rows.append((bus, score_against_baseline(target, PUBLIC, guess, method)))
+    site_rows = [row for bus, row in rows if bus == site]
     if rows:
         worst = max(
             (row for _, row in rows),
-            key=lambda row: (row.share_recovered, -_against_a_guess(row)),
+            key=lambda row: (row.share_recovered, -_relative_error(row)),
         )
-        mine.append(worst._replace(quantity=f"{worst.quantity}, of whom it is told best"))
-    return mine
+        site_rows.append(worst._replace(quantity=f"{worst.quantity}, of whom it is told best"))
+    return site_rows
 
 
 def attack_equations(
@@ -235,7 +244,7 @@ def attack_equations(
     site: int,
     chosen: Sequence[Equations],
     demands: tuple[Floats, Floats],
-    what: str,
+    source: str,
 ) -> tuple[list[Recovered], list[Recovered]]:
     """Solve equations for one site in every role, and for the site that they expose most.
 
@@ -247,29 +256,35 @@ def attack_equations(
         The known equations, by interval.
     demands : (bus, interval), per-unit
         The truth, active and reactive.
-    what
+    source
         A description of the source of the equations.
     """
     if not chosen:
         return [], []
     attackers = _attackers(day, views, site, demands)
-    rows = [row for known in attackers for row in _solved(day, site, chosen, demands, known, what)]
-    beyond = [row for row in rows if row.role == OTHERS]
+    rows = [
+        row
+        for known in attackers
+        for row in _solve_for_site(day, site, chosen, demands, known, source)
+    ]
+    extra_controls = [row for row in rows if row.role == OTHERS]
     recovered = [row for row in rows if row.role != OTHERS]
     public = next(known for known in attackers if known.role == PUBLIC)
     everyone = [
-        _solved(day, bus, chosen, demands, public, f"{what}, site {day.sites[bus].name}")[-1]
+        _solve_for_site(day, bus, chosen, demands, public, f"{source}, site {day.sites[bus].name}")[
+            -1
+        ]
         for bus in range(len(day.sites))
         if public.spread[bus] > 0.0
     ]
-    worst = max(everyone, key=lambda row: (row.share_recovered, -_against_a_guess(row)))
+    worst = max(everyone, key=lambda row: (row.share_recovered, -_relative_error(row)))
     return [
         *recovered,
         worst._replace(quantity=f"{worst.quantity}, of whom it is told best"),
-    ], beyond
+    ], extra_controls
 
 
-def _against_a_guess(row: Recovered) -> float:
+def _relative_error(row: Recovered) -> float:
     """Return an error as a fraction of the error of a blind guess."""
     return row.max_error / max(row.baseline_error or 0.0, 1e-12)
 
@@ -293,15 +308,15 @@ def _attackers(
     return [PriorKnowledge(role, spread, *demands) for role, spread in spreads.items()]
 
 
-def _solved(
+def _solve_for_site(
     day: Day,
     site: int,
     chosen: Sequence[Equations],
     demands: tuple[Floats, Floats],
     known: PriorKnowledge,
-    what: str,
+    source: str,
 ) -> list[Recovered]:
-    """Return rows of a site's active demand, and of what its own branch makes of both demands."""
+    """Estimate a site's active demand, and the combination of both demands in its voltage drop."""
     base, tree = day.network.base_mva, day.network.tree
     times = np.array([equations.interval for equations in chosen])
     own_p, own_q = (part[site, times] * base for part in demands)
@@ -316,21 +331,28 @@ def _solved(
     )
     rows: list[list[Recovered]] = [[], []]
     for factor in POWER_FACTORS:
-        guess = np.array([least(equations, known, site, factor) for equations in chosen]).T * base
-        how = f"{what} in {count} intervals, most likely demands that fit"
-        rows[0].append(beside(demand, known.role, guess[0], how))
+        guess = (
+            np.array([estimate_demand(equations, known, site, factor) for equations in chosen]).T
+            * base
+        )
+        method = f"{source} in {count} intervals, most likely demands that fit"
+        rows[0].append(score_against_baseline(demand, known.role, guess[0], method))
         rows[1].append(
-            beside(mixed, known.role, weights[0] * guess[0] + weights[1] * guess[1], how)
+            score_against_baseline(
+                mixed, known.role, weights[0] * guess[0] + weights[1] * guess[1], method
+            )
         )
     return [best(row) for row in rows]
 
 
-def least(given: Equations, known: PriorKnowledge, site: int, factor: float) -> tuple[float, float]:
+def estimate_demand(
+    equations: Equations, known: PriorKnowledge, site: int, factor: float
+) -> tuple[float, float]:
     """Return a site's minimum-norm active and reactive demand that fit equations, per-unit.
 
     Parameters
     ----------
-    given
+    equations
         The equations of one interval.
     known
         The attacker's prior knowledge.
@@ -339,14 +361,14 @@ def least(given: Equations, known: PriorKnowledge, site: int, factor: float) -> 
     factor
         Reactive demand as a share of active demand before anything is known.
     """
-    spread, t = known.spread, given.interval
+    spread, t = known.spread, equations.interval
     is_known = np.where(spread > 0.0, 0.0, 1.0)
-    left = given.value - given.active @ (is_known * known.demand_p[:, t])
-    left = left - given.reactive @ (is_known * known.demand_q[:, t])
-    both = (given.active + factor * given.reactive) * spread
-    # Where everything else is known, nothing speaks for a power factor.
+    left = equations.value - equations.active @ (is_known * known.demand_p[:, t])
+    left = left - equations.reactive @ (is_known * known.demand_q[:, t])
+    both = (equations.active + factor * equations.reactive) * spread
+    # If all other demands are known, no power factor has to be assumed.
     loose = 1.0 if known.role == OTHERS else REACTIVE_SPREAD
-    table = np.concatenate([both, loose * given.reactive * spread], axis=1)
+    table = np.concatenate([both, loose * equations.reactive * spread], axis=1)
     solution = np.linalg.lstsq(table, left, rcond=1e-9)[0]
     count = len(spread)
     active = spread[site] * solution[site]
@@ -357,17 +379,17 @@ def least(given: Equations, known: PriorKnowledge, site: int, factor: float) -> 
 
 
 def _attack_products(views: RecordedViews, site: int) -> tuple[list[Recovered], list[Recovered]]:
-    """Guess from sums of squares how far a site moved in each iteration that was looked at."""
+    """Estimate a site's step length in each checked iteration from the sums of squares."""
     if site not in views.public.flexible:
         return [], []
     squares = step_squares(views, site)
-    own = list(squares.values())
+    own_squares = list(squares.values())
     sums = [output["products"][-1][-1] for output in views.opened if output["task"] in squares]
-    if not own:
+    if not own_squares:
         return [], []
-    truth, total = np.sqrt(np.maximum(own, 0.0)), np.array(sums)
+    truth, total = np.sqrt(np.maximum(own_squares, 0.0)), np.array(sums)
     target = Target(
-        "length of its movements", 0, "", np.arange(len(own)), truth, "in the metric", 1.0
+        "length of its movements", 0, "", np.arange(len(own_squares)), truth, "in the metric", 1.0
     )
     inverse_penalty = views.public.register.inverse_penalty_p
     count = len(views.public.flexible)
@@ -375,16 +397,20 @@ def _attack_products(views: RecordedViews, site: int) -> tuple[list[Recovered], 
     wide = np.sqrt(
         np.maximum(total, 0.0) * inverse_penalty[site] / max(float(inverse_penalty.sum()), 1e-300)
     )
-    how = "its share of the sums of products"
+    method = "its share of the sums of products"
     rows = [
-        beside(target, PUBLIC, even, f"an equal share of {len(own)} public inner products"),
-        beside(target, OPERATOR, wide, f"{how}, by registered ranges"),
+        score_against_baseline(
+            target, PUBLIC, even, f"an equal share of {len(own_squares)} public inner products"
+        ),
+        score_against_baseline(target, OPERATOR, wide, f"{method}, by registered ranges"),
     ]
     columns = [even, np.log(np.maximum(even, 1e-12))]
     if not is_told_by_half(truth):
-        how = "least squares on the sums, half known"
-        rows.append(beside(target, PUBLIC, fitted(columns, truth), how))
-    others = beside(target, OTHERS, truth, "the public sums minus their own contributions")
+        method = "least squares on the sums, half known"
+        rows.append(score_against_baseline(target, PUBLIC, cross_predict(columns, truth), method))
+    others = score_against_baseline(
+        target, OTHERS, truth, "the public sums minus their own contributions"
+    )
     return [best(rows[::2]), rows[1]], [others]
 
 
@@ -406,20 +432,20 @@ def attack_signs(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
     truth = final_demands(day, views).demand_p[site] * day.network.base_mva
     target = Target("net demand", 0, "", np.arange(count), truth, "MW", 1.0)
     varying = [part for part in columns.values() if np.ptp(part) > 0.0]
-    guess = np.zeros_like(truth) if is_told_by_half(truth) else fitted(varying, truth)
-    judged = sum(1 for output in views.opened if "stiffer" in output)
-    how = (
-        f"least squares on {judged} rounds of signs, directions and constraints, fitted to "
+    guess = np.zeros_like(truth) if is_told_by_half(truth) else cross_predict(varying, truth)
+    round_count = sum(1 for output in views.opened if "stiffer" in output)
+    method = (
+        f"least squares on {round_count} rounds of signs, directions and constraints, fitted to "
         "half of the truth"
     )
-    return [beside(target, PUBLIC, guess, how)]
+    return [score_against_baseline(target, PUBLIC, guess, method)]
 
 
 # -- tariffs --------------------------------------------------------------------------------------
 
 
 def _attack_prices(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
-    """Work a site's prices out from tariffs and the direction of the exchange."""
+    """Derive a site's prices from the tariffs and the direction of the exchange."""
     last = _last(views, "binding")
     directions = np.array(last["binding"]["price"])
     middle = 0.5 * (day.buy + day.sell)
@@ -430,8 +456,10 @@ def _attack_prices(day: Day, views: RecordedViews, site: int) -> list[Recovered]
     truth = views.coordination.price_p[site] / hours
     measure = f"{day.currency}/MWh"
     target = Target("its prices", 0, "", np.arange(len(truth)), truth, measure, 1.0)
-    how = "the tariff wherever the substation's price equals it"
-    return [beside(target, PUBLIC, guess / hours, how)._replace(is_in_table=True)]
+    method = "the tariff wherever the substation's price equals it"
+    return [
+        score_against_baseline(target, PUBLIC, guess / hours, method)._replace(is_in_table=True)
+    ]
 
 
 def _last(views: RecordedViews, key: str) -> dict[str, Any]:
@@ -444,8 +472,8 @@ __all__ = [
     "attack_losses",
     "attack_opened",
     "attack_signs",
-    "joined",
-    "least",
+    "estimate_demand",
     "row_of",
+    "stack_equations",
     "voltage_equations",
 ]

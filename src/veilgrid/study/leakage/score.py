@@ -60,13 +60,13 @@ class Target(NamedTuple):
     factor: float
 
 
-def scored(
+def score_guess(
     quantity: str,
     role: str,
     guess: Floats,
     truth: Floats,
     unit: str,
-    how: str,
+    method: str,
     *,
     options: bool = False,
 ) -> Recovered:
@@ -76,30 +76,32 @@ def scored(
     error = np.where(np.isfinite(error), error, np.inf)
     size = max(float(np.max(np.abs(truth), initial=0.0)), 1e-3)
     share = float(np.mean(error <= EXACT * size)) if error.size else 0.0
-    return Recovered(quantity, role, float(np.max(error, initial=0.0)), share, unit, how, options)
+    return Recovered(
+        quantity, role, float(np.max(error, initial=0.0)), share, unit, method, options
+    )
 
 
-def nothing(quantity: str, role: str, truth: Floats, unit: str, how: str) -> Recovered:
+def score_zero_guess(quantity: str, role: str, truth: Floats, unit: str, method: str) -> Recovered:
     """Score a role that can only guess zero; correctly guessed zeros do not count."""
     worst = float(np.max(np.abs(truth), initial=0.0))
-    return Recovered(quantity, role, worst, 0.0, unit, how)
+    return Recovered(quantity, role, worst, 0.0, unit, method)
 
 
-def beside(target: Target, role: str, guess: Floats, how: str) -> Recovered:
+def score_against_baseline(target: Target, role: str, guess: Floats, method: str) -> Recovered:
     """Score a guess against a blind one, which is zero or the mean of half of the truth.
 
     Entries that are zero are ignored for both.
     """
     truth = target.truth
-    row = scored(target.quantity, role, guess, truth, target.unit, how)
+    row = score_guess(target.quantity, role, guess, truth, target.unit, method)
     worst = float(np.max(np.abs(truth), initial=0.0))
     counts = np.abs(truth) > EXACT * max(worst, 1e-3)
     if counts.any():
-        own = scored("", "", guess[counts], truth[counts], "", "").share_recovered
-        row = row._replace(share_recovered=own)
+        nonzero_share = score_guess("", "", guess[counts], truth[counts], "", "").share_recovered
+        row = row._replace(share_recovered=nonzero_share)
     else:
         row = row._replace(share_recovered=0.0)
-    plain = float(np.max(np.abs(fitted([], truth) - truth), initial=0.0))
+    plain = float(np.max(np.abs(cross_predict([], truth) - truth), initial=0.0))
     return row._replace(baseline_error=min(worst, plain))
 
 
@@ -108,24 +110,24 @@ def best(rows: Sequence[Recovered]) -> Recovered:
     return max(rows, key=lambda row: (row.share_recovered, -row.max_error))
 
 
-def fitted(columns: Sequence[Floats], truth: Floats) -> Floats:
+def cross_predict(columns: Sequence[Floats], truth: Floats) -> Floats:
     """Predict each half of the truth from the other half and the columns."""
     table = np.stack([*columns, np.ones_like(truth)], axis=1)
     scale = np.abs(table).max(axis=0)
     table = table / np.where(scale > 0.0, scale, 1.0)
     half = np.arange(len(truth)) % 2 == 0
-    out = np.zeros_like(truth)
+    prediction = np.zeros_like(truth)
     for chosen in (half, ~half):
         if chosen.any() and (~chosen).any():
             weights = np.linalg.lstsq(table[~chosen], truth[~chosen], rcond=None)[0]
-            out[chosen] = table[chosen] @ weights
-    return out
+            prediction[chosen] = table[chosen] @ weights
+    return prediction
 
 
 def is_told_by_half(truth: Floats) -> bool:
-    """Whether half of the truth already predicts the other half, as for a constant."""
+    """Return whether half of the truth predicts the other half, as it does for a constant."""
     size = max(float(np.max(np.abs(truth), initial=0.0)), 1e-3)
-    return bool(np.max(np.abs(fitted([], truth) - truth), initial=0.0) <= EXACT * size)
+    return bool(np.max(np.abs(cross_predict([], truth) - truth), initial=0.0) <= EXACT * size)
 
 
 def energy_of(day: Day) -> float:

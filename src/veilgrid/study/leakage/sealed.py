@@ -36,11 +36,11 @@ from veilgrid.study.leakage.score import (
     EXACT,
     Recovered,
     Target,
-    beside,
     best,
-    fitted,
+    cross_predict,
     is_told_by_half,
     powers_of,
+    score_against_baseline,
 )
 from veilgrid.study.leakage.statistics import (
     FamilyResult,
@@ -76,7 +76,7 @@ class SealedAudit(NamedTuple):
 
 
 def audit_sealed(
-    day: Day, limits: Limits, site: int, draw: Randomness, other: Day | None = None
+    day: Day, limits: Limits, site: int, randomness: Randomness, other: Day | None = None
 ) -> SealedAudit:
     """Run a day and another one with other secrets, and attack every role's view of one site.
 
@@ -84,24 +84,24 @@ def audit_sealed(
     ----------
     day, limits, site
         The day, its network limits and the target site.
-    draw
+    randomness
         Source of all keys and shares.
     other
         A day with different secrets; ``None`` means the same day with less load.
     """
-    views = record(day, limits, draw)
+    views = record(day, limits, randomness)
     if is_unmet(views):
         views = relieved(day, views)
     if other is None:
         other = _other_secrets(day, LOAD_UNMET if is_unmet(views) else OTHER_LOAD)
-    second = record(other, limits, draw)
+    second = record(other, limits, randomness)
     targets = _targets(day, views, site)
     recovered: list[Recovered] = []
     count, degree = len(views.parties), views.degree
     for size in range(1, degree + 1):
         for coalition in combinations(range(count), size):
             recovered += _attack_shares(views, coalition, targets)
-    recovered.append(_recognise(day, views, site, draw))
+    recovered.append(_attack_linkability(day, views, site, randomness))
     recovered.append(_attack_sites(day, views, site))
     recovered += _attack_public(day, views, site)
     for size in range(1, degree + 1):
@@ -112,7 +112,7 @@ def audit_sealed(
     recovered += [*opened, *limited]
     beyond += controls
     beyond += attack_padded(day, views, site, range(degree + 1))
-    recovered += _attack_from_inside(day, limits, site, targets[0], draw)
+    recovered += _attack_from_inside(day, limits, site, targets[0], randomness)
     recovered.append(attack_stolen(views, targets[0]))
     beyond.append(attack_stolen(views, targets[0], with_day_keys=True))
     controls = [*_beyond_the_bound(views, targets), *_all_others(day, views, site), *beyond]
@@ -120,15 +120,15 @@ def audit_sealed(
 
 
 def _attack_from_inside(
-    day: Day, limits: Limits, site: int, load: Target, draw: Randomness
+    day: Day, limits: Limits, site: int, load: Target, randomness: Randomness
 ) -> list[Recovered]:
     """Run the attacks of an honest and a lying site, and of a party with other parameters."""
-    recovered, _ = attack_dispute(day, limits, load, draw)
+    recovered, _ = attack_dispute(day, limits, load, randomness)
     others = [bus for bus in day.flexible if bus != site]
     if others:
         me = max(others, key=lambda bus: float(day.sites[bus].load_p.sum()))
-        recovered += attack_total(day, limits, me, draw)
-        recovered += attack_total(day, limits, me, draw, at=LIE_AT, is_lying=True)
+        recovered += attack_total(day, limits, me, randomness)
+        recovered += attack_total(day, limits, me, randomness, at=LIE_AT, is_lying=True)
     return recovered
 
 
@@ -140,18 +140,18 @@ def _other_secrets(day: Day, share: float) -> Day:
 
 
 def _targets(day: Day, views: RecordedViews, site: int) -> list[Target]:
-    """Return the site's secrets and where they lie in what it sent."""
-    own, base, unit = day.sites[site], day.network.base_mva, views.public.register.unit
-    shape = Shape.of(own)
+    """Return the site's secrets and their positions in its messages."""
+    audited_site, base, unit = day.sites[site], day.network.base_mva, views.public.register.unit
+    shape = Shape.of(audited_site)
     bid = parts_of(np.arange(sum(shape.bid_parts.values())), shape.bid_parts)
-    truth = bid_of(own, unit, plans_alone(day)[site])
+    truth = bid_of(audited_site, unit, plans_alone(day)[site])
     name = client_of(site, BID)
     megawatts = base / 2.0**POWER_BITS
 
-    def committed(what: str, part: str, factor: float, measure: str) -> Target:
+    def bid_target(quantity: str, part: str, factor: float, measure: str) -> Target:
         places = bid[part]
         return Target(
-            what,
+            quantity,
             0,
             name,
             places,
@@ -161,16 +161,16 @@ def _targets(day: Day, views: RecordedViews, site: int) -> list[Target]:
         )
 
     targets = [
-        committed("load", "load_p", megawatts, "MW"),
-        committed("forecasts and ratings", "upper", megawatts, "MW"),
-        committed("cost coefficients", "linear", unit / 2.0**POWER_BITS, day.currency),
+        bid_target("load", "load_p", megawatts, "MW"),
+        bid_target("forecasts and ratings", "upper", megawatts, "MW"),
+        bid_target("cost coefficients", "linear", unit / 2.0**POWER_BITS, day.currency),
     ]
     targets = [target for target in targets if len(target.places)]
     if site in day.flexible:
         x = views.coordination.setpoints[site]
         kind = INFEASIBILITY if is_unmet(views) else CERTIFICATE
         number = last_task(views, kind)
-        places = powers_of(own.spans, day.interval_count)
+        places = powers_of(audited_site.spans, day.interval_count)
         proof = client_of(site, f"{kind} {number}")
         targets.append(Target("schedule", number, proof, places, x[places] * base, "MW", megawatts))
         last = last_task(views, ANSWER)
@@ -188,7 +188,7 @@ def _numbers(elements: Words) -> Floats:
     return np.array([float(value) for value in decode(np.ascontiguousarray(elements))])
 
 
-def _named(coalition: Sequence[int]) -> str:
+def _coalition_name(coalition: Sequence[int]) -> str:
     return " and ".join(f"party {place + 1}" for place in coalition)
 
 
@@ -200,15 +200,20 @@ def _attack_shares(
     for target in targets:
         shares = [views.parties[p].shares(target.task, target.name) for p in coalition]
         known = views.known_part(coalition, target.task, target.name)
-        own = [_numbers(vector[target.places]) * target.factor for vector in (*shares, known)]
+        observations = [
+            _numbers(vector[target.places]) * target.factor for vector in (*shares, known)
+        ]
         guesses = {
-            "a share taken as the value": own[0],
-            "the input minus the expansion of the known seeds": own[-1],
+            "a share taken as the value": observations[0],
+            "the input minus the expansion of the known seeds": observations[-1],
         }
         if not is_told_by_half(target.truth):
-            how = "least squares on shares, fitted to half of the truth"
-            guesses[how] = fitted(own, target.truth)
-        rows = [beside(target, _named(coalition), guess, how) for how, guess in guesses.items()]
+            method = "least squares on shares, fitted to half of the truth"
+            guesses[method] = cross_predict(observations, target.truth)
+        rows = [
+            score_against_baseline(target, _coalition_name(coalition), guess, method)
+            for method, guess in guesses.items()
+        ]
         recovered.append(best(rows))
     return [*recovered, *_slacks(views, coalition, targets)]
 
@@ -222,14 +227,18 @@ def _slacks(
     if plan is None or bound is None:
         return []
     party = views.parties[coalition[0]]
-    shown = PRIME_FIELD.subtract(
+    difference = PRIME_FIELD.subtract(
         np.ascontiguousarray(party.shares(bound.task, bound.name)[bound.places][plan.places]),
         np.ascontiguousarray(party.shares(plan.task, plan.name)[plan.places]),
     )
     truth = bound.truth[plan.places] - plan.truth
     target = plan._replace(quantity="slack identity", truth=truth)
-    how = "share of the upper bound minus share of the plan"
-    return [beside(target, _named(coalition), _numbers(shown) * plan.factor, how)]
+    method = "share of the upper bound minus share of the plan"
+    return [
+        score_against_baseline(
+            target, _coalition_name(coalition), _numbers(difference) * plan.factor, method
+        )
+    ]
 
 
 def _beyond_the_bound(views: RecordedViews, targets: Sequence[Target]) -> list[Recovered]:
@@ -242,7 +251,7 @@ def _beyond_the_bound(views: RecordedViews, targets: Sequence[Target]) -> list[R
         invariant(values is not None, "honest parties' shares agree")
         guess = _numbers(values) * target.factor  # type: ignore[arg-type]
         recovered.append(
-            beside(
+            score_against_baseline(
                 target,
                 f"any {count} parties, beyond the bound",
                 guess,
@@ -252,23 +261,25 @@ def _beyond_the_bound(views: RecordedViews, targets: Sequence[Target]) -> list[R
     return recovered
 
 
-def _recognise(day: Day, views: RecordedViews, site: int, draw: Randomness) -> Recovered:
+def _attack_linkability(
+    day: Day, views: RecordedViews, site: int, randomness: Randomness
+) -> Recovered:
     """Re-identify the site among those with the same bid shape, from one party's shares.
 
     All bids are identical on both days, which is the best case for the attacker.
     """
-    own = day.sites[site]
-    length = sum(Shape.of(own).bid_parts.values())
+    audited_site = day.sites[site]
+    length = sum(Shape.of(audited_site).bid_parts.values())
     register, alone = views.public.register, plans_alone(day)
-    keys = Keys.drawn(len(views.parties), len(day.sites), draw)
+    keys = Keys.drawn(len(views.parties), len(day.sites), randomness)
     name = client_of(site, BID)
     sent = views.parties[0].mailbox(0).received[name].submission.correction
-    mine = [
+    observations = [
         _numbers(views.parties[0].shares(0, name)),
         _numbers(views.known_part([0], 0, name)),
         _numbers(PRIME_FIELD.from_words(words_of(sent))),
     ]
-    likeness = {}
+    scores = {}
     for bus, candidate in enumerate(day.sites):
         if sum(Shape.of(candidate).bid_parts.values()) != length:
             continue
@@ -279,19 +290,19 @@ def _recognise(day: Day, views: RecordedViews, site: int, draw: Randomness) -> R
             degree=views.degree,
             box_keys=[bytes(box.public_key) for box in keys.boxes],
             signer=keys.sites[bus].signer,
-            randomness=draw,
+            randomness=randomness,
         )
         seen = _numbers(PRIME_FIELD.from_words(words_of(again.correction)))
-        likeness[bus] = max(abs(_correlation(share, seen)) for share in mine)
-    best = max(likeness, key=lambda bus: likeness[bus])
-    is_found = best == site and len(likeness) > 1 and likeness[site] > 0.5
+        scores[bus] = max(abs(_correlation(share, seen)) for share in observations)
+    best = max(scores, key=lambda bus: scores[bus])
+    is_found = best == site and len(scores) > 1 and scores[site] > 0.5
     return Recovered(
         "linkability between days",
         "party 1",
-        1.0 - likeness[site],
+        1.0 - scores[site],
         1.0 if is_found else 0.0,
         "1 - correlation",
-        f"correlation with fresh shares of the same bids, among {len(likeness)} sites of its shape",
+        f"correlation with fresh shares of the same bids, among {len(scores)} sites of its shape",
     )
 
 
@@ -314,20 +325,22 @@ def _attack_sites(day: Day, views: RecordedViews, site: int) -> Recovered:
     guess.
     """
     base, target = day.network.base_mva, _demand(day, views, site)
-    stand = final_demands(day, views)
+    final = final_demands(day, views)
     others = [bus for bus in day.flexible if bus != site] or [
         bus for bus in range(len(day.sites)) if bus != site
     ]
     rows, role = [], "any one other site"
     for bus in others:
-        mine = stand.demand_p[bus] * base
+        own_demand = final.demand_p[bus] * base
         price = views.coordination.price_p[bus]
         blind = [
-            beside(target, role, guess, "its own demand")
-            for guess in (mine, fitted([mine], target.truth))
+            score_against_baseline(target, role, guess, "its own demand")
+            for guess in (own_demand, cross_predict([own_demand], target.truth))
         ]
-        how = "least squares on own prices and demand, fitted to half of the truth"
-        row = beside(target, role, fitted([price, mine], target.truth), how)
+        method = "least squares on own prices and demand, fitted to half of the truth"
+        row = score_against_baseline(
+            target, role, cross_predict([price, own_demand], target.truth), method
+        )
         if row.share_recovered <= max(guess.share_recovered for guess in blind):
             row = row._replace(share_recovered=0.0)
         least = min(guess.max_error for guess in blind)
@@ -337,22 +350,24 @@ def _attack_sites(day: Day, views: RecordedViews, site: int) -> Recovered:
 
 def _all_others(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
     """Subtract the joint knowledge of all other sites from the public sums."""
-    stand, tariff = final_demands(day, views), _tariff(day, views)
-    known = float((tariff * np.delete(stand.demand_p, site, axis=0)).sum())
-    others = float(np.delete(stand.cost, site).sum())
-    if stand.exchange_cost is None:
-        left = shown = stand.total - others - known
+    final, tariff = final_demands(day, views), _tariff(day, views)
+    known = float((tariff * np.delete(final.demand_p, site, axis=0)).sum())
+    others = float(np.delete(final.cost, site).sum())
+    if final.exchange_cost is None:
+        left = cost_guess = final.total - others - known
         basis = "the total cost, assuming that all other costs are zero"
     else:
-        left, shown = stand.exchange_cost - known, stand.total - stand.exchange_cost - others
+        left, cost_guess = final.exchange_cost - known, final.total - final.exchange_cost - others
         basis = "the public total cost minus their own costs"
     guess = tariff * (left / float(tariff @ tariff)) * day.network.base_mva
-    own = np.array([float(stand.cost[site])])
+    true_cost = np.array([float(final.cost[site])])
     role, target = "all other sites together", _demand(day, views, site)
-    cost = Target("cost of its devices", 0, "", np.arange(1), own, day.currency, 1.0)
+    cost = Target("cost of its devices", 0, "", np.arange(1), true_cost, day.currency, 1.0)
     return [
-        beside(target, role, guess, "smallest demand that fits the cost of the exchange"),
-        beside(cost, role, np.array([shown]), basis),
+        score_against_baseline(
+            target, role, guess, "smallest demand that fits the cost of the exchange"
+        ),
+        score_against_baseline(cost, role, np.array([cost_guess]), basis),
     ]
 
 
@@ -364,13 +379,17 @@ def _tariff(day: Day, views: RecordedViews) -> Floats:
 
 def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]:
     """Guess from the public outputs, and for the operator also from the public ranges."""
-    base, own = day.network.base_mva, day.sites[site]
+    base, audited_site = day.network.base_mva, day.sites[site]
     target, tariff = _demand(day, views, site), _tariff(day, views)
-    stand = final_demands(day, views)
-    paid = stand.total if stand.exchange_cost is None else stand.exchange_cost
+    final = final_demands(day, views)
+    paid = final.total if final.exchange_cost is None else final.exchange_cost
     share = paid / float(tariff @ tariff)
     even = tariff * share * base / max(1, len(day.sites) - 1)
-    recovered = [beside(target, "ledger and public", even, "an even share of the exchange's cost")]
+    recovered = [
+        score_against_baseline(
+            target, "ledger and public", even, "an even share of the exchange's cost"
+        )
+    ]
     inverse_penalty = views.public.register.inverse_penalty_p
     weight = (
         inverse_penalty[site] / inverse_penalty.sum()
@@ -379,18 +398,20 @@ def _attack_public(day: Day, views: RecordedViews, site: int) -> list[Recovered]
     )
     wide = tariff * share * base * weight
     recovered.append(
-        beside(target, "operator", wide, "the exchange's cost shared by registered ranges")
+        score_against_baseline(
+            target, "operator", wide, "the exchange's cost shared by registered ranges"
+        )
     )
     if site in views.payments:
         recovered += _attack_payment(day, views, site)
-    if len(own.linear):
-        powers = powers_of(own.spans, day.interval_count)
+    if len(audited_site.linear):
+        powers = powers_of(audited_site.spans, day.interval_count)
         plan = views.coordination.setpoints[site][powers] * base
         schedule = Target("schedule", 0, "", powers, plan, "MW", 1.0)
         groups = len(plan) // day.interval_count
         fed = np.tile(np.abs(wide) / max(groups, 1), groups)
-        how = "the same estimate, divided evenly among its devices"
-        recovered.append(beside(schedule, "operator", fed, how))
+        method = "the same estimate, divided evenly among its devices"
+        recovered.append(score_against_baseline(schedule, "operator", fed, method))
     return recovered
 
 
@@ -399,16 +420,18 @@ def _attack_payment(day: Day, views: RecordedViews, site: int) -> list[Recovered
     demand_p, _ = day.demands(views.coordination.setpoints)
     paid = views.payments[site]
     tariff, metered = _tariff(day, views), demand_p.sum(axis=0)
-    worth = float(tariff @ metered)
-    profile = metered if abs(worth) > EXACT else np.ones_like(metered)
+    profile_cost = float(tariff @ metered)
+    profile = metered if abs(profile_cost) > EXACT else np.ones_like(metered)
     base = day.network.base_mva
     guess = paid / float(tariff @ profile) * profile * base
-    role, how = "payer", "its payment at the tariff, spread over the substation's profile"
+    role, method = "payer", "its payment at the tariff, spread over the substation's profile"
     energy = np.array([float(demand_p[site].sum()) * base * day.horizon.hours])
     spent = Target("energy of the day", 0, "", np.arange(1), energy, "MWh", 1.0)
     return [
-        beside(_demand(day, views, site), role, guess, how),
-        beside(spent, role, np.array([float(guess.sum()) * day.horizon.hours]), how),
+        score_against_baseline(_demand(day, views, site), role, guess, method),
+        score_against_baseline(
+            spent, role, np.array([float(guess.sum()) * day.horizon.hours]), method
+        ),
     ]
 
 
@@ -430,10 +453,12 @@ def _tests(first: RecordedViews, second: RecordedViews) -> list[FamilyResult]:
                 [_all_shares(day_views, place) for place in coalition]
                 for day_views in (first, second)
             ]
-            families += tell_shares_apart(_named(coalition), views[0], views[1])
+            families += tell_shares_apart(_coalition_name(coalition), views[0], views[1])
     for place, (mine, other) in enumerate(zip(first.parties, second.parties, strict=True)):
         count = len(first.parties)
-        families.append(tell_words_apart(_named([place]), mine.hidden(), other.hidden(), count))
+        families.append(
+            tell_words_apart(_coalition_name([place]), mine.hidden(), other.hidden(), count)
+        )
     padded = [padded_elements(day_views) for day_views in (first, second)]
     if all(padded):
         families += tell_padded_apart("all parties", *padded)

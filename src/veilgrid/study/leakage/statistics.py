@@ -74,20 +74,20 @@ def chi_square(values: "np.typing.NDArray[np.int64]", bins: int = BINS) -> float
 
 
 def chi_square_two(
-    one: "np.typing.NDArray[np.int64]", other: "np.typing.NDArray[np.int64]", bins: int
+    sample: "np.typing.NDArray[np.int64]", other: "np.typing.NDArray[np.int64]", bins: int
 ) -> float:
     """Return the p-value of two samples coming from one distribution."""
-    a, b = np.bincount(one, minlength=bins), np.bincount(other, minlength=bins)
+    a, b = np.bincount(sample, minlength=bins), np.bincount(other, minlength=bins)
     both = a + b
     present = both > 0
-    scale = (len(one) / len(other)) ** 0.5
-    off = (a[present] / scale - b[present] * scale) ** 2 / both[present]
-    return float(special.chdtrc(max(int(present.sum()) - 1, 1), float(off.sum())))
+    scale = (len(sample) / len(other)) ** 0.5
+    terms = (a[present] / scale - b[present] * scale) ** 2 / both[present]
+    return float(special.chdtrc(max(int(present.sum()) - 1, 1), float(terms.sum())))
 
 
-def kolmogorov(one: Words, other: Words) -> float:
+def kolmogorov(sample: Words, other: Words) -> float:
     """Return the two-sample Kolmogorov-Smirnov p-value of field elements as fractions."""
-    wide = [part.reshape(-1, 2).astype(np.float64) for part in (one, other)]
+    wide = [part.reshape(-1, 2).astype(np.float64) for part in (sample, other)]
     parts = [np.sort(part[:, 1] * 2.0**64 + part[:, 0]) for part in wide]
     both = np.concatenate(parts)
     steps = [np.searchsorted(part, both, side="right") / len(part) for part in parts]
@@ -96,13 +96,17 @@ def kolmogorov(one: Words, other: Words) -> float:
     return float(special.kolmogorov(size * distance))
 
 
-def combined(shares: Sequence[Words]) -> list[Words]:
+def linear_combinations(shares: Sequence[Words]) -> list[Words]:
     """Return each party's shares and sums with small coefficients of any two parties'."""
-    out = list(shares)
+    vectors = list(shares)
     add, subtract = PRIME_FIELD.add, PRIME_FIELD.subtract
-    for one, other in combinations(shares, 2):
-        out += [add(one, other), subtract(one, other), subtract(add(one, one), other)]
-    return out
+    for first, second in combinations(shares, 2):
+        vectors += [
+            add(first, second),
+            subtract(first, second),
+            subtract(add(first, first), second),
+        ]
+    return vectors
 
 
 def tell_shares_apart(
@@ -117,10 +121,10 @@ def tell_shares_apart(
     first, second
         The shares of each secret, as one array per member of the coalition.
     """
-    pairs = list(zip(combined(first), combined(second), strict=True))
+    pairs = list(zip(linear_combinations(first), linear_combinations(second), strict=True))
     uniform = [chi_square(bits) for pair in pairs for part in pair for bits in low_and_high(part)]
-    apart = [kolmogorov(*pair) for pair in pairs]
-    apart += [
+    two_sample = [kolmogorov(*pair) for pair in pairs]
+    two_sample += [
         chi_square_two(mine, other, BINS)
         for pair in pairs
         for mine, other in zip(*(low_and_high(part) for part in pair), strict=True)
@@ -128,9 +132,19 @@ def tell_shares_apart(
     samples = sum(len(part) for part in first)
     return [
         FamilyResult(
-            "low and high bits of shares are uniform", role, len(uniform), samples, _least(uniform)
+            "low and high bits of shares are uniform",
+            role,
+            len(uniform),
+            samples,
+            _bonferroni(uniform),
         ),
-        FamilyResult("shares of two secrets are alike", role, len(apart), samples, _least(apart)),
+        FamilyResult(
+            "shares of two secrets are alike",
+            role,
+            len(two_sample),
+            samples,
+            _bonferroni(two_sample),
+        ),
     ]
 
 
@@ -153,9 +167,13 @@ def tell_padded_apart(
     """
     subtract, parts = PRIME_FIELD.subtract, []
     for day in (first, second):
-        steps = [subtract(two, one) for one, two in pairwise(day) if len(one) == len(two)]
+        steps = [
+            subtract(later, earlier)
+            for earlier, later in pairwise(day)
+            if len(earlier) == len(later)
+        ]
         parts.append([np.concatenate(day), np.concatenate(steps or list(day[:1]))])
-    # A chi-square test wants a few numbers in each bin.
+    # A chi-square test needs several samples per bin.
     bins = BINS if min(len(part) for day in parts for part in day) >= SAMPLES_MIN else BINS // 8
     uniform = [
         chi_square(bits * bins // BINS, bins)
@@ -163,19 +181,21 @@ def tell_padded_apart(
         for part in day
         for bits in low_and_high(part)
     ]
-    again = [float(len(np.unique(day[0], axis=0)) == len(day[0])) for day in parts]
-    apart = [kolmogorov(one, other) for one, other in zip(*parts, strict=True)]
-    apart += [
+    no_repeats = [float(len(np.unique(day[0], axis=0)) == len(day[0])) for day in parts]
+    two_sample = [kolmogorov(sample, other) for sample, other in zip(*parts, strict=True)]
+    two_sample += [
         chi_square_two(mine * bins // BINS, other * bins // BINS, bins)
         for pair in zip(*parts, strict=True)
         for mine, other in zip(*(low_and_high(part) for part in pair), strict=True)
     ]
     count = sum(len(part) for part in parts[0])
-    what = "what opens behind pads, and its changes, are uniform"
-    alike = "what opens behind pads on two days is alike"
+    description = "what opens behind pads, and its changes, are uniform"
+    second_description = "what opens behind pads on two days is alike"
     return [
-        FamilyResult(what, role, len(uniform + again), count, _least(uniform + again)),
-        FamilyResult(alike, role, len(apart), count, _least(apart)),
+        FamilyResult(
+            description, role, len(uniform + no_repeats), count, _bonferroni(uniform + no_repeats)
+        ),
+        FamilyResult(second_description, role, len(two_sample), count, _bonferroni(two_sample)),
     ]
 
 
@@ -219,10 +239,10 @@ def nearness(pairs: Sequence[tuple[Words, Words]]) -> float:
     """
     near = count = 0
     edge = np.uint64((1 << (127 - NEAR_BITS)) - 1)
-    for one, other in pairs:
-        top = PRIME_FIELD.subtract(one, other)[:, 1] >> np.uint64(NEAR_BITS - 64)
+    for sample, other in pairs:
+        top = PRIME_FIELD.subtract(sample, other)[:, 1] >> np.uint64(NEAR_BITS - 64)
         near += int(((top == 0) | (top == edge)).sum())
-        count += len(one)
+        count += len(sample)
     return float(special.pdtrc(near - 1, NEAR_SHARE * count)) if near else 1.0
 
 
@@ -242,15 +262,15 @@ def tell_words_apart(role: str, first: PartyView, second: PartyView, n: int) -> 
     p_values = [nearness(pairs)]
     p_values += [kolmogorov(*pair) for pair in pairs if len(pair[0]) >= ROUND_MIN]
     nothing = np.zeros((0, 2), np.uint64)
-    one, other = (np.concatenate([nothing, *(pair[k] for pair in pairs)]) for k in (0, 1))
+    sample, other = (np.concatenate([nothing, *(pair[k] for pair in pairs)]) for k in (0, 1))
     p_values += [
-        chi_square_two(mine, his, BINS)
-        for mine, his in zip(low_and_high(one), low_and_high(other), strict=True)
-        if len(mine) >= SAMPLES_MIN
+        chi_square_two(bits, other_bits, BINS)
+        for bits, other_bits in zip(low_and_high(sample), low_and_high(other), strict=True)
+        if len(bits) >= SAMPLES_MIN
     ]
-    what = "what is said and opened on two days is alike"
-    return FamilyResult(what, role, len(p_values), len(one), _least(p_values))
+    description = "what is said and opened on two days is alike"
+    return FamilyResult(description, role, len(p_values), len(sample), _bonferroni(p_values))
 
 
-def _least(p_values: Sequence[float]) -> float:
+def _bonferroni(p_values: Sequence[float]) -> float:
     return min(1.0, min(p_values, default=1.0) * len(p_values))

@@ -56,10 +56,10 @@ def opposite_pairs(problem: MaskedProblem) -> Pairs:
     """Find opposite rows whatever their order and positive scales."""
     length = np.linalg.norm(problem.matrix, axis=1)
     unit = problem.matrix / np.where(length > 0.0, length, 1.0)[:, np.newaxis]
-    one, two = opposite_unit_rows(unit, PAIR_TOLERANCE)
+    first, second = opposite_unit_rows(unit, PAIR_TOLERANCE)
     bound = problem.bound / np.where(length > 0.0, length, 1.0)
-    width = bound[one] + bound[two] if len(one) else np.zeros(0)
-    return Pairs(one, two, unit[two], np.asarray(width))
+    width = bound[first] + bound[second] if len(first) else np.zeros(0)
+    return Pairs(first, second, unit[second], np.asarray(width))
 
 
 def quadratic_costs(problem: MaskedProblem, basis: Floats, shapes: list[Floats]) -> Floats:
@@ -68,7 +68,7 @@ def quadratic_costs(problem: MaskedProblem, basis: Floats, shapes: list[Floats])
     Parameters
     ----------
     problem
-        What the worker holds.
+        The masked problem that the worker holds.
     basis : (variable, masked)
         Rows of ``N R`` that the upper bounds in G' publish.
     shapes : each (variable,)
@@ -85,18 +85,18 @@ def linear_costs(rest: Floats, basis: Floats, shapes: list[Floats]) -> Floats:
     return np.asarray(linalg.lstsq(columns, rest)[0])
 
 
-def subspace_angle(one: Floats, two: Floats) -> float:
+def subspace_angle(first: Floats, second: Floats) -> float:
     """Return the largest principal angle of two column spaces, rad; infinite if sizes differ.
 
     Row spaces of G' do not depend on the mask, so equal sites are linked from day to day.
     """
-    if one.shape != two.shape:
+    if first.shape != second.shape:
         return np.inf
-    left, _ = np.linalg.qr(one)
-    right, _ = np.linalg.qr(two)
+    left, _ = np.linalg.qr(first)
+    right, _ = np.linalg.qr(second)
     # The sine is exact for small angles, where the cosine is not.
-    away = right - left @ (left.T @ right)
-    return float(np.arcsin(min(1.0, float(np.linalg.norm(away, 2)))))
+    residual = right - left @ (left.T @ right)
+    return float(np.arcsin(min(1.0, float(np.linalg.norm(residual, 2)))))
 
 
 def fingerprint(problem: MaskedProblem) -> Floats:
@@ -106,7 +106,7 @@ def fingerprint(problem: MaskedProblem) -> Floats:
 
 
 def is_redundant(problem: MaskedProblem, row: int) -> bool:
-    """Ask a linear program whether a row can ever bind; true rows mostly can, decoys cannot."""
+    """Test by LP whether a row can never bind. Decoys cannot, whereas most true rows can."""
     others = np.delete(np.arange(len(problem.bound)), row)
     length = float(np.linalg.norm(problem.matrix[row]))
     solution = optimize.linprog(

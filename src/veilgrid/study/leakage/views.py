@@ -54,17 +54,17 @@ class RecordingParty(SealedParty):
     def handle(self, event: Event) -> list[Effect]:
         """Record the message, then handle it like any party."""
         match event:
-            case Received(sender, Said() as said) if sender in self.agreement.parties:
-                self._keep_words(said, sender)
-        self._keep_kind()
+            case Received(sender, Said() as message) if sender in self.agreement.parties:
+                self._record_words(message, sender)
+        self._record_kind()
         effects = super().handle(event)
         for effect in effects:
             if isinstance(effect, Send) and isinstance(effect.message, Said):
-                self._leave_out_results()
-                self._keep_words(effect.message, self.me)
+                self._mark_output_rounds()
+                self._record_words(effect.message, self.me)
         return effects
 
-    def _leave_out_results(self) -> None:
+    def _mark_output_rounds(self) -> None:
         """Mark the rounds that open intended outputs, which differ between days by design."""
         for party in (self._inner, self._former):
             for place, record in party.state.rounds.items() if party is not None else ():
@@ -83,16 +83,16 @@ class RecordingParty(SealedParty):
             if (task, place) not in results
         }
 
-    def _keep_kind(self) -> None:
+    def _record_kind(self) -> None:
         task = self.schedule.task
         if task.number not in self._kinds:
             earlier = sum(kind.startswith(f"{task.kind} ") for kind in self._kinds.values())
             self._kinds[task.number] = f"{task.kind} {earlier}"
 
-    def _keep_words(self, said: Said, author: NodeId) -> None:
-        key = (self._task_of(said.session), said.round, self.agreement.parties.index(author))
-        if key not in self.words and self._word_count < WORDS_MAX and said.shared:
-            words = words_of(said.shared)
+    def _record_words(self, message: Said, author: NodeId) -> None:
+        key = (self._task_of(message.session), message.round, self.agreement.parties.index(author))
+        if key not in self.words and self._word_count < WORDS_MAX and message.shared:
+            words = words_of(message.shared)
             self._word_count += words.size
             self.words[key] = words
 
@@ -102,7 +102,7 @@ class RecordingParty(SealedParty):
         return self._sessions.get(session, -1)
 
     def _forget(self) -> None:
-        """Forget nothing."""
+        """Keep all state, so that the audit can read it afterwards."""
 
     def mailbox(self, number: int) -> Mailbox:
         """Return what sites sent for a task."""

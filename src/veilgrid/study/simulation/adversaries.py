@@ -21,18 +21,18 @@ from veilgrid.study.simulation.faults import Liar
 _WRONG_SOLUTIONS = ("infeasible", "suboptimal", "stale", "unsigned")
 
 
-def cast_of(liars: Iterable[Liar]) -> MaskedCast:
+def cast_of(adversaries: Iterable[Liar]) -> MaskedCast:
     """Return the factory of each role. Message-level adversaries wrap these machines later."""
-    kinds = {liar.node: (liar.kind, liar.since) for liar in liars}
+    kinds = {adversary.node: (adversary.kind, adversary.since) for adversary in adversaries}
 
-    def validator(me: NodeId, *given: Any, **named: Any) -> Validator:
+    def validator(me: NodeId, *arguments: Any, **options: Any) -> Validator:
         is_wrong = me in kinds and kinds[me][0] == "wrong-verdicts"
-        return (WrongVerdicts if is_wrong else Validator)(me, *given, **named)
+        return (WrongVerdicts if is_wrong else Validator)(me, *arguments, **options)
 
-    def worker(me: NodeId, *given: Any) -> Worker:
+    def worker(me: NodeId, *arguments: Any) -> Worker:
         if me in kinds and kinds[me][0] in _WRONG_SOLUTIONS:
-            return LyingWorker(me, *given, kind=kinds[me][0])
-        return Worker(me, *given)
+            return LyingWorker(me, *arguments, kind=kinds[me][0])
+        return Worker(me, *arguments)
 
     lies = {site: lie for site, lie in kinds.items() if site.startswith("site:")}
     sites = partial(LyingGroup, lies=lies) if lies else EdgeDevices
@@ -42,22 +42,22 @@ def cast_of(liars: Iterable[Liar]) -> MaskedCast:
 class FavouringOperator(Operator):
     """Add a premium (currency per per-unit) to one site's prices, but check at the true ones."""
 
-    def __init__(self, *given: Any, site: str, premium: float, **named: Any) -> None:
-        super().__init__(*given, **named)
+    def __init__(self, *arguments: Any, site: str, premium: float, **options: Any) -> None:
+        super().__init__(*arguments, **options)
         self._favoured, self._premium = site, premium
 
     def _prices(self, site: str) -> SitePrices:
-        due = super()._prices(site)
+        prices = super()._prices(site)
         if site != self._favoured or self._require_session().kind == CHEAPEST:
-            return due
-        return due._replace(price_p=due.price_p + self._premium)
+            return prices
+        return prices._replace(price_p=prices.price_p + self._premium)
 
 
 class LyingWorker(Worker):
     """Solve the task, then submit an altered solution with the best possible signature."""
 
-    def __init__(self, *given: Any, kind: str) -> None:
-        super().__init__(*given)
+    def __init__(self, *arguments: Any, kind: str) -> None:
+        super().__init__(*arguments)
         self.kind = kind
         self._first: dict[str, DenseSolution] = {}
 
@@ -85,8 +85,10 @@ class WrongVerdicts(Validator):
 class LyingGroup(EdgeDevices):
     """A site process in which some sites stay silent or announce a wrong c'."""
 
-    def __init__(self, *given: Any, lies: Mapping[str, tuple[str, int]], **named: Any) -> None:
-        super().__init__(*given, **named)
+    def __init__(
+        self, *arguments: Any, lies: Mapping[str, tuple[str, int]], **options: Any
+    ) -> None:
+        super().__init__(*arguments, **options)
         self.lies = lies
         self._bid |= {site for site, (kind, _) in lies.items() if kind == "no-bid"}
 

@@ -85,7 +85,7 @@ class MoneyAndPower(Checker):
         self._day, self._agreement, self._honest = day, agreement, honest
 
     def finished(self, world: World) -> None:
-        """Look at the operator's result and at the edge devices' set-points."""
+        """Check the operator's result against the edge devices' set-points."""
         result = result_of(world, self._agreement)
         if result is None or result.status != "converged":
             return
@@ -103,12 +103,12 @@ class MoneyAndPower(Checker):
                     continue
                 index = self._agreement.buses.index(bus)
                 is_fixed = index not in self._agreement.flexible
-                done = device.site.uncontrolled if is_fixed else device.setpoints
-                if done is None:
+                setpoints = device.site.uncontrolled if is_fixed else device.setpoints
+                if setpoints is None:
                     raise Violation(f"site {bus} has no setpoints at the end of the day")
-                off = float(abs(device.site.demand_p(done) - planned[index]).max())
-                if off > _POWER_TOLERANCE:
-                    raise Violation(f"site {bus} deviates from its plan by {off:.1e}")
+                deviation = float(abs(device.site.demand_p(setpoints) - planned[index]).max())
+                if deviation > _POWER_TOLERANCE:
+                    raise Violation(f"site {bus} deviates from its plan by {deviation:.1e}")
 
 
 def result_of(world: World, agreement: LedgerAgreement) -> DayResult | None:
@@ -146,7 +146,8 @@ def plant_canaries(day: Day, seed: int) -> tuple[Day, dict[str, float]]:
         if not places:
             continue
         linear = site.linear.copy()
-        # With less, a round cost in single precision begins like the length of a field.
+        # With a smaller change, a round cost in single precision looks like a field's length
+        # prefix.
         linear[places[0]] *= 1.0 + 1e-5 * (0.5 + rng.random())
         sites[index] = replace(site, linear=linear)
         canaries[f"cost of {site.name}"] = float(linear[places[0]])
@@ -202,9 +203,9 @@ def simulate_day(
         attested_nodes = [*agreement.validators, *agreement.followers[1:]]
         for name in attested_nodes:
             builds[NodeId(name)] = _add_attestation(builds[NodeId(name)], name, agreement, attest)
-    liars = {liar.node for liar in faults.liar}
-    honest = [NodeId(name) for name in agreement.validators if name not in liars]
-    honest_sites = [client_of(b) for b in agreement.buses if client_of(b) not in liars]
+    adversaries = {adversary.node for adversary in faults.liar}
+    honest = [NodeId(name) for name in agreement.validators if name not in adversaries]
+    honest_sites = [client_of(b) for b in agreement.buses if client_of(b) not in adversaries]
     seeds = MaskSeeds()
     violations: list[str] = []
     checkers: list[Checker] = [
@@ -283,7 +284,7 @@ def day_builds(
     """Return a factory for each machine of a day, including Byzantine ones."""
     limits = Limits.of(day.network)
     keys = {NodeId(name): key for name, key in agreement.keys.items()}
-    lies = {liar.node: liar for liar in faults.liar}
+    lies = {adversary.node: adversary for adversary in faults.liar}
     arguments = operator_arguments(day, limits, agreement)
     public = validator_arguments(day, limits, agreement).public
     operator = NodeId(agreement.operator)
@@ -300,10 +301,17 @@ def day_builds(
     def worker(me: NodeId, records: Sequence[Any]) -> Machine:
         return cast.worker(me, agreement, _signer(me), records)
 
-    def group(me: NodeId, number: int, own: GroupArguments, records: Sequence[Any]) -> Machine:
-        sites = {bus: unpack_site(data) for bus, data in own.sites.items()}
-        given = sites, own.costs_alone, own.penalties, SeededRandomness(1000 * seed + number)
-        return cast.sites(me, agreement, _signer(me), *given, records)
+    def group(
+        me: NodeId, number: int, group_data: GroupArguments, records: Sequence[Any]
+    ) -> Machine:
+        sites = {bus: unpack_site(data) for bus, data in group_data.sites.items()}
+        site_arguments = (
+            sites,
+            group_data.costs_alone,
+            group_data.penalties,
+            SeededRandomness(1000 * seed + number),
+        )
+        return cast.sites(me, agreement, _signer(me), *site_arguments, records)
 
     for names, make in ((agreement.validators, validator), (agreement.workers, worker)):
         for me in map(NodeId, names):
@@ -316,13 +324,13 @@ def day_builds(
 def _add_attestation(inner: Build, name: str, agreement: LedgerAgreement, attest: Attest) -> Build:
     """Wrap a state machine so that it requests and presents attestation evidence."""
 
-    def built(records: Sequence[Any]) -> Machine:
+    def build(records: Sequence[Any]) -> Machine:
         quote, assessor = attest(name)
         if assessor is None:
             return Attested(inner(records), NodeId(name), agreement, quote)
         return AttestingValidator(inner(records), NodeId(name), agreement, quote, assessor)
 
-    return built
+    return build
 
 
 def _add_adversary(

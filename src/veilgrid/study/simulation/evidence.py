@@ -11,7 +11,7 @@ from veilgrid.secret import Secret, SeededRandomness
 
 NOW_S: Final = 1_800_000_000.0
 """The fixed Unix time of a simulated day, so that evidence never expires during it."""
-_APART: Final = 1 << 48
+_NONCE_SEED_OFFSET: Final = 1 << 48
 """Separates the seeds of nonces from those of masks, since equal bytes would look like a leak."""
 _AGE_S: Final = 1000.0
 _PROGRAM: Final = bytes(48)
@@ -58,7 +58,7 @@ def simulate_attestation(
         quote = quotes.get(name, quote_by(genuine, _now))
         if name not in validators:
             return quote, None
-        randomness = SeededRandomness(_APART + 1000 * seed + validators.index(name))
+        randomness = SeededRandomness(_NONCE_SEED_OFFSET + 1000 * seed + validators.index(name))
         return quote, PolicyAssessor(policy, randomness, _now)
 
     return attest

@@ -131,7 +131,7 @@ def check_faults(faults: Faults, nodes: Collection[str], buses: Collection[str],
     path
         The file's path, for error messages.
     """
-    findings = [*_counts(faults, path), *_weather(faults.weather, path)]
+    findings = [*_check_counts(faults, path), *_check_network_faults(faults.weather, path)]
     for number, crash in enumerate(faults.crash, 1):
         where = f"{path}, crash {number}"
         if crash.node not in nodes:
@@ -143,15 +143,15 @@ def check_faults(faults: Faults, nodes: Collection[str], buses: Collection[str],
             findings.append(Finding(f"{where}, key at_step", f"is {crash.at_step}", "1 or more"))
         if not crash.down_ms > 0:
             findings.append(Finding(f"{where}, key down_ms", f"is {crash.down_ms}", "above 0"))
-    for number, liar in enumerate(faults.liar, 1):
-        findings += _liar(liar, nodes, buses, f"{path}, liar {number}")
+    for number, adversary in enumerate(faults.liar, 1):
+        findings += _check_adversary(adversary, nodes, buses, f"{path}, liar {number}")
     for number, wrong in enumerate(faults.evidence, 1):
-        findings += _evidence(wrong, faults, nodes, f"{path}, evidence {number}")
+        findings += _check_evidence(wrong, faults, nodes, f"{path}, evidence {number}")
     if findings:
         raise ConfigError(findings)
 
 
-def _counts(faults: Faults, path: str) -> Iterator[Finding]:
+def _check_counts(faults: Faults, path: str) -> Iterator[Finding]:
     if faults.validators < 4 or faults.validators % 3 != 1:
         problem = (
             f"is {faults.validators}; 3f + 1 validators are needed to tolerate f Byzantine faults"
@@ -162,7 +162,7 @@ def _counts(faults: Faults, path: str) -> Iterator[Finding]:
             yield Finding(f"{path}, key {key}", f"is {getattr(faults, key)}", "1 or more")
 
 
-def _weather(weather: WeatherFaults, path: str) -> Iterator[Finding]:
+def _check_network_faults(weather: WeatherFaults, path: str) -> Iterator[Finding]:
     where = f"{path}, weather"
     for key in _SHARES:
         value = getattr(weather, key)
@@ -175,7 +175,7 @@ def _weather(weather: WeatherFaults, path: str) -> Iterator[Finding]:
         yield Finding(f"{where}, key crashed_max", f"is {weather.crashed_max}", "0 or more")
 
 
-def _evidence(
+def _check_evidence(
     wrong: WrongEvidence, faults: Faults, nodes: Collection[str], where: str
 ) -> Iterator[Finding]:
     if not faults.attested:
@@ -191,18 +191,22 @@ def _evidence(
         )
 
 
-def _liar(
-    liar: Liar, nodes: Collection[str], buses: Collection[str], where: str
+def _check_adversary(
+    adversary: Liar, nodes: Collection[str], buses: Collection[str], where: str
 ) -> Iterator[Finding]:
-    role = liar.node.partition(":")[0] if liar.node.startswith("site:") else liar.node.split("-")[0]
-    is_site = role == "site" and liar.node.removeprefix("site:") in buses
-    if not is_site and (liar.node not in nodes or role not in ("validator", "worker")):
-        problem = f"{liar.node!r} is neither a validator, nor a worker, nor site:BUS"
+    role = (
+        adversary.node.partition(":")[0]
+        if adversary.node.startswith("site:")
+        else adversary.node.split("-")[0]
+    )
+    is_site = role == "site" and adversary.node.removeprefix("site:") in buses
+    if not is_site and (adversary.node not in nodes or role not in ("validator", "worker")):
+        problem = f"{adversary.node!r} is neither a validator, nor a worker, nor site:BUS"
         yield Finding(
             f"{where}, key node", problem, "the names are listed in docs/protocols/masked.md 10"
         )
-    elif liar.kind not in _LIES[role]:
-        problem = f"a {role} cannot be {liar.kind!r}"
+    elif adversary.kind not in _LIES[role]:
+        problem = f"a {role} cannot be {adversary.kind!r}"
         yield Finding(f"{where}, key kind", problem, f"one of {', '.join(_LIES[role])}")
-    if liar.since < 1:
-        yield Finding(f"{where}, key since", f"is {liar.since}", "1 or more")
+    if adversary.since < 1:
+        yield Finding(f"{where}, key since", f"is {adversary.since}", "1 or more")
