@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from veilgrid.bench.mpc import measured, specs_of
 from veilgrid.errors import Finding, InputError
+from veilgrid.files import write_file
 from veilgrid.mpc.session.workload import Workload
 from veilgrid.runtime.supervisor.supervisor import Deployment
 
@@ -157,10 +158,10 @@ def update_page(
         raise InputError([Finding(str(page), problem, f"add {begin} and {end}")])
     path = page.parent / "img" / picture
     path.parent.mkdir(exist_ok=True)
-    path.write_text(svg, encoding="utf-8")
+    write_file(path, svg)
     shown = f"![Seconds, megabytes and rounds against the amount of work](img/{picture})"
     parts = (begin, shown, markdown, describe_load(), end)
-    page.write_text(head + "\n\n".join(parts) + tail, encoding="utf-8")
+    write_file(page, head + "\n\n".join(parts) + tail)
     return [page, path]
 
 

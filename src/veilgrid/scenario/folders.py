@@ -1,12 +1,10 @@
 """Open scenario folders, save them atomically, and find the bundled ones."""
 
-import shutil
-import tempfile
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 
 from veilgrid.errors import Finding, ScenarioError, SetupError
+from veilgrid.files import atomic_folder
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
 
 
@@ -56,8 +54,6 @@ def save_scenario(scenario: Scenario, path: str | Path) -> Path:
 def save_files(files: Mapping[str, bytes], path: str | Path) -> Path:
     """Write files into a new folder, completely or not at all.
 
-    They are written into a temporary sibling, which takes the folder's name at the end.
-
     Raises
     ------
     SetupError
@@ -66,22 +62,12 @@ def save_files(files: Mapping[str, bytes], path: str | Path) -> Path:
     target = Path(path).absolute()
     if target.exists() and (not target.is_dir() or any(target.iterdir())):
         raise SetupError(f"{target} exists already; remove it or choose another folder")
-    part: Path | None = None
     try:
-        target.parent.mkdir(parents=True, exist_ok=True)
-        part = Path(tempfile.mkdtemp(prefix=f".{target.name}.", dir=target.parent))
-        part.chmod(0o755)
-        for name, contents in files.items():
-            (part / name).write_bytes(contents)
-        if target.exists():
-            target.rmdir()
-        part.rename(target)
+        with atomic_folder(target, mode=0o755) as folder:
+            for name, contents in files.items():
+                (folder / name).write_bytes(contents)
     except OSError as error:
         raise SetupError(f"{target} cannot be written: {error.strerror or error}") from error
-    finally:
-        if part is not None and part.exists():
-            with suppress(OSError):
-                shutil.rmtree(part)
     return target
 
 

@@ -217,7 +217,7 @@ def attack_plan(
         progress=progress,
         party_count=party_count,
     )
-    if honest.scheme == "sealed":
+    if SCHEMES[honest.scheme].uses_mpc:
         return _MPC_ATTACKS[case](setting)
     return _ATTACKS[case](setting)
 
@@ -235,7 +235,7 @@ def _report_infeasible(honest: DayPlan, case: str, site: int | None) -> AttackRe
 
 def _select_attacker(day: Day, case: str, scheme: str) -> int:
     """Pick the attacker; under `sealed`, only a flexible site sends anything to falsify."""
-    needs_choice = case == STALLING or (scheme == "sealed" and case == "dishonest-site")
+    needs_choice = case == STALLING or (SCHEMES[scheme].uses_mpc and case == "dishonest-site")
     flexible_bus = default_bus(day) if needs_choice else None
     return default_site(day, case) if flexible_bus is None else flexible_bus
 
@@ -259,7 +259,7 @@ def _dishonest_site(setting: AttackSetting) -> AttackResult:
     falsified = falsify_day(day, index)
     if setting.scheme in ("alone", "central", "ledger"):
         return _dishonest_bidder(setting, falsified)
-    if setting.scheme == "masked":
+    if SCHEMES[setting.scheme].uses_masking:
         return _dishonest_masked(setting)
     outcome = SCHEMES[setting.scheme](falsified, setting.limits, None, setting.progress)
     if not outcome.setpoints:
@@ -385,7 +385,7 @@ def _refusing_site(setting: AttackSetting) -> AttackResult:
         cost = day.cost(plan.setpoints) if plan.setpoints else None
         explanation = "its neighbours continued without it"
         return _report_contained(setting, cost, explanation)
-    if setting.scheme == "masked":
+    if SCHEMES[setting.scheme].uses_masking:
         since = min(REFUSES_AT, max(1, setting.honest.outcome.iteration_count))
         run = _plan_masked_with_adversary(setting, "silent", since)
         plan, is_excluded = run.coordination, index in run.excluded

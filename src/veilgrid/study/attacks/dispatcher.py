@@ -19,6 +19,7 @@ from veilgrid.masked.assembly import MaskedCast
 from veilgrid.masked.in_memory import MaskedSettings
 from veilgrid.masked.scheme import plan_masked
 from veilgrid.masked.variants.plain_ledger import LedgerRun
+from veilgrid.plan.schemes import SCHEMES
 from veilgrid.plan.settlement import MICRO, settle
 from veilgrid.study.attacks.setting import AttackOutcome, AttackResult, AttackSetting
 from veilgrid.study.simulation.adversaries import FavouringOperator
@@ -96,7 +97,7 @@ def colluding_dispatcher(setting: AttackSetting) -> AttackResult:
     if setting.scheme in ("alone", "neighbour"):
         explanation = "this scheme has no dispatcher to collude with"
         return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
-    if setting.scheme == "masked":
+    if SCHEMES[setting.scheme].uses_masking:
         return _attack_masked(setting)
     base = abs(setting.honest_cost) or 1.0
     if setting.scheme in ("central", "exchange"):

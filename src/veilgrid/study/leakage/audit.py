@@ -15,6 +15,7 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.schemes import SCHEMES
 from veilgrid.secret import Randomness
 from veilgrid.study.leakage.masked import audit_masked
 from veilgrid.study.leakage.score import (
@@ -71,13 +72,13 @@ def audit(
     """
     chosen = plan.scheme if scheme is None else scheme
     day, name = plan.day, str(plan.day.sites[site].name)
-    if chosen == "sealed":
+    if SCHEMES[chosen].uses_mpc:
         # Plans that the AC check rejects are part of the day, so the initial limits are used.
         result = audit_sealed(day, Limits.of(day.network), site, randomness, other)
         return Audit(
             chosen, name, tuple(result.recovered), tuple(result.tests), tuple(result.controls)
         )
-    if chosen == "masked":
+    if SCHEMES[chosen].uses_masking:
         recovered = audit_masked(day, plan.limits, site, randomness, other)
     else:
         recovered = _AUDITS[chosen](plan, site)
