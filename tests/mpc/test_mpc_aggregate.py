@@ -1,4 +1,4 @@
-"""``veilgrid aggregate``: the JSON contract, rejected rows, and what is refused with reasons."""
+"""``veilgrid aggregate``: the JSON contract, rejected rows, and errors with their reasons."""
 
 import json
 import statistics
@@ -67,7 +67,7 @@ def test_every_function_keeps_the_contract(readings: Path, function: str, right:
     assert set(report) >= KEYS
     assert report["value"] == pytest.approx(right)
     assert report["accepted"] == 5
-    assert [one["source"] for one in report["rejected"]] == ["c", "d"]
+    assert [rejection["source"] for rejection in report["rejected"]] == ["c", "d"]
     assert report["privacy"] is None
 
 
@@ -76,8 +76,8 @@ def test_seed_replays_a_run(readings: Path) -> None:
         json.loads(invoke(readings, "--function", "mean", "--json", "--seed", "5").output)
         for _ in range(2)
     ]
-    for one in runs:
-        one.pop("seconds")
+    for entry in runs:
+        entry.pop("seconds")
     assert runs[0] == runs[1]
 
 
@@ -99,7 +99,7 @@ def test_people_get_a_short_table(readings: Path) -> None:
         (["--function", "quantile", "--level", "2"], "expected 0..1"),
     ],
 )
-def test_what_cannot_run_is_refused_with_what_would(
+def test_invalid_options_are_rejected_with_a_remedy(
     readings: Path, options: list[str], said: str
 ) -> None:
     done = invoke(readings, *options)
@@ -126,25 +126,32 @@ def test_broken_rows_are_all_named(tmp_path: Path) -> None:
         assert where in done.output
     for where in ("row 6, column value", "row 7, column lower", "e appears twice"):
         assert where in done.output
-    kept = invoke(path, "--function", "sum", "--skip-bad-rows", "--json")
-    report = json.loads(kept.output)
+    skipped = invoke(path, "--function", "sum", "--skip-bad-rows", "--json")
+    report = json.loads(skipped.output)
     assert report["value"] == 2
-    assert [one["source"] for one in report["rejected"]] == ["a", "b", "row 5", "c", "d", "e"]
+    assert [rejection["source"] for rejection in report["rejected"]] == [
+        "a",
+        "b",
+        "row 5",
+        "c",
+        "d",
+        "e",
+    ]
     assert "row 6, column value" in report["rejected"][3]["reason"]
 
 
 def test_missing_columns_and_files_are_named(tmp_path: Path) -> None:
     path = tmp_path / "columns.csv"
     path.write_text("source,value\na,1\n")
-    told = invoke(path, "--function", "sum").output
-    assert all(f"column {name}: is missing" in told for name in ("tier", "lower", "upper"))
+    output = invoke(path, "--function", "sum").output
+    assert all(f"column {name}: is missing" in output for name in ("tier", "lower", "upper"))
     gone = invoke(tmp_path / "gone.csv", "--function", "sum")
     assert gone.exit_code == 2
     path.write_text("source,value,tier,lower,upper\n")
     assert "no rows" in invoke(path, "--function", "sum").output
 
 
-def test_too_few_valid_inputs_open_nothing(readings: Path) -> None:
+def test_too_few_valid_inputs_reveal_nothing(readings: Path) -> None:
     done = invoke(readings, "--function", "mean", "--minimum", "6")
     assert done.exit_code == 5
     assert "only 5 of 7" in done.output
@@ -189,10 +196,10 @@ NORMAL = np.random.default_rng(6).normal(80, 6, 40).round(3).tolist()
         ("variance", [], np.var(NORMAL, ddof=1)),
     ],
 )
-def test_figures_of_a_clean_file_equal_numpy(
+def test_statistics_of_a_clean_file_equal_numpy(
     tmp_path: Path, function: str, options: list[str], right: float
 ) -> None:
-    """Even numbers of readings, no bad ones: what people would compute in a spreadsheet."""
+    """With an even number of valid readings, the results match those of a spreadsheet."""
     report = answer(fleet(tmp_path / "f.csv", NORMAL), "--function", function, *options)
     assert report["value"] == pytest.approx(right, abs=2e-5 * right)
     low, high = report["confidence_interval"]
@@ -203,17 +210,17 @@ def test_interval_of_a_mean_is_students(tmp_path: Path) -> None:
     report = answer(fleet(tmp_path / "f.csv", NORMAL), "--function", "mean", "--confidence", "0.9")
     right = stats.t.interval(0.9, 39, np.mean(NORMAL), stats.sem(NORMAL))
     assert report["confidence_interval"] == pytest.approx(right, rel=1e-6)
-    one = np.mean(NORMAL) + stats.t.ppf(0.9, 39) * stats.sem(NORMAL)
-    assert report["risk_adjusted"] == pytest.approx(one, rel=1e-6)
+    one_sided = np.mean(NORMAL) + stats.t.ppf(0.9, 39) * stats.sem(NORMAL)
+    assert report["risk_adjusted"] == pytest.approx(one_sided, rel=1e-6)
 
 
 def test_histogram_of_many_is_close_to_sorting(tmp_path: Path) -> None:
     """From 257 sources on, no reading is compared with anything."""
     values = np.random.default_rng(7).normal(80, 6, 300).round(3).tolist()
     path = fleet(tmp_path / "f.csv", values)
-    found = answer(path, "--function", "trimmed-mean")
-    assert found["method"].startswith("histogram")
-    assert found["value"] == pytest.approx(stats.trim_mean(values, 0.3), abs=0.3)
+    result = answer(path, "--function", "trimmed-mean")
+    assert result["method"].startswith("histogram")
+    assert result["value"] == pytest.approx(stats.trim_mean(values, 0.3), abs=0.3)
     assert answer(path, "--function", "median")["value"] == pytest.approx(
         np.median(values), abs=0.5
     )
@@ -240,12 +247,12 @@ def test_one_bad_reading_is_named_and_stops_nothing(tmp_path: Path, bad: str) ->
     values: list[float | str] = [*NORMAL]
     values[5] = bad
     report = answer(fleet(tmp_path / "g.csv", values), "--function", "mean")
-    assert [one["source"] for one in report["rejected"]] == ["s5"]
+    assert [rejection["source"] for rejection in report["rejected"]] == ["s5"]
     assert report["accepted"] == 39
     assert abs(report["value"] - clean["value"]) <= 3 / 40 * 200
 
 
-def test_rating_is_judged_by_the_figure_to_act_on(tmp_path: Path) -> None:
+def test_a_rating_is_compared_with_the_risk_adjusted_value(tmp_path: Path) -> None:
     path = fleet(tmp_path / "f.csv", NORMAL)
     total = sum(NORMAL)
     report = answer(path, "--function", "sum", "--rating", str(total + 1))
@@ -263,9 +270,7 @@ def test_rating_is_judged_by_the_figure_to_act_on(tmp_path: Path) -> None:
         (["--rating", "4000", "--measured", "1000"], "Kirchhoff"),
     ],
 )
-def test_a_figure_that_cannot_be_true_is_withheld(
-    tmp_path: Path, options: list[str], why: str
-) -> None:
+def test_an_implausible_result_is_withheld(tmp_path: Path, options: list[str], why: str) -> None:
     path = fleet(tmp_path / "f.csv", NORMAL)
     done = invoke(path, "--function", "sum", "--json", *options)
     assert done.exit_code == 1
@@ -273,32 +278,32 @@ def test_a_figure_that_cannot_be_true_is_withheld(
     assert report["value"] is None
     assert report["overloaded"] is None
     assert why in report["electrical_check"]["faults"][0]
-    told = invoke(path, "--function", "sum", *options)
-    assert "withheld" in told.output
-    assert why in told.output
+    text_run = invoke(path, "--function", "sum", *options)
+    assert "withheld" in text_run.output
+    assert why in text_run.output
 
 
 def test_history_weighs_by_past_rounds_and_survives_a_crash(tmp_path: Path) -> None:
-    """Reserved before, written after; a round that ended badly changes no standing."""
-    path, kept = fleet(tmp_path / "f.csv", NORMAL), tmp_path / "rounds.db"
+    """A round is reserved first and written afterwards; a failed one changes no reputation."""
+    path, database = fleet(tmp_path / "f.csv", NORMAL), tmp_path / "rounds.db"
     bad: list[float | str] = [*NORMAL]
     bad[3] = 190
     broken = fleet(tmp_path / "g.csv", bad)
-    first = answer(broken, "--function", "weighted-mean", "--history", str(kept))
-    assert [one["source"] for one in first["conduct"] if one["conduct"] == "far"] == ["s3"]
-    second = answer(broken, "--function", "weighted-mean", "--history", str(kept))
+    first = answer(broken, "--function", "weighted-mean", "--history", str(database))
+    assert [entry["source"] for entry in first["conduct"] if entry["conduct"] == "far"] == ["s3"]
+    second = answer(broken, "--function", "weighted-mean", "--history", str(database))
     assert abs(second["value"] - np.mean(NORMAL)) < 0.6 * abs(first["value"] - np.mean(NORMAL))
-    failed = invoke(path, "--function", "mean", "--history", str(kept), "--minimum", "41")
+    failed = invoke(path, "--function", "mean", "--history", str(database), "--minimum", "41")
     assert failed.exit_code == 2
     aborted = fleet(tmp_path / "h.csv", [*NORMAL[:-1], "nan"])
-    failed = invoke(aborted, "--function", "mean", "--history", str(kept), "--minimum", "40")
+    failed = invoke(aborted, "--function", "mean", "--history", str(database), "--minimum", "40")
     assert failed.exit_code == 5
-    with RoundHistory(kept) as history:
+    with RoundHistory(database) as history:
         before = history.standings()
         number = history.reserve("mean")
-    with RoundHistory(kept) as history:
+    with RoundHistory(database) as history:
         assert history.standings() == before
-        states = [one.state for one in history.rounds()]
+        states = [outgoing.state for outgoing in history.rounds()]
         assert states == ["done", "done", "failed", "reserved"]
         history.complete(1, {"value": 0}, {}, {}, {"s3": Reputation()})
         assert history.standings() == before
@@ -323,13 +328,13 @@ def test_report_shows_what_was_cut_off_and_weights_over_time(tmp_path: Path) -> 
     report = answer(path, *options)
     assert report["out"] == str(out / "report.html")
     page = (out / "report.html").read_text()
-    for said in ("Distribution of the readings", "Weights over time", "<td>far</td>"):
-        assert said.replace("<td>", '<td class="text">') in page
+    for text in ("Distribution of the readings", "Weights over time", "<td>far</td>"):
+        assert text.replace("<td>", '<td class="text">') in page
     assert "revealed only the result" in page
 
 
-def test_processes_give_the_same_figure(tmp_path: Path) -> None:
-    """Three processes with mutual TLS, told the round by message."""
+def test_processes_give_the_same_result(tmp_path: Path) -> None:
+    """Three processes connected by mutual TLS receive the round as a message."""
     path = fleet(tmp_path / "f.csv", NORMAL[:8])
     done = invoke(path, "--function", "mean", "--json", "--processes")
     assert done.exit_code == 0, done.output

@@ -1,4 +1,4 @@
-"""Parties compare what they heard before anything opens, and do not where they know it already."""
+"""Parties compare transcripts before they reveal anything, unless they know them to be equal."""
 
 from typing import Any
 
@@ -19,24 +19,29 @@ FOUND = [[5, -3], [0, 1], SQUARES, [625, 81]]
 
 
 def opening(mpc: Any) -> Any:
-    """Open what nobody multiplied, signs, squares, and products of these."""
+    """Reveal constants, signs, squares, and products of the squares."""
     x = mpc.constant([5, -3])
     known = yield from mpc.open(x)
     squares = yield from mpc.multiply(x, x)
     signs = yield from mpc.open_negative(squares - 10)
-    told = yield from mpc.open(squares)
-    return [known, signs, told, (yield from mpc.open((yield from mpc.multiply(squares, squares))))]
+    reported = yield from mpc.open(squares)
+    return [
+        known,
+        signs,
+        reported,
+        (yield from mpc.open((yield from mpc.multiply(squares, squares)))),
+    ]
 
 
-def played(n: int, degree: int, program: Any) -> tuple[Any, list[list[str]]]:
+def run_with_labels(n: int, degree: int, program: Any) -> tuple[Any, list[list[str]]]:
     """Return the result, and the labels of each round."""
     machines, labels = parties_of(n, degree, program), []
     party = machines[NodeId("p1")]
     speak = party._speak
 
-    def recording(spoken: Round) -> Any:
-        labels.append(spoken.label.split("+"))
-        return speak(spoken)
+    def recording(outgoing: Round) -> Any:
+        labels.append(outgoing.label.split("+"))
+        return speak(outgoing)
 
     party._speak = recording  # type: ignore[method-assign]
     outcome = run(dict(machines))[NodeId("p1")]
@@ -45,34 +50,34 @@ def played(n: int, degree: int, program: Any) -> tuple[Any, list[list[str]]]:
 
 
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])
-def test_what_was_multiplied_is_compared_before_it_opens_and_shares_are_not_again(
+def test_transcripts_are_compared_after_multiplications_but_not_after_openings(
     n: int, degree: int
 ) -> None:
-    """Else somebody could tell two parties different things, and they would open other results."""
-    found, labels = played(n, degree, opening)
-    assert found == FOUND
-    opened = [k for k, one in enumerate(labels) if one[-1] in ("output", "masked bits")]
-    compared = [k for k, one in enumerate(labels) if "agree" in one]
+    """Otherwise an equivocating party could make two others reveal different results."""
+    result, labels = run_with_labels(n, degree, opening)
+    assert result == FOUND
+    opened = [k for k, label in enumerate(labels) if label[-1] in ("output", "masked bits")]
+    compared = [k for k, label in enumerate(labels) if "agree" in label]
     # Constants, signs and products of squares are compared; squares are verified with their signs.
     assert len(compared) == 3
     assert opened == [compared[0] + 1, compared[1] + 1, compared[1] + 2, compared[2] + 1]
-    for place in compared[1:]:
-        assert any(label.startswith("check") for label in labels[place])
+    for index in compared[1:]:
+        assert any(label.startswith("check") for label in labels[index])
 
 
-def test_words_that_are_no_shares_are_compared() -> None:
-    """Whatever is said to all but shares, two parties may have heard differently."""
+def test_transcripts_are_compared_after_broadcasts_that_are_not_shares() -> None:
+    """Two parties may have received different versions of any broadcast other than a share."""
 
     def telling(mpc: Any) -> Any:
         known = yield from mpc.open(mpc.constant([1]))
-        heard = yield Round(np.array([7], np.uint64), label="told")
+        received = yield Round(np.array([7], np.uint64), label="told")
         yield from mpc.coin()
-        again = yield from mpc.open(mpc.constant([len(heard)]))
+        again = yield from mpc.open(mpc.constant([len(received)]))
         return [known, again]
 
-    found, labels = played(3, 1, telling)
-    assert found == [[1], [3]]
-    assert sum("agree" in one for one in labels) == 2
+    result, labels = run_with_labels(3, 1, telling)
+    assert result == [[1], [3]]
+    assert sum("agree" in label for label in labels) == 2
 
 
 def test_products_under_way_beside_an_opening_are_compared() -> None:
@@ -87,30 +92,30 @@ def test_products_under_way_beside_an_opening_are_compared() -> None:
             out = (yield from mpc.multiply(out, mpc.constant([1]))).claim(5)
         return out
 
-    found, labels = played(3, 1, beside)
-    assert found == [[0], [5]]
-    last = max(k for k, one in enumerate(labels) if "agree" in one)
-    assert last > max(k for k, one in enumerate(labels) if "masked bits" in one)
+    result, labels = run_with_labels(3, 1, beside)
+    assert result == [[0], [5]]
+    last = max(k for k, label in enumerate(labels) if "agree" in label)
+    assert last > max(k for k, label in enumerate(labels) if "masked bits" in label)
 
 
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])
-def test_who_shows_different_shares_after_the_comparison_is_named(n: int, degree: int) -> None:
-    """The round that is saved must not be one in which a liar would have been found out."""
-    _, labels = played(n, degree, opening)
-    first = next(k for k, one in enumerate(labels) if "agree" in one)
+def test_a_party_that_equivocates_after_the_comparison_is_named(n: int, degree: int) -> None:
+    """The saved round must not be one in which a malicious party would have been detected."""
+    _, labels = run_with_labels(n, degree, opening)
+    first = next(k for k, label in enumerate(labels) if "agree" in label)
     rounds = [k for k in range(first, len(labels)) if labels[k][-1] in ("output", "masked bits")]
     assert len(rounds) == 4
     for number in rounds[:-1]:
-        for liar in names_of(n)[:2]:
+        for attacker in names_of(n)[:2]:
             machines: dict[NodeId, Machine] = dict(parties_of(n, degree, opening))
-            party = machines[liar]
+            party = machines[attacker]
             assert isinstance(party, Party)
-            machines[liar] = Liar(party, number, number, two_faced=True)
+            machines[attacker] = Liar(party, number, number, two_faced=True)
             decided = run(machines)
             for name in machines:
-                if name != liar:
+                if name != attacker:
                     assert isinstance(decided[name], Aborted), (number, name, decided[name])
-                    assert decided[name].culprits == [liar]
+                    assert decided[name].culprits == [attacker]
 
 
 @pytest.mark.parametrize("field", [PRIME_FIELD, BINARY_FIELD], ids=lambda field: field.name)

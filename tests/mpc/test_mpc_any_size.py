@@ -1,10 +1,10 @@
-"""Signs of numbers of any size: no large element passes for a small one."""
+"""Signs of arbitrary field elements: no large element passes for a small one."""
 
 from functools import partial
 
 import pytest
 
-from tests.support.mpc_committee import Bending, names_of, on_shares, parties_of, run
+from tests.support.mpc_committee import BitFlipping, names_of, on_shares, parties_of, run
 from veilgrid.mpc import Aborted, Engine, Shares, Steps
 from veilgrid.mpc.boolean import dropped_error_max, signs_of_parts
 from veilgrid.mpc.inputs.range_proofs import not_negative
@@ -40,12 +40,12 @@ def test_a_wrong_message_in_any_round_aborts() -> None:
     def program(mpc: Engine) -> Steps[list[bool]]:
         return (yield from not_negative(mpc, mpc.constant([2**100, -(2**100)]), BOUND))
 
-    liar, *honest = names_of(3)
-    plain = run(dict(parties_of(3, 1, program)))[liar]
+    attacker, *honest = names_of(3)
+    plain = run(dict(parties_of(3, 1, program)))[attacker]
     assert plain.result == [True, False]
     for number in range(2, plain.round_count):  # The first two agree on keys.
         parties = parties_of(3, 1, program)
-        outcomes = run({**parties, liar: Bending(parties[liar], number)})
+        outcomes = run({**parties, attacker: BitFlipping(parties[attacker], number)})
         for name in honest:
             assert isinstance(outcomes[name], Aborted), number
-            assert liar in (outcomes[name].culprits or outcomes[name].suspects), number
+            assert attacker in (outcomes[name].culprits or outcomes[name].suspects), number

@@ -1,4 +1,4 @@
-"""Many clients of one shape: the check on shares agrees with the check in the clear."""
+"""Batches of clients with one layout: validation on shares agrees with that in cleartext."""
 
 from typing import Any
 
@@ -26,7 +26,7 @@ WIDTH = 8
 
 
 def histogram(count: int = COUNT) -> Layout:
-    """A value with bounds of each client's own, the bin it is in, and where in the bin."""
+    """Return a layout of a value with per-client bounds, its bin, and its offset in the bin."""
     value = Number("value", np.arange(count) % 3, 20 + np.arange(count) % 5)
     edges = np.arange(BINS) * WIDTH
     return Layout(
@@ -42,12 +42,12 @@ def histogram(count: int = COUNT) -> Layout:
 
 
 def inputs_of(layout: Layout, values: np.ndarray) -> np.ndarray:
-    places = {"bin": values // WIDTH, "offset": values % WIDTH, "step": values % BINS}
-    return layout.encode({"value": values, **places})
+    indices = {"bin": values // WIDTH, "offset": values % WIDTH, "step": values % BINS}
+    return layout.encode({"value": values, **indices})
 
 
 def vectors_of(batch: BulkBatch) -> list[Any]:
-    """Everything that a batch offers."""
+    """Return every kind of vector that a batch provides."""
     weights = np.arange(1, COUNT + 1)
     vectors = [batch.column_sums(name, weights) for name in ("bin", "part", "step")]
     by_bin = batch.project("bin", np.arange(BINS))
@@ -74,7 +74,7 @@ class Committee:
 
     def submission(self, row: int, elements: np.ndarray, **changes: Any) -> Submission:
         name = self.names[row]
-        made = client.submit(
+        submission = client.submit(
             SESSION,
             name,
             elements.tolist(),
@@ -83,15 +83,15 @@ class Committee:
             signer=self.signers[name],
             randomness=SeededRandomness(row),
         )
-        made = msgspec.structs.replace(made, signature=b"", **changes)
-        signature = self.signers[name].sign(client.DOMAIN, msgspec.msgpack.encode(made))
-        return msgspec.structs.replace(made, signature=signature)
+        submission = msgspec.structs.replace(submission, signature=b"", **changes)
+        signature = self.signers[name].sign(client.DOMAIN, msgspec.msgpack.encode(submission))
+        return msgspec.structs.replace(submission, signature=signature)
 
     def fill(self, inputs: np.ndarray, skip: tuple[int, ...] = ()) -> None:
         for row in range(COUNT):
             if row not in skip:
-                said = self.submission(row, inputs[row])
-                assert [one.accept(said) for one in self.mailboxes] == [""] * self.n
+                submission = self.submission(row, inputs[row])
+                assert [mailbox.accept(submission) for mailbox in self.mailboxes] == [""] * self.n
 
     def program(self, count_min: int = 1) -> Any:
         def of(number: int) -> Any:
@@ -129,7 +129,7 @@ VALUES = np.array([0, 3, 8, 15, 20, 9, 21, 22, 17])
 
 
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])
-def test_shares_of_valid_inputs_equal_the_clear(n: int, degree: int) -> None:
+def test_shares_of_valid_inputs_equal_the_cleartext_values(n: int, degree: int) -> None:
     layout = histogram()
     inputs = inputs_of(layout, np.clip(VALUES, 2, 20))
     assert layout.is_valid(inputs).all()
@@ -141,15 +141,15 @@ def test_shares_of_valid_inputs_equal_the_clear(n: int, degree: int) -> None:
 
 
 def broken(layout: Layout) -> dict[str, np.ndarray]:
-    """One input for each way to cheat; every one starts from a valid input."""
+    """Return one input for each way to cheat, each derived from a valid input."""
     good = inputs_of(layout, np.clip(VALUES, 2, 20))[5].copy()
     start = {part.name: layout.start(part.name) for part in layout.parts}
 
     def changed(**elements: dict[int, int]) -> np.ndarray:
         out = good.copy()
-        for name, places in elements.items():
-            for place, value in places.items():
-                out[start[name] + place] = value
+        for name, indices in elements.items():
+            for index, value in indices.items():
+                out[start[name] + index] = value
         return out
 
     return {
@@ -182,7 +182,7 @@ def inputs_of_number(layout: Layout, good: np.ndarray, value: int) -> np.ndarray
 
 
 @pytest.mark.parametrize("how", list(broken(histogram())))
-def test_every_way_to_cheat_is_named_and_moves_nothing(how: str) -> None:
+def test_every_invalid_input_is_flagged_and_changes_nothing(how: str) -> None:
     """One bad device neither stops the round nor is counted; the others all count."""
     layout = histogram()
     inputs = inputs_of(layout, np.clip(VALUES, 2, 20))
@@ -209,34 +209,36 @@ def test_fallbacks_stand_in_for_the_missing_and_the_invalid() -> None:
     assert outcome.result[0] == in_the_clear(layout, stand_in)[0]
 
 
-def test_what_reached_some_parties_only_is_passed_on_or_left_out() -> None:
-    """A client that tells one party only, or gives one rubbish, gains nothing."""
+def test_a_submission_that_reached_only_some_parties_is_forwarded_or_excluded() -> None:
+    """A client gains nothing by sending to only one party, or by sending one garbage."""
     layout = histogram()
     inputs = inputs_of(layout, np.clip(VALUES, 2, 20))
     committee = Committee(3, 1, layout)
     committee.fill(inputs, skip=(1, 2, 3, 4))
     for row, reached in ((1, (1, 3)), (2, (2,))):
-        said = committee.submission(row, inputs[row])
-        assert [committee.mailboxes[i - 1].accept(said) for i in reached] == [""] * len(reached)
+        submission = committee.submission(row, inputs[row])
+        assert [committee.mailboxes[i - 1].accept(submission) for i in reached] == [""] * len(
+            reached
+        )
     good = committee.submission(3, inputs[3])
-    said = committee.submission(3, inputs[3], boxes=[good.boxes[0], bytes(80), good.boxes[2]])
-    assert [one.accept(said) for one in committee.mailboxes] == [""] * 3
-    said = committee.submission(4, inputs[4], boxes=[bytes(80)] * 3)
-    assert [one.accept(said) for one in committee.mailboxes] == [""] * 3
+    submission = committee.submission(3, inputs[3], boxes=[good.boxes[0], bytes(80), good.boxes[2]])
+    assert [mailbox.accept(submission) for mailbox in committee.mailboxes] == [""] * 3
+    submission = committee.submission(4, inputs[4], boxes=[bytes(80)] * 3)
+    assert [mailbox.accept(submission) for mailbox in committee.mailboxes] == [""] * 3
     outcome = committee.outcome()
     assert outcome.result[2] == {"client 2": "missing", "client 4": "unreadable"}
-    kept = inputs.copy()
-    kept[[2, 4]] = -1
-    assert outcome.result[0] == in_the_clear(layout, kept)[0]
+    expected = inputs.copy()
+    expected[[2, 4]] = -1
+    assert outcome.result[0] == in_the_clear(layout, expected)[0]
 
 
 @pytest.mark.parametrize("is_bent_later", [False, True])
-def test_a_seed_that_no_honest_party_can_read_is_found_whoever_says_so_too(
+def test_a_seed_that_no_honest_party_can_read_is_detected_despite_a_false_complaint(
     is_bent_later: bool,
 ) -> None:
-    """A party outside the set that claims not to read it makes all tables alike.
+    """A party outside the set that also complains about the seed makes all rosters equal.
 
-    Then the input has no shares, and nothing that it goes into could be computed again.
+    The input then has no valid shares, and must not enter the computation.
     """
     from tests.mpc.test_mpc_party import Liar
 
@@ -245,8 +247,8 @@ def test_a_seed_that_no_honest_party_can_read_is_found_whoever_says_so_too(
     committee = Committee(3, 1, layout)
     committee.fill(inputs, skip=(0,))
     good = committee.submission(0, inputs[0])
-    said = committee.submission(0, inputs[0], commitments=[*good.commitments[:2], bytes(32)])
-    assert [one.accept(said) for one in committee.mailboxes] == [""] * 3
+    submission = committee.submission(0, inputs[0], commitments=[*good.commitments[:2], bytes(32)])
+    assert [mailbox.accept(submission) for mailbox in committee.mailboxes] == [""] * 3
     received = committee.mailboxes[0].received
     table = received.roster()
     table[4] |= np.uint64(1 << 2)  # The third set holds the second and the third party.
@@ -262,12 +264,12 @@ def test_a_seed_that_no_honest_party_can_read_is_found_whoever_says_so_too(
             assert outcome.culprits == ["p1"] or "p1" in outcome.suspects
             continue
         assert outcome.result[2] == {"client 0": "unreadable"}
-        kept = inputs.copy()
-        kept[0] = -1
-        assert outcome.result[0] == in_the_clear(layout, kept)[0]
+        expected = inputs.copy()
+        expected[0] = -1
+        assert outcome.result[0] == in_the_clear(layout, expected)[0]
 
 
-def test_replayed_forged_and_misshapen_messages_are_refused() -> None:
+def test_replayed_forged_and_malformed_messages_are_rejected() -> None:
     layout = histogram()
     committee = Committee(3, 1, layout)
     good = committee.submission(0, inputs_of(layout, np.full(COUNT, 10))[0])
@@ -282,7 +284,7 @@ def test_replayed_forged_and_misshapen_messages_are_refused() -> None:
     assert mailbox.received[good.client].submission == good
 
 
-def test_small_batches_open_nothing() -> None:
+def test_too_small_a_batch_reveals_nothing() -> None:
     layout = histogram()
     committee = Committee(3, 1, layout)
     committee.fill(inputs_of(layout, np.full(COUNT, 10)), skip=(0, 1, 2))
@@ -291,7 +293,7 @@ def test_small_batches_open_nothing() -> None:
     assert "only 6 of 9" in outcome.reason
 
 
-def test_a_party_that_bends_a_share_causes_an_abort_and_no_client_is_blamed() -> None:
+def test_a_party_that_alters_a_share_causes_an_abort_and_no_client_is_blamed() -> None:
     from tests.mpc.test_mpc_party import Liar
 
     layout = histogram()
@@ -302,8 +304,8 @@ def test_a_party_that_bends_a_share_causes_an_abort_and_no_client_is_blamed() ->
         committee = Committee(3, 1, layout)
         committee.fill(inputs)
         machines: dict[NodeId, Any] = dict(parties_of(3, 1, committee.program(), session=SESSION))
-        liar: Any = Liar(machines[NodeId("p2")], number % 12 + 2, number, two_faced=False)
-        machines[NodeId("p2")] = liar
+        attacker: Any = Liar(machines[NodeId("p2")], number % 12 + 2, number, two_faced=False)
+        machines[NodeId("p2")] = attacker
         decided = run(machines)
         for name in (NodeId("p1"), NodeId("p3")):
             outcome = decided[name]
@@ -330,17 +332,17 @@ def test_bits_reach_exactly_the_range(lower: int, extent: int, data: Any) -> Non
         assert not layout.is_valid(layout.encode({"x": np.array([outside])})).any()
 
 
-def test_crossing_bounds_are_a_finding_that_names_the_client() -> None:
+def test_crossing_bounds_raise_an_error_that_names_the_client() -> None:
     with pytest.raises(InputError, match="client 1"):
         Number("x", np.array([0, 5]), np.array([1, 4]))
 
 
 @pytest.mark.parametrize("part", ["bin", "step"])
 def test_a_vector_of_zeros_is_no_unit_vector_and_no_spike(part: str) -> None:
-    """Without it a device would count in the weight and nowhere in the histogram."""
+    """Otherwise a device would count in the total weight but in no bin of the histogram."""
     layout = Layout((Number("q", 0, 20), OneHot("bin", BINS), Spike("step", BINS, "q")))
-    places = np.arange(COUNT) % BINS
-    inputs = layout.encode({"q": np.full(COUNT, 7), "bin": places, "step": places})
+    indices = np.arange(COUNT) % BINS
+    inputs = layout.encode({"q": np.full(COUNT, 7), "bin": indices, "step": indices})
     start = layout.start(part)
     inputs[4, start : start + BINS] = 0
     committee = Committee(3, 1, layout)

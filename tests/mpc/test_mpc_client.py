@@ -1,4 +1,4 @@
-"""Clients: valid inputs count, others are flagged, and no frame shows any of them."""
+"""Client inputs: valid ones count, others are flagged, and no message reveals any of them."""
 
 from typing import Any
 
@@ -30,7 +30,7 @@ class Round:
         self.boxes = [PrivateKey(bytes([i]) * 32) for i in range(1, n + 1)]
         self.signers = {f"c{k}": TestSigner(100 + k) for k in range(count)}
         self.enrolled = {
-            name: client.Enrolled(one.verify_key) for name, one in self.signers.items()
+            name: client.Enrolled(signer.verify_key) for name, signer in self.signers.items()
         }
         self.mailboxes = [
             BulkMailbox(i, n, degree, SESSION, self.enrolled, Secret(bytes(box)), self.layout)
@@ -93,7 +93,7 @@ def test_invalid_and_missing_inputs_are_flagged_and_the_others_count(n: int, deg
     assert outcome.result[2] == {"c2": "invalid", "c3": "invalid", "c4": "missing"}
 
 
-def test_repeated_foreign_and_forged_messages_are_refused() -> None:
+def test_repeated_foreign_and_forged_messages_are_rejected() -> None:
     sent = Round(3, 1, 2)
     submission = sent.submission("c0", [0] * sent.layout.size)
     assert sent.accept(submission) == [""] * 3
@@ -108,7 +108,7 @@ def test_repeated_foreign_and_forged_messages_are_refused() -> None:
     assert sent.accept(short) == ["wrong shape"] * 3
 
 
-def test_submission_that_reached_enough_parties_is_passed_on() -> None:
+def test_a_submission_that_reached_enough_parties_is_forwarded() -> None:
     sent = Round(3, 1, 3)
     for k, name in enumerate(sent.enrolled):
         bits = sent.bits(k)
@@ -118,7 +118,7 @@ def test_submission_that_reached_enough_parties_is_passed_on() -> None:
     assert outcome.result[2] == {"c2": "missing"}
 
 
-def test_client_with_two_stories_is_left_out() -> None:
+def test_an_equivocating_client_is_excluded() -> None:
     sent = Round(3, 1, 2)
     size = sent.layout.size
     sent.accept(sent.submission("c0", [0] * size, 1), [1])
@@ -129,7 +129,7 @@ def test_client_with_two_stories_is_left_out() -> None:
 
 
 def test_unreadable_share_is_sent_by_another_member_of_its_set() -> None:
-    """A client that sends one party rubbish gains nothing, and neither does a party's lie."""
+    """A client gains nothing by sending one party garbage, nor a party by a false complaint."""
     sent = Round(3, 1, 2)
     good = sent.submission("c0", sent.bits(5))
     rubbish = [good.boxes[0], bytes(len(good.boxes[1])), good.boxes[2]]
@@ -143,7 +143,7 @@ def test_unreadable_share_is_sent_by_another_member_of_its_set() -> None:
 
 
 def test_party_that_changes_its_share_of_an_input_is_named() -> None:
-    """A party cannot blame a client, nor bend its input."""
+    """A party can neither blame a client nor alter its input."""
     from tests.mpc.test_mpc_party import Liar
 
     sent = Round(3, 1, 3)
@@ -160,8 +160,8 @@ def test_party_that_changes_its_share_of_an_input_is_named() -> None:
     program.per_party = True  # type: ignore[attr-defined]
     for number in range(2, 28):
         machines: dict[NodeId, Any] = dict(parties_of(3, 1, program, session=SESSION))
-        liar: Any = Liar(machines[NodeId("p2")], number % 13 + 2, number, two_faced=False)
-        machines[NodeId("p2")] = liar
+        attacker: Any = Liar(machines[NodeId("p2")], number % 13 + 2, number, two_faced=False)
+        machines[NodeId("p2")] = attacker
         decided = run(machines)
         for name in (NodeId("p1"), NodeId("p3")):
             outcome = decided[name]
@@ -172,7 +172,7 @@ def test_party_that_changes_its_share_of_an_input_is_named() -> None:
 
 
 class Sender:
-    """A client: sends its one message to every party."""
+    """A client that sends its one message to every party."""
 
     def __init__(self, submission: messages.Submission) -> None:
         self.submission = submission
@@ -206,7 +206,7 @@ def test_no_frame_shows_an_input() -> None:
         submission = sent.submission(name, sent.bits(value), len(name))
         machines[NodeId(f"send {name}")] = Sender(submission)
     checker = NoSecretOnWire({"input": secret, "product": 3 * secret})
-    builds = {name: (lambda _, one=machine: one) for name, machine in machines.items()}
+    builds = {name: (lambda _, entry=machine: entry) for name, machine in machines.items()}
     world = World(builds, 1, messages=messages.Message, checkers=[checker])
     world.run(100_000)
     assert checker.frame_count > 100
@@ -216,28 +216,29 @@ def test_no_frame_shows_an_input() -> None:
 def later_mailboxes(first: Round, session: bytes) -> list[client.LaterMailbox]:
     enrolled = {"c0 again": client.Enrolled(first.signers["c0"].verify_key, 2)}
     return [
-        client.LaterMailbox(one, session, enrolled, {"c0 again": "c0"}) for one in first.mailboxes
+        client.LaterMailbox(mailbox, session, enrolled, {"c0 again": "c0"})
+        for mailbox in first.mailboxes
     ]
 
 
 def test_later_messages_need_no_boxes_and_share_no_seed_with_any_other() -> None:
     first, keys = Round(3, 1, 1), {"degree": 1, "randomness": SeededRandomness(1)}
     signer, boxes = first.signers["c0"], [bytes(box.public_key) for box in first.boxes]
-    said, seeds = client.submit_with_seeds(
+    submission, seeds = client.submit_with_seeds(
         SESSION, "c0", first.bits(3), box_keys=boxes, signer=signer, **keys
     )
-    first.accept(said)
+    first.accept(submission)
     seen = [first.mailboxes[0].received["c0"].seeds[1, 2]]
     for session in (b"second", b"third"):
         (later,) = client.submit_each(
             session, [client.LaterInput("c0 again", [7, -9], seeds, signer)]
         )
         mailboxes = later_mailboxes(first, session)
-        assert [one.accept(later) for one in mailboxes] == ["", "", ""]
-        own = [one.received["c0 again"].seeds for one in mailboxes]
-        assert left_of(later, own[0] | own[1]) == [7, -9]
-        assert all(abs(value) > 2**90 for one in own for value in left_of(later, one))
-        seen.append(own[0][1, 2])
+        assert [mailbox.accept(later) for mailbox in mailboxes] == ["", "", ""]
+        entry = [mailbox.received["c0 again"].seeds for mailbox in mailboxes]
+        assert remainder_of(later, entry[0] | entry[1]) == [7, -9]
+        assert all(abs(value) > 2**90 for entry in entry for value in remainder_of(later, entry))
+        seen.append(entry[0][1, 2])
     assert len(set(seen)) == 3
     assert later_mailboxes(first, b"second")[0].accept(later) == "other session"
 
@@ -253,21 +254,21 @@ def test_a_later_message_without_a_first_one_has_no_seeds() -> None:
     assert mailbox.received["c0 again"].seeds == {}
 
 
-def test_clients_of_one_process_each_share_their_own_input_behind_their_own_seeds() -> None:
+def test_clients_of_one_process_share_their_inputs_under_separate_seeds() -> None:
     inputs = {"a": [7, -(2**100), 0], "b": [], "c": np.array([-5, 2**40])}
     later = [
         client.LaterInput(name, bits, client.Seeds(3, 1, Secret(bytes([k]) * 48)), TestSigner(k))
         for k, (name, bits) in enumerate(inputs.items())
     ]
-    said = client.submit_each(b"2", later)
-    for own, one in zip(later, said, strict=True):
-        assert [one] == client.submit_each(b"2", [own])
-        assert left_of(one, own.first.of_session(b"2")._by_set()) == list(own.bits)
+    submission = client.submit_each(b"2", later)
+    for entry, message in zip(later, submission, strict=True):
+        assert [message] == client.submit_each(b"2", [entry])
+        assert remainder_of(message, entry.first.of_session(b"2")._by_set()) == list(entry.bits)
     assert client.submit_each(b"2", []) == []
 
 
-def left_of(submission: messages.Submission, seeds: dict[Any, bytes]) -> list[int]:
-    """Return what who has some seeds reads of a message."""
+def remainder_of(submission: messages.Submission, seeds: dict[Any, bytes]) -> list[int]:
+    """Return what an attacker with some of the seeds can compute from a message."""
     total = PRIME_FIELD.from_words(words_of(submission.correction))
     for members, seed in seeds.items():
         words = client_words(seed, members, total.size)

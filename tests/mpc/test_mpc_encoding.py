@@ -37,7 +37,7 @@ def test_the_unused_bit_of_the_binary_field_names_its_sender() -> None:
 
 
 class SetsUnusedBit:
-    """Sends one party the same share of a check in another encoding."""
+    """A party that sends one peer the same share of a check in another encoding."""
 
     def __init__(self, party: Party, victim: str) -> None:
         self._party, self._victim = party, victim
@@ -46,27 +46,27 @@ class SetsUnusedBit:
         return [self._changed(effect) for effect in self._party.handle(event)]
 
     def _changed(self, effect: Any) -> Effect:
-        said = getattr(effect, "message", None)
-        if not isinstance(said, Said) or effect.to != self._victim:
+        message = getattr(effect, "message", None)
+        if not isinstance(message, Said) or effect.to != self._victim:
             return effect
-        if not self._party.state.rounds[said.round].label.startswith("check binary"):
+        if not self._party.state.rounds[message.round].label.startswith("check binary"):
             return effect
-        words = words_of(said.shared).copy()
+        words = words_of(message.shared).copy()
         words[0] ^= TOP_BIT
-        changed = msgspec.structs.replace(said, shared=words.tobytes())
+        changed = msgspec.structs.replace(message, shared=words.tobytes())
         return Send(effect.to, resigned(self._party, changed, effect.to))
 
 
 def test_a_second_encoding_of_a_share_cannot_set_two_honest_parties_against_each_other() -> None:
-    """Accepted, it would leave them with equal values but different transcripts."""
+    """If it were accepted, they would have equal values but different transcripts."""
 
     def program(mpc: Any) -> Any:
         return (yield from mpc.open_negative(mpc.constant([-1])))
 
-    liar, other, victim = names_of(3)
+    attacker, other, victim = names_of(3)
     parties = parties_of(3, 1, program)
-    outcomes = run({**parties, liar: SetsUnusedBit(parties[liar], victim)})
+    outcomes = run({**parties, attacker: SetsUnusedBit(parties[attacker], victim)})
     assert "canonical" in outcomes[victim].reason
     for name in (other, victim):
         assert isinstance(outcomes[name], Aborted)
-        assert outcomes[name].culprits == [liar]
+        assert outcomes[name].culprits == [attacker]

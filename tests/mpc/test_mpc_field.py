@@ -1,4 +1,4 @@
-"""Both fields against plain integers, sharing against MPyC, opening against every liar."""
+"""Field arithmetic against integers, sharing against MPyC, and opening against wrong shares."""
 
 import random
 from functools import reduce
@@ -55,9 +55,9 @@ def carryless(a: int, b: int) -> int:
 
 
 def reduced(value: int) -> int:
-    for place in range(value.bit_length() - 1, 62, -1):
-        if value >> place & 1:
-            value ^= (2**63 | 3) << (place - 63)
+    for index in range(value.bit_length() - 1, 62, -1):
+        if value >> index & 1:
+            value ^= (2**63 | 3) << (index - 63)
     return value
 
 
@@ -88,13 +88,13 @@ any_words = st.one_of(st.integers(0, 2**128 - 1), st.sampled_from([2**128 - 1, P
 
 @given(pairs=st.lists(st.tuples(elements, any_words), min_size=1), times=st.sampled_from([1, 999]))
 def test_sums_of_products_of_any_words_are_exact(pairs: list[tuple[int, int]], times: int) -> None:
-    """They are reduced once, at the end, and what peers say goes into them as it is."""
+    """They are reduced only once, at the end, and words from peers enter them unreduced."""
     factors, words = (PRIME_FIELD.vector(side) for side in zip(*pairs * times, strict=True))
     right = [times * sum(x * y for x, y in pairs) % PRIME]
     blocks = words.reshape(-1, 1, 2)
-    for found in (prime.combine(factors, blocks), column_sums(blocks, 0, 1, factors)):
-        assert PRIME_FIELD.numbers(found) == right
-        assert int(found[0, 1]) < 2**63
+    for result in (prime.combine(factors, blocks), column_sums(blocks, 0, 1, factors)):
+        assert PRIME_FIELD.numbers(result) == right
+        assert int(result[0, 1]) < 2**63
 
 
 small = st.one_of(st.integers(-3, 3), st.sampled_from([2**30 - 1, 2**30, 1 - 2**30, -(2**30)]))
@@ -104,16 +104,18 @@ small = st.one_of(st.integers(-3, 3), st.sampled_from([2**30 - 1, 2**30, 1 - 2**
 def test_small_multiples_of_any_words_are_exact(pairs: list[tuple[int, int]], times: int) -> None:
     """Their factors take one word, and signs are complements."""
     factors = encode(x for x, _ in pairs * times)
-    found = prime.combine(
+    result = prime.combine(
         factors, PRIME_FIELD.vector(y for _, y in pairs * times).reshape(-1, 1, 2)
     )
-    assert PRIME_FIELD.numbers(found) == [times * sum(x * y for x, y in pairs) % PRIME]
-    assert int(found[0, 1]) < 2**63
+    assert PRIME_FIELD.numbers(result) == [times * sum(x * y for x, y in pairs) % PRIME]
+    assert int(result[0, 1]) < 2**63
 
 
 @pytest.mark.parametrize("field", [PRIME_FIELD, BINARY_FIELD], ids=lambda field: field.name)
 @given(count=st.integers(1, 20), at=st.one_of(st.integers(0, 25), large))
-def test_factors_of_points_in_a_row_are_lagranges(field: Field, count: int, at: int) -> None:
+def test_coefficients_of_consecutive_points_equal_those_of_lagrange(
+    field: Field, count: int, at: int
+) -> None:
     assert field.numbers(lagrange_consecutive(field, count, at)) == lagrange(
         field, range(count), at
     )
@@ -140,7 +142,7 @@ def test_any_two_words_are_read_as_an_element(low: int, high: int) -> None:
 
 @given(a=large, b=large)
 def test_binary_product_agrees_with_long_multiplication(a: int, b: int) -> None:
-    """The check of all Boolean gates stands on this product."""
+    """The check of all Boolean gates depends on this product."""
     assert BINARY_FIELD.times(a, b) == reduced(carryless(a, b))
 
 
@@ -185,22 +187,22 @@ def test_small_field_sits_inside_the_large_one() -> None:
 @pytest.mark.parametrize("field", [PRIME_FIELD, BINARY_FIELD], ids=lambda field: field.name)
 @pytest.mark.parametrize(("width", "size"), [(2, 1), (4, 513), (5, 1024)])
 def test_points_of_a_fold_agree_with_single_products(field: Field, width: int, size: int) -> None:
-    """Work goes tile by tile; an element left out at an edge would leave its product unchecked."""
+    """The work is done in tiles, and an element missed at an edge would go unchecked."""
     words = SeededRandomness(1)
 
-    def drawn(count: int) -> Words:
+    def samples(count: int) -> Words:
         return field.from_words(np.frombuffer(words.octets(8 * field.words * count), "<u8"))
 
-    a, b, rows = (drawn(count * width) for count in (size, size, width - 1))
+    a, b, rows = (samples(count * width) for count in (size, size, width - 1))
     shape = (2,) if field.words == 2 else ()
-    left, right = (each.reshape(width, size, *shape) for each in (a, b))
-    found = field.curve(left, right, rows.reshape(width - 1, width, *shape))
-    x, y, factors = (np.array(field.numbers(one), object) for one in (a, b, rows))
+    left, right = (group.reshape(width, size, *shape) for group in (a, b))
+    result = field.curve(left, right, rows.reshape(width - 1, width, *shape))
+    x, y, factors = (np.array(field.numbers(entry), object) for entry in (a, b, rows))
     x, y, factors = x.reshape(width, size), y.reshape(width, size), factors.reshape(-1, width)
 
     def combined(row: list[int], blocks: Any) -> list[int]:
         scaled = [
-            [field.times(f, one) for one in block] for f, block in zip(row, blocks, strict=True)
+            [field.times(f, entry) for entry in block] for f, block in zip(row, blocks, strict=True)
         ]
         return [reduce(field.plus, column) for column in zip(*scaled, strict=True)]
 
@@ -209,7 +211,7 @@ def test_points_of_a_fold_agree_with_single_products(field: Field, width: int, s
         *((combined(row, x), combined(row, y)) for row in factors),
     ]
     expected = [reduce(field.plus, map(field.times, p, q)) for p, q in pairs]
-    assert field.numbers(found) == expected
+    assert field.numbers(result) == expected
 
 
 def test_bit_sliced_products_agree_with_the_table() -> None:
@@ -218,13 +220,13 @@ def test_bit_sliced_products_agree_with_the_table() -> None:
     product = np.zeros_like(a)
     binary.octal_accumulate(product, np.uint64(1), a, b, np.zeros_like(a))
 
-    def element(planes: np.ndarray, word: int, bit: int) -> int:
-        return sum((int(planes[word, k]) >> bit & 1) << k for k in range(3))
+    def element(planes: np.ndarray, message: int, bit: int) -> int:
+        return sum((int(planes[message, k]) >> bit & 1) << k for k in range(3))
 
-    for word in range(5):
+    for message in range(5):
         for bit in (0, 17, 62):
-            left, right = element(a, word, bit), element(b, word, bit)
-            assert element(product, word, bit) == octal_times(left, right)
+            left, right = element(a, message, bit), element(b, message, bit)
+            assert element(product, message, bit) == octal_times(left, right)
 
 
 @pytest.mark.parametrize("n", range(3, 8))
@@ -247,16 +249,16 @@ def test_constants_of_both_fields_fit_their_polynomials(n: int) -> None:
 EDGES = [
     sign * (edge + off) for edge in (2**62, 2**63, 2**64) for off in (-1, 0) for sign in (1, -1)
 ]
-"""Where numbers stop being encoded and decoded as 64-bit integers."""
+"""The boundaries at which numbers are no longer encoded and decoded as 64-bit integers."""
 
 
 @pytest.mark.parametrize("edges", [[], EDGES])
 @given(data=st.data())
 def test_signed_numbers_survive_encoding(edges: list[int], data: st.DataObject) -> None:
-    """All small, all large or mixed: each way takes another path."""
+    """Small, large and mixed vectors each take another code path."""
     size = data.draw(st.sampled_from([2**8, 2**40, BOUND_MAX]))
-    drawn = st.one_of(st.integers(-size, size), *[st.sampled_from(edges)] * bool(edges))
-    values = data.draw(st.lists(drawn, max_size=8))
+    samples = st.one_of(st.integers(-size, size), *[st.sampled_from(edges)] * bool(edges))
+    values = data.draw(st.lists(samples, max_size=8))
     encoded = encode(values)
     assert PRIME_FIELD.numbers(encoded) == [value % PRIME for value in values]
     assert decode(encoded) == values
@@ -274,7 +276,7 @@ def test_mpyc_opens_our_shares_and_we_open_its(n: int, degree: int) -> None:
     field = finfields.GF(PRIME)
     secrets = [rng.randrange(-(2**90), 2**90) for _ in range(5)]
     ours = share(encode(secrets), n, degree, SeededRandomness(1))
-    points = [(i + 1, PRIME_FIELD.numbers(one)) for i, one in enumerate(ours[: degree + 1])]
+    points = [(i + 1, PRIME_FIELD.numbers(entry)) for i, entry in enumerate(ours[: degree + 1])]
     assert [int(v) % PRIME for v in thresha.recombine(field, points)] == [
         s % PRIME for s in secrets
     ]
@@ -287,25 +289,27 @@ def test_mpyc_opens_our_shares_and_we_open_its(n: int, degree: int) -> None:
 
 
 @pytest.mark.parametrize(("n", "degree"), SIZES)
-def test_opening_detects_all_and_names_only_liars(n: int, degree: int) -> None:
+def test_opening_detects_all_wrong_shares_and_names_only_their_senders(n: int, degree: int) -> None:
     """Up to n - degree - 1 wrong shares never pass; nobody honest is named."""
     rng = random.Random(n * 10 + degree)
     secrets = [5, -7, 2**80]
     for trial in range(20):
         shares = share(encode(secrets), n, degree, SeededRandomness(trial))
-        liars = rng.sample(range(n), rng.randint(0, min(degree, n - degree - 1)))
-        for liar in liars:
-            shares[liar] = PRIME_FIELD.add(shares[liar], encode([0, rng.randrange(1, 9), 0]))
+        attackers = rng.sample(range(n), rng.randint(0, min(degree, n - degree - 1)))
+        for attacker in attackers:
+            shares[attacker] = PRIME_FIELD.add(
+                shares[attacker], encode([0, rng.randrange(1, 9), 0])
+            )
         opening = open_shares(PRIME_FIELD, shares, degree)
-        assert opening.is_consistent == (not liars)
-        assert set(opening.cheaters) <= {liar + 1 for liar in liars}
+        assert opening.is_consistent == (not attackers)
+        assert set(opening.cheaters) <= {attacker + 1 for attacker in attackers}
         if opening.values is not None:
             assert decode(opening.values) == secrets
         if n >= 3 * degree + 1:
-            assert set(opening.cheaters) == {liar + 1 for liar in liars}
+            assert set(opening.cheaters) == {attacker + 1 for attacker in attackers}
 
 
 def test_elements_in_floating_point_are_their_signed_integers() -> None:
     sizes = [0, 1, 2**53, 2**64 - 1, 2**64, 3**60, BOUND_MAX]
-    values = [sign * one for one in sizes for sign in (1, -1)]
+    values = [sign * size for size in sizes for sign in (1, -1)]
     assert approximate(encode(values)).tolist() == pytest.approx(values, rel=2**-52, abs=0)

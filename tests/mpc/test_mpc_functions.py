@@ -1,4 +1,4 @@
-"""Every function on shares against the same function on plain numbers."""
+"""Every function on shares against the same function on cleartext numbers."""
 
 import random
 from collections.abc import Callable
@@ -92,8 +92,8 @@ def sorting(mpc: Any, x: Shares) -> Any:
 
 def middle(mpc: Any, x: Shares) -> Any:
     ranks = [1, (len(x) + 1) // 2, len(x)]
-    found = yield from comparison.by_rank(mpc, (x + BOUND).claim(2**41 - 1), ranks, 41)
-    return (yield from mpc.open(found - BOUND))
+    result = yield from comparison.by_rank(mpc, (x + BOUND).claim(2**41 - 1), ranks, 41)
+    return (yield from mpc.open(result - BOUND))
 
 
 @pytest.mark.parametrize("function", [arithmetic, comparisons, shifts, sorting])
@@ -101,7 +101,7 @@ def middle(mpc: Any, x: Shares) -> Any:
 def test_functions_on_shares_equal_themselves_on_numbers(
     n: int, degree: int, function: Callable[..., Any]
 ) -> None:
-    """Whoever writes a function tests it in the plain; shares must not differ."""
+    """Programs are tested in cleartext, so the results on shares must not differ."""
     rng = random.Random(n)
     edges = [0, 1, -1, BOUND, -BOUND]
     agree(n, degree, function, [*edges, *(rng.randrange(-BOUND, BOUND) for _ in range(4))])
@@ -124,7 +124,7 @@ def test_sort_orders_any_number_of_elements(count: int) -> None:
 
 @pytest.mark.parametrize(("n", "degree"), [(4, 1), (5, 2), (7, 3)])
 def test_long_sorts_prepare_their_comparisons(n: int, degree: int) -> None:
-    """Masks made in advance must compare as those made on the way."""
+    """Precomputed masks must give the same comparisons as masks made on demand."""
     rng = random.Random(n)
     edges = [BOUND, -BOUND, 0, 0, 1, -1]
     values = [*edges, *(rng.randrange(-BOUND, BOUND) for _ in range(30))]
@@ -139,7 +139,7 @@ def test_elements_are_found_by_their_rank_without_sorting(count: int) -> None:
     assert agree(3, 1, middle, values) == [rising[0], rising[(count + 1) // 2 - 1], rising[-1]]
 
 
-def test_overflow_is_refused_before_it_is_computed() -> None:
+def test_overflow_is_rejected_before_it_is_computed() -> None:
     """A wrapped sum would look like a result."""
 
     def cube(mpc: Any, x: Shares) -> Any:
@@ -159,24 +159,24 @@ def test_overflow_is_refused_before_it_is_computed() -> None:
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])
 def test_random_bits_are_even_and_shared(n: int, degree: int) -> None:
     def bits(mpc: Any, _: Shares) -> Any:
-        drawn = yield from mpc.random_bits(2000)
-        return (yield from mpc.open(drawn))
+        samples = yield from mpc.random_bits(2000)
+        return (yield from mpc.open(samples))
 
-    found = on_shares(n, degree, bits, [0])
-    assert set(found) == {0, 1}
-    assert 850 < sum(found) < 1150
+    result = on_shares(n, degree, bits, [0])
+    assert set(result) == {0, 1}
+    assert 850 < sum(result) < 1150
 
 
-def test_noise_is_discrete_gaussian_and_of_nobodys_choosing() -> None:
-    """2,000 draws: mean and variance within five standard errors."""
+def test_noise_follows_the_discrete_gaussian() -> None:
+    """The mean and variance of 2,000 samples are within five standard errors."""
 
-    def drawn(mpc: Any, _: Shares) -> Any:
+    def samples(mpc: Any, _: Shares) -> Any:
         values = yield from noise.discrete_gaussian(mpc, 2000, 3.0)
         return (yield from mpc.open(values))
 
-    found = on_shares(3, 1, drawn, [0])
-    mean = sum(found) / 2000
-    variance = sum(value**2 for value in found) / 2000
+    result = on_shares(3, 1, samples, [0])
+    mean = sum(result) / 2000
+    variance = sum(value**2 for value in result) / 2000
     assert abs(mean) < 5 * 3 / 2000**0.5
     assert abs(variance - 9) < 5 * 9 * (2 / 2000) ** 0.5
     lowest, limits = noise.gaussian_steps(3.0)
@@ -186,8 +186,8 @@ def test_noise_is_discrete_gaussian_and_of_nobodys_choosing() -> None:
         noise.gaussian_steps(5000.0)
 
 
-def test_a_refusal_says_what_would_work() -> None:
-    """Comparisons above half need fewer who may collude or more parties; at most 7 there are."""
+def test_a_rejected_degree_comes_with_a_remedy() -> None:
+    """Comparisons need a lower degree or more parties, of which there are at most 7."""
     with pytest.raises(InputError, match=r"use degree 2 or less, or 7 parties"):
         threshold.check(5, 3, "median")
     with pytest.raises(InputError, match=r"use degree 3 or less\)"):
@@ -195,7 +195,7 @@ def test_a_refusal_says_what_would_work() -> None:
 
 
 @pytest.mark.parametrize("n", range(3, 8))
-def test_policy_speaks_before_any_input_is_taken(n: int) -> None:
+def test_the_degree_is_checked_before_any_input_is_taken(n: int) -> None:
     """The default of a linear function is a supermajority; products need 2 degree < n."""
     assert threshold.linear_degree(n) + 1 >= 2 * n / 3
     threshold.check(n, threshold.linear_degree(n), "sum", checked_inputs=False)
@@ -216,10 +216,10 @@ def signs(dropped: int) -> Callable[..., Any]:
 
 
 @pytest.mark.parametrize(("n", "degree"), SIZES)
-def test_signs_open_as_they_are_and_without_low_bits_where_these_do_not_matter(
+def test_revealed_signs_are_exact_and_dropped_bits_matter_only_near_zero(
     n: int, degree: int
 ) -> None:
-    """The network step of a sealed day moves by these bits; one wrong bit moves all prices."""
+    """The network step of a sealed day follows these bits, and one wrong bit moves all prices."""
     rng = random.Random(n)
     close = [0, 1, -1, BOUND, -BOUND]
     values = [*close, *(rng.randrange(-BOUND, BOUND) for _ in range(70))]
@@ -242,17 +242,17 @@ def test_quick_truncation_is_off_by_no_more_than_the_summands_of_a_mask(
         exact = yield from mpc.truncate(x, 13)
         return (yield from mpc.open(near - exact))
 
-    found = on_shares(n, degree, function, values)
-    assert max(abs(value) for value in found) <= len(key_sets(n, degree))
+    result = on_shares(n, degree, function, values)
+    assert max(abs(value) for value in result) <= len(key_sets(n, degree))
 
 
-def test_a_bent_gate_or_share_opens_no_sign(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing may open before the gates that it depends on were checked."""
+def test_an_altered_gate_or_share_reveals_no_sign(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing may be revealed before the gates that it depends on have been verified."""
     both, reveal = Engine.both, Engine.reveal_octal
 
     def bent_gate(engine: Engine, a: Any, b: Any) -> Any:
-        found = yield from both(engine, a ^ np.uint64(engine.me == 2), b)
-        return found
+        result = yield from both(engine, a ^ np.uint64(engine.me == 2), b)
+        return result
 
     def bent_share(engine: Engine, data: Any) -> Any:
         return (yield from reveal(engine, data ^ np.uint64(engine.me == 2)))
@@ -267,8 +267,8 @@ def test_a_bent_gate_or_share_opens_no_sign(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize(("n", "degree"), SIZES)
-def test_nothing_at_all_is_compared_and_divided_like_anything_else(n: int, degree: int) -> None:
-    """A vector may be empty, say of the inputs that are left; its check has nothing to fold."""
+def test_empty_vectors_can_be_compared_and_truncated(n: int, degree: int) -> None:
+    """A vector may be empty, for example after exclusions, and then has nothing to verify."""
 
     def function(mpc: Any, x: Shares) -> Any:
         none = x[:0]
@@ -284,11 +284,11 @@ def test_nothing_at_all_is_compared_and_divided_like_anything_else(n: int, degre
 
 @pytest.mark.parametrize("bits", [1, 2, 3, 4, 5, 7, 15, 22, 23, 30, 31, 46, 47, 62, 63, 78])
 def test_carries_cross_every_block_of_a_comparison_whatever_its_width(bits: int) -> None:
-    """Next to zero and to each power of two, a carry runs through all places above or below."""
-    powers = [2**place - off for place in range(bits) for off in (0, 1)]
-    values = [*powers, *(-one for one in powers), 2**bits - 1, 1 - 2**bits] * 8
+    """Next to zero and to each power of two, a carry runs through all bits above or below."""
+    powers = [2**index - off for index in range(bits) for off in (0, 1)]
+    values = [*powers, *(-power for power in powers), 2**bits - 1, 1 - 2**bits] * 8
 
     def signs(mpc: Any, x: Shares) -> Any:
         return (yield from mpc.open_negative(x))
 
-    assert on_shares(3, 1, signs, values, 2**bits - 1) == [int(one < 0) for one in values]
+    assert on_shares(3, 1, signs, values, 2**bits - 1) == [int(value < 0) for value in values]

@@ -1,4 +1,4 @@
-"""Kernels that work on 64 bits at a time give what follows gate by gate, and bit by bit."""
+"""The bit-sliced kernels agree with a computation gate by gate and bit by bit."""
 
 from contextlib import nullcontext
 
@@ -20,7 +20,7 @@ def test_sums_of_the_first_fold_are_those_of_every_gate_in_the_large_field(count
     x, y, z = draw.integers(0, 2**64, (3, count, 3), np.uint64)
     alpha, beta, delta, row = (draw.integers(0, 2**63, n, np.uint64) for n in (count, 8, 8, 8))
     weights = FIELD.multiply(alpha.repeat(8), np.tile(beta, count))
-    a, b, c = (binary.lift(one, basis).reshape(-1, 8).T.copy() for one in (x, y, z))
+    a, b, c = (binary.lift(entry, basis).reshape(-1, 8).T.copy() for entry in (x, y, z))
     sums = gate_check.gram(x, y, z, alpha, beta, basis)
     assert sums[-1].tolist() == [FIELD.inner(weights, block)[0] for block in c]
     products = FIELD.multiply(FIELD.combine(FIELD.multiply(row, delta), a), FIELD.combine(row, b))
@@ -32,9 +32,9 @@ def test_bit_planes_hold_the_bits_of_each_number(first: int, count: int) -> None
     values = np.random.default_rng(1).integers(0, 2**64, (150, 2), np.uint64)
     bits = np.unpackbits(values.view(np.uint8), axis=1, bitorder="little")
     planes = binary.slice_bits(values, first, count).view(np.uint8)
-    found = np.unpackbits(planes, axis=1, bitorder="little")
-    assert np.array_equal(found[:, :150], bits.T[first : first + count])
-    assert not found[:, 150:].any()
+    result = np.unpackbits(planes, axis=1, bitorder="little")
+    assert np.array_equal(result[:, :150], bits.T[first : first + count])
+    assert not result[:, 150:].any()
 
 
 @pytest.mark.parametrize("wrong", [None, 0, 63, 64, 700, 1000])
@@ -54,4 +54,4 @@ def test_a_check_in_pieces_finds_one_wrong_gate_wherever_it_is(
     engines = [Engine(keyring_of(me, 3, 1, keys, b""), lambda: bytes(32)) for me in (1, 2, 3)]
     failing = pytest.raises(CheckFailed, match="a multiplication was wrong")
     with nullcontext() if wrong is None else failing:
-        lockstep([gates(one) for one in engines])
+        lockstep([gates(engine) for engine in engines])

@@ -1,4 +1,4 @@
-"""Gateways that speak for many clients: every client is checked as if it had sent its own."""
+"""Gateways that submit for many clients: each client is validated as if it had sent its own."""
 
 from typing import Any
 
@@ -33,7 +33,7 @@ class Gateways(Committee):
         self.n, self.degree, self.layout = n, degree, layout
         self.rows = gateways_of(COUNT, layout.size, silent)
         names = tuple(f"client {row}" for row in range(COUNT))
-        self.signers = {name: TestSigner(70 + place) for place, name in enumerate(self.rows)}
+        self.signers = {name: TestSigner(70 + index) for index, name in enumerate(self.rows)}
         self.boxes = [PrivateKey(bytes([i]) * 32) for i in range(1, n + 1)]
         enrolled = {
             name: client.Enrolled(signer.verify_key) for name, signer in self.signers.items()
@@ -67,20 +67,20 @@ class Gateways(Committee):
     def fill(self, inputs: np.ndarray, skip: tuple[Any, ...] = ()) -> None:
         for gateway in self.rows:
             if gateway not in skip:
-                said = self.said(gateway, inputs)
-                assert [one.accept(said) for one in self.mailboxes] == [""] * self.n
+                submission = self.said(gateway, inputs)
+                assert [mailbox.accept(submission) for mailbox in self.mailboxes] == [""] * self.n
 
 
 @pytest.fixture(autouse=True, params=["kept", "worked out anew"])
 def _small(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> None:
-    """Three gateways for nine clients, and checks that look at two clients at a time."""
+    """Use three gateways for nine clients, and validate two clients at a time."""
     monkeypatch.setattr(gateways, "ELEMENTS_MAX", 3 * histogram().size)
     monkeypatch.setattr(gateways, "KEPT_MAX", 0 if request.param != "kept" else 1 << 25)
     monkeypatch.setattr(batch, "_ELEMENTS", 2 * histogram().size)
 
 
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])
-def test_gateways_bring_what_clients_would_have_sent(n: int, degree: int) -> None:
+def test_gateways_deliver_the_same_inputs_as_single_clients(n: int, degree: int) -> None:
     layout = histogram()
     inputs = inputs_of(layout, np.clip(VALUES, 2, 20))
     committee = Gateways(n, degree, layout)
@@ -90,7 +90,7 @@ def test_gateways_bring_what_clients_would_have_sent(n: int, degree: int) -> Non
 
 
 @pytest.mark.parametrize("how", list(broken(histogram())))
-def test_an_invalid_input_is_named_alone_among_those_of_its_gateway(how: str) -> None:
+def test_an_invalid_input_is_flagged_without_the_others_of_its_gateway(how: str) -> None:
     layout = histogram()
     inputs = inputs_of(layout, np.clip(VALUES, 2, 20))
     inputs[5] = broken(layout)[how]
@@ -101,7 +101,7 @@ def test_an_invalid_input_is_named_alone_among_those_of_its_gateway(how: str) ->
     assert outcome.result == in_the_clear(layout, inputs)
 
 
-def test_the_silent_are_missing_and_so_are_those_of_a_gateway_that_says_nothing() -> None:
+def test_silent_clients_and_those_of_a_silent_gateway_are_missing() -> None:
     layout = histogram()
     inputs = inputs_of(layout, np.clip(VALUES, 2, 20))
     committee = Gateways(3, 1, layout, silent=(1, 4))
@@ -109,22 +109,22 @@ def test_the_silent_are_missing_and_so_are_those_of_a_gateway_that_says_nothing(
     committee.fill(inputs, skip=("gateway 3",))
     outcome = committee.outcome()
     assert outcome.result[2] == dict.fromkeys(("client 1", "client 4", "client 8"), "missing")
-    kept = inputs.copy()
-    kept[[1, 4, 8]] = -1
-    assert outcome.result[0] == in_the_clear(layout, kept)[0]
+    expected = inputs.copy()
+    expected[[1, 4, 8]] = -1
+    assert outcome.result[0] == in_the_clear(layout, expected)[0]
 
 
-def test_a_message_that_reached_some_parties_only_is_passed_on() -> None:
+def test_a_message_that_reached_only_some_parties_is_forwarded() -> None:
     layout = histogram()
     inputs = inputs_of(layout, np.clip(VALUES, 2, 20))
     committee = Gateways(3, 1, layout)
     committee.fill(inputs, skip=("gateway 2",))
-    said = committee.said("gateway 2", inputs)
-    assert [committee.mailboxes[i].accept(said) for i in (0, 2)] == ["", ""]
+    submission = committee.said("gateway 2", inputs)
+    assert [committee.mailboxes[i].accept(submission) for i in (0, 2)] == ["", ""]
     assert committee.outcome().result == in_the_clear(layout, inputs)
 
 
-def test_a_party_that_bends_a_share_causes_an_abort_and_no_client_is_blamed() -> None:
+def test_a_party_that_alters_a_share_causes_an_abort_and_no_client_is_blamed() -> None:
     layout = histogram()
     inputs = inputs_of(layout, np.clip(VALUES, 2, 20))
     inputs[5, 0] = 3
@@ -133,8 +133,8 @@ def test_a_party_that_bends_a_share_causes_an_abort_and_no_client_is_blamed() ->
         committee = Gateways(3, 1, layout)
         committee.fill(inputs)
         machines: dict[NodeId, Any] = dict(parties_of(3, 1, committee.program(), session=SESSION))
-        liar: Any = Liar(machines[NodeId("p2")], number, number, two_faced=False)
-        machines[NodeId("p2")] = liar
+        attacker: Any = Liar(machines[NodeId("p2")], number, number, two_faced=False)
+        machines[NodeId("p2")] = attacker
         decided = run(machines)
         for name in (NodeId("p1"), NodeId("p3")):
             outcome = decided[name]

@@ -1,4 +1,4 @@
-"""The picture and the table of growth: what the page shows is what was measured."""
+"""The plot and the table of the scaling benchmark show what was measured."""
 
 import itertools
 import xml.etree.ElementTree as ET
@@ -41,23 +41,25 @@ ROWS = [
 ]
 
 
-def test_the_picture_holds_every_point_in_every_panel() -> None:
+def test_the_plot_holds_every_point_in_every_panel() -> None:
     root = ET.fromstring(drawing(ROWS))  # noqa: S314 - our own text
     points = len(ROWS) - 1
     assert len(root.findall(f"{SVG}circle")) == 3 * points
     assert len(root.findall(f"{SVG}polyline")) == 3 * len(SIZES)
     _, _, width, height = (float(part) for part in root.attrib["viewBox"].split())
-    places = [float(one.attrib[axis]) for one in root.findall(f"{SVG}circle") for axis in ("cx",)]
-    assert all(0 < place < width for place in places)
-    assert all(0 < float(one.attrib["cy"]) < height for one in root.findall(f"{SVG}circle"))
+    indices = [
+        float(entry.attrib[axis]) for entry in root.findall(f"{SVG}circle") for axis in ("cx",)
+    ]
+    assert all(0 < index < width for index in indices)
+    assert all(0 < float(entry.attrib["cy"]) < height for entry in root.findall(f"{SVG}circle"))
     assert len(drawing(ROWS)) < 100_000
 
 
 def test_linear_growth_is_drawn_as_a_straight_line_of_slope_one() -> None:
-    """Seconds here are proportional to the count: equal steps to the right, equal steps up."""
+    """Seconds are proportional to the count here, so the line has a constant slope."""
     root = ET.fromstring(drawing(ROWS))  # noqa: S314 - our own text
     line = root.findall(f"{SVG}polyline")[0].attrib["points"]
-    points = [tuple(float(part) for part in one.split(",")) for one in line.split()]
+    points = [tuple(float(part) for part in entry.split(",")) for entry in line.split()]
     rises = [(b[1] - a[1]) / (b[0] - a[0]) for a, b in itertools.pairwise(points)]
     assert max(rises) - min(rises) < 0.01
     assert max(rises) < 0, "up is less in an SVG"
@@ -88,8 +90,8 @@ def test_a_start_is_measured_on_real_processes() -> None:
 
 
 @pytest.mark.parametrize("kind", ["weighted-sum", "comparisons"])
-def test_a_continued_session_is_right_and_spares_the_rounds_of_keys(kind: str) -> None:
-    """What opens is compared with plain numbers by the benchmark itself."""
+def test_a_continued_session_is_right_and_saves_the_rounds_of_key_agreement(kind: str) -> None:
+    """The benchmark itself compares the outputs with cleartext results."""
     first, continued = (measured(Workload(kind, 100, 1, flag), 3) for flag in (False, True))
     assert continued["rounds"] == first["rounds"] - (2 if kind == "weighted-sum" else 1)
     assert continued["seconds"] > 0.0

@@ -1,4 +1,4 @@
-"""What opens before a check hides what it is about, whatever was bent before."""
+"""Openings before a multiplication check hide their values, even after tampering."""
 
 from collections.abc import Callable, Generator
 from typing import Any
@@ -19,11 +19,11 @@ from veilgrid.secret import SeededRandomness
 SECRETS = [0, 1, 5, 22, 37, 43, 58, 63]
 BOUND = 2**40 - 1
 STEP = 121
-"""A secret times two to this power stands above all bits of a short mask: 6 bits of it."""
+"""A secret times this power of two has 6 bits above all bits of a short mask."""
 
 
-class Bent(Engine):
-    """Party 1: adds to its first product, and remembers all that it sees of masked numbers."""
+class TamperingEngine(Engine):
+    """A malicious party 1 that adds an error to its first product and records masked openings."""
 
     by = 2**STEP
     calls = 0
@@ -31,7 +31,8 @@ class Bent(Engine):
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
         self.drawn: list[Words] = []
-        # Of each masked opening the high bits without own summands of short, then of long masks.
+        # The high bits of each masked opening, less this party's summands of a short and then of a
+        # long mask.
         self.seen: list[list[int]] = []
         self._raw = self.source.raw
         self.source.raw = self._spied  # type: ignore[method-assign]
@@ -48,12 +49,12 @@ class Bent(Engine):
             more = field.vector([self.by] * len(local))
             self.source.zero = lambda *args: field.add(zero(*args), more)  # type: ignore[method-assign]
         steps = super().reduce_degree(field, local)
-        spoken = next(steps)
+        outgoing = next(steps)
         self.source.zero = zero  # type: ignore[method-assign]
         while True:
-            heard = yield spoken
+            received = yield outgoing
             try:
-                spoken = steps.send(heard)
+                outgoing = steps.send(received)
             except StopIteration as stop:
                 return stop.value
 
@@ -61,16 +62,16 @@ class Bent(Engine):
         opened = yield from super().reveal(data)
         count = len(SECRETS)
         if len(data) == count:
-            whole = [one for one in self.drawn if one.size in (2 * count, 2 * 64)]
-            own = [one.reshape(-1, 2)[:count] for one in whole[-len(self.source.sets) :]]
+            whole = [entry for entry in self.drawn if entry.size in (2 * count, 2 * 64)]
+            masks = [entry.reshape(-1, 2)[:count] for entry in whole[-len(self.source.sets) :]]
             for top in (2**119 - 1, 2**127 - 1):
                 known = [
-                    sum((int(mask[k, 0]) | int(mask[k, 1]) << 64) & top for mask in own)
+                    sum((int(mask[k, 0]) | int(mask[k, 1]) << 64) & top for mask in masks)
                     for k in range(count)
                 ]
                 rest = zip(PRIME_FIELD.numbers(opened), known, strict=True)
                 high = [(value - mask) % PRIME >> STEP for value, mask in rest]
-                self.seen.append([(one - high[0]) % 64 for one in high])
+                self.seen.append([(entry - high[0]) % 64 for entry in high])
         return opened
 
 
@@ -120,30 +121,32 @@ def of_any_size(mpc: Engine, wide: Shares) -> Any:
         of_any_size,
     ],
 )
-def test_a_false_product_lets_nobody_see_what_it_was_multiplied_with(
+def test_a_false_product_does_not_reveal_what_it_was_multiplied_with(
     function: Callable[..., Any],
 ) -> None:
-    """A product that is off by much of the field, times a secret, is larger than a short mask.
+    """A product with a huge error, multiplied by a secret, is larger than a short mask.
 
-    So a mask that is opened before the check is uniform in the field, or the product is checked
-    first.
+    A mask that is used before the check must therefore be uniform in the field, or the product must
+    be verified first.
     """
 
     def whole(mpc: Engine, x: Shares) -> Any:
-        nothing = yield from mpc.multiply(mpc.constant([0] * len(x)), x)
-        wide = yield from mpc.multiply(nothing, x)
+        zeros = yield from mpc.multiply(mpc.constant([0] * len(x)), x)
+        wide = yield from mpc.multiply(zeros, x)
         yield from function(mpc, wide.claim(BOUND))
         yield from mpc.agree()
 
-    engines = engines_of(Bent)
+    engines = engines_of(TamperingEngine)
     with pytest.raises(CheckFailed, match="multiplication was wrong"):
         lockstep(shared(engines, whole))
     bent = engines[0]
-    assert isinstance(bent, Bent)
+    assert isinstance(bent, TamperingEngine)
     assert SECRETS not in bent.seen
 
 
-def test_a_bent_gate_is_found_before_a_short_mask_opens(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_altered_gate_is_detected_before_an_opening_under_a_short_mask(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A quotient whose low bits are wrong is a fraction, as large as the field."""
     zero = Keyring.octal_zero
 
@@ -155,21 +158,21 @@ def test_a_bent_gate_is_found_before_a_short_mask_opens(monkeypatch: pytest.Monk
         yield from mpc.truncate_nearly(quotient, 7)
 
     monkeypatch.setattr(Keyring, "octal_zero", bent_zero)
-    engines = engines_of(Bent)
+    engines = engines_of(TamperingEngine)
     bent = engines[0]
-    assert isinstance(bent, Bent)
+    assert isinstance(bent, TamperingEngine)
     bent.by = 0
     with pytest.raises(CheckFailed, match="multiplication was wrong"):
         lockstep(shared(engines, whole))
-    assert len(bent.seen) == 2  # Of the first truncation alone, read in two ways.
+    assert len(bent.seen) == 2  # These are from the first truncation only, read in two ways.
 
 
 @pytest.mark.parametrize("is_forced", [False, True])
 @pytest.mark.parametrize("function", [equal_to_zero, nearly_divided, of_any_size])
-def test_digests_are_compared_before_a_short_mask_opens(
+def test_transcripts_are_compared_before_an_opening_under_a_short_mask(
     function: Callable[..., Any], is_forced: bool
 ) -> None:
-    """Who tells one party its part of a product, and hears the coin, can suit another's to it.
+    """A party that learns the coin from one peer could adapt its message to the other.
 
     Errors in two products that cancel under the coin pass the check.
     """
@@ -180,9 +183,9 @@ def test_digests_are_compared_before_a_short_mask_opens(
             yield from mpc.check()
         yield from function(mpc, square.claim(BOUND))
 
-    engines = engines_of(Bent)
+    engines = engines_of(TamperingEngine)
     bent = engines[0]
-    assert isinstance(bent, Bent)
+    assert isinstance(bent, TamperingEngine)
     bent.by = 0
     for number, engine in enumerate(engines):
         engine.digest = bytes([number] * 32).__bytes__
@@ -208,20 +211,20 @@ def shared(engines: list[Engine], function: Callable[..., Any]) -> list[Any]:
     ]
 
 
-def labelled(steps: Any, said: list[str]) -> Generator[Round, list[Incoming], Any]:
-    """Run a computation and remember what its rounds are for."""
-    spoken = next(steps)
+def labelled(steps: Any, labels: list[str]) -> Generator[Round, list[Incoming], Any]:
+    """Run a computation and record the labels of its rounds."""
+    outgoing = next(steps)
     while True:
-        said.append(spoken.label)
-        heard = yield spoken
+        labels.append(outgoing.label)
+        received = yield outgoing
         try:
-            spoken = steps.send(heard)
+            outgoing = steps.send(received)
         except StopIteration as stop:
             return stop.value
 
 
 def two_openings(mpc: Engine, x: Shares) -> Any:
-    """Open side by side what takes long to check and what does not."""
+    """Concurrently reveal a product with a long check and one with a short check."""
 
     def long() -> Any:
         product = yield from mpc.multiply(x.tile(400), x.tile(400))
@@ -234,37 +237,37 @@ def two_openings(mpc: Engine, x: Shares) -> Any:
     return (yield from together(long(), short()))
 
 
-def test_what_opens_side_by_side_waits_for_the_check_of_both() -> None:
-    """One check takes all that is pending; who finds nothing left to check must not open yet."""
-    said: list[str] = []
+def test_concurrent_openings_wait_for_the_check_of_both() -> None:
+    """One check takes all pending products, so an opening with none left must still wait."""
+    labels: list[str] = []
     steps = shared(engines_of(Engine), two_openings)
-    found = lockstep([labelled(steps[0], said), *steps[1:]])[0]
-    assert found == ([x * x for x in SECRETS], [x * (x + 1) for x in SECRETS])
-    opened = [number for number, label in enumerate(said) if "output" in label]
-    checked = [number for number, label in enumerate(said) if "check prime" in label]
+    result = lockstep([labelled(steps[0], labels), *steps[1:]])[0]
+    assert result == ([x * x for x in SECRETS], [x * (x + 1) for x in SECRETS])
+    opened = [number for number, label in enumerate(labels) if "output" in label]
+    checked = [number for number, label in enumerate(labels) if "check prime" in label]
     assert min(opened) > max(checked)
 
 
-def test_a_bent_product_opens_nothing_side_by_side() -> None:
-    """Neither the product that is bent nor the other, whichever of them is checked first."""
-    said: list[str] = []
-    steps = shared(engines_of(Bent), two_openings)
+def test_an_altered_product_blocks_both_concurrent_openings() -> None:
+    """Neither the altered product nor the other is revealed, whichever is checked first."""
+    labels: list[str] = []
+    steps = shared(engines_of(TamperingEngine), two_openings)
     with pytest.raises(CheckFailed, match="multiplication was wrong"):
-        lockstep([steps[0], labelled(steps[1], said), steps[2]])
-    assert not any("output" in label for label in said)
+        lockstep([steps[0], labelled(steps[1], labels), steps[2]])
+    assert not any("output" in label for label in labels)
 
 
 def test_masks_are_uniform_whatever_they_hide() -> None:
-    """The number that opens fills the field also where what it hides is zero."""
-    engines = engines_of(Bent)
+    """The masked number is spread over the whole field even if the secret is zero."""
+    engines = engines_of(TamperingEngine)
     bent = engines[0]
-    assert isinstance(bent, Bent)
+    assert isinstance(bent, TamperingEngine)
     bent.by = 0
 
     def zeros(mpc: Engine, x: Shares) -> Any:
-        nothing = yield from mpc.multiply(mpc.constant([0] * len(x)), x)
+        zeros = yield from mpc.multiply(mpc.constant([0] * len(x)), x)
         for _ in range(120):
-            yield from mpc.is_negative(nothing)
+            yield from mpc.is_negative(zeros)
 
     lockstep(shared(engines, zeros))
     for which in range(2):

@@ -1,4 +1,4 @@
-"""Seeded malicious trials, and what any minority sees."""
+"""Seeded trials with malicious parties, and a test of what a minority of parties sees."""
 
 import random
 from typing import Any
@@ -35,9 +35,9 @@ def test_honest_trials_end_right(n: int, degree: int) -> None:
     """The trials would prove nothing if they never ended well."""
 
     class Honest(Deviation):
-        def said(self, sender: int, receiver: int, number: int, spoken: Round) -> Any:
+        def said(self, sender: int, receiver: int, number: int, outgoing: Round) -> Any:
             self.round = -1
-            return super().said(sender, receiver, number, spoken)
+            return super().said(sender, receiver, number, outgoing)
 
     rng = random.Random(1)
     honest = Honest(rng, n, degree, 5)
@@ -48,10 +48,10 @@ def test_honest_trials_end_right(n: int, degree: int) -> None:
 
 
 def view(secret: int, leak: str, run: int) -> Words:
-    """Return features of what party 1 hears in one run with a secret of 0 or 1.
+    """Return features of the view of party 1 in one run with a secret of 0 or 1.
 
-    Besides raw words these are what it can combine: totals of what was said, and each number
-    heard taken for another party's share of the secret.
+    They are the raw words and what the party can compute from them: the totals of each round, and
+    each received number interpreted as another party's share of the secret.
     """
     n, degree = 3, 1
     keys = derive_keys(n, degree, b"%d" % run)
@@ -61,8 +61,8 @@ def view(secret: int, leak: str, run: int) -> Words:
         for i in range(1, n + 1)
     ]
 
-    def function(mpc: Engine, own: Words) -> Any:
-        x = mpc.wrap(own, 1)
+    def function(mpc: Engine, own_share: Words) -> Any:
+        x = mpc.wrap(own_share, 1)
         if leak == "mask":
             mpc.source.random = lambda field, count: field.zeros(count)  # type: ignore[method-assign]
         yield from mpc.multiply(x, x)
@@ -72,15 +72,15 @@ def view(secret: int, leak: str, run: int) -> Words:
         yield from mpc.check()
         return below
 
-    steps = [function(one, part) for one, part in zip(engines, shares, strict=True)]
-    rounds = [next(one) for one in steps]
+    steps = [function(engine, part) for engine, part in zip(engines, shares, strict=True)]
+    rounds = [next(program) for program in steps]
     features = []
     while True:
-        heard = [_heard(rounds, i) for i in range(n)]
-        said = np.stack([one.shared for one in rounds])
-        features.append(_features(said, shares[0]))
+        received = [_heard(rounds, i) for i in range(n)]
+        messages = np.stack([outgoing.shared for outgoing in rounds])
+        features.append(_features(messages, shares[0]))
         try:
-            rounds = [one.send(part) for one, part in zip(steps, heard, strict=True)]
+            rounds = [program.send(part) for program, part in zip(steps, received, strict=True)]
         except StopIteration:
             return np.concatenate(features)
 
@@ -88,17 +88,20 @@ def view(secret: int, leak: str, run: int) -> Words:
 def _heard(rounds: list[Round], receiver: int) -> list[Any]:
     from veilgrid.mpc.rounds import EMPTY, Incoming
 
-    return [Incoming(one.shared, one.private[receiver] if one.private else EMPTY) for one in rounds]
+    return [
+        Incoming(outgoing.shared, outgoing.private[receiver] if outgoing.private else EMPTY)
+        for outgoing in rounds
+    ]
 
 
-def _features(said: Words, own: Words) -> Words:
-    total = np.bitwise_xor.reduce(said)
-    out = [said[1], said[2], total]
-    if said.shape[1] % 2 == 0:
-        vectors = [PRIME_FIELD.from_words(row.copy()) for row in said]
+def _features(messages: Words, own_share: Words) -> Words:
+    total = np.bitwise_xor.reduce(messages)
+    out = [messages[1], messages[2], total]
+    if messages.shape[1] % 2 == 0:
+        vectors = [PRIME_FIELD.from_words(row.copy()) for row in messages]
         sums = PRIME_FIELD.add(PRIME_FIELD.add(vectors[0], vectors[1]), vectors[2])
         out.append(PRIME_FIELD.from_words(PRIME_FIELD.flat(sums)).reshape(-1))
-        twice = PRIME_FIELD.add(own, own)
+        twice = PRIME_FIELD.add(own_share, own_share)
         spread = np.repeat(twice, vectors[1].shape[0], axis=0)
         guess = PRIME_FIELD.subtract(spread, vectors[1])  # line through points 1 and 2, at 0
         out.append(PRIME_FIELD.from_words(PRIME_FIELD.flat(guess)).reshape(-1))

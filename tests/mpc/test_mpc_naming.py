@@ -1,6 +1,6 @@
-"""A part of the sweep of mpc_naming.py, and what it found."""
+"""A short run of the campaign in mpc_naming.py, which checks who is blamed."""
 
-from tests.support.mpc_naming import campaign, played
+from tests.support.mpc_naming import campaign, run_trial
 
 
 def test_nobody_honest_is_named_and_somebody_corrupt_is() -> None:
@@ -13,6 +13,6 @@ def test_nobody_honest_is_named_and_somebody_corrupt_is() -> None:
 
 
 def test_trials_replay() -> None:
-    first, again = played(4711), played(4711)
+    first, again = run_trial(4711), run_trial(4711)
     assert first.deviations == again.deviations
     assert first.outcomes == again.outcomes

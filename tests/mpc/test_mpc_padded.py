@@ -1,4 +1,4 @@
-"""What opens behind pads: to its client only, verified, and who bends it is named."""
+"""Private outputs reach only their client, are verified, and abort on tampering."""
 
 from typing import Any
 
@@ -26,10 +26,10 @@ from veilgrid.secret import Secret, SeededRandomness
 
 
 def pads_of(committee: Committee, inputs: np.ndarray, *, n: int = 3) -> list[Secret[int]]:
-    """Send everybody's input, and keep what only its sender knows."""
+    """Submit every client's input, and return the pad that only that client knows."""
     pads = []
     for row, name in enumerate(committee.names):
-        said, seeds = client.submit_with_seeds(
+        submission, seeds = client.submit_with_seeds(
             SESSION,
             name,
             inputs[row].tolist(),
@@ -38,13 +38,13 @@ def pads_of(committee: Committee, inputs: np.ndarray, *, n: int = 3) -> list[Sec
             signer=committee.signers[name],
             randomness=SeededRandomness(row),
         )
-        assert [one.accept(said) for one in committee.mailboxes] == [""] * n
+        assert [mailbox.accept(submission) for mailbox in committee.mailboxes] == [""] * n
         pads.append(Secret(PRIME_FIELD.numbers(seeds.words(inputs.shape[1] + 1))[-1]))
     return pads
 
 
 def program_of(committee: Committee) -> Any:
-    """Multiply everybody's value with those of all others, and tell each its own products."""
+    """Return a program that outputs to each client its value times the sum of all squares."""
 
     def of(number: int) -> Any:
         def steps(mpc: Any) -> Any:
@@ -52,8 +52,8 @@ def program_of(committee: Committee) -> Any:
             values = batch.number("value")
             rows = mpc.wrap(np.tile(values.data, (COUNT, 1)), values.bound)
             squares = yield from mpc.inner_each(values, rows)
-            own = yield from mpc.multiply(squares, values)
-            return (yield from open_padded(mpc, batch, own, values.sum()))
+            vector = yield from mpc.multiply(squares, values)
+            return (yield from open_padded(mpc, batch, vector, values.sum()))
 
         return steps
 
@@ -73,25 +73,25 @@ def test_each_client_reads_its_own_number_and_nobody_reads_it_without_the_pad(
     committee = Committee(n, degree, histogram())
     pads = pads_of(committee, inputs_of(histogram(), np.clip(VALUES, 2, 20)), n=n)
     decided = run(dict(parties_of(n, degree, program_of(committee), session=SESSION)))
-    told = [decided[name].result for name in sorted(decided)]
-    assert {public[0] for public, _ in told} == {int(np.clip(VALUES, 2, 20).sum())}
-    padded = [octets for _, octets in told]
+    results = [decided[name].result for name in sorted(decided)]
+    assert {public[0] for public, _ in results} == {int(np.clip(VALUES, 2, 20).sum())}
+    padded = [data for _, data in results]
     assert [read_padded(padded, row, pad, degree) for row, pad in enumerate(pads)] == right()
     as_told = [read_padded(padded, row, Secret(0), degree) for row in range(COUNT)]
     assert all(abs(value) > 2**60 for value in as_told), "uniform to whoever has no pad"
     assert len({pad.reveal_to("the test") for pad in pads}) == COUNT
 
 
-def test_a_party_that_bends_what_opens_behind_a_pad_causes_an_abort() -> None:
-    """In whatever round: what opens is right, or the computation aborts."""
+def test_a_party_that_alters_a_private_output_causes_an_abort() -> None:
+    """In any round, the output is either right or the computation aborts."""
     outcomes = set()
     inputs = inputs_of(histogram(), np.clip(VALUES, 2, 20))
     for number in range(2, 40, 3):
         committee = Committee(3, 1, histogram())
         pads = pads_of(committee, inputs)
         machines: dict[NodeId, Any] = dict(parties_of(3, 1, program_of(committee), session=SESSION))
-        liar: Any = Liar(machines[NodeId("p2")], number % 26 + 2, number, two_faced=False)
-        machines[NodeId("p2")] = liar
+        attacker: Any = Liar(machines[NodeId("p2")], number % 26 + 2, number, two_faced=False)
+        machines[NodeId("p2")] = attacker
         decided = run(machines)
         for name in (NodeId("p1"), NodeId("p3")):
             outcome = decided[name]
@@ -106,7 +106,7 @@ def test_a_party_that_bends_what_opens_behind_a_pad_causes_an_abort() -> None:
 
 
 def test_a_wrong_product_of_one_vector_with_many_is_found() -> None:
-    """The check folds many inner products with one vector into one claim; one wrong sum shows."""
+    """The check folds many inner products with one vector into one claim."""
     committee = Committee(3, 1, histogram())
     pads_of(committee, inputs_of(histogram(), np.clip(VALUES, 2, 20)))
     machines: dict[NodeId, Any] = dict(parties_of(3, 1, program_of(committee), session=SESSION))
@@ -137,8 +137,8 @@ def test_a_wrong_product_of_one_vector_with_many_is_found() -> None:
 
 
 @pytest.mark.parametrize(("n", "degree"), [(3, 1), (5, 2)])
-def test_what_is_carried_over_opens_again_under_the_same_keys_alone(n: int, degree: int) -> None:
-    """Any ``degree`` parties lack one key: with all others they read nothing."""
+def test_masked_shares_can_be_recovered_only_under_the_same_keys(n: int, degree: int) -> None:
+    """Any ``degree`` parties lack one key, and learn nothing from all the others."""
     values, (sets, pairs) = [5, -7, 0], derive_keys(n, degree, b"attempt")
 
     def computed(program: Any, keys: Any, session: bytes) -> Any:

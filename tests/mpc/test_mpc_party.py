@@ -1,4 +1,4 @@
-"""Parties as machines: a deviation aborts, no honest party is named, no wrong result counts."""
+"""Party state machines: a deviation aborts, no honest party is named, no wrong result counts."""
 
 import random
 from collections.abc import Callable
@@ -24,7 +24,7 @@ def program(mpc: Any) -> Any:
 
 
 class Liar:
-    """A party that changes what it says in one round, and signs the lie."""
+    """A party that alters its message of one round, and signs the altered message."""
 
     def __init__(self, party: Party, round_number: int, seed: int, *, two_faced: bool) -> None:
         self._party, self._round, self._two_faced = party, round_number, two_faced
@@ -33,30 +33,31 @@ class Liar:
 
     def handle(self, event: Event) -> list[Effect]:
         out: list[Effect] = []
-        told = 0
+        sent_count = 0
         for effect in self._party.handle(event):
             is_said = isinstance(effect, Send) and isinstance(effect.message, Said)
             if not is_said or effect.message.round != self._round:
                 out.append(effect)
                 continue
-            told += 1
-            is_spared = self._two_faced and told == 1
+            sent_count += 1
+            is_spared = self._two_faced and sent_count == 1
             out.append(effect if is_spared else Send(effect.to, self._changed(effect)))
         return out
 
     def _changed(self, effect: Send) -> Said:
-        said, party = effect.message, self._party
-        if said.shared:
-            self._lie = self._lie or self._flipped(said.shared)
-            return resigned(party, msgspec.structs.replace(said, shared=self._lie), effect.to)
-        part = len(said.private) // 3  # What fills up a last king's slice changes nothing.
-        private = self._flipped(said.private[:part]) + said.private[part:]
-        return resigned(party, msgspec.structs.replace(said, private=private), effect.to)
+        message, party = effect.message, self._party
+        if message.shared:
+            self._lie = self._lie or self._flipped(message.shared)
+            return resigned(party, msgspec.structs.replace(message, shared=self._lie), effect.to)
+        # A change in the padding of the last king's slice has no effect.
+        part = len(message.private) // 3
+        private = self._flipped(message.private[:part]) + message.private[part:]
+        return resigned(party, msgspec.structs.replace(message, private=private), effect.to)
 
-    def _flipped(self, octets: bytes) -> bytes:
-        out = bytearray(octets)
-        place = self._rng.randrange(len(out))
-        out[place] ^= 1 << self._rng.randrange(8)
+    def _flipped(self, data: bytes) -> bytes:
+        out = bytearray(data)
+        index = self._rng.randrange(len(out))
+        out[index] ^= 1 << self._rng.randrange(8)
         return bytes(out)
 
 
@@ -68,16 +69,18 @@ def round_count(n: int, degree: int) -> int:
 
 
 def verdicts(
-    n: int, degree: int, liar: NodeId, wrap: Callable[[Party], Machine], **more: Any
+    n: int, degree: int, attacker: NodeId, wrap: Callable[[Party], Machine], **more: Any
 ) -> dict[NodeId, Any]:
     """Return what the honest parties decided."""
     machines: dict[NodeId, Machine] = dict(parties_of(n, degree, program, **more))
-    machines[liar] = wrap(machines[liar])  # type: ignore[arg-type]
+    machines[attacker] = wrap(machines[attacker])  # type: ignore[arg-type]
     decided = run(machines)
-    return {name: decided.get(name) for name in machines if name != liar}
+    return {name: decided.get(name) for name in machines if name != attacker}
 
 
-def check_aborted(outcomes: dict[NodeId, Any], liars: set[NodeId], *, all_of_them: bool) -> None:
+def check_aborted(
+    outcomes: dict[NodeId, Any], attackers: set[NodeId], *, all_of_them: bool
+) -> None:
     """Check that honest parties abort, and name only liars or list them among the suspects."""
     aborted = 0
     for name, outcome in outcomes.items():
@@ -86,8 +89,8 @@ def check_aborted(outcomes: dict[NodeId, Any], liars: set[NodeId], *, all_of_the
             continue
         assert isinstance(outcome, Aborted), f"{name} decided nothing"
         assert outcome.kind == "cheated"
-        assert set(outcome.culprits) <= liars, "an honest party is never named"
-        assert outcome.culprits or liars <= set(outcome.suspects)
+        assert set(outcome.culprits) <= attackers, "an honest party is never named"
+        assert outcome.culprits or attackers <= set(outcome.suspects)
         aborted += 1
     assert aborted >= (len(outcomes) if all_of_them else 1)
 
@@ -100,15 +103,15 @@ def test_a_lie_in_any_round_aborts_and_equivocation_is_named(
     rng = random.Random(n)
     last = round_count(n, degree)
     for number in sorted(rng.sample(range(last), 12 if n == 3 else 5)):
-        liar = rng.choice(names_of(n))
+        attacker = rng.choice(names_of(n))
         outcomes = verdicts(
-            n, degree, liar, lambda party, at=number: Liar(party, at, at, two_faced=two_faced)
+            n, degree, attacker, lambda party, at=number: Liar(party, at, at, two_faced=two_faced)
         )
         # A party that got the true share of the last opening has the right result.
-        check_aborted(outcomes, {liar}, all_of_them=not (two_faced and number == last - 1))
+        check_aborted(outcomes, {attacker}, all_of_them=not (two_faced and number == last - 1))
         if two_faced:
-            aborted = [one for one in outcomes.values() if isinstance(one, Aborted)]
-            assert [one.culprits for one in aborted] == [[liar]] * len(aborted)
+            aborted = [outcome for outcome in outcomes.values() if isinstance(outcome, Aborted)]
+            assert [outcome.culprits for outcome in aborted] == [[attacker]] * len(aborted)
 
 
 @pytest.mark.parametrize("two_faced", [False, True])
@@ -116,14 +119,14 @@ def test_lies_to_kings_abort_too(two_faced: bool, monkeypatch: pytest.MonkeyPatc
     """Large vectors are opened through kings, in private messages."""
     monkeypatch.setattr(engine, "KING_WORDS", 6)
     last = round_count(3, 1)
-    # With other seeds a lie may hit what fills up the last king's slice: it changes nothing.
+    # With other seeds, a lie may hit the padding of the last king's slice and have no effect.
     rng = random.Random(7)
     for number in sorted(rng.sample(range(last), 9)):
-        liar = rng.choice(names_of(3))
+        attacker = rng.choice(names_of(3))
         outcomes = verdicts(
-            3, 1, liar, lambda party, at=number: Liar(party, at, at, two_faced=two_faced)
+            3, 1, attacker, lambda party, at=number: Liar(party, at, at, two_faced=two_faced)
         )
-        check_aborted(outcomes, {liar}, all_of_them=not (two_faced and number == last - 1))
+        check_aborted(outcomes, {attacker}, all_of_them=not (two_faced and number == last - 1))
 
 
 @pytest.mark.parametrize(("n", "culprits"), [(3, []), (4, ["p2"])])
@@ -147,63 +150,63 @@ def test_a_lie_in_prepared_comparisons_aborts() -> None:
 
     for number in (5, 60, 100):
         machines: dict[NodeId, Machine] = dict(parties_of(3, 1, long_sort))
-        liar = NodeId(f"p{number % 3 + 1}")
-        machines[liar] = Liar(machines[liar], number, number, two_faced=False)  # type: ignore[arg-type]
+        attacker = NodeId(f"p{number % 3 + 1}")
+        machines[attacker] = Liar(machines[attacker], number, number, two_faced=False)  # type: ignore[arg-type]
         decided = run(machines)
         check_aborted(
-            {name: decided[name] for name in {*machines} - {liar}}, {liar}, all_of_them=True
+            {name: decided[name] for name in {*machines} - {attacker}}, {attacker}, all_of_them=True
         )
 
 
-def test_two_liars_of_seven_get_no_honest_party_named() -> None:
+def test_two_malicious_parties_of_seven_get_no_honest_party_named() -> None:
     rng = random.Random(7)
     for number in (9, 30):
         machines: dict[NodeId, Machine] = dict(parties_of(7, 3, program))
-        liars = set(rng.sample(names_of(7), 2))
-        for name in liars:
+        attackers = set(rng.sample(names_of(7), 2))
+        for name in attackers:
             machines[name] = Liar(machines[name], number, number, two_faced=False)  # type: ignore[arg-type]
         decided = run(machines)
         check_aborted(
-            {name: decided[name] for name in {*machines} - liars}, liars, all_of_them=True
+            {name: decided[name] for name in {*machines} - attackers}, attackers, all_of_them=True
         )
 
 
 @pytest.mark.parametrize("after", [0, 1, 7, 40])
-def test_who_falls_silent_is_named_as_silent(after: int) -> None:
-    liar = NodeId("p2")
-    for name, outcome in verdicts(3, 1, liar, lambda party: Silent(party, after)).items():
+def test_a_party_that_falls_silent_is_named_as_silent(after: int) -> None:
+    attacker = NodeId("p2")
+    for name, outcome in verdicts(3, 1, attacker, lambda party: Silent(party, after)).items():
         assert isinstance(outcome, Aborted), name
         assert outcome.culprits == ["p2"]
         assert outcome.kind == "silent"
 
 
-def test_speaking_last_helps_nobody() -> None:
+def test_rushing_gives_no_advantage() -> None:
     """A rushing party that is otherwise honest changes nothing; one that lies causes an abort."""
-    liar = NodeId("p3")
+    attacker = NodeId("p3")
     peers = [NodeId("p1"), NodeId("p2")]
-    found = verdicts(3, 1, liar, lambda party: Rushing(party, peers, 10**9))
-    assert all(isinstance(outcome, Finished) for outcome in found.values())
-    found = verdicts(
-        3, 1, liar, lambda party: Rushing(Liar(party, 6, 1, two_faced=False), peers, 10**9)
+    outcomes = verdicts(3, 1, attacker, lambda party: Rushing(party, peers, 10**9))
+    assert all(isinstance(outcome, Finished) for outcome in outcomes.values())
+    outcomes = verdicts(
+        3, 1, attacker, lambda party: Rushing(Liar(party, 6, 1, two_faced=False), peers, 10**9)
     )
-    check_aborted(found, {liar}, all_of_them=True)
+    check_aborted(outcomes, {attacker}, all_of_them=True)
 
 
 def test_replayed_messages_change_nothing() -> None:
-    liar = NodeId("p1")
+    attacker = NodeId("p1")
     rng = random.Random(3)
-    found = verdicts(3, 1, liar, lambda party: Replaying(party, rng, names_of(3), 0.5))
-    assert [outcome.result for outcome in found.values()] == [RIGHT, RIGHT]
+    outcomes = verdicts(3, 1, attacker, lambda party: Replaying(party, rng, names_of(3), 0.5))
+    assert [outcome.result for outcome in outcomes.values()] == [RIGHT, RIGHT]
 
 
 def test_unsigned_or_foreign_messages_change_nothing() -> None:
-    """Whoever breaks into a connection cannot speak for a party."""
-    liar = NodeId("p1")
-    found = verdicts(
-        3, 1, liar, lambda party: Tampering(party, random.Random(1), (Said,), probability=0.3)
+    """An attacker on the network cannot impersonate a party."""
+    attacker = NodeId("p1")
+    outcomes = verdicts(
+        3, 1, attacker, lambda party: Tampering(party, random.Random(1), (Said,), probability=0.3)
     )
-    for outcome in found.values():
-        if isinstance(outcome, Finished):  # what was asked for again came through unchanged
+    for outcome in outcomes.values():
+        if isinstance(outcome, Finished):  # The retransmission arrived unchanged.
             assert outcome.result == RIGHT
         else:
             assert outcome.kind == "silent"
@@ -224,18 +227,18 @@ def test_a_false_alarm_aborts_and_names_nobody() -> None:
                 effects = [*effects, *(Send(peer, alarm) for peer in party.parties)]
             return effects
 
-    found = verdicts(3, 1, NodeId("p2"), Alarmist)
-    check_aborted(found, {NodeId("p2")}, all_of_them=True)
-    assert [outcome.culprits for outcome in found.values()] == [[], []]
+    outcomes = verdicts(3, 1, NodeId("p2"), Alarmist)
+    check_aborted(outcomes, {NodeId("p2")}, all_of_them=True)
+    assert [outcome.culprits for outcome in outcomes.values()] == [[], []]
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_any_weather_ends_right_or_names_nobody_as_cheater(seed: int) -> None:
-    """Loss, delay, repeats and reorder: the result is right or the round ends for silence."""
+def test_network_faults_give_the_right_result_or_a_timeout(seed: int) -> None:
+    """Under loss, delay, duplication and reordering, nobody is named as a cheater."""
     rng = random.Random(seed)
     weather = CALM if seed == 0 else Weather.draw(rng, crashed_max=0)
     machines = parties_of(3, 1, program, seed=seed, patience_ns=500_000_000, patience_count=40)
-    builds = {name: (lambda _, one=machine: one) for name, machine in machines.items()}
+    builds = {name: (lambda _, entry=machine: entry) for name, machine in machines.items()}
     world = World(builds, seed, weather, messages=messages.Message)
     world.run(200_000, until=lambda w: all(w.decided(name) for name in machines))
     for name in machines:

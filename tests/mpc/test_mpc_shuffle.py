@@ -1,4 +1,4 @@
-"""A shuffle is the permutations of all sets' keys; what a sort opens behind it tells nothing."""
+"""A shuffle applies the permutations of all key sets, and a sort after it leaks nothing."""
 
 import random
 from collections import Counter
@@ -19,23 +19,23 @@ from veilgrid.mpc.session.workload import lockstep
 
 
 @pytest.mark.parametrize("count", [1, 33, 1000, 5000])
-def test_a_shuffle_applies_the_very_permutations_that_sets_drew(
+def test_a_shuffle_applies_exactly_the_permutations_of_the_sets(
     count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    drawn, permuted = {}, Engine.permuted
+    permutations, permuted = {}, Engine.permuted
 
     def noted(engine: Engine, members: Any, data: Any, sources: Any) -> Any:
         if engine.me in members:
-            drawn.setdefault(members, sources[:count])
+            permutations.setdefault(members, sources[:count])
         return permuted(engine, members, data, sources)
 
     def shuffled(mpc: Engine, x: Shares) -> Any:
         return (yield from mpc.open(concatenate((yield from shuffle.shuffle(mpc, [x, -x])))))
 
     monkeypatch.setattr(Engine, "permuted", noted)
-    found = on_shares(3, 1, shuffled, list(range(count)))
-    right = drawn[1, 2][drawn[1, 3]][drawn[2, 3]]
-    assert found == [*right, *-right]
+    result = on_shares(3, 1, shuffled, list(range(count)))
+    right = permutations[1, 2][permutations[1, 3]][permutations[2, 3]]
+    assert result == [*right, *-right]
 
 
 @pytest.mark.parametrize(
@@ -50,13 +50,13 @@ def test_long_vectors_are_sorted_whatever_their_ties(
     assert on_shares(n, degree, sorting, values) == sorted(values)
 
 
-def test_numbers_too_wide_for_their_places_are_sorted_all_the_same() -> None:
+def test_numbers_too_wide_for_tie_breaking_are_still_sorted() -> None:
     values = [(-1) ** k * 2**76 // k for k in range(1, 65)]
     assert on_shares(3, 1, sorting, values, 2**76) == sorted(values)
 
 
 @pytest.mark.parametrize("values", [[1, 2, 3], [5, 5, 5]])
-def test_a_party_that_knows_all_keys_but_one_sees_every_order_alike(values: list[int]) -> None:
+def test_every_order_is_equally_likely_to_a_party_that_lacks_one_key(values: list[int]) -> None:
     seen = Counter[tuple[int, ...]]()
 
     class Curious(Engine):
@@ -69,14 +69,14 @@ def test_a_party_that_knows_all_keys_but_one_sees_every_order_alike(values: list
     for unknown in range(60):
         keys = {**sets, (2, 3): bytes([unknown])}, pairs
         engines = [Curious(keyring_of(i, 3, 1, keys, b""), lambda: bytes(32)) for i in (1, 2, 3)]
-        lockstep([comparison.sample_sort(one, one.constant(values)) for one in engines])
+        lockstep([comparison.sample_sort(engine, engine.constant(values)) for engine in engines])
     assert len(seen) == 6
     assert chisquare(np.array(list(seen.values()))).pvalue > 1e-3
 
 
 @pytest.mark.parametrize("liar", [1, 2, 3])
-def test_a_party_that_applies_another_permutation_is_found_out(liar: int) -> None:
-    """Every number is still there once, as far as its own share goes."""
+def test_a_party_that_applies_another_permutation_is_detected(liar: int) -> None:
+    """Its own shares are still a permutation of the input."""
 
     class Swapping(Engine):
         def permuted(self, members: Any, data: Any, sources: Any) -> Any:
@@ -88,16 +88,16 @@ def test_a_party_that_applies_another_permutation_is_found_out(liar: int) -> Non
     keys = derive_keys(3, 1, b"swapped")
     engines = [Swapping(keyring_of(i, 3, 1, keys, b""), lambda: bytes(32)) for i in (1, 2, 3)]
     with pytest.raises(CheckFailed):
-        lockstep([shuffled(one) for one in engines])
+        lockstep([shuffled(engine) for engine in engines])
 
 
 @pytest.mark.parametrize("number", [2, 3, 4, 5, 9, 15, 17, 18, 19])
-def test_who_lies_in_a_shuffle_or_behind_it_is_named(number: int) -> None:
+def test_a_lie_in_or_after_a_shuffle_aborts(number: int) -> None:
     values = [(7 * k) % 41 for k in range(64)]
     machines: Any = dict(parties_of(3, 1, lambda mpc: sorting(mpc, mpc.constant(values))))
-    liar = NodeId(f"p{number % 3 + 1}")
-    machines[liar] = Liar(machines[liar], number, number, two_faced=False)
+    attacker = NodeId(f"p{number % 3 + 1}")
+    machines[attacker] = Liar(machines[attacker], number, number, two_faced=False)
     decided = run(machines)
-    for name in set(machines) - {liar}:
+    for name in set(machines) - {attacker}:
         assert isinstance(decided[name], Aborted)
-        assert decided[name].culprits == [liar] or liar in decided[name].suspects
+        assert decided[name].culprits == [attacker] or attacker in decided[name].suspects

@@ -1,4 +1,4 @@
-"""Whom a party blames where another gave up because a third was silent to it [mpc 7.2]."""
+"""Whom a witness blames when one party timed out waiting for another [mpc 7.2]."""
 
 from collections import deque
 from typing import Any
@@ -20,7 +20,7 @@ def program(mpc: Any) -> Any:
 
 
 class Committee:
-    """Three parties; what the latecomer says to all from one round on is held back."""
+    """Three parties, of which the latecomer's broadcasts are held back from some round on."""
 
     def __init__(self, held_from: int) -> None:
         self.parties: dict[NodeId, Party] = parties_of(3, 1, program)
@@ -40,22 +40,26 @@ class Committee:
         for effect in effects:
             if not isinstance(effect, Send):
                 continue
-            word, event = effect.message, Received(sender, effect.message)
+            message, event = effect.message, Received(sender, effect.message)
             is_late = (
-                sender == LATECOMER and isinstance(word, Said) and word.round >= self.held_from
+                sender == LATECOMER
+                and isinstance(message, Said)
+                and message.round >= self.held_from
             )
             (self.held if is_late else self.queue).append((effect.to, event))
 
     def tick(self, name: NodeId, count: int) -> None:
-        """Let a party's patience pass; what it asks is not answered by the latecomer."""
+        """Let a party time out; the latecomer does not answer its requests."""
         for _ in range(count):
             party = self.parties[name]
             effects = party.handle(TimerFired(f"round {party.state.round}"))
-            self.send(name, [one for one in effects if getattr(one, "to", "") != LATECOMER])
+            self.send(
+                name, [effect for effect in effects if getattr(effect, "to", "") != LATECOMER]
+            )
             self.go_on()
 
     def release(self, to: NodeId) -> list[Effect]:
-        """Let the words held back reach one party."""
+        """Deliver the held message to one party."""
         event = next(event for name, event in self.held if name == to)
         return self.parties[to].handle(event)
 
@@ -66,26 +70,26 @@ class Committee:
 @pytest.mark.parametrize(
     ("held_from", "ticks", "blamed"),
     [
-        (3, 0, ["p2"]),  # It spoke in time: who says that it did not is wrong.
-        (3, 1, ["p2"]),  # As late as an honest party that had to ask for words first.
+        (3, 0, ["p2"]),  # It sent in time, so the accuser is wrong.
+        (3, 1, ["p2"]),  # An honest party that needed a retransmission is this late.
         (3, 2, ["p1"]),
         (0, 1, []),  # It may have begun later.
         (0, 3, []),
         (0, 4, ["p1"]),
     ],
 )
-def test_a_witness_blames_who_kept_itself_waiting_or_else_who_gave_up(
+def test_a_witness_blames_a_party_that_kept_it_waiting_or_else_the_accuser(
     held_from: int, ticks: int, blamed: list[str]
 ) -> None:
     committee = Committee(held_from)
     committee.tick(WITNESS, ticks)
     assert committee.blamed() == blamed
     if ticks:
-        committee.release(WITNESS)  # What comes late changes nothing.
+        committee.release(WITNESS)  # A late message changes nothing.
         assert committee.blamed() == blamed
 
 
-def test_who_accuses_the_witness_itself_or_nobody_is_to_blame() -> None:
+def test_a_party_that_accuses_the_witness_or_nobody_is_blamed() -> None:
     committee = Committee(3)
     committee.tick(WITNESS, 2)
     assert committee.blamed(("p3",)) == ["p2"]
@@ -94,8 +98,8 @@ def test_who_accuses_the_witness_itself_or_nobody_is_to_blame() -> None:
     assert committee.blamed(("p1", "p3")) == ["p1"]
 
 
-def test_nobody_is_blamed_who_may_have_waited_for_words_that_were_carried() -> None:
-    """Who starves an honest party of private words could have it blamed for being late."""
+def test_a_party_that_may_have_waited_for_a_forwarded_message_is_not_blamed() -> None:
+    """Otherwise withholding private words would get an honest party blamed for being late."""
     committee = Committee(3)
     committee.tick(WITNESS, 2)
     state = committee.parties[WITNESS].state
@@ -105,8 +109,8 @@ def test_nobody_is_blamed_who_may_have_waited_for_words_that_were_carried() -> N
     assert committee.blamed() == ["p1"]
 
 
-def test_who_refuses_words_to_their_carrier_is_to_blame() -> None:
-    """It spoke to all in time, and is silent to one: the carrier knows."""
+def test_a_party_that_ignores_a_forwarded_request_is_blamed() -> None:
+    """It broadcast in time but is silent to one party, which the forwarding party knows."""
     committee = Committee(99)
     state = committee.parties[WITNESS].state
     state.pending[2, 1] = PendingMessage(state.round, since=0)
@@ -118,23 +122,23 @@ def test_who_refuses_words_to_their_carrier_is_to_blame() -> None:
     assert committee.blamed() == ["p2"]
 
 
-def test_while_a_check_is_judged_nobody_is_blamed_for_silence() -> None:
+def test_after_a_failed_check_nobody_is_blamed_for_silence() -> None:
     committee = Committee(3)
     committee.parties[WITNESS].state.failure = "a multiplication was wrong"
     assert committee.blamed() == []
 
 
-def test_a_word_that_somebody_asked_for_is_passed_on_as_soon_as_it_comes() -> None:
-    """Else one party goes on with it just before another gives up for want of it."""
+def test_a_requested_message_is_forwarded_as_soon_as_it_arrives() -> None:
+    """Otherwise one party could advance with it just before another times out without it."""
     committee = Committee(3)
     committee.tick(GAVE_UP, 1)
     heading = committee.parties[WITNESS].state.rounds[3]
     assert heading.wanted == {1: {2}}
-    passed = [one for one in committee.release(WITNESS) if isinstance(one, Send)]
-    assert [(one.to, one.message.sender) for one in passed if isinstance(one.message, Relay)] == [
-        (GAVE_UP, 1)
-    ]
-    for one in passed:
-        committee.parties[one.to].handle(Received(WITNESS, one.message))
+    passed = [effect for effect in committee.release(WITNESS) if isinstance(effect, Send)]
+    assert [
+        (send.to, send.message.sender) for send in passed if isinstance(send.message, Relay)
+    ] == [(GAVE_UP, 1)]
+    for send in passed:
+        committee.parties[send.to].handle(Received(WITNESS, send.message))
     assert committee.parties[GAVE_UP].state.round == 4
-    assert not any(isinstance(one.message, AskAgain) for one in passed)
+    assert not any(isinstance(send.message, AskAgain) for send in passed)

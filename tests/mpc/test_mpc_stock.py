@@ -1,4 +1,4 @@
-"""Comparisons from a stock are exact, reveal only uniform words, and abort on tampering."""
+"""Preprocessed comparisons are exact, reveal only uniform words, and abort on tampering."""
 
 import random
 from collections.abc import Callable
@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from tests.support.mpc_committee import Bending, names_of, on_shares, parties_of, run
+from tests.support.mpc_committee import BitFlipping, names_of, on_shares, parties_of, run
 from veilgrid.mpc import Aborted, Engine, Shares, Steps, preprocessing
 from veilgrid.mpc.field.fields import PRIME, decode
 
@@ -16,13 +16,15 @@ WIDEST = 2**78 - 1
 computed = partial(on_shares, bound=WIDEST)
 
 
-def from_stock(function: Callable[[Engine, Shares], Steps[Any]]) -> Callable[..., Steps[Any]]:
+def with_preprocessing(
+    function: Callable[[Engine, Shares], Steps[Any]],
+) -> Callable[..., Steps[Any]]:
     def steps(mpc: Engine, x: Shares) -> Steps[Any]:
         yield from mpc.preprocess(len(x), 5)
-        made = mpc.gate_count, mpc.product_count
-        found = yield from function(mpc, x)
-        assert (mpc.gate_count, mpc.product_count) == made, "nothing is multiplied any more"
-        return found
+        counts = mpc.gate_count, mpc.product_count
+        result = yield from function(mpc, x)
+        assert (mpc.gate_count, mpc.product_count) == counts, "nothing is multiplied any more"
+        return result
 
     return steps
 
@@ -32,7 +34,7 @@ def numbers(bits: int) -> list[int]:
     rng = random.Random(bits)
     edges = [2**k + step for k in range(bits) for step in (-1, 0)]
     sizes = [*edges, 2**bits - 1, *(rng.getrandbits(rng.randint(1, bits)) for _ in range(150))]
-    return [sign * one for one in sizes for sign in (1, -1)]
+    return [sign * size for size in sizes for sign in (1, -1)]
 
 
 @pytest.mark.parametrize("n", [3, 4])
@@ -43,8 +45,8 @@ def test_signs_are_exact_for_numbers_of_every_size(n: int, seed: int) -> None:
         return (yield from mpc.open_negative(x)), (yield from mpc.open(shared))
 
     values = numbers(78)
-    right = [int(one < 0) for one in values]
-    assert computed(from_stock(both_ways), values, n, seed) == (right, right)
+    right = [int(value < 0) for value in values]
+    assert computed(with_preprocessing(both_ways), values, n, seed) == (right, right)
 
 
 @pytest.mark.parametrize("n", [3, 4])
@@ -54,7 +56,7 @@ def test_truncation_is_the_exact_floor(n: int, shift: int) -> None:
         return (yield from mpc.open((yield from mpc.truncate_bounded(x.claim(2**77), shift))))
 
     values = numbers(77)
-    assert computed(from_stock(cut), values, n) == [one >> shift for one in values]
+    assert computed(with_preprocessing(cut), values, n) == [value >> shift for value in values]
 
 
 def test_no_element_of_the_field_that_is_far_below_zero_passes_for_above() -> None:
@@ -65,11 +67,11 @@ def test_no_element_of_the_field_that_is_far_below_zero_passes_for_above() -> No
             )
         )[0]
 
-    values = [one for one in numbers(125) if not -(2**47) < one < 0] + [-(PRIME // 2)] * 20
-    assert computed(from_stock(anyhow), values) == [int(one < 0) for one in values]
+    values = [number for number in numbers(125) if not -(2**47) < number < 0] + [-(PRIME // 2)] * 20
+    assert computed(with_preprocessing(anyhow), values) == [int(value < 0) for value in values]
 
 
-def test_five_parties_make_no_stock_and_find_the_same() -> None:
+def test_five_parties_skip_preprocessing_and_get_the_same_result() -> None:
     def signs(mpc: Engine, x: Shares) -> Steps[Any]:
         yield from mpc.preprocess(len(x), 2)
         return len(mpc.stock), (yield from mpc.open((yield from mpc.truncate_bounded(x, 1))))
@@ -78,14 +80,14 @@ def test_five_parties_make_no_stock_and_find_the_same() -> None:
 
 
 def opened_by_equal_numbers(value: int) -> tuple[list[int], np.ndarray]:
-    """Return the masked numbers and wires (wire, word) that open for twice 1,024 equal numbers."""
+    """Return the revealed masked numbers and wires (wire, word) of twice 1,024 equal numbers."""
 
     def watched(mpc: Engine, x: Shares) -> Steps[Any]:
         seen: dict[str, list[Any]] = {"reveal": [], "reveal_octal": []}
 
-        def spy(name: str, usual: Any) -> Any:
+        def spy(name: str, original: Any) -> Any:
             def reveal(data: Any) -> Any:
-                seen[name].append((yield from usual(data)))
+                seen[name].append((yield from original(data)))
                 return seen[name][-1]
 
             return reveal
@@ -94,10 +96,10 @@ def opened_by_equal_numbers(value: int) -> tuple[list[int], np.ndarray]:
             setattr(mpc, name, spy(name, getattr(mpc, name)))
         for _ in range(2):
             yield from mpc.signs(x)
-        wires = np.concatenate([one[:, 0].reshape(-1, 16) for one in seen["reveal_octal"]])
+        wires = np.concatenate([entry[:, 0].reshape(-1, 16) for entry in seen["reveal_octal"]])
         return decode(np.concatenate(seen["reveal"])), wires.tolist()
 
-    masked, wires = computed(from_stock(watched), [value] * 1024)
+    masked, wires = computed(with_preprocessing(watched), [value] * 1024)
     return masked, np.array(wires, np.uint64)
 
 
@@ -106,20 +108,22 @@ def ones_by_wire(wires: np.ndarray) -> np.ndarray:
 
 
 @pytest.mark.parametrize("value", [0, -WIDEST])
-def test_what_opens_is_uniform_and_no_mask_serves_twice(value: int) -> None:
+def test_the_revealed_values_are_uniform_and_no_mask_is_used_twice(value: int) -> None:
     masked, wires = opened_by_equal_numbers(value)
     assert len(set(masked)) == len(masked) == 2048
-    assert 0.45 < np.mean([one < 0 for one in masked]) < 0.55
+    assert 0.45 < np.mean([entry < 0 for entry in masked]) < 0.55
     assert np.abs(ones_by_wire(wires) - 0.5).max() < 0.08
     for other in range(1, len(wires)):
         assert np.abs(ones_by_wire(wires[other:] ^ wires[:-other]) - 0.5).max() < 0.09
 
 
-def test_wires_without_masks_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The control of the test above."""
-    usual = preprocessing._wire_masks
+def test_wires_without_masks_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This is the control of the test above."""
+    original = preprocessing._wire_masks
     monkeypatch.setattr(
-        preprocessing, "_wire_masks", lambda *given: (yield from usual(*given)) * np.uint64(0)
+        preprocessing,
+        "_wire_masks",
+        lambda *arguments: (yield from original(*arguments)) * np.uint64(0),
     )
     assert np.abs(ones_by_wire(opened_by_equal_numbers(0)[1]) - 0.5).max() > 0.3
 
@@ -135,35 +139,37 @@ def test_a_wrong_opening_in_a_later_session_aborts(number: int | None) -> None:
 
     before, after = parties_of(3, 1, first), {}
     run(dict(before))
-    for name, one in before.items():
-        more = {"session": b"later", "former": one.keyring, "stock": one.stock}
+    for name, entry in before.items():
+        more = {"session": b"later", "former": entry.keyring, "stock": entry.stock}
         after[name] = parties_of(3, 1, second, **more)[name]
-    liar, *honest = names_of(3)
-    outcomes = run({**after, liar: Bending(after[liar], -1 if number is None else number)})
+    attacker, *honest = names_of(3)
+    outcomes = run(
+        {**after, attacker: BitFlipping(after[attacker], -1 if number is None else number)}
+    )
     for name in honest:
         if number is None:
             assert (outcomes[name].result, outcomes[name].round_count) == ([0, 1], 7)
             assert len(after[name].stock) == 64
         else:
             assert isinstance(outcomes[name], Aborted)
-            assert liar in (outcomes[name].culprits or outcomes[name].suspects)
+            assert attacker in (outcomes[name].culprits or outcomes[name].suspects)
 
 
 @pytest.mark.parametrize("count", [1, 64, 200])
-def test_whether_any_is_negative_opens_and_nothing_of_which(count: int) -> None:
-    def asked(mpc: Engine, x: Shares) -> Steps[Any]:
-        usual, seen = mpc.reveal_octal, []
+def test_it_is_revealed_whether_any_element_is_negative_but_not_which(count: int) -> None:
+    def requested(mpc: Engine, x: Shares) -> Steps[Any]:
+        original, seen = mpc.reveal_octal, []
 
         def reveal(data: Any) -> Any:
-            seen.append((yield from usual(data)))
+            seen.append((yield from original(data)))
             return seen[-1]
 
         mpc.reveal_octal = reveal  # type: ignore[method-assign]
-        found = yield from mpc.is_any_negative((x[:0], 0), (x.claim(9), 0))
-        return found, np.concatenate(seen).tolist()
+        result = yield from mpc.is_any_negative((x[:0], 0), (x.claim(9), 0))
+        return result, np.concatenate(seen).tolist()
 
-    assert computed(asked, [0] * count) == (False, [[0, 0, 0]])
-    for place in {0, count // 2, count - 1}:
-        found, opened = computed(asked, [-int(k == place) for k in range(count)], seed=place)
-        assert found
+    assert computed(requested, [0] * count) == (False, [[0, 0, 0]])
+    for index in {0, count // 2, count - 1}:
+        result, opened = computed(requested, [-int(k == index) for k in range(count)], seed=index)
+        assert result
         assert 0.35 < ones_by_wire(np.array(opened, np.uint64))[0] < 0.65

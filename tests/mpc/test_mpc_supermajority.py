@@ -1,4 +1,4 @@
-"""Degrees beyond half: when is a wrong share noticed [mpc 8.3]?"""
+"""Degrees above half of the parties, and when a wrong share is detected [mpc 8.3]."""
 
 import random
 from collections.abc import Callable
@@ -16,7 +16,7 @@ from veilgrid.mpc.messages import Aborted, Finished
 from veilgrid.mpc.session import threshold
 
 RIGHT = [5, 7]
-ROUND_COUNT = 4  # two for keys, one to compare what was heard, one to open
+ROUND_COUNT = 4  # Two rounds agree on keys, one compares transcripts and one reveals.
 BEYOND_HALF = [(4, 2), (5, 3), (6, 3), (6, 4), (7, 4), (7, 5)]
 
 
@@ -27,43 +27,45 @@ def linear(mpc: Engine) -> Any:
 
 @pytest.mark.parametrize("two_faced", [False, True])
 @pytest.mark.parametrize(("n", "degree"), BEYOND_HALF)
-def test_one_liar_is_noticed_in_any_round_at_any_degree(
+def test_one_malicious_party_is_detected_in_any_round_at_any_degree(
     n: int, degree: int, two_faced: bool
 ) -> None:
     for number in range(ROUND_COUNT):
         machines: dict[NodeId, Machine] = dict(parties_of(n, degree, linear))
-        liar = NodeId(f"p{number % n + 1}")
-        machines[liar] = Liar(machines[liar], number, number, two_faced=two_faced)  # type: ignore[arg-type]
+        attacker = NodeId(f"p{number % n + 1}")
+        machines[attacker] = Liar(machines[attacker], number, number, two_faced=two_faced)  # type: ignore[arg-type]
         decided = run(machines)
-        for name in set(machines) - {liar}:
+        for name in set(machines) - {attacker}:
             outcome = decided[name]
             if isinstance(outcome, Finished):
-                # Only the one that got the true share of the last opening.
+                # Only the party that got the true share of the last opening finishes.
                 assert two_faced
                 assert number == ROUND_COUNT - 1
                 assert outcome.result == RIGHT
             else:
                 assert outcome.kind == "cheated"
-                assert outcome.culprits == [liar] or (not two_faced and liar in outcome.suspects)
+                assert outcome.culprits == [attacker] or (
+                    not two_faced and attacker in outcome.suspects
+                )
 
 
 @pytest.mark.parametrize(("n", "degree"), [(6, 3), (7, 4)])
-def test_as_many_liars_as_leave_an_honest_member_in_each_set_are_noticed(
+def test_malicious_parties_are_detected_while_each_set_has_an_honest_member(
     n: int, degree: int
 ) -> None:
-    """``n - degree - 1`` of them: no set of ``n - degree`` parties is theirs alone."""
+    """With ``n - degree - 1`` of them, no set of ``n - degree`` parties is fully corrupt."""
     rng = random.Random(n)
     for number in (2, 3):
         machines: dict[NodeId, Machine] = dict(parties_of(n, degree, linear))
-        liars = set(rng.sample(names_of(n), n - degree - 1))
-        for name in liars:
+        attackers = set(rng.sample(names_of(n), n - degree - 1))
+        for name in attackers:
             machines[name] = Liar(machines[name], number, rng.randrange(99), two_faced=False)  # type: ignore[arg-type]
         decided = run(machines)
-        for name in set(machines) - liars:
+        for name in set(machines) - attackers:
             assert isinstance(decided[name], Aborted)
-            named = {NodeId(one) for one in decided[name].culprits}
-            assert named or liars <= set(decided[name].suspects)
-            assert named <= liars
+            named = {NodeId(culprit) for culprit in decided[name].culprits}
+            assert named or attackers <= set(decided[name].suspects)
+            assert named <= attackers
 
 
 def shifting(members: tuple[int, ...]) -> Callable[[int], Any]:
@@ -88,22 +90,22 @@ def shifting(members: tuple[int, ...]) -> Callable[[int], Any]:
 def test_one_more_could_shift_a_result_which_is_why_the_limit_is_stated(
     n: int, degree: int
 ) -> None:
-    """All members of one set together are not noticed: privacy holds there, correctness not."""
+    """A fully corrupt set goes undetected, so privacy holds but correctness does not."""
     whole = tuple(range(1, n - degree + 1))
     decided = run(dict(parties_of(n, degree, shifting(whole))))
-    assert {tuple(one.result) for one in decided.values()} == {(6, 8)}
+    assert {tuple(outcome.result) for outcome in decided.values()} == {(6, 8)}
     decided = run(dict(parties_of(n, degree, shifting_alone(whole))))
-    for one in decided.values():
-        assert isinstance(one, Aborted)
-        assert set(one.culprits) < {f"p{number}" for number in whole}
+    for outcome in decided.values():
+        assert isinstance(outcome, Aborted)
+        assert set(outcome.culprits) < {f"p{number}" for number in whole}
 
 
 def shifting_alone(members: tuple[int, ...]) -> Callable[[int], Any]:
     """Return the same with one honest member left in the set."""
-    usual = shifting(members)
+    original = shifting(members)
 
     def of(number: int) -> Any:
-        return linear if number == members[-1] else usual(number)
+        return linear if number == members[-1] else original(number)
 
     of.per_party = True  # type: ignore[attr-defined]
     return of

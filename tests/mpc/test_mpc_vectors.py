@@ -48,11 +48,11 @@ def test_shares_of_random_numbers_and_of_zero(party: int) -> None:
     for members in (members for members in SET_KEYS if party in members):
         (outsider,) = set(PARTIES) - set(members)
         factor = (outsider - party) * pow(outsider, -1, PRIME)
-        drawn = expand(b"set", members, SET_KEYS[members], 2)
-        random = [(total + factor * r) % PRIME for total, r in zip(random, drawn, strict=True)]
+        samples = expand(b"set", members, SET_KEYS[members], 2)
+        random = [(total + factor * r) % PRIME for total, r in zip(random, samples, strict=True)]
         sign = 1 if party == members[0] else -1
-        drawn = expand(b"pair", members, PAIR_KEYS[members], 2)
-        zero = [(total + sign * r) % PRIME for total, r in zip(zero, drawn, strict=True)]
+        samples = expand(b"pair", members, PAIR_KEYS[members], 2)
+        zero = [(total + sign * r) % PRIME for total, r in zip(zero, samples, strict=True)]
     keys = keyring(party)
     assert random == numbers(VECTORS["random_shares"][party - 1])
     assert random == PRIME_FIELD.numbers(keys.random(PRIME_FIELD, 2))
@@ -70,7 +70,7 @@ def run_check(error: int) -> tuple[list[dict[str, Any]], str]:
     programs = [program(Engine(keyring(party), lambda: bytes(32))) for party in PARTIES]
     rounds, transcript = [next(steps) for steps in programs], []
     while True:
-        sent = [PRIME_FIELD.numbers(spoken.shared.reshape(-1, 2)) for spoken in rounds]
+        sent = [PRIME_FIELD.numbers(outgoing.shared.reshape(-1, 2)) for outgoing in rounds]
         sent[0][0] = (sent[0][0] + (0 if transcript else error)) % PRIME
         texts = [[f"{value:x}" for value in values] for values in sent]
         transcript.append({"label": rounds[0].label, "messages": texts})

@@ -28,17 +28,17 @@ AFTER_ABORT = (Alarm, Stopped)
 
 
 def run_with_fault(faulty_round: int | None, seed: int = 0) -> tuple[Ended, list[str]]:
-    """Run the day; the liar flips a bit in the given one of its rounds. Return their labels too."""
+    """Run the day with a bit flipped in one round of the attacker; also return all round labels."""
     speak, labels = Party._speak, []
 
-    def tampering(party: Party, spoken: Round) -> Any:
-        if party.me == LIAR and spoken.shared.size:
+    def tampering(party: Party, outgoing: Round) -> Any:
+        if party.me == LIAR and outgoing.shared.size:
             if len(labels) == faulty_round:
-                words = spoken.shared.copy()
+                words = outgoing.shared.copy()
                 words[random.Random(seed).randrange(words.size)] ^= np.uint64(1)
-                spoken = msgspec.structs.replace(spoken, shared=words)
-            labels.append(spoken.label)
-        return speak(party, spoken)
+                outgoing = msgspec.structs.replace(outgoing, shared=words)
+            labels.append(outgoing.label)
+        return speak(party, outgoing)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Party, "_speak", tampering)
@@ -56,8 +56,11 @@ def check_abort(ended: Ended) -> None:
 
 
 def test_after_a_fault_in_any_kind_of_round_honest_parties_send_only_alarms() -> None:
-    """The last round of every kind is tried. Those of products lie in the AC power flow, where
-    the summands of a product would reveal every net demand."""
+    """The last round of every kind is tried.
+
+    The product rounds lie in the AC power flow, where the summands of a product would reveal every
+    net demand.
+    """
     honest, labels = run_with_fault(None)
     last_of_kind = {kind: k for k, label in enumerate(labels) for kind in label.split("+")}
     assert {"product", "masked", "masked bits", "output", "check prime"} <= set(last_of_kind)
@@ -74,7 +77,7 @@ def test_after_a_fault_in_any_kind_of_round_honest_parties_send_only_alarms() ->
 
 
 def test_the_messages_after_an_abort_have_no_room_for_a_field_element() -> None:
-    """Their only byte strings are names, signatures, and hashes of what all have received."""
+    """Their only byte strings are names, signatures, and hashes of earlier broadcasts."""
 
     def byte_fields(kind: type) -> set[str]:
         return {field.name for field in msgspec.structs.fields(kind) if field.type is bytes}
@@ -83,11 +86,13 @@ def test_the_messages_after_an_abort_have_no_room_for_a_field_element() -> None:
     assert byte_fields(Receipt) == {"fingerprint", "signature"}
     assert byte_fields(Stopped) == {"day", "cause", "signature"}
     ended, _ = run_with_fault(30)
-    broadcast = {one.signature for _, _, one in ended.sent if isinstance(one, Said)}
-    receipts = [r for _, _, one in ended.sent if isinstance(one, Alarm) for r in one.receipts]
+    broadcast = {message.signature for _, _, message in ended.sent if isinstance(message, Said)}
+    receipts = [
+        r for _, _, message in ended.sent if isinstance(message, Alarm) for r in message.receipts
+    ]
     assert receipts
     assert {receipt.signature for receipt in receipts} <= broadcast
-    assert not any(one.cause for one in ended.stopped.values())
+    assert not any(notice.cause for notice in ended.stopped.values())
 
 
 @pytest.mark.parametrize("is_replayed", [False, True], ids=["invented", "replayed"])

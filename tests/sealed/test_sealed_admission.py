@@ -1,4 +1,4 @@
-"""Evidence on a sealed day: who shows none, or another program's, is silent to the others."""
+"""Attestation on a sealed day: a process without valid evidence is treated as silent."""
 
 from collections import deque
 from pathlib import Path
@@ -37,7 +37,7 @@ OTHER = b"another program".ljust(32, b".")
 
 
 class World:
-    """A day whose processes ask for evidence; ``programs`` are what some run instead."""
+    """A day whose processes request evidence; ``programs`` are other programs that some run."""
 
     def __init__(self, folder: Path, programs: dict[str, bytes]) -> None:
         files = software_files(folder)
@@ -49,7 +49,7 @@ class World:
         self.machines: dict[NodeId, Machine] = dict(machines)
         for name, machine in machines.items():
             if name == AGENT_NODE:
-                continue  # As of an operator, nobody asks for its evidence.
+                continue  # Like an operator, the agent is not asked for evidence.
             program = programs.get(name, files.measurement)
             provider = SoftwareProvider.load(files.root, program)
             self.machines[name] = Admitting(
@@ -90,44 +90,48 @@ class World:
                         self.outcomes[name].append(outcome)
 
 
-def test_all_who_show_what_the_policy_asks_for_take_part(tmp_path: Path) -> None:
+def test_all_processes_with_valid_evidence_take_part(tmp_path: Path) -> None:
     world = World(tmp_path, {})
     world.run()
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, SiteOutcome)
-    assert (found.public["status"], found.public["excluded"]) == ("converged", {})
-    assert all(not one.refused for one in world.machines.values() if isinstance(one, Admitting))
+    result = world.outcomes[SITES][0]
+    assert isinstance(result, SiteOutcome)
+    assert (result.public["status"], result.public["excluded"]) == ("converged", {})
+    assert all(
+        not machine.refused for machine in world.machines.values() if isinstance(machine, Admitting)
+    )
 
 
-def test_sites_with_another_program_are_silent_to_the_parties(tmp_path: Path) -> None:
+def test_sites_with_another_program_are_treated_as_silent(tmp_path: Path) -> None:
     """A changed edge device must not take part; the others' day goes on without it."""
     world = World(tmp_path, {SITES: OTHER})
     world.run()
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, SiteOutcome)
-    assert found.setpoints == {}
+    result = world.outcomes[SITES][0]
+    assert isinstance(result, SiteOutcome)
+    assert result.setpoints == {}
     party = world.machines[NodeId("party-1")]
     assert SITES in party.refused
     assert set(party.machine.schedule.absent) == set(range(len(DAY.sites)))  # type: ignore[attr-defined]
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
-def test_a_party_that_shows_nothing_good_ends_the_day_by_name(
+def test_a_party_without_valid_evidence_is_named_and_ends_the_day(
     tmp_path: Path, *, is_silent: bool
 ) -> None:
-    """Its program may store shares: nobody may compute with it."""
+    """Its program could store shares, so nobody may compute with it."""
     name = NodeId("party-2")
     world = World(tmp_path, {} if is_silent else {name: OTHER})
     world.run(frozenset({name}) if is_silent else frozenset())
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, Stopped)
-    assert found.culprits == ["party-2"]
-    assert not any(isinstance(one, DayEnded) for each in world.outcomes.values() for one in each)
+    result = world.outcomes[SITES][0]
+    assert isinstance(result, Stopped)
+    assert result.culprits == ["party-2"]
+    assert not any(
+        isinstance(outcome, DayEnded) for group in world.outcomes.values() for outcome in group
+    )
     assert bool(world.dropped) == is_silent
 
 
-def test_nobody_fills_the_slack_for_words_that_come_before_the_day(tmp_path: Path) -> None:
-    """Admitted or not asked at all: who sends without end is cut off, the others are heard."""
+def test_one_sender_cannot_fill_the_buffer_for_early_messages(tmp_path: Path) -> None:
+    """A sender that floods the buffer is cut off, and the other senders are unaffected."""
     world = World(tmp_path, {})
     machine: Any = world.machines[NodeId("party-1")]
     for _ in range(BUFFERED_MAX + 7):
@@ -138,8 +142,8 @@ def test_nobody_fills_the_slack_for_words_that_come_before_the_day(tmp_path: Pat
     assert senders.count(NodeId("validator-1")) == 1
 
 
-def test_evidence_is_shown_to_those_of_the_day_alone(tmp_path: Path) -> None:
-    """Else anybody could have a process make evidence for a nonce of his own."""
+def test_evidence_is_sent_only_to_participants_of_the_day(tmp_path: Path) -> None:
+    """Otherwise anybody could obtain evidence for a nonce of their choice."""
     world = World(tmp_path, {})
     party = world.machines[NodeId("party-1")]
     challenge = Challenge("party-1", b"n" * 32)

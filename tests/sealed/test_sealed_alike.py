@@ -1,4 +1,4 @@
-"""Public numbers are the same on every processor, and compared before shares meet them."""
+"""Public numbers are identical on every processor, and are compared before any share is used."""
 
 import hashlib
 import os
@@ -24,22 +24,22 @@ from veilgrid.sealed.iteration.active_set import ActiveSet, next_active_set
 from veilgrid.sealed.iteration.dual import coefficients_digest
 
 KERNELS = ("Haswell", "Sandybridge", "Nehalem")
-"""Of the library that multiplies matrices: each stands for another processor."""
+"""OpenBLAS kernels, each of which stands for another processor."""
 
 
 def digest_of_many_steps() -> str:
-    """Return what stands for all public numbers of network steps with up to four rows in force."""
+    """Return a digest of the public numbers of network steps with up to four binding rows."""
     day = open_scenario().day()
-    register = PublicDay.of(day, Limits.of(day.network)).register
-    count, times = register.bus_count, register.interval_count
-    random, found = np.random.default_rng(1), hashlib.sha256()
+    params = PublicDay.of(day, Limits.of(day.network)).register
+    count, times = params.bus_count, params.interval_count
+    random, digest = np.random.default_rng(1), hashlib.sha256()
     for _ in range(5):
-        active = ActiveSet.start(register)
+        active = ActiveSet.start(params)
         for _ in range(4):
             rows = [("row", t, int(random.integers(count + 1, 2 * count))) for t in range(times)]
-            active = next_active_set(register, active, rows, [], set(), is_single=False)
-            found.update(coefficients_digest(register, active))
-    return found.hexdigest()
+            active = next_active_set(params, active, rows, [], set(), is_single=False)
+            digest.update(coefficients_digest(params, active))
+    return digest.hexdigest()
 
 
 @pytest.mark.slow
@@ -60,7 +60,7 @@ def test_processors_that_round_differently_compute_with_the_same_public_numbers(
 
 
 class _Rounded(dict[Any, Any]):
-    """Public matrices of which one entry is a step higher, with or without rows in force."""
+    """A cache of public matrices that raises one entry by one unit, always or only with rows."""
 
     def __init__(self, *, is_late: bool) -> None:
         super().__init__()
@@ -75,7 +75,7 @@ class _Rounded(dict[Any, Any]):
 
 
 class _Early(Register):
-    """A register of which public matrices are rounded otherwise."""
+    """Public parameters whose matrices are rounded differently."""
 
     is_late = False
 
@@ -89,17 +89,26 @@ class _Late(_Early):
 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["from the start", "on the way"])
-def test_a_party_with_other_public_numbers_is_found_out_before_they_meet_shares(
+def test_a_party_with_other_public_numbers_is_detected_before_they_touch_shares(
     is_late: bool,
 ) -> None:
     day = small(4, low=0.982).day()
     cast = cast_for(day, Limits.of(day.network))
     schedule = cast.machines[NodeId("party-1")].schedule  # type: ignore[attr-defined]
-    own = {one.name: getattr(schedule.register, one.name) for one in fields(Register)}
-    schedule.register = (_Late if is_late else _Early)(**own)
+    fields_by_name = {
+        field.name: getattr(schedule.register, field.name) for field in fields(Register)
+    }
+    schedule.register = (_Late if is_late else _Early)(**fields_by_name)
     ended: Ended = run_cast(cast)
-    told = {str(name): (one.reason, one.culprits) for name, one in ended.stopped.items()}
-    assert told["party-2"] == told["party-3"] == told["sites"] == (PUBLIC_MISMATCH, ["party-1"])
-    said = [message for _, _, message in ended.sent if isinstance(message, Said)]
-    last = {one.round for one in said if one.session == said[-1].session}
+    reasons = {
+        str(name): (notice.reason, notice.culprits) for name, notice in ended.stopped.items()
+    }
+    assert (
+        reasons["party-2"]
+        == reasons["party-3"]
+        == reasons["sites"]
+        == (PUBLIC_MISMATCH, ["party-1"])
+    )
+    messages = [message for _, _, message in ended.sent if isinstance(message, Said)]
+    last = {message.round for message in messages if message.session == messages[-1].session}
     assert is_late or last == {0}, "a share was said under other numbers"

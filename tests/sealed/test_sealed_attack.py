@@ -1,4 +1,4 @@
-"""The contract's cases against a sealed day: nobody gains, and the right one is named."""
+"""Attacks on a sealed day: no attacker gains, and the right participant is identified."""
 
 from dataclasses import replace
 
@@ -26,10 +26,10 @@ def honest() -> DayPlan:
 
 
 def test_a_dishonest_site_is_named_and_worse_off(honest: DayPlan) -> None:
-    found = attack_plan(honest, "dishonest-site", SeededRandomness(2), GAS)
-    assert found.outcome is AttackOutcome.CONTAINED
-    assert found.culprit == found.site == "c"
-    assert found.attacker_gain < 0.0
+    result = attack_plan(honest, "dishonest-site", SeededRandomness(2), GAS)
+    assert result.outcome is AttackOutcome.CONTAINED
+    assert result.culprit == result.site == "c"
+    assert result.attacker_gain < 0.0
 
 
 def test_a_stalling_site_is_named_and_the_day_is_planned_without_it(honest: DayPlan) -> None:
@@ -45,11 +45,11 @@ def test_stalling_is_prevented_without_iterations_and_rejected_where_not_impleme
         attack(DAY, "stalling-site", "masked", SeededRandomness(2))
 
 
-def test_a_party_that_changes_what_it_says_is_replaced_without_being_named(honest: DayPlan) -> None:
-    found = attack_plan(honest, "colluding-dispatcher", SeededRandomness(2))
-    assert found.outcome is AttackOutcome.CONTAINED
-    assert found.culprit is None
-    assert abs(found.cost_change_percent) < 1e-3
+def test_a_party_that_alters_its_messages_is_replaced_without_being_named(honest: DayPlan) -> None:
+    result = attack_plan(honest, "colluding-dispatcher", SeededRandomness(2))
+    assert result.outcome is AttackOutcome.CONTAINED
+    assert result.culprit is None
+    assert abs(result.cost_change_percent) < 1e-3
 
 
 @pytest.mark.parametrize(("parties", "outcome"), [(3, "stalled"), (4, "contained"), (5, "stalled")])
@@ -61,18 +61,18 @@ def test_only_four_parties_outlast_a_corrupt_one(
     assert ("suspects" in result.why) == (parties != 4)
 
 
-def test_a_refusing_site_is_named_and_the_others_plan_on(honest: DayPlan) -> None:
-    found = attack_plan(honest, "refusing-site", SeededRandomness(2), GAS)
-    assert found.outcome is AttackOutcome.CONTAINED
-    assert found.culprit == "c"
-    assert found.cost_change_percent > 0.0
+def test_a_refusing_site_is_named_and_the_others_still_get_a_plan(honest: DayPlan) -> None:
+    result = attack_plan(honest, "refusing-site", SeededRandomness(2), GAS)
+    assert result.outcome is AttackOutcome.CONTAINED
+    assert result.culprit == "c"
+    assert result.cost_change_percent > 0.0
 
 
 @pytest.mark.parametrize(("task", "place"), [(0, 4), (2, 3), (4, 5)])
 def test_a_wrong_share_in_any_task_aborts_with_its_party_as_a_suspect(
     task: int, place: int
 ) -> None:
-    """Bids, an answer, a later state: nothing opens that a corrupt party could have bent."""
+    """In the bids, an answer or a later state, no value that a party altered is revealed."""
     limits = Limits.of(DAY.network)
     deviant = (NodeId("party-3"), task, place)
     ended = play(DAY, limits, SeededRandomness(5), deviant=deviant)
@@ -82,31 +82,32 @@ def test_a_wrong_share_in_any_task_aborts_with_its_party_as_a_suspect(
 
 NARROW = small(2, rating=0.25).day()
 OIL = 4
-"""Without its choice nothing keeps the rating of the first branch of NARROW."""
+"""The site without whose flexibility no plan keeps the rating of NARROW's first branch."""
 
 
 @pytest.fixture(scope="module")
 def narrow() -> DayPlan:
-    return replace(plan_day(NARROW, "exchange"), scheme="sealed")  # The same, in less time.
+    # This gives the same plan in less time.
+    return replace(plan_day(NARROW, "exchange"), scheme="sealed")
 
 
 @pytest.mark.parametrize(
     ("case", "outcome"),
     [("dishonest-site", AttackOutcome.CONTAINED), ("refusing-site", AttackOutcome.STALLED)],
 )
-def test_a_day_that_needs_the_attacker_is_told_with_bus_and_interval(
+def test_a_day_that_needs_the_attacker_reports_the_bus_and_interval(
     narrow: DayPlan, case: str, outcome: AttackOutcome
 ) -> None:
-    """Who lies for money gets none; who refuses leaves all alone, as it can under any scheme."""
-    found = attack_plan(narrow, case, SeededRandomness(2), OIL)
-    assert found.outcome is outcome
-    assert found.culprit == found.site == "d"
-    assert {(one.limit, one.bus) for one in found.obstacles} == {("rating", "a")}
-    assert f"interval {found.obstacles[0].interval}" in found.why
+    """A lie earns nothing, and a refusal leaves every site stand-alone, as under any scheme."""
+    result = attack_plan(narrow, case, SeededRandomness(2), OIL)
+    assert result.outcome is outcome
+    assert result.culprit == result.site == "d"
+    assert {(obstacle.limit, obstacle.bus) for obstacle in result.obstacles} == {("rating", "a")}
+    assert f"interval {result.obstacles[0].interval}" in result.why
     settlement = narrow.settlement
     assert settlement is not None
     account = settlement.accounts[OIL]
-    assert found.attacker_gain == pytest.approx((account.cost - account.cost_alone) / 1e6)
+    assert result.attacker_gain == pytest.approx((account.cost - account.cost_alone) / 1e6)
     base = narrow.cost or 1.0
     change = 100.0 * (narrow.cost_alone - base) / abs(base)
-    assert found.cost_change_percent == pytest.approx(change)
+    assert result.cost_change_percent == pytest.approx(change)

@@ -1,4 +1,4 @@
-"""Views of a sealed day tell nobody a site's numbers; the attacks read on where they may."""
+"""No permitted view of a sealed day reveals a site's data, and the control attacks succeed."""
 
 from dataclasses import replace
 from typing import Any
@@ -28,7 +28,7 @@ def audited() -> SealedAudit:
 
 
 def test_no_role_within_the_bound_recovers_a_single_number(audited: SealedAudit) -> None:
-    """Parties alone, another site, the ledger, the operator; prices open where no limit binds."""
+    """The roles are single parties, another site, the ledger and the operator."""
     assert {row.role for row in audited.recovered} >= {
         "party 1",
         "party 2",
@@ -54,15 +54,15 @@ def test_shares_are_no_better_than_no_view_at_all(audited: SealedAudit) -> None:
             assert row.max_error >= 0.3 * row.baseline_error, row
 
 
-def test_one_party_more_than_the_bound_reads_everything(audited: SealedAudit) -> None:
-    """The same code, given what the bound forbids: so it would have read it before."""
+def test_one_party_more_than_the_threshold_recovers_everything(audited: SealedAudit) -> None:
+    """This control runs the same attack with more shares, which shows that the attack works."""
     rows = [row for row in audited.controls if "beyond" in row.role]
     assert len(rows) >= 4
     for row in rows:
         assert row.share_recovered == 1.0, row
 
 
-def test_views_of_two_secrets_are_not_told_apart(audited: SealedAudit) -> None:
+def test_views_of_two_different_secrets_are_indistinguishable(audited: SealedAudit) -> None:
     parties = {"party 1", "party 2", "party 3"}
     assert {verdict.role for verdict in audited.tests} == {*parties, "all parties"}
     for verdict in audited.tests:
@@ -73,23 +73,23 @@ def test_views_of_two_secrets_are_not_told_apart(audited: SealedAudit) -> None:
 @pytest.fixture(scope="module")
 def pair() -> list[RecordedViews]:
     draw = SeededRandomness(9)
-    return [record(one, LIMITS, draw) for one in (DAY, OTHER)]
+    return [record(entry, LIMITS, draw) for entry in (DAY, OTHER)]
 
 
 def repadded(views: RecordedViews, site: int, pad_task: int | None) -> RecordedViews:
-    """What would open if one task's pads served all, or no pad at all."""
+    """Return the outputs as they would be with one task's pads in all tasks, or without pads."""
     padded = {}
-    for task, own in views.padded.items():
-        opened = PRIME_FIELD.from_words(words_of(own[site]))
+    for task, values in views.padded.items():
+        opened = PRIME_FIELD.from_words(words_of(values[site]))
         count = len(opened)
         value = PRIME_FIELD.subtract(opened, known_pads(views, (0, 1, 2), site, task, count))
         if pad_task is not None:
             value = PRIME_FIELD.add(value, known_pads(views, (0, 1, 2), site, pad_task, count))
-        padded[task] = {**own, site: bytes(octets_of(value))}
+        padded[task] = {**values, site: bytes(octets_of(value))}
     return replace(views, padded=padded)
 
 
-def test_one_party_reads_nothing_behind_pads_and_two_read_everything(
+def test_one_party_cannot_unmask_private_outputs_and_two_can(
     pair: list[RecordedViews],
 ) -> None:
     rows = attack_padded(DAY, pair[0], GAS, [1])
@@ -103,23 +103,23 @@ def test_one_party_reads_nothing_behind_pads_and_two_read_everything(
     assert all(row.share_recovered == 1.0 for row in both), "beyond the bound"
 
 
-def test_what_is_behind_the_pads_is_what_the_site_got(pair: list[RecordedViews]) -> None:
-    """Else the attacks would be scored against something else, and always fail."""
-    views, register = pair[0], pair[0].public.register
+def test_the_unmasked_outputs_are_those_that_the_site_received(pair: list[RecordedViews]) -> None:
+    """Otherwise the attacks would be scored against other values, and would always fail."""
+    views, params = pair[0], pair[0].public.register
     prices = []
-    for task, own in views.padded.items():
-        opened = PRIME_FIELD.from_words(words_of(own[GAS]))
+    for task, values in views.padded.items():
+        opened = PRIME_FIELD.from_words(words_of(values[GAS]))
         pads = known_pads(views, (0, 1, 2), GAS, task, len(opened))
         numbers = [float(value) for value in decode(PRIME_FIELD.subtract(opened, pads))]
-        prices.append(np.array(numbers[: DAY.interval_count]) / 2.0**62 * register.unit)
+        prices.append(np.array(numbers[: DAY.interval_count]) / 2.0**62 * params.unit)
     last = views.coordination.price_p[GAS]
-    assert min(float(np.abs(one - last).max()) for one in prices) < 1e-9
+    assert min(float(np.abs(price - last).max()) for price in prices) < 1e-9
 
 
-def test_without_a_pad_and_with_one_for_all_tasks_prices_are_read(
+def test_prices_leak_without_a_pad_and_with_a_reused_pad(
     pair: list[RecordedViews],
 ) -> None:
-    """The same attacks find both leaks: a pad left out, and a pad that serves twice."""
+    """The same attacks find both leaks: a missing pad, and a pad that is used twice."""
     (bare,) = [
         row
         for row in attack_padded(DAY, repadded(pair[0], GAS, None), GAS, [], pair[0])
@@ -133,12 +133,12 @@ def test_without_a_pad_and_with_one_for_all_tasks_prices_are_read(
 
 
 @pytest.mark.parametrize("is_reused", [False, True])
-def test_a_pad_that_serves_twice_is_seen_without_any_truth(
+def test_a_reused_pad_is_detected_without_knowing_the_secrets(
     pair: list[RecordedViews], is_reused: bool
 ) -> None:
-    days = [one if not is_reused else _reused(one) for one in pair]
-    found = tell_padded_apart("all parties", *(padded_elements(one) for one in days))
-    assert found[0].is_passed == (not is_reused)
+    days = [views if not is_reused else _reused(views) for views in pair]
+    result = tell_padded_apart("all parties", *(padded_elements(entry) for entry in days))
+    assert result[0].is_passed == (not is_reused)
 
 
 def _reused(views: RecordedViews) -> RecordedViews:
@@ -149,7 +149,7 @@ def _reused(views: RecordedViews) -> RecordedViews:
 
 
 def shares(secret: int, degree: int, bits: int, seed: int) -> list[Any]:
-    """Shares of many equal secrets at 1..5 with coefficients of so many bits."""
+    """Return five parties' shares of many equal secrets, with coefficients of ``bits`` bits."""
     rng = np.random.default_rng(seed)
     count = 4000
     total = [encode([secret] * count)] * 5
@@ -162,9 +162,9 @@ def shares(secret: int, degree: int, bits: int, seed: int) -> list[Any]:
         if bits < 64:
             factors[:, 1] = 0
             factors[:, 0] &= np.uint64(2**bits - 1)
-        for place in range(5):
-            scaled = PRIME_FIELD.scale(encode([(place + 1) ** power]), factors)
-            total[place] = PRIME_FIELD.add(total[place], scaled)
+        for index in range(5):
+            scaled = PRIME_FIELD.scale(encode([(index + 1) ** power]), factors)
+            total[index] = PRIME_FIELD.add(total[index], scaled)
     return total
 
 
@@ -172,11 +172,11 @@ def shares(secret: int, degree: int, bits: int, seed: int) -> list[Any]:
 def test_pairs_below_degree_two_see_nothing_unless_coefficients_are_small(
     bits: int, is_hidden: bool
 ) -> None:
-    """The test must be able to fail: small coefficients are a leak that one number hides well."""
+    """The test must be able to fail, and small coefficients are a leak that is easy to miss."""
     first, second = (shares(secret, 2, bits, seed) for seed, secret in ((1, 0), (2, 2**37)))
-    found = tell_shares_apart("a pair", first[:2], second[:2])
-    assert all(verdict.is_passed for verdict in found) == is_hidden
-    # Three parties of degree two are one too many; two of its shares do not tell.
+    result = tell_shares_apart("a pair", first[:2], second[:2])
+    assert all(verdict.is_passed for verdict in result) == is_hidden
+    # Two shares of degree one determine the secret, which the test must detect.
     lower = (shares(secret, 1, 127, seed) for seed, secret in ((1, 0), (2, 2**37)))
     pair = [views[:2] for views in lower]
     assert not all(verdict.is_passed for verdict in tell_shares_apart("a pair", *pair))
@@ -202,19 +202,19 @@ class Leaky:
         return words.ravel()
 
 
-def test_short_masks_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A comparison whose mask is too short opens the number that it compares."""
+def test_masks_that_are_too_short_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A comparison whose mask is too short reveals the number that it compares."""
     split, masks = boolean._split, comparison_masks.draw
     monkeypatch.setattr(boolean, "_split", lambda engine, *rest: split(Leaky(engine), *rest))
     monkeypatch.setattr(comparison_masks, "draw", lambda engine, *rest: masks(Leaky(engine), *rest))
     draw = SeededRandomness(6)
-    views = [record(one, LIMITS, draw) for one in (DAY, OTHER)]
-    heard = [one.parties[0].hidden() for one in views]
-    assert not tell_words_apart("party 1", *heard, 3).is_passed
+    views = [record(entry, LIMITS, draw) for entry in (DAY, OTHER)]
+    received = [view.parties[0].hidden() for view in views]
+    assert not tell_words_apart("party 1", *received, 3).is_passed
 
 
-def test_a_party_that_hears_the_others_shares_is_seen_to_know() -> None:
-    """A mutant that sends its own shares on: the known part is then the number itself."""
+def test_a_party_that_receives_another_partys_shares_recovers_the_input() -> None:
+    """If a party forwarded its shares, the receiver's known part would be the number itself."""
     day = small(1).day()
     views = record(day, Limits.of(day.network), SeededRandomness(6))
     name = f"{GAS:06d} bid"

@@ -1,4 +1,4 @@
-"""The certificate on integers equals the one in floating point, and every falsehood is seen."""
+"""The fixed-point certificate equals the floating-point one, and detects every false value."""
 
 from dataclasses import dataclass, replace
 
@@ -41,33 +41,33 @@ class Prepared:
     alone: list[np.ndarray]
 
     def certified(self, **more: dict[int, np.ndarray]) -> SealedCertificate:
-        """Certify, with some vectors replaced."""
+        """Check the certificate, with some vectors replaced."""
         mpc = Plain()
         bids, proofs = self.bids | more.get("bids", {}), self.proofs | more.get("proofs", {})
         count = len(self.day.sites)
-        own = [mpc.constant(bids[bus].tolist()) for bus in range(count)]
+        shared_bids = [mpc.constant(bids[bus].tolist()) for bus in range(count)]
         proved = [
             mpc.constant(proofs[bus].tolist()) if bus in proofs else None for bus in range(count)
         ]
-        stack = Stack.of(self.public.shapes, own, proved)
-        register = self.public.register
-        steps = certify(mpc, register, stack, np.arange(count), self.step)
+        stack = Stack.of(self.public.shapes, shared_bids, proved)
+        params = self.public.register
+        steps = certify(mpc, params, stack, np.arange(count), self.step)
         return mpc.run(steps)  # type: ignore[return-value]
 
 
 @pytest.mark.parametrize(("excess", "is_exceeded"), [(8.8e-7, False), (2e-6, True)])
-def test_what_ends_the_coordination_is_not_refused_at_its_end(
+def test_a_plan_that_ends_the_iteration_passes_the_certificate(
     excess: float, is_exceeded: bool
 ) -> None:
-    """Else an honest day ends without convergence where a row is exceeded by almost nothing."""
+    """Otherwise an honest day would fail to converge because of a tiny violation."""
     prepared = prepared_of(small(4, low=0.975))
-    register = prepared.public.register
-    state = flows(register.limits.tree, *prepared.day.demands(prepared.setpoints))
+    params = prepared.public.register
+    state = flows(params.limits.tree, *prepared.day.demands(prepared.setpoints))
     lowest = float(state.voltage_squared.min())
-    limits = replace(register.limits, squared_min=lowest + excess)
-    public = replace(prepared.public, register=replace(register, limits=limits))
-    found = replace(prepared, public=public).certified()
-    assert bool(found.exceeded) == is_exceeded
+    limits = replace(params.limits, squared_min=lowest + excess)
+    public = replace(prepared.public, register=replace(params, limits=limits))
+    certificate = replace(prepared, public=public).certified()
+    assert bool(certificate.exceeded) == is_exceeded
     assert excess < SETTINGS.excess_max or is_exceeded
 
 
@@ -78,81 +78,85 @@ def prepared(request: pytest.FixtureRequest) -> Prepared:
 
 
 def with_inverter(scenario: Scenario) -> Scenario:
-    """Give the sun an inverter: rows that are bounded above alone."""
+    """Give the PV unit an inverter, which adds rows that have only an upper bound."""
     devices = [
-        replace(one, s_max_mva=0.45) if isinstance(one, Photovoltaic) else one
-        for one in scenario.devices
+        replace(device, s_max_mva=0.45) if isinstance(device, Photovoltaic) else device
+        for device in scenario.devices
     ]
     return replace(scenario, devices=tuple(devices))
 
 
 def prepared_of(scenario: Scenario) -> Prepared:
-    """Plan a day in the clear and make all vectors."""
+    """Plan a day in cleartext and build all bids and proofs."""
     day, limits = scenario.day(), Limits.of(scenario.network)
     public = PublicDay.of(day, limits, SETTINGS)
     plan = plan_exchange(day, limits, settings=public.settings)
     assert plan.status is RunStatus.CONVERGED
-    mpc, register = Plain(), public.register
+    mpc, params = Plain(), public.register
     demand = np.array(day.demands(plan.setpoints))
-    inverse_penalty = np.stack([register.inverse_penalty_p, register.inverse_penalty_q])[
+    inverse_penalty = np.stack([params.inverse_penalty_p, params.inverse_penalty_q])[
         :, :, np.newaxis
     ]
     state = demand + inverse_penalty * np.stack([plan.price_p, plan.price_q])
     shared = [mpc.constant(power_steps(part).ravel().tolist()) for part in state]
-    start = ActiveSet.start(register)
-    step: StepResult = mpc.run(network_step(mpc, register, *shared, start))  # type: ignore[assignment]
+    start = ActiveSet.start(params)
+    step: StepResult = mpc.run(network_step(mpc, params, *shared, start))  # type: ignore[assignment]
     prices = prices_of(step)
     price_p, price_q = prices[: len(day.sites)], prices[len(day.sites) :]
     members = list(public.flexible)
-    found = solve_best_responses(
+    responses = solve_best_responses(
         [day.sites[bus] for bus in members], price_p[members], price_q[members]
     )
-    unit, alone = register.unit, plans_alone(day)
+    unit, alone = params.unit, plans_alone(day)
     bids = {bus: bid_of(site, unit, alone[bus]) for bus, site in enumerate(day.sites)}
     proofs = {
         bus: proof_of(
             day.sites[bus],
             plan.setpoints[bus],
-            found.setpoints[place],
-            found.row_multipliers[place],
+            responses.setpoints[index],
+            responses.row_multipliers[index],
             price_p[bus],
             price_q[bus],
             unit,
         )
-        for place, bus in enumerate(members)
+        for index, bus in enumerate(members)
     }
     return Prepared(day, public, step, bids, proofs, plan.setpoints, list(alone.values()))
 
 
 def test_cost_gap_payments_and_costs_equal_those_in_floating_point(prepared: Prepared) -> None:
-    """The committee's figures are what everybody pays."""
-    found, day, unit = prepared.certified(), prepared.day, prepared.public.register.unit
-    assert not any(found.failed)
-    assert found.exceeded == ()
-    assert found.cost * unit == pytest.approx(day.cost(prepared.setpoints), rel=1e-7)
+    """The committee's amounts are those that the sites pay."""
+    certificate, day, unit = prepared.certified(), prepared.day, prepared.public.register.unit
+    assert not any(certificate.failed)
+    assert certificate.exceeded == ()
+    assert certificate.cost * unit == pytest.approx(day.cost(prepared.setpoints), rel=1e-7)
     prices = prices_of(prepared.step)
     price_p, price_q = prices[: len(day.sites)], prices[len(day.sites) :]
     demand_p, demand_q = day.demands(prepared.setpoints)
     paid = (price_p * demand_p + price_q * demand_q).sum(axis=1)
-    mine = np.array([float(v) for v in decode(found.payments.data)]) / 2.0 ** (COST_BITS + 1)
-    np.testing.assert_allclose(mine * unit, paid, atol=1e-5)
-    own = [site.cost(x) for site, x in zip(day.sites, prepared.setpoints, strict=True)]
-    mine = np.array([float(v) for v in decode(found.own_costs.data)]) / 2.0 ** (COST_BITS + 1)
-    np.testing.assert_allclose(mine * unit, own, atol=1e-5)
+    actual = np.array([float(v) for v in decode(certificate.payments.data)]) / 2.0 ** (
+        COST_BITS + 1
+    )
+    np.testing.assert_allclose(actual * unit, paid, atol=1e-5)
+    device_costs = [site.cost(x) for site, x in zip(day.sites, prepared.setpoints, strict=True)]
+    actual = np.array([float(v) for v in decode(certificate.own_costs.data)]) / 2.0 ** (
+        COST_BITS + 1
+    )
+    np.testing.assert_allclose(actual * unit, device_costs, atol=1e-5)
     least = []
     for bus, site in enumerate(day.sites):
         if bus not in prepared.proofs:
-            least.append(own[bus] + paid[bus])
+            least.append(device_costs[bus] + paid[bus])
             continue
         best = solve_best_responses([site], price_p[[bus]], price_q[[bus]]).setpoints[0]
         bill = price_p[bus] @ site.demand_p(best) + price_q[bus] @ site.demand_q(best)
         least.append(site.cost(best) + float(bill))
     exchange = day.exchange_cost(demand_p.sum(axis=0))
-    bound = sum(least) - found.rent * unit
-    gap = sum(own) + exchange - bound
-    assert found.gap * unit == pytest.approx(gap, abs=2e-4)
-    site_gaps = np.array(own) + paid - np.array(least)
-    gaps = np.array([float(v) for v in decode(found.gaps.data)]) / 2.0 ** (COST_BITS + 1)
+    bound = sum(least) - certificate.rent * unit
+    gap = sum(device_costs) + exchange - bound
+    assert certificate.gap * unit == pytest.approx(gap, abs=2e-4)
+    site_gaps = np.array(device_costs) + paid - np.array(least)
+    gaps = np.array([float(v) for v in decode(certificate.gaps.data)]) / 2.0 ** (COST_BITS + 1)
     np.testing.assert_allclose(gaps * unit, site_gaps, atol=2e-4)
 
 
@@ -168,10 +172,10 @@ PROOF_LIES = [
 
 
 @pytest.mark.parametrize(("part", "amount"), PROOF_LIES)
-def test_each_falsehood_in_a_proof_is_counted_for_its_site_alone(
+def test_each_false_value_in_a_proof_counts_against_its_site_only(
     prepared: Prepared, part: str, amount: float
 ) -> None:
-    """A wrong name would exclude a neighbour that kept its word."""
+    """Blaming the wrong site would exclude an honest neighbour."""
     for bus in prepared.proofs:
         shape: Shape = prepared.public.shapes[bus]
         whole = prepared.proofs[bus].copy()
@@ -180,19 +184,19 @@ def test_each_falsehood_in_a_proof_is_counted_for_its_site_alone(
             continue
         changed = cut[part].copy()
         if part == "x":
-            # Beyond the site's own bounds, wherever these lie.
+            # Move it beyond the site's own bounds, wherever they lie.
             site = prepared.day.sites[bus]
             edge = site.upper if amount > 0 else site.lower
-            place = int(np.argmax(np.isfinite(edge)))
-            changed[place] = round((edge[place] + amount) * 2.0**32)
+            index = int(np.argmax(np.isfinite(edge)))
+            changed[index] = round((edge[index] + amount) * 2.0**32)
         else:
-            # A row that is not bounded there has no multiplier, an equality one of any sign.
+            # An unbounded side has no multiplier, and an equality has one of either sign.
             counts = {"row_above": shape.has_lower, "row_below": shape.has_upper}
             if part in counts and not (counts[part] & ~(shape.is_equality & (amount < 0))).any():
                 continue
-            place = int(np.argmax(counts[part])) if part in counts else 0
-            changed[place] += round(amount * 2.0**32)
-        lie = np.concatenate([changed if name == part else own for name, own in cut.items()])
+            index = int(np.argmax(counts[part])) if part in counts else 0
+            changed[index] += round(amount * 2.0**32)
+        lie = np.concatenate([changed if name == part else values for name, values in cut.items()])
         failed = prepared.certified(proofs={bus: lie}).failed
         assert failed[bus] > 0, (bus, part)
         assert not any(count for other, count in enumerate(failed) if other != bus)
@@ -221,11 +225,11 @@ def test_a_proof_for_another_bid_than_the_committed_one_fails(
             is_bounded = shape.has_lower if part == "row_lower" else is_upper
             if not is_bounded.any():
                 continue
-            place = int(np.argmax(is_bounded))
-            activity = float((prepared.day.sites[bus].matrix @ x)[place])
+            index = int(np.argmax(is_bounded))
+            activity = float((prepared.day.sites[bus].matrix @ x)[index])
             sign = 1 if part == "row_lower" else -1
-            changed[place] = round((activity + sign * 0.05) * 2.0**32)
-        lie = np.concatenate([changed if name == part else own for name, own in cut.items()])
+            changed[index] = round((activity + sign * 0.05) * 2.0**32)
+        lie = np.concatenate([changed if name == part else values for name, values in cut.items()])
         failed = prepared.certified(bids={bus: lie}).failed
         assert failed[bus] > 0, (bus, part)
         assert not any(count for other, count in enumerate(failed) if other != bus)
@@ -234,19 +238,19 @@ def test_a_proof_for_another_bid_than_the_committed_one_fails(
 def test_a_site_without_a_proof_takes_its_fallback(prepared: Prepared) -> None:
     """Its committed fallback is then what it pays for; nothing is left to check."""
     bus = next(iter(prepared.proofs))
-    proofs = {other: own for other, own in prepared.proofs.items() if other != bus}
-    found = replace(prepared, proofs=proofs).certified()
-    assert not any(found.failed)
+    proofs = {other: values for other, values in prepared.proofs.items() if other != bus}
+    certificate = replace(prepared, proofs=proofs).certified()
+    assert not any(certificate.failed)
     times = prepared.day.interval_count
-    demand = decode(found.demand_p.data[bus * times : (bus + 1) * times])
+    demand = decode(certificate.demand_p.data[bus * times : (bus + 1) * times])
     fallback = prepared.day.sites[bus].demand_p(prepared.day.uncontrolled[bus])
     np.testing.assert_allclose(np.array(demand, float) / 2.0**32, fallback, atol=1e-9)
 
 
-def test_multipliers_below_zero_are_seen_though_their_difference_is_right(
+def test_negative_multipliers_are_detected_although_their_difference_is_right(
     prepared: Prepared,
 ) -> None:
-    """With both below zero a dear plan could be shown as cheap as one likes."""
+    """With both negative, an expensive plan could be shown to be arbitrarily cheap."""
     for bus in prepared.proofs:
         shape: Shape = prepared.public.shapes[bus]
         cut = parts_of(prepared.proofs[bus], shape.proof_parts)

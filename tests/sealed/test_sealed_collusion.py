@@ -52,7 +52,9 @@ def test_an_honest_party_that_has_lost_its_key_exposes_no_seed_to_a_corrupt_one(
     assert mailbox.shown_seeds(), "the party did not lack any seed"
     hidden = next(members for members in key_sets(party_count, 1) if 3 not in members)
     seen = b"".join(view)
-    assert [one for one in mailbox.received.values() if one.seeds[hidden] in seen] == []
+    assert [
+        submission for submission in mailbox.received.values() if submission.seeds[hidden] in seen
+    ] == []
 
 
 @pytest.mark.parametrize("party_count", [3, 4])
@@ -63,14 +65,14 @@ def test_a_party_that_gave_up_does_not_rejoin_the_day_without_its_key(party_coun
     while FIRST not in world.outcomes:
         assert world.step()
     assert not any(isinstance(record, DayKeyKept) for record in world.journals[FIRST])
-    spoken = set(world.said)
+    outgoing = set(world.said)
     world.route = lambda _, event: event
     world.restart(world.kill(FIRST))
     world.run()
     while len(world.outcomes[FIRST]) < 2:
         assert world.step()
     assert [type(outcome) for outcome in world.outcomes[FIRST]] == [Stopped, Stopped]
-    assert {key for key in set(world.said) - spoken if key[0] == FIRST} == set()
+    assert {key for key in set(world.said) - outgoing if key[0] == FIRST} == set()
 
 
 @pytest.mark.parametrize("party_count", [3, 4])
@@ -80,7 +82,7 @@ def test_two_rosters_cannot_make_honest_parties_end_a_task_differently(party_cou
     One honest party would call the input missing and the other one contradictory. If the corrupt
     party then withheld its notice, no site would see a quorum, and all would be excluded as silent.
     """
-    task, liar = 3, 2
+    task, attacker = 3, 2
     world = RoutedWorld(1, party_count=party_count)
     session = world.cast.group.agreement.session(task)
     results: set[bytes] = set()
@@ -88,13 +90,13 @@ def test_two_rosters_cannot_make_honest_parties_end_a_task_differently(party_cou
     def collude(to: NodeId, event: Received) -> Received | None:
         match event.message:
             case Submission(session=sent_in, client=client) if sent_in == session:
-                return None if client.startswith(f"{liar:06}") and to != FIRST else event
-            case Said(session=sent_in, round=0) as said if sent_in == session:
+                return None if client.startswith(f"{attacker:06}") and to != FIRST else event
+            case Said(session=sent_in, round=0) as message if sent_in == session:
                 if (event.sender, to) == (CORRUPT, SECOND):
-                    roster = bytearray(said.shared)
+                    roster = bytearray(message.shared)
                     roster[-3 * ROSTER_ENTRY_BYTES] ^= 1
                     signer = world.machines[CORRUPT]._signer
-                    forged = sign_broadcast(replace(said, shared=bytes(roster)), 3, signer)
+                    forged = sign_broadcast(replace(message, shared=bytes(roster)), 3, signer)
                     return Received(CORRUPT, forged)
             case Notice(attempt=0) as notice if notice.task == task:
                 results.add(notice.result)
@@ -104,5 +106,5 @@ def test_two_rosters_cannot_make_honest_parties_end_a_task_differently(party_cou
     world.route = collude
     world.run()
     assert len(results) <= 1
-    assert set(world.cast.group.schedule.excluded) <= {liar}
+    assert set(world.cast.group.schedule.excluded) <= {attacker}
     assert (world.cast.group.schedule.status == "converged") == (party_count == 4)

@@ -1,4 +1,4 @@
-"""Whole days on shares: planned as in plain, explained where there is no plan, told to nobody."""
+"""Whole sealed days: they match the cleartext plan, explain infeasibility and leak nothing."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -41,7 +41,7 @@ OPENED = {
     "site_gap": {"site_gap"},
     "infeasibility": {"unproved", "is_unmet", "unmet"},
 }
-"""By kind of task, what may open to all: the table of sealed/iteration/program.py."""
+"""The permitted public outputs of each kind of task [sealed 4.3]."""
 
 
 @pytest.mark.parametrize(
@@ -71,13 +71,13 @@ def test_the_published_day_is_planned_as_by_plain_exchange() -> None:
     sealed = plan_sealed(day, limits, randomness=SeededRandomness(1))
     plain = plan_exchange(day, limits)
     assert sealed.iteration_count == plain.iteration_count <= 10
-    for mine, other in zip(sealed.setpoints, plain.setpoints, strict=True):
-        np.testing.assert_allclose(mine, other, atol=1e-6)
+    for actual, other in zip(sealed.setpoints, plain.setpoints, strict=True):
+        np.testing.assert_allclose(actual, other, atol=1e-6)
     assert day.cost(sealed.setpoints) == pytest.approx(39014.01, rel=1e-4)
 
 
-def test_a_day_that_no_plan_can_keep_is_explained_by_bus_and_interval() -> None:
-    """Nobody can lift the far end by that much: the operator learns where, not who draws what."""
+def test_an_infeasible_day_is_explained_by_bus_and_interval() -> None:
+    """No device can raise the voltage enough. The operator learns where, but no site's demand."""
     plain = small(2, low=0.98)
     scenario = replace(plain, load_p_mw=3.0 * plain.load_p_mw)
     day, limits = scenario.day(), Limits.of(scenario.network)
@@ -100,7 +100,7 @@ def test_a_tight_day_is_not_called_infeasible() -> None:
     assert limits.excess(day.flows(setpoints_of(day, ended))).max() <= 1e-6
 
 
-def test_what_processes_are_told_survives_the_way() -> None:
+def test_public_parameters_and_sites_survive_serialisation() -> None:
     scenario = small(3, low=0.95, rating=2.0)
     day = scenario.day()
     public = PublicDay.of(day, Limits.of(scenario.network))
@@ -109,9 +109,9 @@ def test_what_processes_are_told_survives_the_way() -> None:
     np.testing.assert_array_equal(
         again.register.inverse_penalty_p, public.register.inverse_penalty_p
     )
-    for mine, other in zip(again.shapes, public.shapes, strict=True):
-        assert mine.bid_parts == other.bid_parts
-        assert mine.proof_parts == other.proof_parts
+    for actual, other in zip(again.shapes, public.shapes, strict=True):
+        assert actual.bid_parts == other.bid_parts
+        assert actual.proof_parts == other.proof_parts
     for site in day.sites:
         back = unpack_site(pack_site(site))
         assert pack_site(back) == pack_site(site)
@@ -121,8 +121,8 @@ def test_what_processes_are_told_survives_the_way() -> None:
         )
 
 
-def test_no_message_tells_a_sites_numbers_and_only_the_table_opens() -> None:
-    """Every bid, set-point and demand is a canary; a share sent in the clear would be one."""
+def test_no_message_contains_a_sites_numbers_and_only_permitted_outputs_are_revealed() -> None:
+    """Every bid, set-point and demand is a canary that must not occur in any message."""
     scenario = small(2, low=0.975)
     day, limits = scenario.day(), Limits.of(scenario.network)
     ended = run_day(day, limits)
@@ -140,7 +140,7 @@ def test_no_message_tells_a_sites_numbers_and_only_the_table_opens() -> None:
     # Round numbers (efficiencies, ratings of one) occur in public data as well.
     canaries = {n: v for n, v in canaries.items() if not (isinstance(v, int) and v % 2**20 == 0)}
     assert len(canaries) > 10
-    # Four octets occur by chance among millions of random ones; eight do not.
+    # Four bytes occur by chance among millions of random ones, but eight do not.
     forms = [(n, f) for n, v in canaries.items() for f in canary_forms(v) if len(f) >= 8]
     kinds = set()
     for _, _, message in ended.sent:
@@ -154,8 +154,8 @@ def test_no_message_tells_a_sites_numbers_and_only_the_table_opens() -> None:
     assert {Submission, Said, Notice} <= kinds
 
 
-def test_a_day_without_any_choice_is_certified_at_once() -> None:
-    """There is nothing to prove or to multiply; the day must come out all the same."""
+def test_a_day_without_flexible_devices_is_certified_at_once() -> None:
+    """There is nothing to prove or to multiply, but the day must still get a result."""
     scenario = replace(small(1), devices=())
     day, limits = scenario.day(), Limits.of(scenario.network)
     ended = run_day(day, limits)
@@ -164,8 +164,8 @@ def test_a_day_without_any_choice_is_certified_at_once() -> None:
     assert ended.public["certificate"]["cost"] == pytest.approx(expected, rel=1e-7)
 
 
-def test_a_day_without_any_choice_that_exceeds_a_limit_is_explained() -> None:
-    """There is no movement whose length could be asked for; that stopped everybody."""
+def test_a_day_without_flexible_devices_that_exceeds_a_limit_is_explained() -> None:
+    """Such a day has no ADMM step whose length could be computed, which must not crash."""
     scenario = replace(small(2, rating=0.5), devices=())
     day, limits = scenario.day(), Limits.of(scenario.network)
     ended = run_day(day, limits)
@@ -177,8 +177,8 @@ def test_a_day_on_which_every_site_falls_silent_ends_with_all_named() -> None:
     scenario = small(1)
     day, limits = scenario.day(), Limits.of(scenario.network)
 
-    def silent(kind: str, _: int, own: list[int]) -> list[int] | None:
-        return None if kind == "answer" else own
+    def silent(kind: str, _: int, values: list[int]) -> list[int] | None:
+        return None if kind == "answer" else values
 
     ended = run_day(day, limits, dict.fromkeys(day.flexible, silent))
     assert set(ended.excluded) == set(day.flexible)

@@ -1,4 +1,4 @@
-"""What comes before its time is kept, and nobody can crowd out another's."""
+"""Early messages are buffered, and no sender can crowd out another."""
 
 import pytest
 
@@ -19,8 +19,8 @@ def sent(home: str, client: str, session: bytes) -> Received:
 
 
 @pytest.mark.parametrize("is_ahead", [False, True])
-def test_a_site_cannot_fill_the_room_that_others_need(is_ahead: bool) -> None:
-    """Else one party lacks honest messages in every task, and all wait until its time is over."""
+def test_a_site_cannot_fill_the_buffer_that_others_need(is_ahead: bool) -> None:
+    """Otherwise a party would lack honest inputs in every task, and all would time out."""
     early = EarlyMessages()
     session = AGREEMENT.session(5)
     if is_ahead:
@@ -34,18 +34,18 @@ def test_a_site_cannot_fill_the_room_that_others_need(is_ahead: bool) -> None:
         sent("site-2", client_of(2, "state 5"), session),
         sent(AGENT_NODE, client_of(AGENT, BID), session),
     ]
-    for one in honest:
-        early.keep(one, session, AGREEMENT, 4)
-    words = [Received(party, Said(session, 0, b"")) for party in PARTIES for _ in range(300)]
-    for word in words:
-        early.keep(word, session, AGREEMENT, 4)
-    kept = early.of_attempt() if is_ahead else early.of_task(5)
-    assert [one for one in kept if one.sender != "site-1"][:3] == honest
-    assert sum(one.sender == "site-1" for one in kept) == 1
-    assert [sum(one.sender == party for one in kept) for party in PARTIES] == [256] * 3
+    for event in honest:
+        early.keep(event, session, AGREEMENT, 4)
+    broadcasts = [Received(party, Said(session, 0, b"")) for party in PARTIES for _ in range(300)]
+    for message in broadcasts:
+        early.keep(message, session, AGREEMENT, 4)
+    buffered = early.of_attempt() if is_ahead else early.of_task(5)
+    assert [record for record in buffered if record.sender != "site-1"][:3] == honest
+    assert sum(record.sender == "site-1" for record in buffered) == 1
+    assert [sum(record.sender == party for record in buffered) for party in PARTIES] == [256] * 3
 
 
-def test_room_is_free_again_when_a_task_begins() -> None:
+def test_the_buffer_is_free_again_when_a_task_begins() -> None:
     early = EarlyMessages()
     for task in range(3):
         session = AGREEMENT.session(task + 1)

@@ -1,4 +1,4 @@
-"""The AC power flow on shares where there is none: refused by place, and nobody stops."""
+"""A plan without an AC power flow solution is rejected by location, and nobody crashes."""
 
 from dataclasses import replace
 from typing import Any
@@ -18,8 +18,8 @@ from veilgrid.sealed.proofs import settlement
 from veilgrid.sealed.proofs.ac_power_flow import electrical_check, find_out_of_reach
 
 
-def impeded(factor: float) -> Scenario:
-    """The small feeder with longer lines; no voltage limit keeps its loads from collapsing it."""
+def with_longer_lines(factor: float) -> Scenario:
+    """Return the small feeder with longer lines and no voltage limit to prevent a collapse."""
     plain = small(1)
     lines = (
         replace(b, resistance_pu=b.resistance_pu * factor, reactance_pu=b.reactance_pu * factor)
@@ -29,29 +29,31 @@ def impeded(factor: float) -> Scenario:
 
 
 def greedy(active: float, reactive: float) -> Scenario:
-    """The small feeder, and one site that bids far more than the lines can carry."""
+    """Return the small feeder with one site that bids far more than the lines can carry."""
     plain = small(1)
     load_p, load_q = plain.load_p_mw.copy(), plain.load_q_mvar.copy()
     load_p[4], load_q[4] = active, reactive
     return replace(plain, load_p_mw=load_p, load_q_mvar=load_q)
 
 
-def ran(scenario: Scenario) -> Ended:
+def run_scenario(scenario: Scenario) -> Ended:
     return run_day(scenario.day(), Limits.of(scenario.network))
 
 
 @pytest.mark.parametrize(
     "scenario",
     [
-        pytest.param(impeded(25.0), id="long lines"),
+        pytest.param(with_longer_lines(25.0), id="long lines"),
         pytest.param(greedy(40.0, 5.0), id="one site's load"),
         pytest.param(greedy(30.0, -30.0), id="no drop but losses"),
         pytest.param(greedy(-60.0, 0.0), id="one site's surplus"),
     ],
 )
-def test_a_plan_without_any_power_flow_is_refused_and_the_day_ends(scenario: Scenario) -> None:
-    """Else one site ends everybody's day by a number in its bid, and nobody is named."""
-    ended = ran(scenario)
+def test_a_plan_without_a_power_flow_solution_is_rejected_and_the_day_ends(
+    scenario: Scenario,
+) -> None:
+    """Otherwise one number in a site's bid could abort the day without a culprit."""
+    ended = run_scenario(scenario)
     assert not ended.stopped
     opened: dict[str, Any] = ended.public["certificate"]
     electrical = opened["electrical"]
@@ -61,19 +63,21 @@ def test_a_plan_without_any_power_flow_is_refused_and_the_day_ends(scenario: Sce
     assert not verdict_of(opened)[1]
 
 
-def looked_at(scenario: Scenario, demand: tuple[np.ndarray, np.ndarray]) -> dict[str, Any]:
-    """Check demands as the committee does, in the clear."""
+def check_in_cleartext(scenario: Scenario, demand: tuple[np.ndarray, np.ndarray]) -> dict[str, Any]:
+    """Check demands as the committee does, but in cleartext."""
     day = scenario.day()
-    mpc, register = Plain(), PublicDay.of(day, Limits.of(scenario.network)).register
+    mpc, params = Plain(), PublicDay.of(day, Limits.of(scenario.network)).register
     shared = [mpc.constant(power_steps(part).ravel().tolist()) for part in demand]
-    far = mpc.run(find_out_of_reach(mpc, register, *shared))
+    far = mpc.run(find_out_of_reach(mpc, params, *shared))
     if far:
         return {"untried": far}
-    return mpc.run(electrical_check(mpc, register, *shared))  # type: ignore[return-value]
+    return mpc.run(electrical_check(mpc, params, *shared))  # type: ignore[return-value]
 
 
-def test_what_is_far_too_large_is_not_even_tried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Sweeps would make numbers of it that no mask hides."""
+def test_no_power_flow_is_run_for_demands_that_are_far_too_large(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The sweeps would produce numbers that no mask hides."""
     swept: list[int] = []
 
     def sweeps(*arguments: Any, **more: Any) -> Any:
@@ -81,45 +85,47 @@ def test_what_is_far_too_large_is_not_even_tried(monkeypatch: pytest.MonkeyPatch
         return (yield from electrical_check(*arguments, **more))
 
     monkeypatch.setattr(settlement, "electrical_check", sweeps)
-    assert ran(greedy(40.0, 5.0)).public["certificate"]["electrical"]["untried"]
+    assert run_scenario(greedy(40.0, 5.0)).public["certificate"]["electrical"]["untried"]
     assert not swept
-    assert not ran(small(1)).public["certificate"]["electrical"].get("untried")
+    assert not run_scenario(small(1)).public["certificate"]["electrical"].get("untried")
     assert swept
 
 
 @pytest.mark.parametrize("factor", [1.0, 2.0, 3.0])
-def test_what_lines_can_carry_is_tried(factor: float) -> None:
-    """What settles is the plain power flow's voltage, to the tenth of a thousandth shown."""
-    scenario = impeded(factor)
+def test_the_power_flow_is_run_for_demands_that_the_lines_can_carry(factor: float) -> None:
+    """The result matches the floating-point voltage to the four decimals that are revealed."""
+    scenario = with_longer_lines(factor)
     demand = scenario.load_p_mw[:, :1], scenario.load_q_mvar[:, :1]
-    found = looked_at(scenario, demand)
+    result = check_in_cleartext(scenario, demand)
     state = ac_flow(Limits.of(scenario.network).tree, *demand)
-    assert (found.get("untried"), found["moving"]) == (None, 0)
-    assert found["vm_min_pu"] == pytest.approx(float(state.magnitude.min()), abs=1.01e-4)
+    assert (result.get("untried"), result["moving"]) == (None, 0)
+    assert result["vm_min_pu"] == pytest.approx(float(state.magnitude.min()), abs=1.01e-4)
 
 
-def test_places_are_those_that_the_flow_would_move_too_far() -> None:
-    scenario = impeded(1.0)
+def test_the_reported_locations_are_those_with_too_large_a_voltage_drop() -> None:
+    scenario = with_longer_lines(1.0)
     active = np.zeros((5, 2))
     active[4, 1] = 20.0
-    found = looked_at(replace(small(2), network=scenario.network), (active, 0.0 * active))
-    assert {interval for _, interval in found["untried"]} == {1}
-    assert {bus for bus, _ in found["untried"]} == {2, 3, 4}
+    result = check_in_cleartext(replace(small(2), network=scenario.network), (active, 0.0 * active))
+    assert {interval for _, interval in result["untried"]} == {1}
+    assert {bus for bus, _ in result["untried"]} == {2, 3, 4}
 
 
 @pytest.mark.parametrize(("load", "is_tried"), [(0.75, True), (0.9, False), (5.0, False)])
-def test_what_overloads_a_branch_many_times_is_not_tried(load: float, is_tried: bool) -> None:
-    """Squares of a loading that nobody could carry would not open, and end everybody's day."""
+def test_no_power_flow_is_run_if_a_branch_is_overloaded_many_times(
+    load: float, is_tried: bool
+) -> None:
+    """The square of such a loading would exceed its bound and abort the day."""
     active = np.zeros((5, 1))
     active[4] = load
-    found = looked_at(small(1, rating=0.05), (active, 0.0 * active))
-    assert found.get("untried") == (None if is_tried else [[1, 0]])
-    assert not is_tried or found["over"] == [[1, 0]]
+    result = check_in_cleartext(small(1, rating=0.05), (active, 0.0 * active))
+    assert result.get("untried") == (None if is_tried else [[1, 0]])
+    assert not is_tried or result["over"] == [[1, 0]]
 
 
 @pytest.mark.parametrize(("shunt", "short"), [(0.0, 5), (50.0, 0)])
 def test_short_masks_hide_only_what_is_known_to_be_in_range(shunt: float, short: int) -> None:
-    """Until the first losses are compared: not these, and nothing where shunts move much."""
+    """They are not used before the first losses are checked, nor if the shunts are large."""
     day, used = small(1).day(), list[str]()
 
     class Watched(Plain):
@@ -131,9 +137,11 @@ def test_short_masks_hide_only_what_is_known_to_be_in_range(shunt: float, short:
             used.append("uniform")
             return (yield from Plain().truncate(*arguments))
 
-    mpc, register = Watched(), PublicDay.of(day, Limits.of(day.network)).register
-    tree = replace(register.limits.tree, susceptance_pu=np.full(register.bus_count, shunt))
-    register = replace(register, limits=replace(register.limits, tree=tree))
-    shared = [mpc.constant(power_steps(one).ravel().tolist()) for one in day.demands(day.load_only)]
-    mpc.run(electrical_check(mpc, register, *shared))
+    mpc, params = Watched(), PublicDay.of(day, Limits.of(day.network)).register
+    tree = replace(params.limits.tree, susceptance_pu=np.full(params.bus_count, shunt))
+    params = replace(params, limits=replace(params.limits, tree=tree))
+    shared = [
+        mpc.constant(power_steps(demand).ravel().tolist()) for demand in day.demands(day.load_only)
+    ]
+    mpc.run(electrical_check(mpc, params, *shared))
     assert used[:7] == ["short"] * short + ["uniform"] * (7 - short)

@@ -1,4 +1,4 @@
-"""Numbers of one site that no honest one sends: they stop nobody and keep no day from its end."""
+"""Extreme inputs from one malicious site neither crash a day nor keep it from ending."""
 
 from dataclasses import replace
 
@@ -25,19 +25,19 @@ TIMES = 2 * DAY.interval_count
 
 @pytest.mark.parametrize("amount", [2**60, -(2**125) // 3])
 def test_an_image_whose_square_wraps_around_stops_nobody(amount: int) -> None:
-    """The squared step can then be negative, and its root is no real number."""
+    """The squared step can then be negative, and has no real square root."""
     lie = on(ANSWER, plus(slice(TIMES + 1, None), amount))
     ended = run_day(DAY, LIMITS, {LIAR: lie}, settings=replace(SETTINGS, iteration_count_max=40))
     assert ended.excluded == {LIAR: "a number out of range"}
     assert ended.public["status"] == CONVERGED
-    assert all(isinstance(one[3], float) for one in ended.public["history"])
+    assert all(isinstance(row[3], float) for row in ended.public["history"])
 
 
-def test_demands_claimed_on_the_way_neither_stop_a_day_nor_keep_it_from_its_end() -> None:
-    """They set the distance kept from limits, and machines stopped on it."""
+def test_false_demands_during_the_iteration_neither_crash_nor_stall_a_day() -> None:
+    """Reported demands must not determine the safety margin to the limits."""
 
-    def lie(kind: str, at: int, own: list[int]) -> list[int] | None:
-        return plus(slice(0, TIMES), 2**60)(own) if kind == ANSWER and at < 9 else own
+    def lie(kind: str, at: int, values: list[int]) -> list[int] | None:
+        return plus(slice(0, TIMES), 2**60)(values) if kind == ANSWER and at < 9 else values
 
     settings = replace(SETTINGS, iteration_count_max=80)
     ended = run_day(DAY, LIMITS, {LIAR: lie}, settings=settings)
@@ -45,8 +45,8 @@ def test_demands_claimed_on_the_way_neither_stop_a_day_nor_keep_it_from_its_end(
     assert ended.public["status"] == CONVERGED
 
 
-def test_claims_move_the_distance_from_limits_within_public_bounds_only() -> None:
-    """Set by claimed costs, one lie kept limits out of reach for good, or let plans touch them."""
+def test_reports_move_the_safety_margin_only_within_public_bounds() -> None:
+    """If reported costs set the margin, one lie could make it huge or zero for good."""
     now = TaskSchedule.of(PublicDay.of(DAY, LIMITS))
     assert now.register.inner == schedule.INNER_PU
     still = schedule.IterationOutput(4, 0.0, 1e9, 0.0, 1)
@@ -57,12 +57,12 @@ def test_claims_move_the_distance_from_limits_within_public_bounds_only() -> Non
     assert now.register.inner == schedule.INNER_MIN_PU
 
 
-def test_a_gap_that_stays_too_wide_brings_limits_nearer_once() -> None:
-    """24 January with a tighter voltage limit: the distance alone costs 2.7 times the tolerance."""
+def test_a_persistent_gap_shrinks_the_safety_margin_once() -> None:
+    """On 24 January with a tighter voltage limit, the margin costs 2.7 times the tolerance."""
     now = TaskSchedule.of(PublicDay.of(DAY, LIMITS))
     first_at = {}
     for iteration in range(1, 120):
-        # Within the tolerance once, too late for a first look back.
+        # The gap is within the tolerance once, which delays the shrinking.
         gap = 0.0 if iteration == schedule.SLOW_GAP_FROM - 2 else 1e9
         now.history.append(schedule.IterationOutput(iteration, 0.0, gap, 1.0, 1))
         now._shrink_margin(now.history[-1])
@@ -74,14 +74,14 @@ def test_a_gap_that_stays_too_wide_brings_limits_nearer_once() -> None:
     }
 
 
-def test_sums_over_thousands_of_sites_without_choice_are_let_pass() -> None:
-    """They were refused from 1,366 buses on, and the day stopped without a name."""
+def test_sums_over_thousands_of_inflexible_sites_pass_the_overflow_check() -> None:
+    """A looser bound would abort a day from 1,366 buses on, without a culprit."""
     count = 5_000 * 2 * 96
     assert NARROW_PRICE * POWER_MAX * count <= BOUND_MAX
 
 
 def test_no_honest_payment_is_out_of_range() -> None:
-    """A large load on an expensive day was named as if it had lied."""
+    """A large load on an expensive day must not be taken for a lie."""
     dear, most = 3.0 * 288, POWER_MAX / 2.0**POWER_BITS
     assert dear * most * 2.0**AMOUNT_BITS <= CLAIM_MAX
 

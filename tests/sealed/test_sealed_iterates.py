@@ -1,7 +1,7 @@
-"""In every iteration the committee's prices are those of the plain network step on the same states.
+"""In every iteration, the prices on shares equal those of the cleartext network step.
 
-What sites answer is computed by the same code in the open and behind shares; so iterates differ
-from those of plain exchange only where rows are looked at less often [sealed 3.2] and by rounding.
+The sites run the same code in both cases. The iterates therefore differ from those of cleartext
+exchange ADMM only by rounding, and where rows are checked less often [sealed 3.2].
 """
 
 import sys
@@ -27,7 +27,7 @@ from veilgrid.sealed.task_kinds import STATE
 
 
 class Compared(SiteGroup):
-    """Sites that repeat each network step in the open, from what they ask for."""
+    """Sites that repeat each network step in cleartext, from the states that they shared."""
 
     def prepare(self, day: Day) -> None:
         self.still = day.demands(day.uncontrolled)
@@ -38,31 +38,31 @@ class Compared(SiteGroup):
     def _submit(self, vectors: Mapping[int, Any], name: str) -> list[Effect]:
         if self.schedule.task.kind == STATE:
             self.states = {
-                bus: np.array([float(int(value)) for value in one]) / 2.0**POWER_BITS
-                for bus, one in vectors.items()
+                bus: np.array([float(int(value)) for value in vector]) / 2.0**POWER_BITS
+                for bus, vector in vectors.items()
             }
         return super()._submit(vectors, name)
 
-    def _read_outputs(self, own: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
-        super()._read_outputs(own, result)
-        register, times = self.schedule.register, self.schedule.register.interval_count
+    def _read_outputs(self, values: Mapping[int, bytes], result: Mapping[str, Any]) -> None:
+        super()._read_outputs(values, result)
+        params, times = self.schedule.register, self.schedule.register.interval_count
         if self.schedule.task.kind != STATE:
             return
-        if self.net is None or self.net.limits is not register.limits:
-            inverse_penalty = register.inverse_penalty_p, register.inverse_penalty_q
-            shadow_price = register.shadow_price_max
+        if self.net is None or self.net.limits is not params.limits:
+            inverse_penalty = params.inverse_penalty_p, params.inverse_penalty_q
+            shadow_price = params.shadow_price_max
             self.net = NetworkStep(
-                register.limits, register.buy, register.sell, *inverse_penalty, shadow_price
+                params.limits, params.buy, params.sell, *inverse_penalty, shadow_price
             )
-        self.net.inner = register.inner
-        self.net.stiffen(np.ones(times) if register.stiffness is None else register.stiffness)
-        state_p, state_q = (one.copy() for one in self.still)
-        for bus, one in self.states.items():
-            state_p[bus], state_q[bus] = one[:times], one[times : 2 * times]
+        self.net.inner = params.inner
+        self.net.stiffen(np.ones(times) if params.stiffness is None else params.stiffness)
+        state_p, state_q = (demand.copy() for demand in self.still)
+        for bus, state in self.states.items():
+            state_p[bus], state_q[bus] = state[:times], state[times : 2 * times]
         plain, members = self.net.project(state_p, state_q), self._mine.own
         off_p = np.abs(plain.price_p[members] - self._mine.price_p).max()
         off_q = np.abs(plain.price_q[members] - self._mine.price_q).max()
-        self.errors.append(max(off_p, off_q) / np.abs(register.buy).max())
+        self.errors.append(max(off_p, off_q) / np.abs(params.buy).max())
         self.row_counts.append(len(self.net.shadow_prices()))
 
 
@@ -81,12 +81,12 @@ def compared(day: Day) -> Compared:
 def test_prices_are_those_of_the_plain_step_in_every_iteration(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """With limits that bind, a refused plan, narrowed limits and penalties that change."""
+    """The day has binding limits, a rejected plan, tightened limits and changing penalties."""
     monkeypatch.setattr(TaskSchedule, "check_scope", property(lambda _: ALL_CONSTRAINTS))
     monkeypatch.setattr(dual, "FRESH_GRAIN", 0)
     monkeypatch.setattr(
         TaskSchedule, "_hidden_price_bits", 0
-    )  # Prices as exact as they are before they are rounded.
+    )  # Reveal the prices without quantisation.
     group = compared(small(5, rating=0.45, low=0.975).day())
     assert group.schedule.status == "converged"
     assert group.schedule.refused
@@ -96,7 +96,7 @@ def test_prices_are_those_of_the_plain_step_in_every_iteration(
 
 
 def main(names: list[str]) -> None:
-    """Print how far prices are off on whole days, as shares of the highest tariff."""
+    """Print the price errors of whole days, as fractions of the highest tariff."""
     for name in names:
         group = compared(open_scenario(name).day())
         errors = np.array(group.errors)

@@ -1,4 +1,4 @@
-"""Attacks on a site's data by which it was once read, each left with no more than its bound."""
+"""Known attacks on a site's data recover no more than their stated bounds."""
 
 from dataclasses import replace
 from typing import Any
@@ -57,44 +57,46 @@ def register_of(day: Day) -> Register:
 
 
 def all_results(ended: Ended) -> list[dict[str, Any]]:
-    """Return what all heard of each task."""
-    told = (one for _, to, one in ended.sent if isinstance(one, Notice) and to == SITES)
-    results = {one.task: one.result for one in told}
+    """Return the public output of each task."""
+    notices = (
+        message for _, to, message in ended.sent if isinstance(message, Notice) and to == SITES
+    )
+    results = {notice.task: notice.result for notice in notices}
     return [msgspec.msgpack.decode(result) for _, result in sorted(results.items())]
 
 
 EXACT = 1e-7
-"""Per-unit; what was read of exact prices."""
+"""The error, in per-unit, with which an attack recovers demands from exact prices."""
 
 
 @pytest.mark.parametrize("is_exact", [False, True], ids=["in steps", "exact"])
 @pytest.mark.parametrize("at", [1, 9], ids=["curious", "lies once"])
-def test_a_sites_prices_tell_what_all_others_draw_no_finer_than_they_open(
+def test_a_sites_prices_reveal_the_others_total_only_to_the_quantisation_step(
     monkeypatch: pytest.MonkeyPatch, *, at: int, is_exact: bool
 ) -> None:
-    """With exact prices everybody read the sum of all others' demands."""
+    """With exact prices, every site could compute the sum of all other demands."""
     is_lying = at > 1
     day = small(6).day() if is_lying else open_scenario("six-bus").day()
     if is_exact:
         monkeypatch.setattr(TaskSchedule, "_hidden_price_bits", 0)
         monkeypatch.setattr(step_dual, "FRESH_GRAIN", 0)
     limits = Limits.of(day.network)
-    found = attack_total(day, limits, 4, SeededRandomness(1), at=at, is_lying=is_lying)
-    assert found, "the price lies between the tariffs somewhere"
-    register = register_of(day)
+    rows = attack_total(day, limits, 4, SeededRandomness(1), at=at, is_lying=is_lying)
+    assert rows, "the price lies between the tariffs somewhere"
+    params = register_of(day)
     least = PRICE_STEP_INITIAL if at == 1 else 2.0 ** (step_dual.FRESH_GRAIN - POWER_BITS)
-    step = least * register.unit * float(register.inverse_penalty_p.sum()) * day.network.base_mva
+    step = least * params.unit * float(params.inverse_penalty_p.sum()) * day.network.base_mva
     if is_exact:
-        assert found[0].max_error < EXACT
+        assert rows[0].max_error < EXACT
     else:
-        assert 0.1 * step < found[0].max_error
+        assert 0.1 * step < rows[0].max_error
 
 
 @pytest.mark.parametrize(("at", "stiffness"), [(12, 4.0), (18, 16.0)])
-def test_a_site_that_has_penalties_raised_reads_the_total_no_finer_for_it(
+def test_raising_the_penalties_does_not_reveal_the_total_more_precisely(
     monkeypatch: pytest.MonkeyPatch, at: int, stiffness: float
 ) -> None:
-    """Prices then move more with every megawatt: in the same steps they told 16 times as much.
+    """Prices then move more per megawatt, so unchanged steps would reveal 16 times as much.
 
     The parties balance the penalties on shares and check sites that stall. The test grants the
     attacker the best case anyway: every balancing raises the penalties, and it is never checked.
@@ -108,18 +110,18 @@ def test_a_site_that_has_penalties_raised_reads_the_total_no_finer_for_it(
     limits, first, times = Limits.of(day.network), register_of(day), day.interval_count
     last: list[int] = []
 
-    def lie(kind: str, iteration: int, own: list[int]) -> list[int]:
+    def lie(kind: str, iteration: int, local: list[int]) -> list[int]:
         if kind == SITE_GAP:  # Its gap keeps the day from ending.
-            return [own[0] + 2**45]
-        return [*last, *own[len(last) :]] if kind == STATE and iteration == at else own
+            return [local[0] + 2**45]
+        return [*last, *local[len(last) :]] if kind == STATE and iteration == at else local
 
     def played() -> tuple[RecordingGroup, np.ndarray]:
         group = play_up_to(day, limits, SeededRandomness(1), {me: lie}, at)
-        states = [np.array(one[:times]) for bus, one in group.shared[at].items() if bus != me]
+        states = [np.array(entry[:times]) for bus, entry in group.shared[at].items() if bus != me]
         rigid = [site.load_p for bus, site in enumerate(day.sites) if bus not in day.flexible]
         return group, sum(states) / 2.0**POWER_BITS + sum(rigid)
 
-    # The test aims for the liar, which would have to guess that well.
+    # The test aims on behalf of the attacker, which would have to guess this well.
     group, others = played()
     assert (group.schedule.registers[at].stiffness == stiffness).all()
     inverse_penalty = float(first.inverse_penalty_p.sum()) / stiffness
@@ -127,43 +129,43 @@ def test_a_site_that_has_penalties_raised_reads_the_total_no_finer_for_it(
     aim = (first.sell + share * (first.buy - first.sell)) * inverse_penalty
     last += np.rint((aim - others) * 2.0**POWER_BITS).astype(np.int64).tolist()
     group, others = played()
-    active, own = group.schedule.bindings[at].active(), group._mine
-    told = [
+    active, local = group.schedule.bindings[at].active(), group._mine
+    intervals = [
         t
         for t in group.schedule.fresh(at)
         if active.price[t] == FREE and FREE not in active.rows[t].values()
     ]
-    assert len(told) >= 3, "its lie makes the price leave the tariff"
-    read = own.price_p[own.own.index(me)] * inverse_penalty - np.array(last) / 2.0**POWER_BITS
+    assert len(intervals) >= 3, "its lie makes the price leave the tariff"
+    read = local.price_p[local.own.index(me)] * inverse_penalty - np.array(last) / 2.0**POWER_BITS
     least = 2.0 ** (step_dual.FRESH_GRAIN - POWER_BITS)
     step = least * first.unit * float(first.inverse_penalty_p.sum())
-    assert np.abs(read - others)[told].max() > 0.3 * step
+    assert np.abs(read - others)[intervals].max() > 0.3 * step
 
 
-def test_a_first_state_that_its_bid_cannot_draw_is_named_before_prices_open() -> None:
-    """It put the price between the tariffs at will, while nobody knew anything else."""
+def test_a_first_state_outside_the_bid_is_named_before_prices_are_revealed() -> None:
+    """Such a state could put the price between the tariffs at will."""
     day, me = small(6).day(), 4
-    register = register_of(day)
-    lie = between(register, me, np.full(6, 0.5), 1)
+    params = register_of(day)
+    lie = between(params, me, np.full(6, 0.5), 1)
     ended = run_day(day, Limits.of(day.network), {me: lie})
     assert ended.excluded == {me: OUTSIDE_BID}
     assert all_results(ended)[1] == {"missing": [[me, OUTSIDE_BID]]}
     assert ended.public["status"] == "converged"
 
 
-def test_a_site_that_lies_once_reads_its_neighbour_no_finer_than_prices_open(
+def test_a_site_that_lies_once_learns_its_neighbours_demand_only_to_the_price_step(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Both alone behind a rated branch: exact prices told what the neighbour draws to 1e-9."""
+    """Two sites are alone behind a rated branch, where exact prices reveal demands to 1e-9."""
     case, me, neighbour = small(4), 3, 4
     branches = tuple(
-        replace(one, rating_mva=1.0 if one.child == "c" else np.inf)
-        for one in case.network.branches
+        replace(branch, rating_mva=1.0 if branch.child == "c" else np.inf)
+        for branch in case.network.branches
     )
     day = replace(case, network=replace(case.network, branches=branches)).day()
-    register = register_of(day)
+    params = register_of(day)
     least = 2.0 ** (step_dual.FRESH_GRAIN - POWER_BITS)
-    step = least * register.unit * float(register.inverse_penalty_p[[me, neighbour]].sum())
+    step = least * params.unit * float(params.inverse_penalty_p[[me, neighbour]].sum())
     monkeypatch.setattr(schedule, "RATINGS_INTERVAL", 2)
     assert neighbour_read(day, me, neighbour) > 0.05 * step
     monkeypatch.setattr(TaskSchedule, "_hidden_price_bits", 0)
@@ -172,43 +174,43 @@ def test_a_site_that_lies_once_reads_its_neighbour_no_finer_than_prices_open(
 
 
 def neighbour_read(day: Day, me: int, neighbour: int, at: int = 3) -> float:
-    """Lie once so that the branch binds; solve own prices for the neighbour's state."""
-    register, times = register_of(day), day.interval_count
-    lied = 1.4 + register.buy * register.inverse_penalty_p[me]
-    steps = [*(round(one * 2**POWER_BITS) for one in lied), *[0] * times]
+    """Lie once so that the branch binds, and solve the prices for the neighbour's state."""
+    params, times = register_of(day), day.interval_count
+    lied = 1.4 + params.buy * params.inverse_penalty_p[me]
+    steps = [*(round(entry * 2**POWER_BITS) for entry in lied), *[0] * times]
 
-    def lie(kind: str, iteration: int, own: list[int]) -> list[int]:
-        return [*steps, *own[len(steps) :]] if kind == STATE and iteration == at else own
+    def lie(kind: str, iteration: int, local: list[int]) -> list[int]:
+        return [*steps, *local[len(steps) :]] if kind == STATE and iteration == at else local
 
     group = play_up_to(day, Limits.of(day.network), SeededRandomness(1), {me: lie}, at)
-    own, active, errors = group._mine, group.schedule.bindings[at].active(), list[float]()
-    price = np.stack([own.price_p, own.price_q])[:, own.own.index(me)]
+    local, active, errors = group._mine, group.schedule.bindings[at].active(), list[float]()
+    price = np.stack([local.price_p, local.price_q])[:, local.own.index(me)]
     state = np.array(group.shared[at][neighbour][: 2 * times]).reshape(2, -1) / 2.0**POWER_BITS
     for t in range(times):
         dual = step_dual._build_dual(group.schedule.registers[at], active, t)
-        places = list(dual.free)
-        if not places or places[-1] == 0:
+        indices = list(dual.free)
+        if not indices or indices[-1] == 0:
             continue
         known = dual.fixed.copy()
-        known[places] = 0.0
-        table = np.stack([dual.active[places, me], dual.reactive[places, me]])
+        known[indices] = 0.0
+        table = np.stack([dual.active[indices, me], dual.reactive[indices, me]])
         left = price[:, t] - [known @ dual.active[:, me], known @ dual.reactive[:, me]]
         free = np.linalg.lstsq(table, left, rcond=None)[0]
         row_p, row_q = dual.map_p[-1], dual.map_q[-1]
         others = [bus for bus in range(len(row_p)) if abs(row_p[bus]) > 1e-9 and bus != me]
         if others != [neighbour]:
             continue
-        told = (free - dual.offset)[-1] - row_p[me] * steps[t] / 2.0**POWER_BITS
+        estimate = (free - dual.offset)[-1] - row_p[me] * steps[t] / 2.0**POWER_BITS
         true = row_p[neighbour] * state[0, t] + row_q[neighbour] * state[1, t]
-        errors.append(abs(told - true) / abs(row_p[neighbour]))
+        errors.append(abs(estimate - true) / abs(row_p[neighbour]))
     assert errors, "the branch binds, and the price is known"
     return max(errors)
 
 
-def giant(register: Register, at: int, guess: float, me: int) -> tuple[Change, int]:
-    """Ask for what makes a price of ``-2**17 a`` look like one between the tariffs."""
-    times = register.interval_count
-    ready = step_dual._encode_dual(register, ActiveSet([0] * times, [{} for _ in range(times)]), at)
+def giant(params: Register, at: int, guess: float, me: int) -> tuple[Change, int]:
+    """Return a state that makes a price of ``-2**17 a`` appear to be between the tariffs."""
+    times = params.interval_count
+    ready = step_dual._encode_dual(params, ActiveSet([0] * times, [{} for _ in range(times)]), at)
     slope = PRIME_FIELD.numbers(ready.factors.reshape(-1, 2))[0]
 
     def looks_negative(value: int, bits: int = 78) -> bool:
@@ -218,23 +220,23 @@ def giant(register: Register, at: int, guess: float, me: int) -> tuple[Change, i
     for factor in range(2**14, 0, -1):
         off = -(2**79) * factor * pow(slope, -1, PRIME) % PRIME
         near = (2**30 * (off + round(s * 2**32)) % PRIME for s in (-1, 0, 1, 2))
-        if all(looks_negative(one) for one in near):
+        if all(looks_negative(entry) for entry in near):
             break
-    honest = between(register, me, np.full(times, guess), 1)
+    honest = between(params, me, np.full(times, guess), 1)
 
-    def lie(kind: str, iteration: int, own: list[int]) -> list[int]:
+    def lie(kind: str, iteration: int, values: list[int]) -> list[int]:
         if kind != STATE or iteration != 1:
-            return own
-        value = (honest(kind, iteration, own)[at] + off) % PRIME
-        return [*own[:at], value if value <= PRIME // 2 else value - PRIME, *own[at + 1 :]]
+            return values
+        value = (honest(kind, iteration, values)[at] + off) % PRIME
+        return [*values[:at], value if value <= PRIME // 2 else value - PRIME, *values[at + 1 :]]
 
     return lie, factor
 
 
-def test_a_state_out_of_range_is_named_before_a_gap_opens_under_its_prices() -> None:
-    """The gap was a price far below all tariffs times the load of the one rigid site."""
+def test_a_state_out_of_range_is_named_before_a_gap_is_revealed_at_its_prices() -> None:
+    """That gap would be a huge negative price times the load of the only inflexible site."""
     case = small(4)
-    case = replace(case, devices=tuple(one for one in case.devices if one.name != "oil"))
+    case = replace(case, devices=tuple(device for device in case.devices if device.name != "oil"))
     day, me = case.day(), 3
     lie, _ = giant(register_of(day), 0, 0.75, me)
     ended = run_day(day, Limits.of(day.network), {me: lie})
@@ -243,54 +245,60 @@ def test_a_state_out_of_range_is_named_before_a_gap_opens_under_its_prices() -> 
     assert ended.public["status"] == "converged"
 
 
-def test_no_step_tells_what_limits_collect_or_weigh() -> None:
-    """Rent over shadow price was the demand of the only site behind a branch."""
+def test_no_step_reveals_the_rent_or_a_shadow_price() -> None:
+    """Their quotient would be the demand of the only site behind a branch."""
     case = small(1)
     branches = tuple(
-        replace(one, rating_mva=0.12 if one.child == "d" else np.inf)
-        for one in case.network.branches
+        replace(branch, rating_mva=0.12 if branch.child == "d" else np.inf)
+        for branch in case.network.branches
     )
     case = replace(case, network=replace(case.network, branches=branches))
     day = case.day()
     ended = run_day(day, Limits.of(day.network))
-    told = [one for _, to, one in ended.sent if isinstance(one, Notice) and to == SITES]
-    opened = [msgspec.msgpack.decode(one.result) for one in told]
-    steps = [one for one in opened if "binding" in one]
-    assert any(status == 0 for one in steps for _, _, status in one["binding"]["rows"])
+    notices = [
+        message for _, to, message in ended.sent if isinstance(message, Notice) and to == SITES
+    ]
+    opened = [msgspec.msgpack.decode(notice.result) for notice in notices]
+    steps = [output for output in opened if "binding" in output]
+    assert any(status == 0 for program in steps for _, _, status in program["binding"]["rows"])
     known = {"binding", "passes", "kept", "square", "stiffer", "softer"}
-    assert all(set(one) <= known for one in steps)
-    for notice, one in zip(told, opened, strict=True):
-        if "binding" in one:  # Reactive prices open where a limit binds, and nowhere else.
-            congested = {t for t, _, status in one["binding"]["rows"] if status >= 0}
+    assert all(set(program) <= known for program in steps)
+    for notice, output in zip(notices, opened, strict=True):
+        if "binding" in output:  # Reactive prices are output only where a limit binds.
+            congested = {t for t, _, status in output["binding"]["rows"] if status >= 0}
             assert set(map(len, notice.own.values())) == {
                 16 * (day.interval_count + len(congested))
             }
 
 
-def test_old_messages_and_journals_tell_nothing_to_who_steals_lasting_keys_later() -> None:
-    """Two of three parties' keys opened all boxes of every past day."""
+def test_stolen_long_term_keys_do_not_decrypt_old_messages_or_journals() -> None:
+    """Without ephemeral keys, two parties' keys would decrypt the bids of every past day."""
     day = small(2).day()
     cast = cast_for(day, Limits.of(day.network))
-    machines = [one for one in cast.machines.values() if isinstance(one, SealedParty)]
-    journals = [kept_by(one) for one in machines]
-    lasting = [SealedBox(PrivateKey(one._box_key.reveal_to("a thief"))) for one in machines]
+    machines = [machine for machine in cast.machines.values() if isinstance(machine, SealedParty)]
+    journals = [journal_of(machine) for machine in machines]
+    lasting = [SealedBox(PrivateKey(machine._box_key.reveal_to("a thief"))) for machine in machines]
     ended = run_cast(cast)
-    sent = {one.signature: one for _, _, one in ended.sent if isinstance(one, Submission)}
+    sent = {
+        message.signature: message
+        for _, _, message in ended.sent
+        if isinstance(message, Submission)
+    }
     assert len(sent) > len(day.sites), (
         "bids, the settlement agent's message, states, answers and proofs"
     )
-    first = [one for one in sent.values() if one.boxes]
+    first = [message for message in sent.values() if message.boxes]
     assert len(first) == len(day.sites) + 1, "seeds of later messages follow from these"
-    for one in first:
-        for box, sealed in zip(lasting, one.boxes, strict=True):
+    for submission in first:
+        for box, sealed in zip(lasting, submission.boxes, strict=True):
             with pytest.raises(CryptoError):
                 box.decrypt(sealed)
     for journal in journals:
         assert {type(record) for record in journal} == {Began, BidsCommitted, DayEnded}
 
 
-def kept_by(machine: SealedParty) -> list[Any]:
-    """Return what a machine's journal holds, as it runs."""
+def journal_of(machine: SealedParty) -> list[Any]:
+    """Return a list that mirrors a party's journal while it runs."""
     journal: list[Any] = []
     handle = machine.handle
 
@@ -298,7 +306,9 @@ def kept_by(machine: SealedParty) -> list[Any]:
         effects = handle(event)
         for effect in effects:
             if isinstance(effect, Persist):
-                journal[:] = [one for one in journal if not isinstance(one, effect.instead_of)]
+                journal[:] = [
+                    entry for entry in journal if not isinstance(entry, effect.instead_of)
+                ]
                 journal.append(effect.record)
         return effects
 
@@ -306,48 +316,50 @@ def kept_by(machine: SealedParty) -> list[Any]:
     return journal
 
 
-def test_no_site_seals_its_bid_for_lasting_keys_of_more_than_may_be_corrupt() -> None:
-    """Who holds up the parties' words would have them stolen later."""
+def test_no_site_encrypts_its_bid_for_more_than_degree_long_term_keys() -> None:
+    """An attacker could otherwise delay the ephemeral keys and steal the others later."""
     day = small(2).day()
     cast = cast_for(day, Limits.of(day.network))
     group = cast.group
-    assert any(isinstance(one, SetTimer) for one in group.handle(TimerFired(START)))
+    assert any(isinstance(effect, SetTimer) for effect in group.handle(TimerFired(START)))
     for count, party in enumerate(group.agreement.parties):
-        said = group.handle(TimerFired(KEYS_TIMER))
-        sent = [one.message for one in said if isinstance(one, Send)]
-        assert any(isinstance(one, Submission) for one in sent) == (count >= 2)
+        effects = group.handle(TimerFired(KEYS_TIMER))
+        sent = [message.message for message in effects if isinstance(message, Send)]
+        assert any(isinstance(message, Submission) for message in sent) == (count >= 2)
         if count < 2:
             key = DayKey(group.agreement.day, party, bytes(PrivateKey.generate().public_key))
             group.handle(Received(party, key))
 
 
-def test_a_dispute_over_other_numbers_shows_nothing() -> None:
-    """It showed keys and seeds, from which an honest party read all bids."""
+def test_a_mismatch_of_public_numbers_reveals_nothing() -> None:
+    """Revealing keys and seeds to resolve it would let a party read all bids."""
     day = small(2).day()
     site = day.sites[4]
     shape = Shape.of(site)
-    places = parts_of(np.arange(sum(shape.bid_parts.values())), shape.bid_parts)["load_p"]
+    indices = parts_of(np.arange(sum(shape.bid_parts.values())), shape.bid_parts)["load_p"]
     scale = 2.0**-POWER_BITS
-    load = Target("load", 0, client_of(4, BID), places, site.load_p, "MW", scale)
-    rows, named = attack_dispute(day, Limits.of(day.network), load, SeededRandomness(1))
-    assert named == ("party-1",)
+    load = Target("load", 0, client_of(4, BID), indices, site.load_p, "MW", scale)
+    rows, culprits = attack_dispute(day, Limits.of(day.network), load, SeededRandomness(1))
+    assert culprits == ("party-1",)
     assert rows[0].share_recovered == 0.0
     assert rows[0].max_error >= 0.3 * (rows[0].baseline_error or 0.0)
 
 
-def test_a_party_that_tells_no_key_of_the_day_stops_nobody() -> None:
-    """Nor does one that tells sites another key than the other parties."""
+def test_a_party_that_announces_no_ephemeral_key_stops_nobody() -> None:
+    """Neither does one that announces different keys to the sites and to the parties."""
     day = small(2).day()
-    for told in (None, bytes(32)):
+    for false_key in (None, bytes(32)):
 
-        def meddle(sender: NodeId, to: NodeId, message: Any, told: bytes | None = told) -> Any:
+        def tamper(
+            sender: NodeId, to: NodeId, message: Any, false_key: bytes | None = false_key
+        ) -> Any:
             if not isinstance(message, DayKey) or sender != "party-2":
                 return message
-            if told is None:
+            if false_key is None:
                 return None
             is_lie = to == SITES and message.party == "party-2"
-            return msgspec.structs.replace(message, key=told) if is_lie else message
+            return msgspec.structs.replace(message, key=false_key) if is_lie else message
 
-        ended = run_day(day, Limits.of(day.network), meddle=meddle)
+        ended = run_day(day, Limits.of(day.network), meddle=tamper)
         assert ended.public["status"] == "converged"
         assert ended.excluded == {}

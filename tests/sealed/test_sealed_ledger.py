@@ -1,4 +1,4 @@
-"""A sealed day of a deployment on its ledger: one lying party records nothing false."""
+"""The ledger record of a deployed sealed day, which one malicious party cannot falsify."""
 
 import hashlib
 from collections import deque
@@ -96,7 +96,7 @@ def agreement() -> LedgerAgreement:
 
 @dataclass
 class World:
-    """All machines of a day with a ledger; messages in order, timers when nothing else is left."""
+    """All machines of a day with a ledger. Messages arrive in order, and timers fire when idle."""
 
     meddle: Meddle = lambda _sender, _to, message: message
     outcomes: dict[NodeId, list[Any]] = field(default_factory=dict)
@@ -106,48 +106,50 @@ class World:
     now_ns: int = 0
 
     def __post_init__(self) -> None:
-        cast, told = cast_for(DAY, LIMITS), agreement()
+        cast, ledger = cast_for(DAY, LIMITS), agreement()
         self.cast, self.parties = cast, cast.group.agreement.parties
-        self.group, self.told = cast.group, told
+        self.group, self.told = cast.group, ledger
         self.public = PublicDay.of(DAY, LIMITS, SETTINGS)
         self.machines: dict[NodeId, Any] = {
-            name: TellingParty(cast.machines[name], told)  # type: ignore[arg-type]
+            name: TellingParty(cast.machines[name], ledger)  # type: ignore[arg-type]
             for name in self.parties
         }
-        self.machines[SITES] = RecordingSites(SITES, cast.group, told, SIGNERS["sites"], [])
+        self.machines[SITES] = RecordingSites(SITES, cast.group, ledger, SIGNERS["sites"], [])
         for name in (OPERATOR, *map(NodeId, VALIDATORS)):
             self.machines[name] = self.recorder(name)
         self.queue.extend((name, TimerFired(START)) for name in self.machines)
 
     def recorder(self, name: NodeId) -> Any:
-        kept = self.journals.get(name, [])
-        words, signer = Words("small", self.parties, 1, kept), SIGNERS[name]
+        journal = self.journals.get(name, [])
+        reports, signer = Words("small", self.parties, 1, journal), SIGNERS[name]
         if name == OPERATOR:
-            own = [one for one in kept if isinstance(one, AgentRecord)]
+            records = [record for record in journal if isinstance(record, AgentRecord)]
             agreement, randomness = self.group.agreement, SeededRandomness(5)
             keys = {"signer": self.cast.machines[AGENT_NODE]._signer, "randomness": randomness}
-            agent = SettlementAgent(name, agreement, self.public.register.unit, records=own, **keys)
-            others = [one for one in kept if not isinstance(one, AgentRecord)]
-            recorder = SealedOperator(name, self.told, words, signer, others)
+            agent = SettlementAgent(
+                name, agreement, self.public.register.unit, records=records, **keys
+            )
+            others = [record for record in journal if not isinstance(record, AgentRecord)]
+            recorder = SealedOperator(name, self.told, reports, signer, others)
             return PayingOperator(agent, recorder, self.told, others)
-        own = [one for one in kept if not isinstance(one, KEPT)]
-        inner = DayReplica(name, self.told, signer, own, tells_all=False)
-        return SealedValidator(inner, self.told, words, kept)
+        records = [record for record in journal if not isinstance(record, KEPT)]
+        inner = DayReplica(name, self.told, signer, records, tells_all=False)
+        return SealedValidator(inner, self.told, reports, journal)
 
     def sites(self) -> RecordingSites:
-        kept, former = self.journals.get(SITES, []), self.group
+        journal, previous = self.journals.get(SITES, []), self.group
         self.group = SiteGroup(
             SITES,
             cast_for(DAY, LIMITS).group.agreement,
             TaskSchedule.of(self.public),
-            former._sites,
-            former._standalone_plans,
-            keys=former._keys,
+            previous._sites,
+            previous._standalone_plans,
+            keys=previous._keys,
             randomness=SeededRandomness(6),
-            executor=former._executor,
-            records=[one for one in kept if not isinstance(one, ClientRecord)],
+            executor=previous._executor,
+            records=[record for record in journal if not isinstance(record, ClientRecord)],
         )
-        return RecordingSites(SITES, self.group, self.told, SIGNERS["sites"], kept)
+        return RecordingSites(SITES, self.group, self.told, SIGNERS["sites"], journal)
 
     def restart(self, name: NodeId) -> None:
         self.timers = {key: at for key, at in self.timers.items() if key[0] != name}
@@ -180,8 +182,12 @@ class World:
         return True
 
     def recorded(self, name: str) -> Recorded | None:
-        said = [one for one in self.outcomes.get(NodeId(name), []) if isinstance(one, Recorded)]
-        return said[-1] if said else None
+        outcomes = [
+            outcome
+            for outcome in self.outcomes.get(NodeId(name), [])
+            if isinstance(outcome, Recorded)
+        ]
+        return outcomes[-1] if outcomes else None
 
     def run(self, names: Sequence[str] = VALIDATORS, steps: int = 60_000) -> None:
         for _ in range(steps):
@@ -195,98 +201,98 @@ class World:
         return agreed
 
 
-def octets_of(export: bytes) -> bytes:
+def exported_bytes(export: bytes) -> bytes:
     """Return all records of an accepted export."""
     checked = check_export(export, "ledger.json", agreement().genesis.digest())
     assert not checked.problems
-    return b"".join(bytes.fromhex(one) for one in msgspec.json.decode(export)["records"])
+    return b"".join(bytes.fromhex(record) for record in msgspec.json.decode(export)["records"])
 
 
 def test_every_validator_exports_what_an_outsider_accepts() -> None:
-    """And no payment stands in it: only a commitment that its site can open."""
+    """The export holds no payment, only a commitment that the site can open."""
     world = World()
     world.run((*VALIDATORS, OPERATOR, "sites"))
     exports = [world.recorded(name) for name in VALIDATORS]
     digests = set()
-    for one in exports:
-        assert one is not None
-        assert one.public["status"] == "closed"
-        octets = octets_of(one.export)
-        digests.add(hashlib.sha256(octets).digest())
-        assert world.word.opened in octets
-        assert all(digest in octets for digest in world.word.bids.values())
+    for export in exports:
+        assert export is not None
+        assert export.public["status"] == "closed"
+        data = exported_bytes(export.export)
+        digests.add(hashlib.sha256(data).digest())
+        assert world.word.opened in data
+        assert all(digest in data for digest in world.word.bids.values())
     assert len(digests) == 1
-    found = next(one for one in world.outcomes[SITES] if isinstance(one, SiteOutcome))
+    result = next(outcome for outcome in world.outcomes[SITES] if isinstance(outcome, SiteOutcome))
     names = [str(site.name) for site in DAY.sites]
     salts = world.group.salts()
-    amounts = {names[bus]: round(1e6 * paid) for bus, paid in found.payments.items()}
+    amounts = {names[bus]: round(1e6 * paid) for bus, paid in result.payments.items()}
     leaves = [
         commitment_of(name, amounts[name], salts[names.index(name)]) for name in sorted(names)
     ]
-    assert hashlib.sha256(b"".join(leaves)).digest() in octets
-    told = world.recorded("sites")
-    assert told is not None
-    assert (told.public["is_recorded"], told.public["unrecorded"]) == (True, [])
+    assert hashlib.sha256(b"".join(leaves)).digest() in data
+    recorded = world.recorded("sites")
+    assert recorded is not None
+    assert (recorded.public["is_recorded"], recorded.public["unrecorded"]) == (True, [])
     assert world.word.bids == {names[bus]: d for bus, d in world.group.bid_digests.items()}
 
 
-def lied(word: Word) -> Word:
-    return msgspec.structs.replace(word, opened=FALSE, excluded=["a"])
+def falsify(report: Word) -> Word:
+    return msgspec.structs.replace(report, opened=FALSE, excluded=["a"])
 
 
 @pytest.mark.parametrize("order", [0, 1, 2])
 def test_one_party_alone_does_not_get_a_false_record(order: int) -> None:
-    """Whether it speaks first or last: a word counts when degree + 1 say it."""
+    """Whether it reports first or last, a report counts only when degree + 1 parties make it."""
     spoke: list[NodeId] = []
 
-    def meddle(sender: NodeId, _to: NodeId, message: Any) -> Any:
+    def tamper(sender: NodeId, _to: NodeId, message: Any) -> Any:
         if not isinstance(message, Word):
             return message
         if sender not in spoke:
             spoke.append(sender)
-        return lied(message) if spoke.index(sender) == order else message
+        return falsify(message) if spoke.index(sender) == order else message
 
-    world = World(meddle)
+    world = World(tamper)
     world.run()
     for name in VALIDATORS:
-        found = world.recorded(name)
-        assert found is not None
-        octets = octets_of(found.export)
-        assert FALSE not in octets
-        assert world.word.opened in octets
-        assert b"Absent" not in octets
+        result = world.recorded(name)
+        assert result is not None
+        data = exported_bytes(result.export)
+        assert FALSE not in data
+        assert world.word.opened in data
+        assert b"Absent" not in data
 
 
 def test_more_parties_than_the_degree_can_lie() -> None:
-    """The control: what the test above would miss if a lie could not be recorded at all."""
+    """This control shows that the test above would notice a recorded lie."""
 
-    def meddle(sender: NodeId, _to: NodeId, message: Any) -> Any:
+    def tamper(sender: NodeId, _to: NodeId, message: Any) -> Any:
         is_liar = sender in ("party-1", "party-3") and isinstance(message, Word)
-        return lied(message) if is_liar else message
+        return falsify(message) if is_liar else message
 
-    world = World(meddle)
+    world = World(tamper)
     world.run()
-    found = world.recorded("validator-1")
-    assert found is not None
-    assert FALSE in octets_of(found.export)
+    result = world.recorded("validator-1")
+    assert result is not None
+    assert FALSE in exported_bytes(result.export)
 
 
 def test_an_operator_does_not_get_a_false_record() -> None:
-    """It proposes; validators accept what the parties said, and nothing else."""
+    """The operator proposes, but validators accept only what the parties reported."""
 
-    def meddle(_sender: NodeId, to: NodeId, message: Any) -> Any:
+    def tamper(_sender: NodeId, to: NodeId, message: Any) -> Any:
         is_heard = to == OPERATOR and isinstance(message, Word)
         return msgspec.structs.replace(message, opened=FALSE) if is_heard else message
 
-    world = World(meddle)
+    world = World(tamper)
     world.run()
-    found = world.recorded("validator-1")
-    assert found is not None
-    assert found.public["status"] == "refused"
+    result = world.recorded("validator-1")
+    assert result is not None
+    assert result.public["status"] == "refused"
 
 
 class FalseAtLast(SealedOperator):
-    """Proposes payments that nobody pledged."""
+    """An operator that proposes payments that nobody pledged."""
 
     def _propose(self, proposal: ProposeIteration) -> list[Effect]:
         changed = {"digest": FALSE} if proposal.is_last else {}
@@ -297,50 +303,50 @@ def test_an_operator_does_not_get_other_payments_recorded() -> None:
     world = World()
     world.machines[OPERATOR].recorder.__class__ = FalseAtLast
     world.run()
-    found = world.recorded("validator-1")
-    assert found is not None
-    assert found.public["status"] == "refused"
+    result = world.recorded("validator-1")
+    assert result is not None
+    assert result.public["status"] == "refused"
 
 
 def test_an_operator_cannot_pledge_for_a_site() -> None:
-    """It would put a commitment of its own where the site's belongs."""
+    """It would replace the site's commitment by its own."""
 
-    def meddle(sender: NodeId, _to: NodeId, message: Any) -> Any:
+    def tamper(sender: NodeId, _to: NodeId, message: Any) -> Any:
         if sender != OPERATOR or not isinstance(message, Pledges):
             return message
-        own = [msgspec.structs.replace(one, commitment=FALSE) for one in message.pledges]
-        return Pledges(message.day, own)
+        pledges = [msgspec.structs.replace(pledge, commitment=FALSE) for pledge in message.pledges]
+        return Pledges(message.day, pledges)
 
-    world = World(meddle)
+    world = World(tamper)
     world.run(steps=6_000)
     assert world.recorded("validator-1") is None
 
 
-def test_a_site_that_writes_another_digest_than_its_bid_has_is_taken_out_of_the_record() -> None:
-    """Else its own entry could contradict what all parties agreed on."""
+def test_a_site_that_writes_a_false_bid_digest_is_excluded_from_the_record() -> None:
+    """Otherwise its entry could contradict what all parties agreed on."""
     world = World()
     digests = world.group.bid_digests
 
-    def meddle(_sender: NodeId, _to: NodeId, message: Any) -> Any:
+    def tamper(_sender: NodeId, _to: NodeId, message: Any) -> Any:
         if isinstance(message, Word):
             digests[2] = FALSE
         return message
 
-    world.meddle = meddle
+    world.meddle = tamper
     world.run()
-    found = world.recorded("validator-1")
-    assert found is not None
-    assert found.public["status"] == "closed"
+    result = world.recorded("validator-1")
+    assert result is not None
+    assert result.public["status"] == "closed"
     view = world.machines[NodeId("validator-1")].view
     assert view.excluded == {"site:b": "absent"}
 
 
-def test_a_site_that_commits_otherwise_to_each_party_does_not_stop_the_record() -> None:
-    """Parties agree that no bid of it counts, so their words must not hold what each has of it."""
+def test_a_site_that_sends_each_party_another_bid_does_not_stop_the_record() -> None:
+    """None of its bids counts, so the parties' reports must not contain their own copies."""
     world = World()
     group, client = world.group, party_client(2, BID)
 
-    def meddle(_sender: NodeId, to: NodeId, message: Any) -> Any:
+    def tamper(_sender: NodeId, to: NodeId, message: Any) -> Any:
         if not isinstance(message, Submission) or message.client != client:
             return message
         return submit_with_seeds(
@@ -353,17 +359,17 @@ def test_a_site_that_commits_otherwise_to_each_party_does_not_stop_the_record() 
             randomness=SeededRandomness(int(to[-1])),
         )[0]
 
-    world.meddle = meddle
+    world.meddle = tamper
     world.run()
-    found = world.recorded("validator-1")
-    assert found is not None
-    assert found.public["status"] == "closed"
+    result = world.recorded("validator-1")
+    assert result is not None
+    assert result.public["status"] == "closed"
     assert "b" not in world.word.bids
     assert world.machines[NodeId("validator-1")].view.excluded == {"site:b": "absent"}
 
 
-def test_who_shows_what_one_site_pays_shows_nobody_elses() -> None:
-    """Sites of one process have one key: with one salt, whoever opens one payment opens all."""
+def test_opening_one_sites_commitment_opens_no_other() -> None:
+    """Sites of one process share a key, so with a common salt one opening would open all."""
     world = World()
     key = SiteKeys(SIGNERS["sites"], Secret(b"s" * 32))
     world.group._keys = dict.fromkeys(range(len(DAY.sites)), key)
@@ -373,7 +379,7 @@ def test_who_shows_what_one_site_pays_shows_nobody_elses() -> None:
 
 @pytest.mark.parametrize("length", [0, 31, 64])
 def test_a_commitment_that_is_no_digest_is_not_pledged(length: int) -> None:
-    """Digests are recorded one behind the other: where each ends must not be a site's choice."""
+    """Commitments are concatenated, so a site must not be able to choose their length."""
     plain = sign_pledge("small", "a", 7, b"salt", SIGNERS["sites"])
     assert is_genuine(plain, agreement())
     other = msgspec.structs.replace(plain, commitment=bytes(length))
@@ -382,27 +388,29 @@ def test_a_commitment_that_is_no_digest_is_not_pledged(length: int) -> None:
     assert not is_genuine(msgspec.structs.replace(other, signature=signature), agreement())
 
 
-def test_a_plan_that_the_power_flow_refuses_is_not_accepted() -> None:
+def test_a_plan_that_fails_the_power_flow_is_not_accepted() -> None:
     """Validators would vote for a plan that must not be carried out."""
     sound = {"low": [], "high": [], "over": [], "moving": 0}
     opened = {"is_close": True, "failed": [0, 0], "gap": 0.1, "electrical": sound}
     assert verdict_of(opened) == (0.1, True)
-    for name, places in (("low", [[1, 0]]), ("high", [[1, 0]]), ("over", [[1, 0]]), ("moving", 2)):
-        assert verdict_of({**opened, "electrical": {**sound, name: places}}) == (0.1, False)
+    for name, indices in (("low", [[1, 0]]), ("high", [[1, 0]]), ("over", [[1, 0]]), ("moving", 2)):
+        assert verdict_of({**opened, "electrical": {**sound, name: indices}}) == (0.1, False)
     assert verdict_of({**opened, "electrical": {}}) == (0.1, False)
 
 
 def test_a_site_that_pledges_nothing_does_not_stop_the_record() -> None:
-    def meddle(sender: NodeId, _to: NodeId, message: Any) -> Any:
+    def tamper(sender: NodeId, _to: NodeId, message: Any) -> Any:
         if sender == SITES and isinstance(message, Pledges):
-            return Pledges(message.day, [one for one in message.pledges if one.site != "c"])
+            return Pledges(
+                message.day, [pledge for pledge in message.pledges if pledge.site != "c"]
+            )
         return message
 
-    world = World(meddle)
+    world = World(tamper)
     world.run()
-    found = world.recorded("validator-1")
-    assert found is not None
-    assert found.public["status"] == "closed"
+    result = world.recorded("validator-1")
+    assert result is not None
+    assert result.public["status"] == "closed"
     assert world.machines[NodeId("validator-1")].view.excluded == {"site:c": "absent"}
 
 
@@ -414,10 +422,10 @@ def test_a_site_that_pledges_nothing_does_not_stop_the_record() -> None:
         (["party-2", "party-1", ""], []),
     ],
 )
-def test_the_operator_of_a_day_that_stopped_is_told_by_whom(
+def test_the_operator_learns_which_party_aborted_the_day(
     blamed: list[str], named: list[str]
 ) -> None:
-    """Its record ends without a name, and must not hide the one that the settlement agent hears."""
+    """Its record ends without a culprit, which must not hide the one that the agent learns."""
     world = World()
     operator, day = world.machines[OPERATOR], world.group.agreement.day
     effects: list[Effect] = []
@@ -426,64 +434,64 @@ def test_the_operator_of_a_day_that_stopped_is_told_by_whom(
             effects += operator.handle(Received(party, Stopped(day, 3, "cheated", [name])))
         effects += operator.handle(Received(party, Word.without_result("small")))
     effects += operator.handle(TimerFired(ABORT_TIMER))
-    ends = [one.outcome for one in effects if isinstance(one, Decide)]
-    assert [one.culprits for one in ends if isinstance(one, Stopped)] == [named]
+    ends = [effect.outcome for effect in effects if isinstance(effect, Decide)]
+    assert [outcome.culprits for outcome in ends if isinstance(outcome, Stopped)] == [named]
     assert len(ends) == 1
 
 
 class Hasty(SealedOperator):
-    """Ends bidding when one site has written."""
+    """An operator that closes bidding as soon as one site has written."""
 
-    def _close_bids(self, word: Word) -> list[Effect]:
+    def _close_bids(self, report: Word) -> list[Effect]:
         self._are_bids_late = True
-        return super()._close_bids(word)
+        return super()._close_bids(report)
 
 
-def test_a_site_that_the_operator_did_not_wait_for_is_told() -> None:
+def test_a_site_that_the_operator_did_not_wait_for_is_notified() -> None:
     """The record has it as absent, although it bid in time and pays."""
     world = World()
     world.machines[OPERATOR].recorder.__class__ = Hasty
     held: list[tuple[NodeId, Any]] = []
 
-    def meddle(sender: NodeId, to: NodeId, message: Any) -> Any:
+    def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
         is_late = sender == SITES and getattr(message, "client", "") == "site:c"
         if is_late and not world.recorded("validator-1"):
             held.append((to, message))
             return None
         return message
 
-    world.meddle = meddle
+    world.meddle = tamper
     world.run((*VALIDATORS, "sites"))
     assert held
     assert world.machines[NodeId("validator-1")].view.excluded == {"site:c": "no bid"}
-    told = world.recorded("sites")
-    assert told is not None
-    assert (told.public["is_recorded"], told.public["unrecorded"]) == (True, ["c"])
+    recorded = world.recorded("sites")
+    assert recorded is not None
+    assert (recorded.public["is_recorded"], recorded.public["unrecorded"]) == (True, ["c"])
 
 
 def accounts(world: World) -> dict[str, tuple[float, str]]:
-    told = world.machines[OPERATOR].accounts(DAY.network.tree.root)
-    return {one["site"]: (one["payment"], one["pledge"]) for one in told}
+    rows = world.machines[OPERATOR].accounts(DAY.network.tree.root)
+    return {notice["site"]: (notice["payment"], notice["pledge"]) for notice in rows}
 
 
-def test_the_operator_hears_all_payments_and_that_they_are_those_pledged() -> None:
+def test_the_operator_learns_all_payments_and_matches_them_with_the_pledges() -> None:
     world = World()
     world.run((*VALIDATORS, OPERATOR, "sites"))
-    found = next(one for one in world.outcomes[SITES] if isinstance(one, SiteOutcome))
+    result = next(outcome for outcome in world.outcomes[SITES] if isinstance(outcome, SiteOutcome))
     names = [str(site.name) for site in DAY.sites]
-    told = accounts(world)
-    assert {pledge for _, pledge in told.values()} == {AS_PAID}
-    assert sum(round(paid * 1e6) for paid, _ in told.values()) == 0
-    for bus, paid in found.payments.items():
+    by_site = accounts(world)
+    assert {pledge for _, pledge in by_site.values()} == {AS_PAID}
+    assert sum(round(paid * 1e6) for paid, _ in by_site.values()) == 0
+    for bus, paid in result.payments.items():
         if bus != DAY.network.tree.root:
-            assert told[names[bus]][0] == pytest.approx(paid, abs=1e-6)
+            assert by_site[names[bus]][0] == pytest.approx(paid, abs=1e-6)
 
 
 @pytest.mark.parametrize("lie", [OTHERWISE, NOT_SHOWN])
-def test_a_site_that_pledges_another_amount_is_told_to_the_operator(lie: str) -> None:
+def test_a_site_that_pledges_another_amount_is_reported_to_the_operator(lie: str) -> None:
     """Validators record what they cannot open; the settlement agent can, and compares."""
 
-    def meddle(sender: NodeId, _to: NodeId, message: Any) -> Any:
+    def tamper(sender: NodeId, _to: NodeId, message: Any) -> Any:
         if sender != SITES:
             return message
         if isinstance(message, Openings) and lie == NOT_SHOWN:
@@ -491,11 +499,11 @@ def test_a_site_that_pledges_another_amount_is_told_to_the_operator(lie: str) ->
         if isinstance(message, Pledges) and lie == OTHERWISE:
             salt = world.group.salts()[2]
             other = sign_pledge(message.day, "b", 7, salt, SIGNERS["sites"])
-            own = [other if one.site == "b" else one for one in message.pledges]
-            return Pledges(message.day, own)
+            pledges = [other if pledge.site == "b" else pledge for pledge in message.pledges]
+            return Pledges(message.day, pledges)
         return message
 
-    world = World(meddle)
+    world = World(tamper)
     world.run((*VALIDATORS, OPERATOR))
     assert {site: pledge for site, (_, pledge) in accounts(world).items() if pledge != AS_PAID} == {
         "b": lie
@@ -503,15 +511,15 @@ def test_a_site_that_pledges_another_amount_is_told_to_the_operator(lie: str) ->
 
 
 @pytest.mark.parametrize("after", ["Word", "Pledges", "Bid"])
-def test_operator_and_validators_that_start_again_finish_the_record(after: str) -> None:
-    """What they heard beside the ledger is asked for again."""
+def test_a_restarted_operator_and_validators_finish_the_record(after: str) -> None:
+    """They request the off-ledger messages again."""
     seen: list[str] = []
 
-    def meddle(_sender: NodeId, _to: NodeId, message: Any) -> Any:
+    def tamper(_sender: NodeId, _to: NodeId, message: Any) -> Any:
         seen.append(type(message).__name__)
         return message
 
-    world = World(meddle)
+    world = World(tamper)
     while not (after in seen or (after == "Bid" and world.machines[OPERATOR].recorder.view.bids)):
         assert world.step()
     for _ in range(40):
@@ -521,65 +529,65 @@ def test_operator_and_validators_that_start_again_finish_the_record(after: str) 
     world.run((*VALIDATORS, OPERATOR))
     assert {pledge for _, pledge in accounts(world).values()} == {AS_PAID}
     for name in VALIDATORS:
-        found = world.recorded(name)
-        assert found is not None
-        assert found.public["status"] == "closed"
-        octets_of(found.export)
+        result = world.recorded(name)
+        assert result is not None
+        assert result.public["status"] == "closed"
+        exported_bytes(result.export)
 
 
 @pytest.mark.parametrize("after", [Proved, SiteOutcome, ClientRecord])
-def test_sites_that_start_again_pledge_what_they_would_have(after: type) -> None:
-    """Before they heard what they pay, before they told anybody, while they write."""
+def test_restarted_sites_make_the_same_pledges(after: type) -> None:
+    """They crash before learning their payments, before pledging, and while writing."""
     world = World()
-    while not any(isinstance(one, after) for one in world.journals.get(SITES, [])):
+    while not any(isinstance(record, after) for record in world.journals.get(SITES, [])):
         assert world.step()
-    # What they would have said in this step, and what is under way to them, is lost with them.
-    queue = [one for one in world.queue if one[0] != SITES]
-    lost = [one for one in queue if getattr(one[1], "sender", "") == SITES]
+    # Their output of this step and the messages in transit to them are lost.
+    queue = [entry for entry in world.queue if entry[0] != SITES]
+    lost = [entry for entry in queue if getattr(entry[1], "sender", "") == SITES]
     world.queue.clear()
-    world.queue.extend(one for one in queue if one not in lost)
+    world.queue.extend(entry for entry in queue if entry not in lost)
     world.restart(SITES)
     world.run((*VALIDATORS, OPERATOR, "sites"))
-    found = next(one for one in world.outcomes[SITES] if isinstance(one, SiteOutcome))
+    result = next(outcome for outcome in world.outcomes[SITES] if isinstance(outcome, SiteOutcome))
     names = [str(site.name) for site in DAY.sites]
-    told = accounts(world)
-    assert {pledge for _, pledge in told.values()} == {AS_PAID}
-    assert sum(round(paid * 1e6) for paid, _ in told.values()) == 0
-    for bus, paid in found.payments.items():
+    seen = accounts(world)
+    assert {pledge for _, pledge in seen.values()} == {AS_PAID}
+    assert sum(round(paid * 1e6) for paid, _ in seen.values()) == 0
+    for bus, paid in result.payments.items():
         if bus != DAY.network.tree.root:
-            assert told[names[bus]][0] == pytest.approx(paid, abs=1e-6)
-    told = world.recorded("sites")
-    assert told is not None
-    assert (told.public["is_recorded"], told.public["unrecorded"]) == (True, [])
+            assert seen[names[bus]][0] == pytest.approx(paid, abs=1e-6)
+    seen = world.recorded("sites")
+    assert seen is not None
+    assert (seen.public["is_recorded"], seen.public["unrecorded"]) == (True, [])
 
 
-def test_what_is_said_of_another_day_counts_in_none() -> None:
-    """Yesterday's pledge is genuine, under the same key; so is what parties said then."""
-    told, words = agreement(), Words("small", [NodeId("party-1"), NodeId("party-2")], 1)
-    own = sign_pledge("small", "a", 7, b"salt", SIGNERS["sites"])
-    assert is_genuine(own, told)
-    former = sign_pledge("small run 0", "a", 7, b"salt", SIGNERS["sites"])
+def test_messages_of_another_day_do_not_count() -> None:
+    """Yesterday's pledge is validly signed under the same key, and so are the reports."""
+    ledger, reports = agreement(), Words("small", [NodeId("party-1"), NodeId("party-2")], 1)
+    pledge = sign_pledge("small", "a", 7, b"salt", SIGNERS["sites"])
+    assert is_genuine(pledge, ledger)
+    previous = sign_pledge("small run 0", "a", 7, b"salt", SIGNERS["sites"])
     for other in (
-        former,
-        msgspec.structs.replace(former, day="small"),
-        msgspec.structs.replace(own, site="b"),
-        msgspec.structs.replace(own, site="nobody"),
+        previous,
+        msgspec.structs.replace(previous, day="small"),
+        msgspec.structs.replace(pledge, site="b"),
+        msgspec.structs.replace(pledge, site="nobody"),
         sign_pledge("small", "a", 7, b"salt", SIGNERS[OPERATOR]),
     ):
-        assert not is_genuine(other, told)
-    word = Word("small run 0", {}, [], FALSE, 0.0, is_accepted=True)
-    for party in words.parties:
-        assert words.take(party, word) == []
-    today = msgspec.structs.replace(word, day="small")
-    assert words.take(words.parties[0], today) == []
-    assert words.take(words.parties[0], today) == []
-    assert words.take(NodeId("sites"), today) == []
-    assert words.agreed is None
-    assert words.take(words.parties[1], today) == [Persist(today)]
+        assert not is_genuine(other, ledger)
+    report = Word("small run 0", {}, [], FALSE, 0.0, is_accepted=True)
+    for party in reports.parties:
+        assert reports.take(party, report) == []
+    today = msgspec.structs.replace(report, day="small")
+    assert reports.take(reports.parties[0], today) == []
+    assert reports.take(reports.parties[0], today) == []
+    assert reports.take(NodeId("sites"), today) == []
+    assert reports.agreed is None
+    assert reports.take(reports.parties[1], today) == [Persist(today)]
 
 
 def test_a_record_is_finished_although_parties_and_sites_have_gone_for_good() -> None:
-    """What they said beside the ledger was heard once; nobody is left to say it again."""
+    """Their off-ledger messages were received once, and nobody is left to resend them."""
     world = World()
     recorders = [OPERATOR, *map(NodeId, VALIDATORS)]
     while not all(len(world.machines[name].view.bids) == len(DAY.sites) for name in recorders[1:]):
@@ -594,14 +602,14 @@ def test_a_record_is_finished_although_parties_and_sites_have_gone_for_good() ->
         world.restart(name)
     world.run((*VALIDATORS, OPERATOR))
     for name in VALIDATORS:
-        found = world.recorded(name)
-        assert found is not None
-        assert found.public["status"] == "closed"
+        result = world.recorded(name)
+        assert result is not None
+        assert result.public["status"] == "closed"
     assert {pledge for _, pledge in accounts(world).values()} == {AS_PAID}
 
 
-def test_validators_that_start_again_miss_nobody_whose_pledge_they_heard() -> None:
-    """After a power cut the operator may be back last: all sites would be recorded as absent."""
+def test_restarted_validators_remember_the_pledges_that_they_received() -> None:
+    """After a power cut the operator may return last, and no site may be marked absent."""
     world = World()
     recorders = [NodeId(name) for name in VALIDATORS]
 
@@ -636,9 +644,9 @@ class Gone:
         return []
 
 
-def test_what_crosses_the_links_can_be_told_apart() -> None:
-    """Two messages of one name would be taken for each other."""
-    word = Word("small", {"a": FALSE}, [], FALSE, 0.0, is_accepted=True)
-    for message in (word, Pledges("small", [Pledge("small", "a", FALSE, b"s")])):
-        octets = msgspec.msgpack.encode(message)
-        assert msgspec.msgpack.decode(octets, type=WIRE) == message
+def test_all_message_types_have_distinct_tags() -> None:
+    """Two message types with one tag would be confused."""
+    report = Word("small", {"a": FALSE}, [], FALSE, 0.0, is_accepted=True)
+    for message in (report, Pledges("small", [Pledge("small", "a", FALSE, b"s")])):
+        data = msgspec.msgpack.encode(message)
+        assert msgspec.msgpack.decode(data, type=WIRE) == message

@@ -1,4 +1,4 @@
-"""No lie of a site pays: it is named and replaced, or has no effect on what counts."""
+"""No lie pays for a site: it is identified and excluded, or the lie has no effect."""
 
 from dataclasses import replace
 from typing import Any
@@ -50,16 +50,16 @@ def honest() -> Ended:
 
 
 def account(ended: Ended, bus: int) -> float:
-    """What a site pays and spends."""
+    """Return a site's payment plus its device cost."""
     assert ended.sites is not None
     return ended.sites.payments[bus] + ended.sites.own_costs[bus]
 
 
 def on(kind: str, change: Any, iteration: int | None = None) -> Change:
-    def lie(task: str, at: int, own: list[int]) -> list[int] | None:
+    def lie(task: str, at: int, values: list[int]) -> list[int] | None:
         if task != kind or (iteration is not None and at != iteration):
-            return own
-        return change(list(own))  # type: ignore[no-any-return]
+            return values
+        return change(list(values))  # type: ignore[no-any-return]
 
     return lie
 
@@ -68,10 +68,10 @@ def centered(value: int) -> int:
     return (value + PRIME // 2) % PRIME - PRIME // 2
 
 
-def plus(places: slice, amount: int) -> Any:
-    def change(own: list[int]) -> list[int]:
-        own[places] = [centered(value + amount) for value in own[places]]
-        return own
+def plus(indices: slice, amount: int) -> Any:
+    def change(values: list[int]) -> list[int]:
+        values[indices] = [centered(value + amount) for value in values[indices]]
+        return values
 
     return change
 
@@ -115,7 +115,7 @@ def test_a_liar_is_named_and_the_day_goes_on_without_it(lie: str, honest: Ended)
 
 HARMLESS = {
     "state in one iteration": on(STATE, plus(slice(0, TIMES), 2**30), 3),
-    "optimality gap of nothing": on(SITE_GAP, lambda own: [0] * len(own)),
+    "optimality gap of nothing": on(SITE_GAP, lambda values: [0] * len(values)),
 }
 
 
@@ -130,7 +130,7 @@ def test_a_lie_without_effect_on_the_proof_gains_nothing(lie: str, honest: Ended
 
 
 class Pretender(LiarGroup):
-    """A site that acts as if its fuel were cheaper than it bid, and optimality gaps nothing."""
+    """A site that acts as if its fuel were cheaper than it bid."""
 
     def _arrange(self) -> None:
         super()._arrange()
@@ -140,53 +140,53 @@ class Pretender(LiarGroup):
             else self._sites[bus]
             for bus in self._mine.own
         ]
-        mine, nothing = self._mine, np.zeros(len(members))
-        mine.alone_steps = SiteSteps(members, nothing, nothing, self._executor)
-        mine.update_penalties(mine.register)
+        actual, zeros = self._mine, np.zeros(len(members))
+        actual.alone_steps = SiteSteps(members, zeros, zeros, self._executor)
+        actual.update_penalties(actual.register)
 
 
-def test_a_plan_that_is_feasible_but_not_the_cheapest_is_named(
+def test_a_plan_that_is_feasible_but_not_optimal_is_named(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """All its own limits hold, only its part of the gap tells: no other site may be blamed."""
+    """Its constraints hold and only its gap gives it away. No other site may be blamed."""
     monkeypatch.setattr(sealed_day, "SiteGroup", Pretender)
-    lie = on(SITE_GAP, lambda own: [0] * len(own))
+    lie = on(SITE_GAP, lambda values: [0] * len(values))
     monkeypatch.setattr(Pretender, "lies", {LIAR: lie}, raising=False)
     ended = ended_of({})
     assert set(ended.excluded) == {LIAR}
     assert ended.public["status"] == "converged"
 
 
-def test_an_old_message_is_refused_like_silence() -> None:
+def test_a_replayed_message_counts_as_silence() -> None:
     """What was signed for another task must not count in this one."""
-    kept: dict[str, Submission] = {}
+    retained: dict[str, Submission] = {}
 
-    def meddle(sender: NodeId, to: NodeId, message: Any) -> Any:
+    def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
         if not isinstance(message, Submission) or not message.client.startswith(
             f"{LIAR:06d} answer"
         ):
             return message
-        return kept.setdefault(str(to), message)
+        return retained.setdefault(str(to), message)
 
-    ended = run_day(DAY, LIMITS, meddle=meddle, settings=SHORT)
+    ended = run_day(DAY, LIMITS, meddle=tamper, settings=SHORT)
     assert set(ended.excluded) == {LIAR}
     assert ended.public["status"] == "converged"
 
 
 @pytest.mark.parametrize("what", [Said, Notice])
 @pytest.mark.parametrize("first", [10, 200])
-def test_a_silent_party_is_named_or_done_without(what: type, first: int, honest: Ended) -> None:
+def test_a_silent_party_is_named_or_not_needed(what: type, first: int, honest: Ended) -> None:
     """A party that withholds what sites need must not get honest sites excluded."""
     seen = 0
 
-    def meddle(sender: NodeId, to: NodeId, message: Any) -> Any:
+    def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
         nonlocal seen
         if sender != "party-2" or not isinstance(message, what):
             return message
         seen += 1
         return None if seen >= first else message
 
-    ended = run_day(DAY, LIMITS, meddle=meddle, settings=SHORT)
+    ended = run_day(DAY, LIMITS, meddle=tamper, settings=SHORT)
     if ended.sites is None:
         assert ended.stopped[SITES].culprits == ["party-2"]
     else:
@@ -200,17 +200,17 @@ STORE = 2
 SET_POINTS = slice(0, DAY.sites[STORE].linear.size)
 
 
-def lifted(own: list[int]) -> list[int]:
+def lifted(values: list[int]) -> list[int]:
     """Raise both multipliers of a bound: their difference stays right."""
     count = DAY.sites[STORE].linear.size
-    for place in (count, 2 * count):
-        own[place] += 2**40
-    return own
+    for index in (count, 2 * count):
+        values[index] += 2**40
+    return values
 
 
 RELIEF = {
     "all that it can": (list, "do not follow"),
-    "nothing": (lambda own: [0] * SET_POINTS.stop + own[SET_POINTS.stop :], "relieves"),
+    "nothing": (lambda values: [0] * SET_POINTS.stop + values[SET_POINTS.stop :], "relieves"),
     "less by its multipliers": (lifted, "relieves"),
     "more than its devices can": (plus(SET_POINTS, 2**31), "relieves"),
     "a giant": (plus(SET_POINTS, 2**100), "out of range"),
@@ -219,38 +219,38 @@ RELIEF = {
 
 
 @pytest.mark.parametrize("lie", RELIEF)
-def test_who_relieves_less_than_its_bid_lets_it_cannot_have_a_day_called_infeasible(
+def test_a_site_that_understates_its_relief_cannot_make_a_day_infeasible(
     lie: str,
 ) -> None:
     """False reactive demands make prices look too high; that alone must not end the day."""
-    change, word = RELIEF[lie]
-    overpaid, asked = plus(slice(TIMES // 2, TIMES), 2**36), list[int]()
+    change, reason = RELIEF[lie]
+    overpaid, requested = plus(slice(TIMES // 2, TIMES), 2**36), list[int]()
 
-    def both(kind: str, at: int, own: list[int]) -> list[int] | None:
+    def both(kind: str, at: int, values: list[int]) -> list[int] | None:
         if kind == "infeasibility":
-            asked.append(at)
-            return change(own)
-        return overpaid(own) if kind == ANSWER else own
+            requested.append(at)
+            return change(values)
+        return overpaid(values) if kind == ANSWER else values
 
     day, limits = TIGHT.day(), Limits.of(TIGHT.network)
     ended = run_day(day, limits, {STORE: both}, settings=SHORT)
-    assert asked[0] == 4
-    assert word == "do not follow" or len(asked) == 1
+    assert requested[0] == 4
+    assert reason == "do not follow" or len(requested) == 1
     assert set(ended.excluded) == {STORE}
-    assert word in ended.excluded[STORE]
+    assert reason in ended.excluded[STORE]
     assert ended.public["status"] == "converged"
 
 
-def test_a_multiplier_that_is_wrong_by_more_than_comparisons_see_is_named() -> None:
-    """2**49 steps of a reduced cost vanish from the 78 bits that are compared."""
+def test_a_multiplier_error_too_large_for_comparisons_is_named() -> None:
+    """An error of 2**49 units in a reduced cost vanishes from the 78 bits that are compared."""
     scenario = small(8)
     day, limits = scenario.day(), Limits.of(scenario.network)
     count = day.sites[STORE].linear.size
 
-    def change(own: list[int]) -> list[int]:
-        at_bound = own[:count].index(0)
-        own[count + at_bound] += 2**49
-        return own
+    def change(values: list[int]) -> list[int]:
+        at_bound = values[:count].index(0)
+        values[count + at_bound] += 2**49
+        return values
 
     ended = run_day(day, limits, {STORE: on(PROOF, change)}, settings=SHORT)
     assert set(ended.excluded) == {STORE}
@@ -259,23 +259,23 @@ def test_a_multiplier_that_is_wrong_by_more_than_comparisons_see_is_named() -> N
 
 
 @pytest.mark.parametrize("is_flexible", [False, True])
-def test_nobody_widens_what_others_may_claim_by_the_cost_of_a_fallback(is_flexible: bool) -> None:
-    """Gaps are relative to the cost: one bid of half a million would let every claim pass."""
+def test_an_expensive_fallback_does_not_widen_the_others_tolerance(is_flexible: bool) -> None:
+    """Gaps are relative to the cost, so a bid of half a million would let every report pass."""
     unit = sealed_day.PublicDay.of(DAY, LIMITS).register.unit
 
-    def dear(kind: str, _iteration: int, own: list[int]) -> list[int] | None:
+    def dear(kind: str, _iteration: int, values: list[int]) -> list[int] | None:
         if kind == "bids":
-            return [*own[: 2 * TIMES], 2**44, *own[2 * TIMES + 1 :]]
-        return own if kind != "state" else None
+            return [*values[: 2 * TIMES], 2**44, *values[2 * TIMES + 1 :]]
+        return values if kind != "state" else None
 
-    def cheap(kind: str, _iteration: int, own: list[int]) -> list[int]:
+    def cheap(kind: str, _iteration: int, values: list[int]) -> list[int]:
         less = round(0.5 / unit * 2.0**AMOUNT_BITS) if kind == "answer" else 0
-        return [value - less * (place == TIMES) for place, value in enumerate(own)]
+        return [value - less * (index == TIMES) for index, value in enumerate(values)]
 
-    liar = DAY.flexible[0] if is_flexible else 0
-    assert (liar in DAY.flexible) == is_flexible
-    ended = run_day(DAY, LIMITS, {liar: dear, LIAR: cheap})
+    attacker = DAY.flexible[0] if is_flexible else 0
+    assert (attacker in DAY.flexible) == is_flexible
+    ended = run_day(DAY, LIMITS, {attacker: dear, LIAR: cheap})
     assert ended.public["status"] == "converged"
-    assert ended.excluded.keys() == {LIAR, *([liar] if is_flexible else [])}
+    assert ended.excluded.keys() == {LIAR, *([attacker] if is_flexible else [])}
     if not is_flexible:
         assert ended.public["certificate"]["cost"] < 1000.0

@@ -1,4 +1,4 @@
-"""Parties and sites that are lost in the middle of a day: it goes on from its bids."""
+"""Parties and sites crash in the middle of a day, which continues from the committed bids."""
 
 from collections import deque
 from collections.abc import Callable
@@ -41,10 +41,10 @@ def honest() -> Ended:
 
 
 @pytest.mark.parametrize(("at", "is_idle"), [(12, True), (1500, True), (2950, False)])
-def test_a_party_that_comes_back_goes_on_with_the_committed_bids(
+def test_a_restarted_party_continues_with_the_committed_bids(
     at: int, is_idle: bool, honest: Ended
 ) -> None:
-    """Killed at gate closure, in the coordination, near its end; others notice before or after."""
+    """It is killed at gate closure, during ADMM and near the end, noticed or not."""
     world = World(7)
     world.run(until=at)
     victim = world.kill(VICTIM)
@@ -53,31 +53,33 @@ def test_a_party_that_comes_back_goes_on_with_the_committed_bids(
             world.step()
     world.restart(victim)
     world.run()
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, SiteOutcome), found
-    assert found.public["status"] == "converged"
-    assert found.public["excluded"] == {}
+    outcome = world.outcomes[SITES][0]
+    assert isinstance(outcome, SiteOutcome), outcome
+    assert outcome.public["status"] == "converged"
+    assert outcome.public["excluded"] == {}
     expected = honest.public["certificate"]["cost"]
-    assert found.public["certificate"]["cost"] == pytest.approx(expected, rel=2e-4)
-    assert all(len(said) == 1 for said in world.said.values())
-    if at == 2950:  # Its first attempt was all but over: the second goes on from its states.
-        assert found.public["iterations"] < honest.public["iterations"]
+    assert outcome.public["certificate"]["cost"] == pytest.approx(expected, rel=2e-4)
+    assert all(len(messages) == 1 for messages in world.said.values())
+    if at == 2950:  # The first attempt was almost over, and the second continues from its states.
+        assert outcome.public["iterations"] < honest.public["iterations"]
     kinds = [type(record) for record in world.journals[VICTIM]]
     assert kinds.count(Began) == 2
     assert kinds.count(BidsCommitted) >= 1
 
 
-def test_a_party_lost_at_gate_closure_twice_begun_does_not_take_up_the_first() -> None:
-    """Sites have committed anew since: it would compute with other bids, and be named for it."""
+def test_a_party_that_crashes_in_a_repeated_gate_closure_discards_the_first_bids() -> None:
+    """The sites have committed again, so it would compute with other bids and be blamed."""
     world, parties = World(31), [NodeId(f"party-{k}") for k in (1, 2, 3)]
 
     def closings() -> list[int]:
-        kept = [world.journals.get(name, []) for name in parties]
-        return [sum(isinstance(one, BidsCommitted) for one in records) for records in kept]
+        journals = [world.journals.get(name, []) for name in parties]
+        return [
+            sum(isinstance(record, BidsCommitted) for record in records) for records in journals
+        ]
 
     def step_with(last: NodeId) -> None:
-        """Let a party hear only when nobody else has anything to hear."""
-        world.queue = deque(sorted(world.queue, key=lambda one: one[0] == last))
+        """Deliver to one party only when nobody else has a pending message."""
+        world.queue = deque(sorted(world.queue, key=lambda entry: entry[0] == last))
         assert world.step()
 
     while not closings()[0]:
@@ -89,24 +91,24 @@ def test_a_party_lost_at_gate_closure_twice_begun_does_not_take_up_the_first() -
         step_with(parties[0])
     assert closings()[0] == first[0]
     victim = world.kill(parties[0])
-    while world.queue and closings()[1:] != [one + 1 for one in first[1:]]:
+    while world.queue and closings()[1:] != [submission + 1 for submission in first[1:]]:
         world.step()
     world.restart(victim)
     world.run()
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, SiteOutcome), found
-    assert (found.public["status"], found.public["excluded"]) == ("converged", {})
+    outcome = world.outcomes[SITES][0]
+    assert isinstance(outcome, SiteOutcome), outcome
+    assert (outcome.public["status"], outcome.public["excluded"]) == ("converged", {})
 
 
-def test_how_a_day_ended_is_kept_before_anybody_is_told() -> None:
-    """Parties that are lost together after it would plan and pay the day once more."""
+def test_the_outcome_is_persisted_before_it_is_sent() -> None:
+    """Otherwise parties that crash together would plan and settle the day twice."""
     world, ends = World(13), list[list[Effect]]()
     for name in [NodeId(f"party-{k}") for k in (1, 2, 3)]:
         handle = world.machines[name].handle
 
         def watched(event: Event, handle: Callable[[Event], list[Effect]] = handle) -> list[Effect]:
             effects = handle(event)
-            if any(isinstance(one, Decide) for one in effects):
+            if any(isinstance(effect, Decide) for effect in effects):
                 ends.append(effects)
             return effects
 
@@ -115,12 +117,16 @@ def test_how_a_day_ended_is_kept_before_anybody_is_told() -> None:
     while len(ends) < 3:
         assert world.step()
     for effects in ends:
-        told = [
-            isinstance(one, Send) and isinstance(one.message, Notice | DayOver) for one in effects
+        is_send = [
+            isinstance(effect, Send) and isinstance(effect.message, Notice | DayOver)
+            for effect in effects
         ]
-        kept = [isinstance(one, Persist) and isinstance(one.record, DayEnded) for one in effects]
-        assert any(told)
-        assert kept.index(True) < told.index(True)
+        is_persist = [
+            isinstance(effect, Persist) and isinstance(effect.record, DayEnded)
+            for effect in effects
+        ]
+        assert any(is_send)
+        assert is_persist.index(True) < is_send.index(True)
 
 
 def test_a_party_that_stays_away_is_named() -> None:
@@ -128,20 +134,20 @@ def test_a_party_that_stays_away_is_named() -> None:
     world.run(until=400)
     world.kill(VICTIM)
     world.run()
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, Stopped)
-    assert found.culprits == ["party-2"]
+    outcome = world.outcomes[SITES][0]
+    assert isinstance(outcome, Stopped)
+    assert outcome.culprits == ["party-2"]
 
 
-def test_a_party_that_is_lost_again_and_again_ends_the_day_by_name() -> None:
+def test_a_party_that_crashes_repeatedly_is_named_and_ends_the_day() -> None:
     world = World(9)
     for _ in range(3):
         world.run(until=world.handled + 300)
         world.restart(world.kill(VICTIM))
     world.run()
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, Stopped)
-    assert found.culprits == ["party-2"]
+    outcome = world.outcomes[SITES][0]
+    assert isinstance(outcome, Stopped)
+    assert outcome.culprits == ["party-2"]
 
 
 def lose_sites(world: World, *, is_idle: bool) -> None:
@@ -155,28 +161,28 @@ def lose_sites(world: World, *, is_idle: bool) -> None:
 @pytest.mark.parametrize(
     ("at", "is_idle"), [(20, False), (30, True), (1500, True), (1850, False), (3500, False)]
 )
-def test_sites_that_start_again_take_part_in_another_attempt(
+def test_restarted_sites_take_part_in_another_attempt(
     at: int, is_idle: bool, honest: Ended
 ) -> None:
-    """Else a power cut of a minute would cost them the whole day at their fallbacks."""
+    """Otherwise a power cut of a minute would leave them on their fallbacks all day."""
     world = World(10)
     world.run(until=at)
     lose_sites(world, is_idle=is_idle)
     world.run()
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, SiteOutcome), found
-    assert (found.public["status"], found.public["excluded"]) == ("converged", {})
-    assert set(found.payments) == set(range(len(DAY.sites)))
+    outcome = world.outcomes[SITES][0]
+    assert isinstance(outcome, SiteOutcome), outcome
+    assert (outcome.public["status"], outcome.public["excluded"]) == ("converged", {})
+    assert set(outcome.payments) == set(range(len(DAY.sites)))
     expected = honest.public["certificate"]["cost"]
-    assert found.public["certificate"]["cost"] == pytest.approx(expected, rel=2e-4)
-    began = [one for one in world.journals[VICTIM] if isinstance(one, Began)]
+    assert outcome.public["certificate"]["cost"] == pytest.approx(expected, rel=2e-4)
+    began = [record for record in world.journals[VICTIM] if isinstance(record, Began)]
     assert (began[-1].attempt, began[-1].returned) == (1, ["sites"])
-    if at == 3500:  # Its journal holds where it stood.
-        assert found.public["iterations"] < honest.public["iterations"]
+    if at == 3500:  # Its journal holds its last ADMM states.
+        assert outcome.public["iterations"] < honest.public["iterations"]
 
 
-def test_a_process_that_starts_again_and_again_does_not_stop_the_others() -> None:
-    """A site must not be able to keep a day from ending by being lost."""
+def test_a_process_that_restarts_repeatedly_does_not_stop_the_others() -> None:
+    """A site must not be able to stall a day by crashing."""
     world = World(11)
     for _ in range(RESTARTS_MAX + 1):
         world.run(until=world.handled + 800)
@@ -189,60 +195,60 @@ def test_a_process_that_starts_again_and_again_does_not_stop_the_others() -> Non
     ended = world.outcomes[VICTIM][0]
     assert isinstance(ended, DayEnded)
     assert set(ended.public["excluded"]) == {"1", "2", "3", "4"}
-    began = [one for one in world.journals[VICTIM] if isinstance(one, Began)]
-    assert [one.attempt for one in began] == list(range(RESTARTS_MAX + 1))
+    began = [record for record in world.journals[VICTIM] if isinstance(record, Began)]
+    assert [entry.attempt for entry in began] == list(range(RESTARTS_MAX + 1))
 
 
-def test_sites_and_a_party_that_are_lost_together_come_back_together(honest: Ended) -> None:
+def test_sites_and_a_party_that_crash_together_recover_together(honest: Ended) -> None:
     world = World(12)
     world.run(until=1550)
     party = world.kill(VICTIM)
     lose_sites(world, is_idle=True)
     world.restart(party)
     world.run()
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, SiteOutcome), found
-    assert (found.public["status"], found.public["excluded"]) == ("converged", {})
+    outcome = world.outcomes[SITES][0]
+    assert isinstance(outcome, SiteOutcome), outcome
+    assert (outcome.public["status"], outcome.public["excluded"]) == ("converged", {})
 
 
 @pytest.mark.parametrize("at", [6, 3500])
-def test_all_that_are_lost_at_once_go_on_in_one_more_attempt(at: int, honest: Ended) -> None:
-    """A power cut takes everybody: the bids stand, and nobody asks for a third attempt."""
+def test_a_crash_of_all_participants_costs_one_attempt(at: int, honest: Ended) -> None:
+    """After a power cut the bids still count, and nobody requests a third attempt."""
     world = World(14)
     world.run(until=at)
     victims = [world.kill(name) for name in list(world.machines) if name != SITES]
     sites = world.kill(SITES)
-    world.queue.clear()  # What was under way is lost, too.
+    world.queue.clear()  # Messages in transit are lost too.
     for victim in victims:
         world.restart(victim)
     world.restart_sites(sites)
     world.run()
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, SiteOutcome), found
-    assert (found.public["status"], found.public["excluded"]) == ("converged", {})
+    outcome = world.outcomes[SITES][0]
+    assert isinstance(outcome, SiteOutcome), outcome
+    assert (outcome.public["status"], outcome.public["excluded"]) == ("converged", {})
     expected = honest.public["certificate"]["cost"]
-    assert found.public["certificate"]["cost"] == pytest.approx(expected, rel=2e-4)
+    assert outcome.public["certificate"]["cost"] == pytest.approx(expected, rel=2e-4)
     records = world.journals[VICTIM]
-    assert [one.attempt for one in records if isinstance(one, Began)] == [0, 1]
-    assert len([one for one in records if isinstance(one, BidsCommitted)]) == 1
+    assert [record.attempt for record in records if isinstance(record, Began)] == [0, 1]
+    assert len([record for record in records if isinstance(record, BidsCommitted)]) == 1
     if at == 3500:
-        assert found.public["iterations"] < honest.public["iterations"]
+        assert outcome.public["iterations"] < honest.public["iterations"]
 
 
-def test_a_party_that_stays_away_is_named_although_sites_were_lost_too() -> None:
+def test_a_party_that_stays_away_is_named_although_the_sites_crashed_too() -> None:
     world = World(13)
     world.run(until=1550)
     world.kill(VICTIM)
     lose_sites(world, is_idle=False)
     world.run()
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, Stopped)
-    assert found.culprits == ["party-2"]
+    outcome = world.outcomes[SITES][0]
+    assert isinstance(outcome, Stopped)
+    assert outcome.culprits == ["party-2"]
 
 
 @pytest.mark.parametrize("name", [VICTIM, SITES])
-def test_who_starts_again_after_the_end_says_the_same_once_more(name: NodeId) -> None:
-    """Whoever looks for the result of a process that was killed as it ended must find it."""
+def test_a_process_that_restarts_after_the_end_outputs_the_same_result(name: NodeId) -> None:
+    """The result of a process that was killed as it ended must still be available."""
     world = World(14)
     world.run()
     while not world.outcomes.get(VICTIM):
@@ -257,39 +263,39 @@ def test_who_starts_again_after_the_end_says_the_same_once_more(name: NodeId) ->
 
 
 @pytest.mark.parametrize("name", [VICTIM, SITES])
-def test_who_was_away_at_the_end_is_told_by_the_others(name: NodeId) -> None:
-    """Killed while the certificate was made: plan and payments must not be lost with it."""
+def test_a_process_that_missed_the_end_learns_it_from_the_others(name: NodeId) -> None:
+    """A crash during the certificate must not lose the plan and the payments."""
     world = World(15)
     world.run()
-    while not all(world.outcomes.get(one) for one in world.cast.machines):
+    while not all(world.outcomes.get(machine) for machine in world.cast.machines):
         world.step()
     first = world.outcomes.pop(name)[0]
     victim = world.kill(name)
-    kept = [r for r in world.journals[name] if not isinstance(r, SiteOutcome | DayEnded)]
-    world.journals[name] = kept
+    records = [r for r in world.journals[name] if not isinstance(r, SiteOutcome | DayEnded)]
+    world.journals[name] = records
     (world.restart if name == VICTIM else world.restart_sites)(victim)
     while not world.outcomes.get(name) and world.step():
         pass
-    found = world.outcomes[name][0]
-    assert found.public == first.public
-    if isinstance(found, SiteOutcome):
-        assert found == first
+    outcome = world.outcomes[name][0]
+    assert outcome.public == first.public
+    if isinstance(outcome, SiteOutcome):
+        assert outcome == first
         for party in world.cast.group.agreement.parties:
             world.restart(world.kill(party))
-        world.journals[SITES] = kept
+        world.journals[SITES] = records
         world.outcomes.pop(SITES)
         world.restart_sites(world.kill(SITES))
         while not world.outcomes.get(SITES) and world.step():
             pass
         assert world.outcomes[SITES] == [first], "parties kept what opened behind pads as well"
-        world.journals[SITES] = [r for r in kept if isinstance(r, Began)]
+        world.journals[SITES] = [r for r in records if isinstance(r, Began)]
         world.outcomes.pop(SITES)
         world.restart_sites(world.kill(SITES))
         world.run()
         assert isinstance(world.outcomes[SITES][0], Stopped)
 
 
-def test_only_a_process_of_sites_may_say_that_it_started_again() -> None:
+def test_only_a_site_process_may_report_a_restart() -> None:
     world = World(16)
     world.run(until=800)
     party = world.machines[VICTIM]
@@ -297,44 +303,48 @@ def test_only_a_process_of_sites_may_say_that_it_started_again() -> None:
         assert party.handle(Received(name, Rejoined(party.agreement.day, 0))) == []  # type: ignore[attr-defined]
 
 
-def test_who_has_finished_still_answers_who_has_not() -> None:
-    """One party withholds its last words and its notice: the others are enough for the sites."""
+def test_a_finished_party_still_answers_retransmission_requests() -> None:
+    """One party withholds its last message and its notice, and the other two suffice."""
     scenario = small(1)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    words = [said for _, _, said in run_day(day, limits).sent if isinstance(said, Said)]
-    last = words[-1].session
-    latest = max(said.round for said in words if said.session == last)
+    messages = [message for _, _, message in run_day(day, limits).sent if isinstance(message, Said)]
+    last = messages[-1].session
+    latest = max(message.round for message in messages if message.session == last)
     lost: set[NodeId] = set()
 
-    def meddle(sender: NodeId, to: NodeId, message: Any) -> Any:
+    def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
         if sender == "party-2" and to == SITES and isinstance(message, Notice):
-            return message if message.task + 1 < len({one.session for one in words}) else None
+            return (
+                message
+                if message.task + 1 < len({message.session for message in messages})
+                else None
+            )
         is_last = isinstance(message, Said) and (message.session, message.round) == (last, latest)
         if to == "party-1" and is_last and (sender == "party-2" or sender not in lost):
             lost.add(sender)
             return None
         return message
 
-    ended = run_day(day, limits, meddle=meddle)
+    ended = run_day(day, limits, meddle=tamper)
     assert lost == {"party-2", "party-3"}
     assert ended.public["status"] == "converged"
     assert len(ended.parties) == 3
 
 
 def test_sites_are_waited_for_while_a_starved_party_asks_twice() -> None:
-    """One party withholds its last words from another, and the network loses the first answer.
+    """One party withholds its last message from another, and the first answer is lost.
 
-    The sites wait for the starved one's word; the third must not take them for silent meanwhile.
+    The sites wait for the starved party's notice, and the third must not time out on them.
     """
     scenario = small(1)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    words = [said for _, _, said in run_day(day, limits).sent if isinstance(said, Said)]
+    messages = [message for _, _, message in run_day(day, limits).sent if isinstance(message, Said)]
     task = 2
-    session = list(dict.fromkeys(said.session for said in words))[task]
-    latest = max(said.round for said in words if said.session == session)
+    session = list(dict.fromkeys(message.session for message in messages))[task]
+    latest = max(message.round for message in messages if message.session == session)
     lost: list[Relay] = []
 
-    def meddle(sender: NodeId, to: NodeId, message: Any) -> Any:
+    def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
         match sender, to, message:
             case ("party-2", "party-3", Said(session=which, round=number)):
                 return None if (which, number) == (session, latest) else message
@@ -345,20 +355,22 @@ def test_sites_are_waited_for_while_a_starved_party_asks_twice() -> None:
                 return None
         return message
 
-    ended = run_day(day, limits, meddle=meddle)
+    ended = run_day(day, limits, meddle=tamper)
     assert len(lost) == 1
     assert ended.excluded == {}
     assert ended.public["status"] == "converged"
 
 
 @pytest.mark.parametrize("is_over", [False, True])
-def test_who_was_lost_before_it_bid_is_told_how_the_day_stands(*, is_over: bool) -> None:
-    """The parties' keys went to its earlier incarnation, and its journal is empty."""
+def test_a_process_that_crashed_before_bidding_learns_the_state_of_the_day(
+    *, is_over: bool
+) -> None:
+    """The parties' keys went to the crashed process, and its journal is empty."""
     world = World(17)
     while not any(isinstance(event, Received) for name, event in world.queue if name == SITES):
         world.step()
     victims = [(name, world.kill(name)) for name in (SITES, AGENT_NODE)]
-    world.queue = deque(one for one in world.queue if one[0] in world.machines)
+    world.queue = deque(entry for entry in world.queue if entry[0] in world.machines)
     while is_over and not world.outcomes.get(VICTIM):
         assert world.step()
     assert not world.journals.get(SITES)
@@ -367,27 +379,27 @@ def test_who_was_lost_before_it_bid_is_told_how_the_day_stands(*, is_over: bool)
     while not (world.outcomes.get(SITES) and world.outcomes.get(AGENT_NODE)):
         assert world.step()
         assert world.now_ns < 600e9
-    found = world.outcomes[SITES][0]
+    outcome = world.outcomes[SITES][0]
     if is_over:
-        assert isinstance(found, Stopped)
-        assert "while this process was away" in found.reason
+        assert isinstance(outcome, Stopped)
+        assert "while this process was away" in outcome.reason
     else:
-        assert (found.public["status"], found.public["excluded"]) == ("converged", {})
+        assert (outcome.public["status"], outcome.public["excluded"]) == ("converged", {})
     assert world.outcomes[AGENT_NODE][0].public["status"] == "converged"
 
 
-def test_a_party_that_comes_back_has_the_seeds_that_others_had_to_show_it() -> None:
-    """A site that seals nonsense for it would else end the day with the party's restart."""
+def test_a_restarted_party_still_has_the_seeds_that_others_sent_it() -> None:
+    """Otherwise a site that encrypts garbage for it would end the day when it restarts."""
     world, gas = World(7), 3
     group = world.machines[SITES]
     honest_message = group._message
 
     def message(session: bytes, bus: int, name: str, vector: Any) -> Submission:
-        said = honest_message(session, bus, name, vector)
-        if bus != gas or not said.boxes:
-            return said
-        boxes = [said.boxes[0], bytes(len(said.boxes[1])), said.boxes[2]]
-        plain = msgspec.structs.replace(said, boxes=boxes, signature=b"")
+        message = honest_message(session, bus, name, vector)
+        if bus != gas or not message.boxes:
+            return message
+        boxes = [message.boxes[0], bytes(len(message.boxes[1])), message.boxes[2]]
+        plain = msgspec.structs.replace(message, boxes=boxes, signature=b"")
         signature = group._keys[bus].signer.sign(DOMAIN, msgspec.msgpack.encode(plain))
         return msgspec.structs.replace(plain, signature=signature)
 
@@ -395,8 +407,10 @@ def test_a_party_that_comes_back_has_the_seeds_that_others_had_to_show_it() -> N
     world.run(until=1500)
     world.restart(world.kill(VICTIM))
     world.run()
-    found = world.outcomes[SITES][0]
-    assert isinstance(found, SiteOutcome), found
-    assert (found.public["status"], found.public["excluded"]) == ("converged", {})
-    (kept,) = (one for one in world.journals[VICTIM] if isinstance(one, BidsCommitted))
-    assert len(kept.shown) == 2
+    outcome = world.outcomes[SITES][0]
+    assert isinstance(outcome, SiteOutcome), outcome
+    assert (outcome.public["status"], outcome.public["excluded"]) == ("converged", {})
+    (committed,) = (
+        record for record in world.journals[VICTIM] if isinstance(record, BidsCommitted)
+    )
+    assert len(committed.shown) == 2

@@ -1,4 +1,4 @@
-"""What misreporting costs gains: nothing where nobody moves a price, something behind a limit."""
+"""Misreporting costs gains nothing for a price taker, but can pay behind a binding limit."""
 
 import importlib.util
 import sys
@@ -31,13 +31,13 @@ def script(name: str) -> ModuleType:
 
 @pytest.fixture(scope="module")
 def tool() -> ModuleType:
-    """The script that prints the first table of [sealed 10]."""
+    """Load the script that prints the first table of [sealed 10]."""
     return script("misreport")
 
 
 @pytest.fixture(scope="module")
 def searcher(tool: ModuleType) -> ModuleType:
-    """The script that prints the second one; it imports the first."""
+    """Load the script that prints the second table, which imports the first script."""
     assert tool is sys.modules["misreport"]
     return script("best_response")
 
@@ -47,30 +47,30 @@ def study(tool: ModuleType, scenario: Scenario) -> object:
 
 
 def flat(scenario: Scenario) -> Scenario:
-    """One tariff for both directions: no site can move a price."""
+    """Use one tariff for both directions, so that no site can move a price."""
     return replace(scenario, buy=np.full(4, 52.0), sell=np.full(4, 52.0))
 
 
 def test_nobody_gains_where_nobody_moves_a_price(tool: ModuleType) -> None:
-    """Theory's word: who takes prices as given bids best what is true."""
-    found = study(tool, flat(small()))
-    cases = [*found.singles(found.members), *found.pairs([GAS, OIL]), *found.together()]  # type: ignore[attr-defined]
+    """In theory, a price taker does best by bidding its true costs."""
+    result = study(tool, flat(small()))
+    cases = [*result.singles(result.members), *result.pairs([GAS, OIL]), *result.together()]  # type: ignore[attr-defined]
     assert len(cases) > 60
     assert max(case.gain for case in cases) < 1e-5
     assert min(case.gain for case in cases) < -0.1, "some misreports cost their site money"
 
 
-def test_who_stands_behind_a_limit_gains_by_asking_for_more(tool: ModuleType) -> None:
-    """The control: with little import left, the two generators make the price."""
-    found = study(tool, flat(small(rating=0.45)))
-    (best,) = tool.best([*found.singles([GAS, OIL]), *found.pairs([GAS, OIL])])  # type: ignore[attr-defined]
+def test_a_site_behind_a_limit_gains_by_asking_for_more(tool: ModuleType) -> None:
+    """In this control little import is left, so the two generators set the price."""
+    result = study(tool, flat(small(rating=0.45)))
+    (best,) = tool.best([*result.singles([GAS, OIL]), *result.pairs([GAS, OIL])])  # type: ignore[attr-defined]
     assert best.gain > 0.5
     assert best.extra_percent >= -1e-6, "the truth is the optimum of all"
-    assert found.confirm(best) == pytest.approx(best.gain, abs=0.05)  # type: ignore[attr-defined]
+    assert result.confirm(best) == pytest.approx(best.gain, abs=0.05)  # type: ignore[attr-defined]
 
 
 def axes_of(searcher: ModuleType, hunt: object) -> tuple[object, ...]:
-    """Everything a site can lie about at once."""
+    """Return all dimensions in which a site can misreport at once."""
     site, tariff = hunt.site, hunt.study.tariff  # type: ignore[attr-defined]
     return (*searcher.asks(site, tariff), *searcher.offers(site), *searcher.loads(site))
 
@@ -79,52 +79,54 @@ def axes_of(searcher: ModuleType, hunt: object) -> tuple[object, ...]:
 def test_no_search_gains_where_nobody_moves_a_price(
     tool: ModuleType, searcher: ModuleType, rule: str
 ) -> None:
-    """Hidden load included: at one tariff the meter's difference costs what it would have."""
+    """This includes hidden load, which costs the same either way at a single tariff."""
     hunt = searcher.Hunt(study(tool, flat(small())), GAS)
     axes = axes_of(searcher, hunt)
     assert {axis.name for axis in axes} == {"gas p asks", "gas p offers", "load bid"}  # type: ignore[attr-defined]
-    found = hunt.best(axes, rule, [], 60)
+    result = hunt.best(axes, rule, [], 60)
     assert hunt.count > 20
-    assert found.gains[rule] < 1e-5
-    assert min(one.gains[rule] for one in hunt.tries.values()) < -0.1, "some bids cost money"
+    assert result.gains[rule] < 1e-5
+    assert min(attempt.gains[rule] for attempt in hunt.tries.values()) < -0.1, (
+        "some bids cost money"
+    )
 
 
 def test_a_search_gains_where_the_best_of_eight_loses(
     tool: ModuleType, searcher: ModuleType
 ) -> None:
-    own = study(tool, flat(small(rating=0.45)))
-    hunt = searcher.Hunt(own, GAS)
-    (eight,) = tool.best(own.singles([GAS]))  # type: ignore[attr-defined]
-    asks = tuple(searcher.asks(hunt.site, own.tariff))  # type: ignore[attr-defined]
-    asked = hunt.best(asks, "agreed", [], 100)
-    assert asked.gains["agreed"] > 0.1 > 0.0 > eight.gain
-    assert asked.excess_pu < 1e-6
-    under = hunt.confirm(asks, asked.bid, "agreed")
-    assert under == pytest.approx(asked.gains["agreed"], abs=0.05)
+    case_study = study(tool, flat(small(rating=0.45)))
+    hunt = searcher.Hunt(case_study, GAS)
+    (eight,) = tool.best(case_study.singles([GAS]))  # type: ignore[attr-defined]
+    asks = tuple(searcher.asks(hunt.site, case_study.tariff))  # type: ignore[attr-defined]
+    requested = hunt.best(asks, "agreed", [], 100)
+    assert requested.gains["agreed"] > 0.1 > 0.0 > eight.gain
+    assert requested.excess_pu < 1e-6
+    under = hunt.confirm(asks, requested.bid, "agreed")
+    assert under == pytest.approx(requested.gains["agreed"], abs=0.05)
 
 
-def test_a_cap_on_asking_leaves_most_to_who_can_offer_less(
+def test_a_price_cap_does_not_stop_a_site_that_can_withhold_capacity(
     tool: ModuleType, searcher: ModuleType
 ) -> None:
-    """On six-bus the farm gains by hiding sun what it would by naming a price."""
+    """On six-bus, the farm gains as much by hiding PV power as by raising its price."""
     scenario = open_scenario("six-bus")
     hunt = searcher.Hunt(study(tool, scenario), 2)
     assert str(hunt.site.name) == "farm"
-    stages = {one.name: one for one in searcher.stages(hunt)}
-    capped = next(one for name, one in stages.items() if name.startswith("cap"))
+    stages = {stage.name: stage for stage in searcher.stages(hunt)}
+    capped = next(stage for name, stage in stages.items() if name.startswith("cap"))
     assert all(" offers" in axis.name for axis in capped.axes)
-    found = hunt.best(capped.axes, "agreed", [], 30)
-    assert found.gains["agreed"] > 0.2 * abs(hunt.study.truth.bears[2])
-    full = next(one for name, one in stages.items() if "no less offered" in name)
+    result = hunt.best(capped.axes, "agreed", [], 30)
+    assert result.gains["agreed"] > 0.2 * abs(hunt.study.truth.bears[2])
+    full = next(stage for name, stage in stages.items() if "no less offered" in name)
     assert not full.axes
 
 
-def test_who_is_made_whole_gains_by_so_much_less_from_the_same_false_bid(
+def test_a_make_whole_payment_reduces_the_gain_from_a_false_bid_by_its_amount(
     tool: ModuleType, searcher: ModuleType
 ) -> None:
     """Behind narrow branches the farm loses at marginal prices, unless it asks for more."""
     scenario = searcher.rated(open_scenario("six-bus"), 0.35)
-    marginal, whole = (searcher.Hunt(study(tool, scenario), 2, one) for one in (False, True))
+    marginal, whole = (searcher.Hunt(study(tool, scenario), 2, entry) for entry in (False, True))
     assert whole.bill == pytest.approx(costs_alone(scenario.day())[2], abs=0.01)
     asks = tuple(searcher.asks(whole.site, whole.study.tariff))
     gains = [hunt.tried(asks, (0.95, 0.5)).gains["agreed"] for hunt in (marginal, whole)]
@@ -133,13 +135,13 @@ def test_who_is_made_whole_gains_by_so_much_less_from_the_same_false_bid(
 
 
 def test_hidden_load_is_paid_by_the_meter(tool: ModuleType, searcher: ModuleType) -> None:
-    """An oracle by hand: the plan's part at the agreed price, the rest by the rule."""
+    """The oracle prices the planned part at the agreed price, and the rest by the rule."""
     scenario = small(rating=0.45)
-    own = study(tool, scenario)
-    hunt = searcher.Hunt(own, GAS)
+    case_study = study(tool, scenario)
+    hunt = searcher.Hunt(case_study, GAS)
     (axis,) = searcher.loads(hunt.site)
-    day, said = own.day, hunt.said([axis], [0.5])  # type: ignore[attr-defined]
-    plan = searcher.central(said, own.limits)  # type: ignore[attr-defined]
+    day, reported_day = case_study.day, hunt.said([axis], [0.5])  # type: ignore[attr-defined]
+    plan = searcher.central(reported_day, case_study.limits)  # type: ignore[attr-defined]
     site, x = day.sites[GAS], plan.setpoints[GAS]
     hidden = 0.5 * site.load_p
     active, reactive = plan.price_p[GAS], plan.price_q[GAS]
@@ -147,7 +149,7 @@ def test_hidden_load_is_paid_by_the_meter(tool: ModuleType, searcher: ModuleType
     planned += reactive @ (site.demand_q(x) - 0.5 * site.load_q)
     more = active @ hidden + reactive @ (0.5 * site.load_q)
     due = {"tariff": day.buy @ hidden, "agreed": more}
-    before = own.truth.bears[GAS]  # type: ignore[attr-defined]
+    before = case_study.truth.bears[GAS]  # type: ignore[attr-defined]
     for rule, more in due.items():
         bears = planned + more + site.cost(x)
         gain = hunt.tried([axis], (0.5,)).gains[rule]

@@ -1,4 +1,4 @@
-"""Acceleration split between sites and committee takes the same steps as in one place."""
+"""Anderson acceleration split between sites and parties equals the centralised version."""
 
 import msgspec
 import numpy as np
@@ -15,7 +15,7 @@ from veilgrid.sealed.schedule import TaskSchedule
 
 
 def drifting(rng: np.random.Generator, size: int) -> tuple[np.ndarray, np.ndarray]:
-    """An affine map that mostly contracts, with parts that only drift."""
+    """Return an affine map that mostly contracts, but only drifts in some directions."""
     root = rng.normal(size=(size, size))
     turned, _ = np.linalg.qr(root)
     pace = rng.uniform(-0.6, 0.97, size)
@@ -38,10 +38,10 @@ class Mixer:
         if is_due:
             images = np.array([self.images[k] for k in rule.window])
             steps, hops = images - [self.points[k] for k in rule.window], np.diff(images, axis=0)
-            places = [rule.window.index(k) for k in rule.unmeasured]
+            indices = [rule.window.index(k) for k in rule.unmeasured]
             rule.learn(
-                [steps[: at + 1] @ steps[at] for at in places],
-                [hops[:at] @ hops[at - 1] if at else [] for at in places],
+                [steps[: at + 1] @ steps[at] for at in indices],
+                [hops[:at] @ hops[at - 1] if at else [] for at in indices],
             )
             mixture = rule.mix(now)
         return mixture.apply(self.points, self.images)
@@ -54,7 +54,7 @@ class Mixer:
     site_count=st.integers(1, 6),
 )
 @settings(max_examples=60)
-def test_sites_with_their_own_past_move_as_one(
+def test_the_split_acceleration_takes_the_same_steps_as_the_centralised_one(
     seed: int, memory: int, interval: int, site_count: int
 ) -> None:
     rng = np.random.default_rng(seed)
@@ -65,24 +65,24 @@ def test_sites_with_their_own_past_move_as_one(
     for count in range(25):
         step = matrix @ point + offset - point
         if count and rng.random() < 0.15:
-            step = step * 10.0  # As if a kink were crossed: the guard takes steps back.
-        expected, mine = whole.mix(point, step), mixer.next_point(point, step)
+            step = step * 10.0  # This imitates a kink, at which the safeguard undoes steps.
+        expected, actual = whole.mix(point, step), mixer.next_point(point, step)
         scale = max(1.0, float(np.abs(expected).max()))
-        np.testing.assert_allclose(mine, expected, rtol=0.0, atol=1e-4 * scale)
+        np.testing.assert_allclose(actual, expected, rtol=0.0, atol=1e-4 * scale)
         point = expected
         if not np.isfinite(point).all() or np.abs(point).max() > 1e6:
             break
 
 
 @pytest.mark.parametrize("memory", [2, 20])
-def test_a_step_that_made_the_residual_grow_is_taken_back(memory: int) -> None:
+def test_a_step_that_made_the_residual_grow_is_undone(memory: int) -> None:
     mixer, point, step = Mixer(memory, 1), np.zeros(2), np.ones(2)
     first = mixer.next_point(point, step)
     np.testing.assert_allclose(mixer.next_point(first, 100.0 * step), point + step)
 
 
 @pytest.mark.parametrize("rows", [[[0.0], [0.0, 0.0]], [[1.0], [1.0 + 2e-10, 1.0 + 2e-10]]])
-def test_products_of_no_real_steps_give_bounded_coefficients(rows: list[list[float]]) -> None:
+def test_invalid_inner_products_give_bounded_coefficients(rows: list[list[float]]) -> None:
     """States out of range can make the opened matrix singular or indefinite."""
     rule = MixingRule(20, 2)
     rule.begin(1), rule.begin(2)
@@ -90,8 +90,8 @@ def test_products_of_no_real_steps_give_bounded_coefficients(rows: list[list[flo
     assert all(abs(a) <= 2**50 and abs(b) <= 2**60 for _, a, b in rule.mix(2).terms)
 
 
-def test_what_judges_a_mixing_is_the_step_after_it() -> None:
-    """The step before it says nothing of it: bad mixings stood, days took six times as long."""
+def test_the_safeguard_uses_the_step_after_a_mixing() -> None:
+    """With the step before it, bad mixings would stay and days would take six times as long."""
     scenario = small(2)
     schedule = TaskSchedule.of(PublicDay.of(scenario.day(), Limits.of(scenario.network)))
     schedule.advance({})

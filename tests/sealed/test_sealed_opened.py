@@ -1,4 +1,4 @@
-"""What opens to all on a sealed day tells nobody a site's numbers; what would tell is found."""
+"""The public outputs of a sealed day reveal no site's data, and the control attacks succeed."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -33,18 +33,18 @@ GAS, OIL, LAST, PARENT = 3, 4, 4, 3
 
 @pytest.fixture(scope="module")
 def refused() -> tuple[Day, RecordedViews]:
-    """A day whose first plan the AC power flow refuses."""
+    """Record a day whose first plan the AC power flow rejects."""
     day = REFUSED.day()
     return day, record(day, Limits.of(day.network), SeededRandomness(3))
 
 
-def test_nobody_within_the_bound_reads_a_number_off_a_refused_day(
+def test_no_permitted_view_recovers_a_number_from_a_rejected_plan(
     refused: tuple[Day, RecordedViews],
 ) -> None:
-    found, controls = attack_opened(*refused, OIL)
-    roles = {row.role for row in found if "of a rejected plan" in row.how}
+    result, controls = attack_opened(*refused, OIL)
+    roles = {row.role for row in result if "of a rejected plan" in row.how}
     assert roles == {"ledger and public", "operator", "any one other site"}
-    for row in found:
+    for row in result:
         assert row.is_in_table or row.share_recovered == 0.0, row
     read = [row for row in controls if row.role == "all other sites together"]
     assert any("voltages" in row.how and row.share_recovered == 1.0 for row in read)
@@ -52,12 +52,12 @@ def test_nobody_within_the_bound_reads_a_number_off_a_refused_day(
     assert any(row.role == VOLTAGES for row in controls)
 
 
-def test_the_truth_of_a_refused_plan_is_the_one_that_was_refused(
+def test_attacks_on_a_rejected_plan_are_scored_against_that_plan(
     refused: tuple[Day, RecordedViews],
 ) -> None:
-    """Else attacks would be scored against another plan, and always fail."""
+    """Otherwise the attacks would be scored against another plan, and would always fail."""
     day, views = refused
-    result = next(one for one in views.opened if one.get("electrical", {}).get("shown"))
+    result = next(output for output in views.opened if output.get("electrical", {}).get("shown"))
     demands = demands_of(day, views, result["task"])
     exact = ac_flow(day.network.tree, *demands).magnitude
     beyond = {(int(b), int(t)) for b, t in np.argwhere(exact < day.network.voltage_min_pu)}
@@ -65,15 +65,15 @@ def test_the_truth_of_a_refused_plan_is_the_one_that_was_refused(
 
 
 def public_of(day: Day) -> Any:
-    """What an attack on equations needs of a recorded day."""
+    """Return the part of a recorded day that an attack on equations needs."""
     return SimpleNamespace(public=PublicDay.of(day, Limits.of(day.network)))
 
 
 @pytest.mark.parametrize("is_open", [True, False])
-def test_voltages_of_a_bus_and_its_parent_would_tell_everybody_what_a_leaf_draws(
+def test_voltages_of_a_bus_and_its_parent_would_reveal_the_demand_of_a_leaf(
     is_open: bool,
 ) -> None:
-    """Why neither model's voltages open; at their common limit the same places tell nothing."""
+    """This is why no voltage is revealed. Voltages at their common limit leak nothing."""
     day = REFUSED.day()
     limits, demands = Limits.of(day.network), day.demands(day.load_only)
     voltage = flows(limits.tree, *demands).voltage_squared
@@ -93,7 +93,7 @@ def test_voltages_of_a_bus_and_its_parent_would_tell_everybody_what_a_leaf_draws
 
 
 @pytest.mark.parametrize("is_coarse", [True, False])
-def test_exact_differences_would_tell_what_a_branch_carries(is_coarse: bool) -> None:
+def test_exact_differences_would_reveal_a_branch_flow(is_coarse: bool) -> None:
     """Losses of one branch are far below a step."""
     day = REFUSED.day()
     tree, demands = day.network.tree, day.demands(day.load_only)
@@ -114,23 +114,23 @@ def test_exact_differences_would_tell_what_a_branch_carries(is_coarse: bool) -> 
     assert (row.max_error < 0.2 * row.baseline_error) == (not is_coarse), row
 
 
-def test_signs_that_followed_one_site_are_read(refused: tuple[Day, RecordedViews]) -> None:
-    """The fit must be able to succeed: bits that say when a site draws much give it away."""
+def test_signs_that_follow_one_site_leak_its_load(refused: tuple[Day, RecordedViews]) -> None:
+    """The attack must be able to succeed: bits that mark a site's high load give it away."""
     day, views = small(8).day(), refused[1]
     high = np.arange(8) // 2 % 2 == 0
     site = replace(day.sites[GAS], load_p=np.where(high, 0.4, 0.1))
-    sites = tuple(site if bus == GAS else one for bus, one in enumerate(day.sites))
+    sites = tuple(site if bus == GAS else entry for bus, entry in enumerate(day.sites))
     plan = SimpleNamespace(setpoints=day.load_only)
-    told = {"stiffer": np.flatnonzero(high).tolist(), "softer": []}
-    seen = replace(views, coordination=plan, opened=[told])
+    reported = {"stiffer": np.flatnonzero(high).tolist(), "softer": []}
+    seen = replace(views, coordination=plan, opened=[reported])
     (row,) = attack_signs(replace(day, sites=sites), seen, GAS)
     assert row.share_recovered == 1.0
     (row,) = attack_signs(replace(day, sites=sites), replace(seen, opened=[]), GAS)
     assert row.share_recovered == 0.0
 
 
-def test_a_verdict_says_leak_where_something_was_read_that_should_not() -> None:
-    """A sentence that praises the scheme whatever was found would be worth nothing."""
+def test_the_verdict_reports_a_leak_if_a_private_value_was_recovered() -> None:
+    """A verdict that is the same whatever the attacks find would be worthless."""
     row = Recovered("load", "party 1", 0.0, 1.0, "MW", "test", baseline_error=1.0)
     assert audit_summary(Audit("sealed", "c", (row,)))["verdict"].startswith("LEAK: party 1")
     allowed = row._replace(is_in_table=True)
@@ -138,6 +138,6 @@ def test_a_verdict_says_leak_where_something_was_read_that_should_not() -> None:
 
 
 def test_a_constant_is_not_called_recovered_because_half_of_it_is_known() -> None:
-    """A rating is the same in all intervals: half of it tells the rest, views or not."""
+    """A rating is the same in all intervals, so half of it gives the rest without any view."""
     assert is_told_by_half(np.full(96, 0.4))
     assert not is_told_by_half(np.arange(96.0))

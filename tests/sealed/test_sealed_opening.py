@@ -1,4 +1,4 @@
-"""What opens to one site: to it alone, and tampering with it aborts [sealed 3.4]."""
+"""A private output reaches only its site, and tampering with it aborts the day [sealed 3.4]."""
 
 from collections import Counter
 from itertools import pairwise
@@ -29,8 +29,8 @@ def honest() -> Ended:
     return run_day(DAY, LIMITS)
 
 
-def said_in(ended: Ended) -> list[list[Said]]:
-    """Return what one party said to all, by task."""
+def broadcasts_by_task(ended: Ended) -> list[list[Said]]:
+    """Return one party's broadcasts, by task."""
     out: dict[bytes, list[Said]] = {}
     for sender, _, message in ended.sent:
         if sender == LIAR and isinstance(message, Said):
@@ -39,31 +39,33 @@ def said_in(ended: Ended) -> list[list[Said]]:
 
 
 def notices(ended: Ended, sender: NodeId = LIAR) -> list[Notice]:
-    return [one for name, _, one in ended.sent if name == sender and isinstance(one, Notice)]
+    return [
+        message for name, _, message in ended.sent if name == sender and isinstance(message, Notice)
+    ]
 
 
-def with_deviant(monkeypatch: pytest.MonkeyPatch, task: int, place: int) -> Ended:
+def with_deviant(monkeypatch: pytest.MonkeyPatch, task: int, index: int) -> Ended:
     """Run the day with one party that lies in one round of one task."""
 
-    def made(name: NodeId, *rest: Any, **more: Any) -> SealedParty:
+    def created(name: NodeId, *rest: Any, **more: Any) -> SealedParty:
         if name != LIAR:
             return SealedParty(name, *rest, **more)
         party = DeviantParty(name, *rest, **more)
-        party.task_number, party.round_number = task, place
+        party.task_number, party.round_number = task, index
         return party
 
-    monkeypatch.setattr(sealed_day, "party_class", lambda _: made)
+    monkeypatch.setattr(sealed_day, "party_class", lambda _: created)
     return run_day(DAY, LIMITS)
 
 
 @pytest.mark.parametrize("kind", ["state", "certificate"])
-def test_a_party_that_bends_a_price_or_a_payment_aborts_the_day(
+def test_a_party_that_alters_a_price_or_a_payment_aborts_the_day(
     monkeypatch: pytest.MonkeyPatch, honest: Ended, kind: str
 ) -> None:
     """Three shares of degree one contradict each other without showing which is wrong."""
-    paid = [one.task for one in notices(honest) if one.own]
+    paid = [notice.task for notice in notices(honest) if notice.own]
     task = paid[0] if kind == "state" else paid[-1]
-    last = max(one.round for one in said_in(honest)[task])
+    last = max(entry.round for entry in broadcasts_by_task(honest)[task])
     ended = with_deviant(monkeypatch, task, last)
     assert ended.sites is None
     assert ended.stopped[SITES].culprits == []
@@ -71,43 +73,45 @@ def test_a_party_that_bends_a_price_or_a_payment_aborts_the_day(
 
 
 @pytest.mark.parametrize("place", [2, 4, 6])
-def test_a_party_that_bends_a_comparison_from_an_earlier_tasks_stock_aborts_the_day(
+def test_a_party_that_alters_a_preprocessed_comparison_aborts_the_day(
     monkeypatch: pytest.MonkeyPatch, honest: Ended, place: int
 ) -> None:
-    task = [one.task for one in notices(honest) if one.own][-2]
-    assert max(one.round for one in said_in(honest)[task]) == 7, "a last step has openings alone"
+    task = [notice.task for notice in notices(honest) if notice.own][-2]
+    assert max(entry.round for entry in broadcasts_by_task(honest)[task]) == 7, (
+        "a last step has openings alone"
+    )
     stopped = with_deviant(monkeypatch, task, place).stopped[SITES]
     assert (stopped.culprits, LIAR in stopped.reason) == ([], True)
 
 
-def test_what_one_party_tells_sites_alone_changes_nothing(honest: Ended) -> None:
-    def meddle(sender: NodeId, to: NodeId, message: Any) -> Any:
+def test_false_notices_from_one_party_change_nothing(honest: Ended) -> None:
+    def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
         if sender != LIAR or not isinstance(message, Notice):
             return message
-        bent = {bus: bytes([octets[0] ^ 1, *octets[1:]]) for bus, octets in message.own.items()}
+        bent = {bus: bytes([data[0] ^ 1, *data[1:]]) for bus, data in message.own.items()}
         return msgspec.structs.replace(message, own=bent)
 
-    ended = run_day(DAY, LIMITS, meddle=meddle)
+    ended = run_day(DAY, LIMITS, meddle=tamper)
     assert ended.sites is not None
     assert honest.sites is not None
     assert ended.sites.payments == honest.sites.payments
-    for mine, other in zip(setpoints_of(DAY, ended), setpoints_of(DAY, honest), strict=True):
-        np.testing.assert_array_equal(mine, other)
+    for actual, other in zip(setpoints_of(DAY, ended), setpoints_of(DAY, honest), strict=True):
+        np.testing.assert_array_equal(actual, other)
 
 
-def elements(octets: bytes) -> list[int]:
-    return PRIME_FIELD.numbers(PRIME_FIELD.from_words(words_of(octets)))
+def elements(data: bytes) -> list[int]:
+    return PRIME_FIELD.numbers(PRIME_FIELD.from_words(words_of(data)))
 
 
-def test_what_opens_behind_pads_is_uniform_and_no_pad_is_used_twice(honest: Ended) -> None:
-    """Prices differ by little from task to task: differences of two openings must not."""
-    told = [one.own for one in notices(honest) if one.own]
-    numbers = [elements(own[bus]) for own in told for bus in sorted(own)]
-    spread = [value for one in numbers for value in one]
+def test_masked_outputs_are_uniform_and_no_pad_is_used_twice(honest: Ended) -> None:
+    """Prices change little between tasks, but the masked outputs must differ uniformly."""
+    outputs = [notice.own for notice in notices(honest) if notice.own]
+    numbers = [elements(by_bus[bus]) for by_bus in outputs for bus in sorted(by_bus)]
+    spread = [value for number in numbers for value in number]
     assert len(set(spread)) == len(spread)
     wide = min(abs(value - other) % PRIME for value in spread for other in spread if value < other)
     assert wide > PRIME // len(spread) ** 3
-    first = [own for own in told if len(own) == len(told[0])]
+    first = [by_bus for by_bus in outputs if len(by_bus) == len(outputs[0])]
     apart = [
         (value - other) % PRIME
         for before, after in pairwise(first)

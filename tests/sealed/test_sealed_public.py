@@ -1,4 +1,4 @@
-"""What everybody is told before gate closure has nothing of a site's plans in it."""
+"""The public parameters contain nothing about a site's plans."""
 
 from dataclasses import replace
 
@@ -44,8 +44,8 @@ def with_device(device: Device) -> Scenario:
 
 
 @pytest.mark.parametrize("device", [car, washing])
-def test_nobody_is_told_when_a_car_comes_and_goes(device: object) -> None:
-    """The places of a site's coefficients are public; its absence must not be read from them."""
+def test_the_public_shape_does_not_reveal_when_a_car_comes_and_goes(device: object) -> None:
+    """The sparsity pattern is public, so it must not depend on the charging window."""
     days = [with_device(device(*window)).day() for window in ((0, 2), (1, 4))]  # type: ignore[operator]
     shapes = [Shape.of(day.sites[2]) for day in days]
     for name in ("rows", "columns", "is_equality", "has_lower", "has_upper", "curved"):
@@ -62,12 +62,12 @@ def test_a_day_with_a_car_is_certified_on_the_whole_pattern() -> None:
     assert ended.excluded == {}
 
 
-def test_the_least_turnover_tells_loads_only_coarsely() -> None:
-    """It is a sum over all loads; exactly, it would be one equation about them."""
+def test_the_minimum_turnover_reveals_loads_only_coarsely() -> None:
+    """It is a sum over all loads, so its exact value would be an equation in them."""
     scenario = small(4)
-    found = set()
+    values = set()
     for factor in (1.0, 1.01, 1.02, 1.03):
         day = replace(scenario, load_p_mw=factor * scenario.load_p_mw).day()
-        found.add(PublicDay.of(day, Limits.of(scenario.network)).turnover_min)
-    assert len(found) <= 2
-    assert all(np.log2(one) == round(np.log2(one)) for one in found)
+        values.add(PublicDay.of(day, Limits.of(scenario.network)).turnover_min)
+    assert len(values) <= 2
+    assert all(np.log2(result) == round(np.log2(result)) for result in values)

@@ -1,4 +1,4 @@
-"""Numbers far beyond their range: who sends them is named, and nobody else."""
+"""A site that sends numbers far out of range is identified, and nobody else is."""
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -21,30 +21,30 @@ LIAR = 2
 """The bus with the battery."""
 OUT = {LIAR: "a number out of range"}
 FAR = Mixture(2, ((2, 0, 10**6 << 30),))
-"""A stride of a million steps."""
+"""An extrapolation by a million steps."""
 
 
 @pytest.fixture
 def mine() -> Iterator[LocalSites]:
-    """The flexible sites of the day."""
+    """Yield the flexible sites of the day."""
     public = PublicDay.of(DAY, LIMITS)
     with ThreadPoolExecutor(1) as pool:
         yield LocalSites(dict(enumerate(DAY.sites)), list(public.flexible), public.register, pool)
 
 
 def test_an_honest_state_stays_within_range_wherever_a_mixing_leads(mine: LocalSites) -> None:
-    """Else the committee refuses it as out of range and names its honest site."""
+    """Otherwise the committee would reject it as out of range and blame an honest site."""
     mine.demand = np.ones((2, len(mine.own), 2))
     mine.set_first_state()
     mine.demand = mine.demand + 1.0
     mine.update(2, 1.6)
     vectors = mine.next_states(FAR)
     most = mine.register.state_max
-    for place, bus in enumerate(mine.own):
+    for index, bus in enumerate(mine.own):
         sent = np.abs(np.array(vectors[bus], dtype=np.int64))
         assert (sent == most[:, bus].ravel()).all()
-        kept = np.abs(mine.state[:, place]) * 2.0**POWER_BITS
-        np.testing.assert_array_equal(kept.ravel(), sent)
+        retained = np.abs(mine.state[:, index]) * 2.0**POWER_BITS
+        np.testing.assert_array_equal(retained.ravel(), sent)
     assert most.max() <= STATE_MAX
 
 
@@ -52,7 +52,7 @@ def test_an_honest_state_stays_within_range_wherever_a_mixing_leads(mine: LocalS
 def test_an_impossible_price_leads_no_honest_site_to_numbers_that_cannot_be_shared(
     mine: LocalSites, price: float
 ) -> None:
-    """Its process stopped on them, and with it all sites in it."""
+    """Such numbers would crash its process, and with it all sites in that process."""
     for bus in mine.own:
         mine.store_prices(bus, np.full(TIMES, price), is_ray=False)
     mine.demand = np.ones((2, len(mine.own), 2))
@@ -65,22 +65,22 @@ def test_an_impossible_price_leads_no_honest_site_to_numbers_that_cannot_be_shar
 
 
 def giant(size: int) -> Change:
-    def lie(kind: str, iteration: int, own: list[int]) -> list[int]:
-        return [size] * TIMES + own[TIMES:] if kind == STATE and iteration >= 3 else own
+    def lie(kind: str, iteration: int, values: list[int]) -> list[int]:
+        return [size] * TIMES + values[TIMES:] if kind == STATE and iteration >= 3 else values
 
     return lie
 
 
 @pytest.mark.parametrize("size", [2**50 - 1, -(2**110)])
 def test_a_state_out_of_range_names_nobody_but_its_site(size: int) -> None:
-    """It made prices under which the others' own numbers were out of range, and all were named."""
+    """It can cause prices at which the other sites' numbers are out of range too."""
     ended = run_day(DAY, LIMITS, {LIAR: giant(size)})
     assert ended.excluded == OUT
     assert ended.public["status"] == "converged"
 
 
-def test_the_largest_state_within_range_is_found_out_as_any_other() -> None:
-    """It spoils prices as long as nobody looks; the day must neither stop nor blame others."""
+def test_the_largest_state_within_range_is_detected_like_any_other() -> None:
+    """It spoils the prices until a spot check, and the day must neither abort nor blame others."""
     ended = run_day(DAY, LIMITS, {LIAR: giant(2**36 - 1)})
     assert set(ended.excluded) == {LIAR}
     assert "do not follow from its bid" in ended.excluded[LIAR]

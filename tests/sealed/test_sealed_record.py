@@ -1,4 +1,4 @@
-"""A sealed day on a ledger: an outsider can check it, and no payment stands in it."""
+"""The ledger record of a sealed day can be verified by outsiders and holds no payment."""
 
 import hashlib
 import json
@@ -35,22 +35,22 @@ def test_the_export_is_accepted_and_a_changed_one_is_not(
     assert not checked.problems
     assert checked.record_count > len(DAY.sites)
     file = json.loads(export)
-    place = next(k for k, record in enumerate(file["records"]) if len(record) > 200)
-    text = file["records"][place]
-    file["records"][place] = text[:-2] + ("00" if text[-2:] != "00" else "11")
+    index = next(k for k, record in enumerate(file["records"]) if len(record) > 200)
+    text = file["records"][index]
+    file["records"][index] = text[:-2] + ("00" if text[-2:] != "00" else "11")
     assert check_export(json.dumps(file).encode(), "ledger.json", None).problems
 
 
-def test_it_holds_digests_of_bids_of_all_that_opened_and_of_payments_only(
+def test_it_holds_only_digests_of_bids_public_outputs_and_payments(
     recorded: tuple[SealedChain, bytes, dict[str, object]],
 ) -> None:
     chain, export, opened = recorded
-    octets = b"".join(bytes.fromhex(record) for record in json.loads(export)["records"])
-    assert digest_of_opened(opened) in octets
+    data = b"".join(bytes.fromhex(record) for record in json.loads(export)["records"])
+    assert digest_of_opened(opened) in data
     names = sorted(PAYMENTS)
     leaves = [commitment_of(name, PAYMENTS[name], chain.salts[name]) for name in names]
-    assert hashlib.sha256(b"".join(leaves)).digest() in octets
+    assert hashlib.sha256(b"".join(leaves)).digest() in data
     for amount in PAYMENTS.values():
         if abs(amount) > 1 << 16:
-            assert msgspec.msgpack.encode(amount) not in octets
-            assert str(amount).encode() not in octets
+            assert msgspec.msgpack.encode(amount) not in data
+            assert str(amount).encode() not in data

@@ -1,4 +1,4 @@
-"""All payments open to the settlement agent as well, and to nobody else [sealed 4.10]."""
+"""All payments are revealed to the settlement agent too, and to nobody else [sealed 4.10]."""
 
 from typing import Any
 
@@ -40,7 +40,7 @@ def paid(ended: Ended) -> dict[int, float]:
     return ended.agent.payments
 
 
-def test_the_agent_hears_what_each_site_hears_and_it_adds_up(honest: Ended) -> None:
+def test_the_agent_learns_the_same_payments_as_the_sites_and_they_add_up(honest: Ended) -> None:
     assert honest.sites is not None
     assert paid(honest) == honest.sites.payments
     assert len(paid(honest)) == len(DAY.sites)
@@ -55,62 +55,68 @@ def test_the_agent_hears_what_each_site_hears_and_it_adds_up(honest: Ended) -> N
     assert honest.agent.public == honest.public
 
 
-def test_what_a_run_settles_is_what_its_sites_are_told() -> None:
-    """Prices worked out anew would show, and record, other amounts where limits bind."""
+def test_a_run_settles_the_payments_that_its_sites_received() -> None:
+    """Recomputed prices would give other amounts where limits bind."""
     scenario = small(3, rating=0.6)
     day = scenario.day()
     plan = plan_day(day, "sealed", randomness=SeededRandomness(1))
-    told = run_day(day, Limits.of(day.network)).sites
-    assert told is not None
+    sites = run_day(day, Limits.of(day.network)).sites
+    assert sites is not None
     assert plan.settlement is not None
     root = day.network.tree.root
     for bus, account in enumerate(plan.settlement.accounts):
         if bus != root:
-            assert account.payment == pytest.approx(1e6 * told.payments[bus], abs=1.0)
+            assert account.payment == pytest.approx(1e6 * sites.payments[bus], abs=1.0)
     assert plan.settlement.total == 0
     assert plan.settlement.rent_expected == pytest.approx(1e6 * plan.outcome.opened["rent"], abs=1)
     assert plan.settlement.rent_expected > 0
 
 
-def test_nobody_else_is_told_what_opens_to_the_agent(honest: Ended) -> None:
-    """It is behind pads wherever it is, but only the settlement agent has a use for it."""
-    told = [
-        to for _, to, one in honest.sent if isinstance(one, Notice | DayOver) and AGENT in one.own
+def test_the_agents_output_is_sent_to_nobody_else(honest: Ended) -> None:
+    """The output is masked in any case, but only the settlement agent needs it."""
+    recipients = [
+        to
+        for _, to, message in honest.sent
+        if isinstance(message, Notice | DayOver) and AGENT in message.own
     ]
-    assert set(told) == {AGENT_NODE}
-    own = [one.own for _, to, one in honest.sent if isinstance(one, DayOver) and to == AGENT_NODE]
-    assert [set(one) for one in own] == [{AGENT}] * 3
+    assert set(recipients) == {AGENT_NODE}
+    outputs = [
+        message.own
+        for _, to, message in honest.sent
+        if isinstance(message, DayOver) and to == AGENT_NODE
+    ]
+    assert [set(entry) for entry in outputs] == [{AGENT}] * 3
     sites = {
         bus
-        for _, to, one in honest.sent
-        if to == SITES and isinstance(one, Notice)
-        for bus in one.own
+        for _, to, message in honest.sent
+        if to == SITES and isinstance(message, Notice)
+        for bus in message.own
     }
     assert AGENT not in sites
 
 
-def test_one_party_cannot_tell_the_agent_other_amounts(honest: Ended) -> None:
-    def meddle(sender: NodeId, to: NodeId, message: Any) -> Any:
+def test_one_party_cannot_send_the_agent_other_amounts(honest: Ended) -> None:
+    def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
         if sender != LIAR or not isinstance(message, DayOver) or to != AGENT_NODE:
             return message
-        bent = {bus: bytes([octets[0] ^ 1, *octets[1:]]) for bus, octets in message.own.items()}
+        bent = {bus: bytes([data[0] ^ 1, *data[1:]]) for bus, data in message.own.items()}
         return msgspec.structs.replace(message, own=bent)
 
-    assert paid(run_day(DAY, LIMITS, meddle=meddle)) == paid(honest)
+    assert paid(run_day(DAY, LIMITS, meddle=tamper)) == paid(honest)
 
 
 @pytest.mark.parametrize("kind", ["silent", "unreadable", "late words"])
-def test_a_agent_that_sends_nothing_of_use_stops_nobody(kind: str, honest: Ended) -> None:
-    """The day is the same; payments open to the sites alone, and nobody is left out."""
+def test_an_agent_without_a_valid_submission_stops_nobody(kind: str, honest: Ended) -> None:
+    """The day is unchanged: payments go only to the sites, and nobody is excluded."""
 
-    def meddle(sender: NodeId, to: NodeId, message: Any) -> Any:
+    def tamper(sender: NodeId, to: NodeId, message: Any) -> Any:
         if sender != AGENT_NODE or not isinstance(message, Submission):
             return message
         if kind == "unreadable":
             return msgspec.structs.replace(message, signature=bytes(64))
         return None if kind == "silent" or to != LIAR else message
 
-    ended = run_day(DAY, LIMITS, meddle=meddle)
+    ended = run_day(DAY, LIMITS, meddle=tamper)
     assert ended.sites is not None
     assert honest.sites is not None
     assert ended.public["status"] == "converged"
@@ -127,26 +133,26 @@ def test_an_infeasible_day_ends_for_the_agent_too() -> None:
 
 
 @pytest.mark.parametrize("at", [0, 3, 60, 900])
-def test_a_agent_that_was_killed_hears_all_payments(at: int, honest: Ended) -> None:
-    """Before, during and after gate closure. What it sent again is what it had sent."""
+def test_an_agent_that_was_killed_learns_all_payments(at: int, honest: Ended) -> None:
+    """It is killed before, during and after gate closure, and resends the same submission."""
     world = World(21, DAY, LIMITS)
     world.run(until=at)
     world.restart(world.kill(AGENT_NODE))
     world.run()
     while not world.outcomes.get(AGENT_NODE) and world.step():
         pass
-    found = world.outcomes[AGENT_NODE][0]
-    assert found.payments == world.outcomes[SITES][0].payments
-    assert found.payments.keys() == paid(honest).keys()
-    assert [type(one) for one in world.journals[AGENT_NODE]] == [Collecting, Collected]
+    result = world.outcomes[AGENT_NODE][0]
+    assert result.payments == world.outcomes[SITES][0].payments
+    assert result.payments.keys() == paid(honest).keys()
+    assert [type(record) for record in world.journals[AGENT_NODE]] == [Collecting, Collected]
 
 
-def test_a_agent_that_was_away_at_the_end_is_told() -> None:
+def test_an_agent_that_missed_the_end_is_notified() -> None:
     world = World(22, DAY, LIMITS)
     world.run(until=900)
     victim = world.kill(AGENT_NODE)
     world.run()
-    while not all(world.outcomes.get(one) for one in world.machines):
+    while not all(world.outcomes.get(machine) for machine in world.machines):
         world.step()
     world.restart(victim)
     while not world.outcomes.get(AGENT_NODE) and world.step():
@@ -160,7 +166,7 @@ def test_a_agent_that_was_away_at_the_end_is_told() -> None:
 
 
 def test_a_party_lost_at_gate_closure_makes_the_agent_commit_again() -> None:
-    """Gate closure begins anew: seeds of the attempt before count in none after it."""
+    """Gate closure is repeated, and the seeds of the earlier attempt no longer count."""
     world = World(23, DAY, LIMITS)
     world.run(until=12)
     victim = world.kill(VICTIM)
@@ -171,31 +177,39 @@ def test_a_party_lost_at_gate_closure_makes_the_agent_commit_again() -> None:
     while not world.outcomes.get(AGENT_NODE) and world.step():
         pass
     assert world.outcomes[AGENT_NODE][0].payments == world.outcomes[SITES][0].payments
-    kept = [one for one in world.journals[AGENT_NODE] if isinstance(one, Collecting)]
-    assert [one.attempt for one in kept] == [0, 1]
-    assert kept[0].seeds != kept[1].seeds
+    records = [record for record in world.journals[AGENT_NODE] if isinstance(record, Collecting)]
+    assert [record.attempt for record in records] == [0, 1]
+    assert records[0].seeds != records[1].seeds
 
 
-def test_the_agent_hears_that_a_day_stopped_and_by_whom() -> None:
+def test_the_agent_learns_of_an_abort_and_its_culprit() -> None:
     world = World(24, DAY, LIMITS)
     world.run(until=600)
     world.kill(VICTIM)
     world.run()
     while not world.outcomes.get(AGENT_NODE) and world.step():
         pass
-    found = world.outcomes[AGENT_NODE][0]
-    assert isinstance(found, Stopped)
-    assert found.culprits == [VICTIM]
-    assert not any(isinstance(one, DayEnded) for said in world.outcomes.values() for one in said)
+    result = world.outcomes[AGENT_NODE][0]
+    assert isinstance(result, Stopped)
+    assert result.culprits == [VICTIM]
+    assert not any(
+        isinstance(message, DayEnded)
+        for outcomes in world.outcomes.values()
+        for message in outcomes
+    )
 
 
-def test_one_word_of_a_party_moves_the_agent_to_nothing(honest: Ended) -> None:
-    """Neither another attempt, nor an end with or without a result."""
+def test_a_single_partys_notice_has_no_effect_on_the_agent(honest: Ended) -> None:
+    """It causes neither a new attempt nor an end, with or without a result."""
     world = World(25, DAY, LIMITS)
     agent = world.machines[AGENT_NODE]
     parties = world.cast.group.agreement.parties
     day = world.cast.group.agreement.day
-    over = next(one for _, to, one in honest.sent if isinstance(one, DayOver) and to == AGENT_NODE)
+    over = next(
+        message
+        for _, to, message in honest.sent
+        if isinstance(message, DayOver) and to == AGENT_NODE
+    )
     from veilgrid.machine import Received
 
     lies = [

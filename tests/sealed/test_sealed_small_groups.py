@@ -1,4 +1,4 @@
-"""Owners are told beforehand which ratings are about few of them."""
+"""Owners are warned in advance of ratings that cover only a few sites."""
 
 from dataclasses import replace
 
@@ -12,22 +12,24 @@ from veilgrid.sealed.disclosure_check import small_groups
 def rated(**ratings: float) -> Day:
     case = small(4)
     branches = tuple(
-        replace(one, rating_mva=ratings.get(str(one.child), np.inf))
-        for one in case.network.branches
+        replace(branch, rating_mva=ratings.get(str(branch.child), np.inf))
+        for branch in case.network.branches
     )
     return replace(case, network=replace(case.network, branches=branches)).day()
 
 
-def test_a_rating_that_one_or_two_sites_can_fill_is_told_to_them() -> None:
-    groups = {one.branch: one for one in small_groups(rated(b=0.3, c=0.3, d=0.3))}
-    assert {name: one.sites for name, one in groups.items()} == {"c": ("c", "d"), "d": ("d",)}
+def test_a_rating_that_one_or_two_sites_can_reach_is_reported() -> None:
+    groups = {
+        small_group.branch: small_group for small_group in small_groups(rated(b=0.3, c=0.3, d=0.3))
+    }
+    assert {name: group.sites for name, group in groups.items()} == {"c": ("c", "d"), "d": ("d",)}
     day = rated(d=0.3)
     site = day.sites[4]
-    drawn = site.load_p - np.array([[0.0], [0.5]])  # Its generator can run at half a megawatt.
-    assert groups["d"].loading > np.abs(drawn).max() / 0.3
+    demands = site.load_p - np.array([[0.0], [0.5]])  # Its generator can run at half a megawatt.
+    assert groups["d"].loading > np.abs(demands).max() / 0.3
     assert "what this site draws" in str(groups["d"])
     assert "each of them the other's part" in str(groups["c"])
 
 
-def test_a_rating_that_nobody_can_reach_is_no_matter() -> None:
+def test_a_rating_that_nobody_can_reach_is_not_reported() -> None:
     assert small_groups(rated(b=0.3, c=9.0, d=2.0)) == []

@@ -43,7 +43,7 @@ PLAIN = small(2).day()
 
 
 def results_of(ended: Ended) -> list[dict[str, Any]]:
-    notices = {one.task: one for _, _, one in ended.sent if isinstance(one, Notice)}
+    notices = {message.task: message for _, _, message in ended.sent if isinstance(message, Notice)}
     return [msgspec.msgpack.decode(notice.result) for notice in notices.values()]
 
 
@@ -77,19 +77,19 @@ def test_a_stalling_site_is_excluded_within_twice_the_honest_iterations(
 
 
 def test_false_inner_products_cannot_be_reported_and_false_images_are_found() -> None:
-    """A site once stalled six-bus unnamed by false products, while all its states were true.
+    """A site could stall six-bus undetected if it reported inner products itself.
 
-    Images are now its only influence on the products. The honest day takes more than 30 iterations.
+    Its images are its only influence on the products. The honest day takes more than 30 iterations.
     """
     day = open_scenario("six-bus").day()
     length, lengths = 2 * day.interval_count, set()
 
-    def lie(kind: str, iteration: int, own: list[int]) -> list[int]:
+    def lie(kind: str, iteration: int, values: list[int]) -> list[int]:
         if kind in (STATE, ANSWER):
-            lengths.add((kind, len(own)))
+            lengths.add((kind, len(values)))
         if kind != ANSWER or iteration == 1:
-            return own
-        return own[:-length] + [value + 2**28 for value in own[-length:]]
+            return values
+        return values[:-length] + [value + 2**28 for value in values[-length:]]
 
     schedule = until_excluded(day, {4: lie})
     assert lengths == {(STATE, length), (STATE, 2 * length), (ANSWER, 2 * length + 1)}
@@ -98,15 +98,15 @@ def test_false_inner_products_cannot_be_reported_and_false_images_are_found() ->
 
 
 @pytest.mark.parametrize("is_clipped", [False, True])
-def test_honest_sites_pass_every_spot_check_and_only_the_verdict_opens(
+def test_honest_sites_pass_every_spot_check_and_only_the_verdict_is_revealed(
     monkeypatch: pytest.MonkeyPatch, is_clipped: bool
 ) -> None:
     """The day has reactive power, a battery, quadratic costs, mixing and changing penalties."""
     check_every_cycle(monkeypatch)
     if is_clipped:  # Once penalties change, states run into a bound; the check must allow for it.
-        usual = Register.state_max.func
+        original = Register.state_max.func
         low = property(
-            lambda self: usual(self) if self.stiffness is None else usual(self) * 0 + 2**29
+            lambda self: original(self) if self.stiffness is None else original(self) * 0 + 2**29
         )
         monkeypatch.setattr(Register, "state_max", low)
     settings = replace(SETTINGS, iteration_count_max=13 if is_clipped else 200)
@@ -116,7 +116,7 @@ def test_honest_sites_pass_every_spot_check_and_only_the_verdict_opens(
     assert ended.public["status"] == ("iteration_limit" if is_clipped else "converged")
     assert ended.excluded == {}
     results = results_of(ended)
-    assert any(one.get("stiffer") or one.get("softer") for one in results)
+    assert any(result.get("stiffer") or result.get("softer") for result in results)
     verdicts = [result for result in results if "strange" in result]
     assert verdicts
     assert all(result == {"strange": []} for result in verdicts)
@@ -130,21 +130,21 @@ def test_products_and_balance_on_shares_are_those_of_the_sites_own_numbers(
     class Comparing(SiteGroup):
         past: ClassVar[dict[int, tuple[np.ndarray, np.ndarray, np.ndarray]]] = {}
 
-        def _read_outputs(self, own: Any, result: Any) -> None:
-            super()._read_outputs(own, result)
-            schedule, mine = self.schedule, self._mine
-            inverses = inverse_penalties(schedule.register, mine.own)
+        def _read_outputs(self, values: Any, result: Any) -> None:
+            super()._read_outputs(values, result)
+            schedule, actual = self.schedule, self._mine
+            inverses = inverse_penalties(schedule.register, actual.own)
             if "products" in result:
                 window = schedule.rule.window
-                images = np.array([(mine._images[k] / inverses**0.5).ravel() for k in window])
-                steps = images - [(mine._points[k] / inverses**0.5).ravel() for k in window]
+                images = np.array([(actual._images[k] / inverses**0.5).ravel() for k in window])
+                steps = images - [(actual._points[k] / inverses**0.5).ravel() for k in window]
                 hops = np.diff(images, axis=0)
                 for key, vectors in (("products", steps), ("hop_products", hops)):
                     np.testing.assert_allclose(result[key][-1], vectors @ vectors[-1], atol=1e-8)
                 compared.append("products")
             if schedule.task.kind == STATE:
-                price = np.stack([mine.price_p, mine.price_q]) / schedule.register.unit
-                self.past[schedule.task.iteration] = price, mine.targets, inverses
+                price = np.stack([actual.price_p, actual.price_q]) / schedule.register.unit
+                self.past[schedule.task.iteration] = price, actual.targets, inverses
             if "stiffer" in result:
                 moved = np.zeros((2, TIGHT.interval_count))
                 for k in schedule.balanced_moves:
@@ -152,7 +152,8 @@ def test_products_and_balance_on_shares_are_those_of_the_sites_own_numbers(
                     moved[0] += ((price - before[0]) ** 2 * weight).sum(axis=(0, 1))
                     moved[1] += ((target - before[1]) ** 2 / weight).sum(axis=(0, 1))
                 expected = [
-                    np.flatnonzero(one > 1e-12).tolist() for one in IntervalBalance.excess(*moved)
+                    np.flatnonzero(entry > 1e-12).tolist()
+                    for entry in IntervalBalance.excess(*moved)
                 ]
                 assert [result["stiffer"], result["softer"]] == expected
                 compared.append("balance")
@@ -171,11 +172,11 @@ def test_states_for_devices_that_were_not_bid_are_named(monkeypatch: pytest.Monk
     assert run_day(PLAIN, Limits.of(PLAIN.network)).excluded == {LIAR: STRANGE}
 
 
-def test_at_the_iteration_limit_every_site_takes_its_fallback_and_no_payment_opens() -> None:
+def test_at_the_iteration_limit_every_site_takes_its_fallback_and_no_payment_is_made() -> None:
     settings = replace(SETTINGS, iteration_count_max=4)
 
-    def drive(day: Day, limits: Limits, *_: Any, **drawn: Any) -> Any:
-        return sealed_day.plan_sealed(day, limits, settings=settings, **drawn)
+    def drive(day: Day, limits: Limits, *_: Any, **samples: Any) -> Any:
+        return sealed_day.plan_sealed(day, limits, settings=settings, **samples)
 
     plan = plan_day(TIGHT, "sealed", randomness=SeededRandomness(1), drive=drive).outcome
     assert plan.status is RunStatus.ITERATION_LIMIT

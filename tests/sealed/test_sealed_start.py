@@ -1,4 +1,4 @@
-"""A sealed day that begins where another, or a refused plan of its own, ended [sealed 4.9]."""
+"""Warm starts of a sealed day, from the previous day or a rejected plan [sealed 4.9]."""
 
 from dataclasses import replace
 
@@ -25,7 +25,7 @@ def first() -> tuple[Day, Coordination]:
 
 
 def test_the_second_day_begins_where_the_first_ended(first) -> None:
-    """Else several days would cost several times what their differences need."""
+    """Otherwise every day of a series would need as many iterations as the first."""
     day, cold = first
     warm = planned(day, cold.warm)
     assert warm.status is RunStatus.CONVERGED
@@ -33,8 +33,8 @@ def test_the_second_day_begins_where_the_first_ended(first) -> None:
     assert day.cost(warm.setpoints) == pytest.approx(day.cost(cold.setpoints), rel=1e-4)
 
 
-def test_what_does_not_fit_is_said_and_left_aside(first) -> None:
-    """Another site's targets, or another number of intervals, are worse than none."""
+def test_an_incompatible_warm_start_is_reported_and_ignored(first) -> None:
+    """Another site's targets, or another number of intervals, are worse than a cold start."""
     day, cold = first
     start = cold.warm
     assert isinstance(start, Start)
@@ -44,17 +44,17 @@ def test_what_does_not_fit_is_said_and_left_aside(first) -> None:
     without = replace(start, last_states=msgspec.structs.replace(start.last_states, own=[1]))
     based = replace(start, base_mva=10.0 * start.base_mva)
     cases = ((start, longer, "intervals"), (others, day, "other sites"), (without, day, "other"))
-    for misfit, told, word in (*cases, (based, day, "base")):
-        assert word in (misfit.misfit(told) or "")
-        assert Start.fitted(misfit, told) is None
+    for misfit, other_day, reason in (*cases, (based, day, "base")):
+        assert reason in (misfit.misfit(other_day) or "")
+        assert Start.fitted(misfit, other_day) is None
     assert Start.fitted(None, day) is None
     assert planned(day, others).iteration_count == cold.iteration_count
 
 
-def test_a_refused_plan_is_where_the_next_one_begins() -> None:
-    """The plan within narrower limits is near the refused one; nobody need begin far off."""
+def test_a_rejected_plan_warm_starts_the_next_one() -> None:
+    """The plan within tighter limits is close to the rejected one."""
     day = small(rating=0.5).day()
-    found = planned(day)
-    assert found.status is RunStatus.CONVERGED
-    (refused,) = found.refused
-    assert found.iteration_count < refused.iteration_count
+    result = planned(day)
+    assert result.status is RunStatus.CONVERGED
+    (refused,) = result.refused
+    assert result.iteration_count < refused.iteration_count

@@ -1,4 +1,4 @@
-"""How many messages of a sealed day wait for one another: what the model of latency counts."""
+"""The number of messages on a sealed day's critical path, which the latency model uses."""
 
 import gc
 import heapq
@@ -28,10 +28,10 @@ def journey(day: Day, party_count: int) -> tuple[int, DayEnded]:
 
     Returns
     -------
-    When the sites had their result, and the last word of the party that was last to say one.
+    The time at which the sites had their result, and the last party's outcome.
     """
     cast = cast_for(day, Limits.of(day.network), party_count=party_count)
-    order, words, ended = count(), [], {}
+    order, outcomes, ended = count(), [], {}
     queue: list[tuple[int, int, Any, Any]] = [
         (0, next(order), name, TimerFired(START)) for name in cast.machines
     ]
@@ -46,28 +46,28 @@ def journey(day: Day, party_count: int) -> tuple[int, DayEnded]:
                     case Compute(job, kernel, arguments):
                         done = Computed(job, kernel(*arguments))
                         heapq.heappush(queue, (now, next(order), name, done))
-                    case Decide(DayEnded() as word):
-                        words.append(word)
+                    case Decide(DayEnded() as day_ended):
+                        outcomes.append(day_ended)
                     case Decide(outcome):
                         assert not isinstance(outcome, Stopped), outcome
                         ended[name] = now
-    assert len(words) == party_count
+    assert len(outcomes) == party_count
     assert ended.keys() == {SITES, AGENT_NODE}
     assert ended[AGENT_NODE] == ended[SITES], "nobody waits for the settlement agent"
-    return ended[SITES], words[-1]
+    return ended[SITES], outcomes[-1]
 
 
 @pytest.mark.parametrize(("status", "party_count"), [("converged", 5), ("infeasible", 3)])
-def test_a_party_counts_every_message_that_waits_for_another(status: str, party_count: int) -> None:
-    """Else the model says a wrong time for a day over a distance."""
-    at, word = journey(DAYS[status], party_count)
-    assert word.public["status"] == status
-    assert word.trip_count == at
-    assert word.round_count < at
+def test_a_party_counts_every_message_on_the_critical_path(status: str, party_count: int) -> None:
+    """Otherwise the model would predict a wrong duration for distant parties."""
+    at, outcome = journey(DAYS[status], party_count)
+    assert outcome.public["status"] == status
+    assert outcome.trip_count == at
+    assert outcome.round_count < at
 
 
-def test_what_was_heard_in_a_task_is_gone_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is many times the day's own data, and would pile up until garbage is looked for."""
+def test_the_messages_of_a_task_are_freed_when_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are many times the day's data, and would pile up until a garbage collection."""
     alive: weakref.WeakSet[Party] = weakref.WeakSet()
     most = 0
 

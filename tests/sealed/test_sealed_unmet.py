@@ -1,4 +1,4 @@
-"""What opens about limits, attacked: amounts that no plan can meet, extremes of the power flow."""
+"""Attacks on the revealed violations of an infeasible day, and on power flow extremes."""
 
 import json
 from dataclasses import replace
@@ -34,7 +34,7 @@ from veilgrid.study.leakage.views import RecordedViews, record
 GAS, STEP = 3, 2.0**-UNMET_BITS
 PLAIN = small(2, low=0.98)
 UNMET = replace(PLAIN, load_p_mw=3.0 * PLAIN.load_p_mw)
-"""Nobody can lift the far end by that much."""
+"""A day on which no device can raise the voltage at the far end enough."""
 
 
 @pytest.fixture(scope="module")
@@ -45,35 +45,35 @@ def unmet() -> RecordedViews:
     return relieved(day, views)
 
 
-def test_a_day_that_no_plan_can_keep_is_audited_by_the_command(
+def test_the_audit_command_accepts_an_infeasible_day(
     capsys: pytest.CaptureFixture[str], tmp_path: Any
 ) -> None:
-    """Before, it was refused: nobody could tell what such a day gives away."""
+    """An infeasible day reveals other outputs, which need an audit too."""
     folder = save_scenario(UNMET, tmp_path / "unmet")
     with pytest.raises(SystemExit) as ended:
         main(f"audit {folder} --scheme sealed --site c --seed 1 --json".split())
-    found = json.loads(capsys.readouterr().out)
+    result = json.loads(capsys.readouterr().out)
     assert ended.value.code == 0
-    assert found["scheme"] == "sealed"
-    assert found["verdict"].startswith("No private value of the site")
-    rows = {(row["role"], row["quantity"]): row for row in found["recovered"]}
+    assert result["scheme"] == "sealed"
+    assert result["verdict"].startswith("No private value of the site")
+    rows = {(row["role"], row["quantity"]): row for row in result["recovered"]}
     assert {role for role, _ in rows} >= {
         *("party 1", "party 2", "party 3", "any one other site", "ledger and public", "operator")
     }
     assert ("party 1", "the part of its prices that comes from rows") in rows
     assert ("party 1", "schedule") in rows
-    assert not any(row["share_recovered"] for row in found["recovered"] if not row.get("in_table"))
-    assert all(one["passed"] for one in found["tests"])
-    beyond = [row for row in found["controls"] if "beyond" in row["role"]]
+    assert not any(row["share_recovered"] for row in result["recovered"] if not row.get("in_table"))
+    assert all(test["passed"] for test in result["tests"])
+    beyond = [row for row in result["controls"] if "beyond" in row["role"]]
     assert len(beyond) >= 8
     assert all(row["share_recovered"] == 1.0 for row in beyond)
 
 
-def test_coarse_amounts_hide_what_exact_ones_would_tell_all_others(unmet: RecordedViews) -> None:
-    """The reason for rounding: one row exceeded is one equation about the last site."""
-    found, controls = attack_limits(UNMET.day(), unmet, GAS)
-    assert found
-    assert all(row.share_recovered == 0.0 for row in found)
+def test_rounded_violations_hide_what_exact_ones_would_reveal(unmet: RecordedViews) -> None:
+    """The exact violation of one row would be an equation in the last site's demand."""
+    result, controls = attack_limits(UNMET.day(), unmet, GAS)
+    assert result
+    assert all(row.share_recovered == 0.0 for row in result)
     mixed = {row.role: row for row in controls if "its branch adds" in row.quantity}
     assert mixed[f"{OTHERS}, {AMOUNTS}"].share_recovered == 1.0
     assert mixed[OTHERS].share_recovered == 0.0
@@ -81,20 +81,20 @@ def test_coarse_amounts_hide_what_exact_ones_would_tell_all_others(unmet: Record
 
 
 def test_amounts_are_those_of_the_proved_demands_rounded_up(unmet: RecordedViews) -> None:
-    """Else the operator is told wrong ones, or the attack is scored against another day."""
+    """Otherwise the operator would get wrong amounts, or attacks would be scored wrongly."""
     day = UNMET.day()
-    rows = next(one["unmet"] for one in unmet.opened if one.get("is_unmet"))
+    rows = next(output["unmet"] for output in unmet.opened if output.get("is_unmet"))
     assert rows
     excess = Limits.of(day.network).excess(day.flows(unmet.coordination.setpoints))
     for number, interval, amount in rows:
         assert (amount / STEP).is_integer()
         assert amount - STEP < excess[int(number), int(interval)] <= amount
     rough, exact = unmet_equations(unmet, day.demands(unmet.coordination.setpoints))
-    for one, other in zip(rough, exact, strict=True):
-        np.testing.assert_allclose(one.value, other.value, atol=0.51 * STEP)
+    for equation, other in zip(rough, exact, strict=True):
+        np.testing.assert_allclose(equation.value, other.value, atol=0.51 * STEP)
 
 
-def test_pulls_open_behind_pads_and_two_parties_take_these_off(unmet: RecordedViews) -> None:
+def test_congestion_prices_are_masked_and_two_parties_can_unmask_them(unmet: RecordedViews) -> None:
     quantity = "the part of its prices that comes from rows"
     for coalition, share in (([1], 0.0), ([0, 1], 1.0)):
         rows = {row.quantity: row for row in attack_padded(UNMET.day(), unmet, GAS, coalition)}
@@ -102,8 +102,8 @@ def test_pulls_open_behind_pads_and_two_parties_take_these_off(unmet: RecordedVi
         assert rows[quantity].baseline_error
 
 
-def test_where_no_plan_is_the_truth_is_what_sites_answered_last(unmet: RecordedViews) -> None:
-    """What opened of all together must be the sum of what attacks are scored against."""
+def test_without_a_plan_attacks_are_scored_against_the_last_answers(unmet: RecordedViews) -> None:
+    """The revealed total must be the sum of the values that attacks are scored against."""
     day, stand = UNMET.day(), final_demands(UNMET.day(), unmet)
     paid = day.exchange_cost(stand.demand_p.sum(axis=0))
     assert stand.cost.sum() + paid == pytest.approx(stand.total)
@@ -111,45 +111,45 @@ def test_where_no_plan_is_the_truth_is_what_sites_answered_last(unmet: RecordedV
 
 
 class Watched(Plain):
-    """Keeps every number that opens."""
+    """A cleartext engine that records every revealed number."""
 
     def __init__(self) -> None:
         super().__init__()
         self.opened: list[int] = []
 
     def open(self, x: Shares) -> Steps[list[int]]:
-        """Open, and keep."""
-        found = yield from super().open(x)
-        self.opened += found
-        return found
+        """Reveal the numbers and record them."""
+        result = yield from super().open(x)
+        self.opened += result
+        return result
 
 
 def shared(mpc: Plain, demands: tuple[np.ndarray, ...]) -> list[Shares]:
     return [mpc.constant(power_steps(part).ravel().tolist()) for part in demands]
 
 
-def test_only_coarse_numbers_open() -> None:
-    """Rounding what has opened already would hide it from readers, not from parties."""
+def test_only_coarse_numbers_are_revealed() -> None:
+    """Rounding after the opening would hide the digits from readers, but not from parties."""
     for scenario, most in ((small(2, low=0.9, rating=2.0), 2 * 2**13), (UNMET, 2**UNMET_BITS)):
         day, limits, mpc = scenario.day(), Limits.of(scenario.network), Watched()
         demands = day.demands(day.load_only)
-        register = PublicDay.of(day, limits).register
+        params = PublicDay.of(day, limits).register
         if scenario is UNMET:
-            places = [(GAS, 0), (GAS + 1, 1)]
-            mpc.run(reveal_excess(mpc, register, *shared(mpc, demands), places))  # type: ignore[arg-type]
+            indices = [(GAS, 0), (GAS + 1, 1)]
+            mpc.run(reveal_excess(mpc, params, *shared(mpc, demands), indices))  # type: ignore[arg-type]
         else:
-            mpc.run(electrical_check(mpc, register, *shared(mpc, demands)))
+            mpc.run(electrical_check(mpc, params, *shared(mpc, demands)))
         assert mpc.opened
         assert max(abs(value) for value in mpc.opened) < most
 
 
 @pytest.mark.parametrize("is_coarse", [True, False])
-def test_extremes_open_for_people_and_not_as_equations(is_coarse: bool) -> None:
+def test_extremes_are_revealed_too_coarsely_to_be_equations(is_coarse: bool) -> None:
     scenario = small(2, low=0.9, rating=2.0)
     day, limits = scenario.day(), Limits.of(scenario.network)
     demands = day.demands(day.load_only)
-    register, mpc = PublicDay.of(day, limits).register, Plain()
-    opened: dict[str, Any] = mpc.run(electrical_check(mpc, register, *shared(mpc, demands)))  # type: ignore[assignment]
+    params, mpc = PublicDay.of(day, limits).register, Plain()
+    opened: dict[str, Any] = mpc.run(electrical_check(mpc, params, *shared(mpc, demands)))  # type: ignore[assignment]
     exact = checked(scenario.network, *demands)
     for name in ("vm_min_pu", "vm_max_pu"):
         assert opened[name] == round(opened[name], 4)
@@ -157,7 +157,7 @@ def test_extremes_open_for_people_and_not_as_equations(is_coarse: bool) -> None:
     assert opened["loading_max"] == round(opened["loading_max"], 3)
     assert opened["loading_max"] == pytest.approx(exact.loading_max, abs=1e-3)
     equations = extreme_equations(day, opened, demands)[0 if is_coarse else 1]
-    views: Any = SimpleNamespace(public=SimpleNamespace(register=register))
+    views: Any = SimpleNamespace(public=SimpleNamespace(register=params))
     _, others = attack_equations(day, views, GAS, equations, demands, "test")
     mixed = next(row for row in others if "its branch adds" in row.quantity)
     assert mixed.share_recovered == (0.0 if is_coarse else 1.0), mixed

@@ -1,4 +1,4 @@
-"""Bids and proofs that fit each other but prove nothing: multipliers that no bound pays for."""
+"""Forged bids and proofs that are consistent with each other but prove nothing."""
 
 from dataclasses import replace
 from typing import Any
@@ -32,9 +32,9 @@ def prepared() -> Prepared:
     return prepared_of(with_inverter(small(4, low=0.975)))
 
 
-def edited(own: Any, parts: dict[str, int], **changes: Any) -> np.ndarray:
+def edited(values: Any, parts: dict[str, int], **changes: Any) -> np.ndarray:
     """Change some parts of a vector."""
-    cut = parts_of(np.array(own, dtype=np.int64), parts)
+    cut = parts_of(np.array(values, dtype=np.int64), parts)
     return np.concatenate(
         [changes.get(name, lambda part: part)(part) for name, part in cut.items()]
     )
@@ -46,15 +46,15 @@ def raised(site: Site, part: str, row: int, amount: int) -> dict[str, Any]:
     change = np.zeros(site.linear.size, dtype=np.int64)
     change[entries.col] = [sign * round(value * 2**30) * (amount >> 30) for value in entries.data]
     return {
-        part: lambda own: own + amount * (np.arange(len(own)) == row),
-        "above": lambda own: own + np.maximum(change, 0),
-        "below": lambda own: own + np.maximum(-change, 0),
+        part: lambda values: values + amount * (np.arange(len(values)) == row),
+        "above": lambda values: values + np.maximum(change, 0),
+        "below": lambda values: values + np.maximum(-change, 0),
     }
 
 
-def gap_of(found: Any, bus: int) -> float:
+def gap_of(certificate: Any, bus: int) -> float:
     """Return a site's part of the gap, price units."""
-    return float(decode(found.gaps.data)[bus]) / 2.0 ** (COST_BITS + 1)
+    return float(decode(certificate.gaps.data)[bus]) / 2.0 ** (COST_BITS + 1)
 
 
 def prices_at(prepared: Prepared, bus: int) -> tuple[np.ndarray, np.ndarray]:
@@ -75,15 +75,15 @@ def site_gap_of(prepared: Prepared, bus: int, x: np.ndarray) -> float:
 
 
 def test_an_equality_that_was_bid_with_two_sides_counts_as_one(prepared: Prepared) -> None:
-    """Its multipliers have no sign: the room between two sides would pay for any other gap."""
+    """Its multipliers are unsigned, so a range between two sides would offset any other gap."""
     shape: Shape = prepared.public.shapes[STORE]
     assert shape.is_equality.any()
     bid = edited(prepared.bids[STORE], shape.bid_parts, row_upper=lambda part: part + 2**32)
     lower = {name: lambda part: part - 2**36 for name in ("row_above", "row_below")}
     proof = edited(prepared.proofs[STORE], shape.proof_parts, **lower)
-    found = prepared.certified(bids={STORE: bid}, proofs={STORE: proof})
+    certificate = prepared.certified(bids={STORE: bid}, proofs={STORE: proof})
     honest = prepared.certified()
-    assert gap_of(found, STORE) > gap_of(honest, STORE) - 1e-6
+    assert gap_of(certificate, STORE) > gap_of(honest, STORE) - 1e-6
 
 
 def test_a_row_without_a_lower_bound_has_no_multiplier_for_one(prepared: Prepared) -> None:
@@ -98,15 +98,15 @@ def test_a_row_without_a_lower_bound_has_no_multiplier_for_one(prepared: Prepare
     rows = nnls(site.matrix.T.toarray(), reduced)[0]
     wide = replace(site, row_lower=np.full_like(site.row_lower, -50.0))
     proof = proof_of(wide, x, x, rows, price_p, price_q, unit)
-    found = prepared.certified(proofs={SUN: proof})
+    certificate = prepared.certified(proofs={SUN: proof})
     assert site_gap_of(prepared, SUN, x) > 1e-3
-    assert found.failed[SUN] or gap_of(found, SUN) > 0.9 * site_gap_of(prepared, SUN, x)
-    assert not any(count for bus, count in enumerate(found.failed) if bus != SUN)
+    assert certificate.failed[SUN] or gap_of(certificate, SUN) > 0.9 * site_gap_of(prepared, SUN, x)
+    assert not any(count for bus, count in enumerate(certificate.failed) if bus != SUN)
 
 
 @pytest.mark.parametrize("part", ["row_above", "row_below"])
-def test_a_multiplier_of_a_row_below_zero_is_seen_though_all_else_fits(part: str) -> None:
-    """Room to the bound would count as saved: any plan could be shown to be cheaper than it is."""
+def test_a_negative_row_multiplier_is_detected_although_all_else_fits(part: str) -> None:
+    """Slack to the bound would count as a saving, so any plan could be shown to be optimal."""
     scenario = with_inverter(small(4))
     car = ElectricVehicleCharger(
         name="car",
@@ -128,23 +128,23 @@ def test_a_multiplier_of_a_row_below_zero_is_seen_though_all_else_fits(part: str
     assert not any(count for bus, count in enumerate(failed) if bus != SUN)
 
 
-def test_a_cost_that_falls_with_its_square_is_refused(prepared: Prepared) -> None:
-    """A line through any point of it lies above it: no multipliers prove a least cost."""
+def test_a_negative_curvature_is_rejected(prepared: Prepared) -> None:
+    """Every tangent lies above a concave cost, so no multipliers prove a lower bound."""
     site, x = prepared.day.sites[GAS], prepared.setpoints[GAS]
     bent = replace(site, quadratic=-site.quadratic, lower=x, upper=x)
     unit, rows = prepared.public.register.unit, np.zeros(site.matrix.shape[0])
     proof = proof_of(bent, x, x + 1.0, rows, *prices_at(prepared, GAS), unit)
-    found = prepared.certified(
+    certificate = prepared.certified(
         bids={GAS: bid_of(bent, unit, bent.uncontrolled)}, proofs={GAS: proof}
     )
-    assert found.failed[GAS]
-    assert not any(count for bus, count in enumerate(found.failed) if bus != GAS)
+    assert certificate.failed[GAS]
+    assert not any(count for bus, count in enumerate(certificate.failed) if bus != GAS)
 
 
-def test_bounds_that_exclude_each_other_are_refused_however_near_they_are(
+def test_contradictory_bounds_are_rejected_however_close_they_are(
     prepared: Prepared,
 ) -> None:
-    """Multipliers of both at once prove any gap, in proportion to what no plan can keep."""
+    """Their two multipliers could prove any gap, in proportion to the contradiction."""
     shape: Shape = prepared.public.shapes[GAS]
     x = parts_of(prepared.proofs[GAS], shape.proof_parts)["x"]
     bid = edited(
@@ -152,34 +152,34 @@ def test_bounds_that_exclude_each_other_are_refused_however_near_they_are(
     )
     both = {name: lambda part: part + 2**50 for name in ("above", "below")}
     proof = edited(prepared.proofs[GAS], shape.proof_parts, **both)
-    found = prepared.certified(bids={GAS: bid}, proofs={GAS: proof})
-    assert found.failed[GAS]
-    assert not any(count for bus, count in enumerate(found.failed) if bus != GAS)
+    certificate = prepared.certified(bids={GAS: bid}, proofs={GAS: proof})
+    assert certificate.failed[GAS]
+    assert not any(count for bus, count in enumerate(certificate.failed) if bus != GAS)
 
 
-def too_large(found: SealedCertificate) -> set[int]:
-    """Return whose numbers are beyond what the windows let pass."""
+def too_large(certificate: SealedCertificate) -> set[int]:
+    """Return the sites whose numbers exceed the assumed ranges."""
     return {
         int(owner)
-        for values, owners, bound, group in found.assumed_ranges
+        for values, owners, bound, group in certificate.assumed_ranges
         for value, owner in zip(decode(values), owners, strict=True)
         if abs(value) > 2 * bound * group
     }
 
 
-def _spread(like: np.ndarray, places: np.ndarray, values: np.ndarray) -> np.ndarray:
+def _spread(like: np.ndarray, indices: np.ndarray, values: np.ndarray) -> np.ndarray:
     out = np.zeros_like(like)
-    out[places] = values
+    out[indices] = values
     return out
 
 
-def test_a_bound_of_a_row_that_comparisons_cannot_see_is_looked_at(prepared: Prepared) -> None:
+def test_a_row_bound_too_large_for_comparisons_is_range_checked(prepared: Prepared) -> None:
     """It is in range, but its multiple of 2**79 vanishes where it is compared with the row."""
     shape: Shape = prepared.public.shapes[SUN]
-    place = int(np.flatnonzero(shape.has_upper & ~shape.is_equality)[0])
+    index = int(np.flatnonzero(shape.has_upper & ~shape.is_equality)[0])
 
     def far(part: np.ndarray) -> np.ndarray:
-        return part - 2**49 * (np.arange(len(part)) == place)
+        return part - 2**49 * (np.arange(len(part)) == index)
 
     bid = edited(prepared.bids[SUN], shape.bid_parts, row_upper=far)
     assert too_large(prepared.certified(bids={SUN: bid})) == {SUN}
@@ -188,39 +188,39 @@ def test_a_bound_of_a_row_that_comparisons_cannot_see_is_looked_at(prepared: Pre
 @pytest.mark.parametrize(
     ("bus", "part"), [(STORE, "x"), (OIL, "x"), (GAS, "inject_q"), (GAS, "point")]
 )
-def test_each_product_of_two_secrets_that_is_compared_or_rounded_is_looked_at(
+def test_each_product_of_two_secrets_that_is_compared_or_rounded_is_range_checked(
     bus: int, part: str
 ) -> None:
-    """What comparisons make of its low bits would be anything."""
+    """A comparison of its low bits alone could give any result."""
     plain = prepared_of(small(4))
     shape: Shape = plain.public.shapes[bus]
     what = "bids" if part == "inject_q" else "proofs"
     parts = shape.bid_parts if part == "inject_q" else shape.proof_parts
-    changes: dict[str, Any] = {part: lambda own: own + 2**50}
+    changes: dict[str, Any] = {part: lambda values: values + 2**50}
     if part == "point":
-        # So that reduced costs stay right, and only the product itself tells.
+        # Keep the reduced costs right, so that only the product itself is out of range.
         bend = parts_of(plain.bids[bus], shape.bid_parts)["quadratic"]
-        changes["above"] = lambda own: own + _spread(own, shape.curved, bend << 20)
+        changes["above"] = lambda values: values + _spread(values, shape.curved, bend << 20)
     lie = edited(getattr(plain, what)[bus], parts, **changes)
     assert too_large(plain.certified(**{what: {bus: lie}})) == {bus}
 
 
 def test_a_multiplier_of_a_row_pays_for_the_slack_to_its_bound(prepared: Prepared) -> None:
-    """One that does not would prove any plan to be the cheapest."""
+    """Otherwise it could prove any plan optimal."""
     shape: Shape = prepared.public.shapes[SUN]
     site, x = prepared.day.sites[SUN], prepared.setpoints[SUN]
     row = int(np.flatnonzero(shape.has_upper & ~shape.is_equality)[0])
     lie = raised(site, "row_below", row, 2**36)
     proof = edited(prepared.proofs[SUN], shape.proof_parts, **lie)
-    found, honest = prepared.certified(proofs={SUN: proof}), prepared.certified()
+    certificate, honest = prepared.certified(proofs={SUN: proof}), prepared.certified()
     slack = float(site.row_upper[row] - (site.matrix @ x)[row])
     change = np.zeros(site.linear.size)
     change[site.matrix.tocsr()[row].indices] = site.matrix.tocsr()[row].data
     rise = np.maximum(-change, 0.0) @ (site.upper - x) + np.maximum(change, 0.0) @ (x - site.lower)
-    assert not any(found.failed)
+    assert not any(certificate.failed)
     assert slack > 0.01
     expected = gap_of(honest, SUN) + 2.0**4 * (slack + rise)
-    assert gap_of(found, SUN) == pytest.approx(expected, rel=1e-6)
+    assert gap_of(certificate, SUN) == pytest.approx(expected, rel=1e-6)
 
 
 TIGHT = replace(small(2, low=0.98), load_p_mw=1.5 * small(2).load_p_mw)
@@ -231,25 +231,27 @@ SHORT = replace(SETTINGS, iteration_count_max=20)
 def liar_of(shape: Shape, bid: Any, proof: Any, kinds: tuple[str, ...]) -> Change:
     """Bid and prove falsely; where relief is proved, report demands that look hopeless."""
 
-    def lie(kind: str, _: int, own: list[int]) -> list[int]:
+    def lie(kind: str, _: int, values: list[int]) -> list[int]:
         if kind == "bids":
-            return [int(value) for value in edited(own, shape.bid_parts, **bid)]
+            return [int(value) for value in edited(values, shape.bid_parts, **bid)]
         if kind in kinds:
-            proofs = np.reshape(own, (-1, sum(shape.proof_parts.values())))
+            proofs = np.reshape(values, (-1, sum(shape.proof_parts.values())))
             return [
-                int(value) for one in proofs for value in edited(one, shape.proof_parts, **proof)
+                int(value)
+                for entry in proofs
+                for value in edited(entry, shape.proof_parts, **proof)
             ]
         if kind == "answer" and "infeasibility" in kinds:
-            own[TIMES // 2 : TIMES] = [value + 2**36 for value in own[TIMES // 2 : TIMES]]
+            values[TIMES // 2 : TIMES] = [value + 2**36 for value in values[TIMES // 2 : TIMES]]
         if kind == "site_gap" and "infeasibility" not in kinds:
-            own[0] -= round(HIDDEN * 2**40)
-        return own
+            values[0] -= round(HIDDEN * 2**40)
+        return values
 
     return lie
 
 
 def test_no_bid_makes_a_day_infeasible_that_is_not() -> None:
-    """What a proof lacks is subtracted from what is left; below zero it would be added."""
+    """A proof's gap is subtracted from the violation, so a negative one would add to it."""
     day, limits = TIGHT.day(), Limits.of(TIGHT.network)
     shape = Shape.of(day.sites[STORE])
     sides = {"row_upper": lambda part: part + 2**32}
@@ -261,13 +263,13 @@ def test_no_bid_makes_a_day_infeasible_that_is_not() -> None:
 
 
 HIDDEN = 2.0**-9
-"""What the contradiction below hides, price units; ten times the gap that is allowed."""
+"""The gap that the contradiction below hides, in price units: ten times the allowed gap."""
 
 
 def contradiction(day: Day) -> tuple[Day, dict[str, Any], dict[str, Any]]:
     """Return a day on which one row of the store misses its bound by less than the tolerance.
 
-    All that moves in this row is fixed, so its multiplier may be as large as one likes.
+    All variables of this row are fixed, so its multiplier can be arbitrarily large.
     """
     site = day.sites[STORE]
     row, large = site.matrix.tocsr()[0].tocoo(), 2**47
@@ -290,7 +292,7 @@ def contradiction(day: Day) -> tuple[Day, dict[str, Any], dict[str, Any]]:
 
 
 def test_a_bid_that_contradicts_itself_hides_no_gap_behind_it() -> None:
-    """Its part of the gap would be below zero and pay for what all others could save."""
+    """Its gap would be negative and offset the gaps of all other sites."""
     scenario = small(2, low=0.975)
     day, bid, proof = contradiction(scenario.day())
     lie = liar_of(Shape.of(day.sites[STORE]), bid, proof, ("certificate",))
@@ -301,7 +303,7 @@ def test_a_bid_that_contradicts_itself_hides_no_gap_behind_it() -> None:
 
 
 def test_a_bid_that_contradicts_itself_relieves_no_less_than_others() -> None:
-    """Else what it hides would count as what all of them cannot relieve."""
+    """Otherwise the hidden amount would count as a violation that no site can relieve."""
     day, bid, proof = contradiction(TIGHT.day())
     lie = liar_of(Shape.of(day.sites[STORE]), bid, proof, ("infeasibility",))
     ended = run_day(day, Limits.of(TIGHT.network), {STORE: lie}, settings=SHORT)
@@ -311,7 +313,7 @@ def test_a_bid_that_contradicts_itself_relieves_no_less_than_others() -> None:
 
 
 def test_a_bid_that_contradicts_itself_proves_no_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else it could ask for anything and keep the day from ending without being named."""
+    """Otherwise it could send any states and stall the day without being identified."""
     check_every_cycle(monkeypatch)
     scenario = small(2, low=0.975)
     day, bid, proof = contradiction(scenario.day())

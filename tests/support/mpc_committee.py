@@ -1,4 +1,4 @@
-"""Run parties in one process, in order or with somebody who deviates."""
+"""Run parties in one process, honestly or with some that deviate."""
 
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -29,7 +29,7 @@ from veilgrid.signature import canonical
 
 
 class TestSigner:
-    """Signs as veilgrid.signature does."""
+    """A signer that is compatible with veilgrid.signature."""
 
     __test__ = False
 
@@ -41,16 +41,16 @@ class TestSigner:
         return self._key.sign(canonical(domain, payload)).signature
 
 
-def resigned(party: Party, said: Said, to: NodeId) -> Said:
+def resigned(party: Party, message: Said, to: NodeId) -> Said:
     """Sign a changed message with the key of the party that tampered with it."""
-    said = sign_broadcast(said, party.number, party._signer)
-    if not said.private:
-        return msgspec.structs.replace(said, private_signature=b"")
-    return sign_private(said, party.number, party.parties.index(to) + 1, party._signer)
+    message = sign_broadcast(message, party.number, party._signer)
+    if not message.private:
+        return msgspec.structs.replace(message, private_signature=b"")
+    return sign_private(message, party.number, party.parties.index(to) + 1, party._signer)
 
 
-class Bending:
-    """A party that flips a bit of what it says to all in one round, and signs that."""
+class BitFlipping:
+    """A party that flips a bit of its broadcast in one round, and signs the result."""
 
     def __init__(self, party: Party, number: int) -> None:
         self._party, self._number = party, number
@@ -59,12 +59,12 @@ class Bending:
         return [self._bent(effect) for effect in self._party.handle(event)]
 
     def _bent(self, effect: Any) -> Effect:
-        said, party = getattr(effect, "message", None), self._party
-        if not isinstance(said, Said) or said.round != self._number:
+        message, party = getattr(effect, "message", None), self._party
+        if not isinstance(message, Said) or message.round != self._number:
             return effect
-        lie = bytes([said.shared[0] ^ 1]) + said.shared[1:]
+        lie = bytes([message.shared[0] ^ 1]) + message.shared[1:]
         return Send(
-            effect.to, resigned(party, msgspec.structs.replace(said, shared=lie), effect.to)
+            effect.to, resigned(party, msgspec.structs.replace(message, shared=lie), effect.to)
         )
 
 
@@ -76,15 +76,15 @@ def on_shares(
     *,
     bound: int,
 ) -> Any:
-    """Return what all parties make of shares of some numbers, for which a bound is claimed."""
+    """Run a function on shares of some numbers with a claimed bound, and return its result."""
     degree = (n - 1) // 2
     keys = derive_keys(n, degree, b"%d" % seed)
     elements = PRIME_FIELD.vector([value % PRIME for value in values])
     engines = [Engine(keyring_of(i + 1, n, degree, keys, b""), lambda: bytes(32)) for i in range(n)]
     shares = zip(engines, share(elements, n, degree, SeededRandomness(seed)), strict=True)
-    found = lockstep([function(mpc, mpc.wrap(own, bound)) for mpc, own in shares])
-    assert all(one == found[0] for one in found)
-    return found[0]
+    results = lockstep([function(mpc, mpc.wrap(part, bound)) for mpc, part in shares])
+    assert all(result == results[0] for result in results)
+    return results[0]
 
 
 def names_of(n: int) -> tuple[NodeId, ...]:
@@ -97,13 +97,13 @@ def parties_of(
     names = names_of(n)
     signers = {name: TestSigner(number) for number, name in enumerate(names, 1)}
     keys = {name: signer.verify_key for name, signer in signers.items()}
-    each = getattr(program, "per_party", False)
+    is_per_party = getattr(program, "per_party", False)
     return {
         name: Party(
             name,
             names,
             degree,
-            program(number) if each else program,  # type: ignore[call-arg, arg-type]
+            program(number) if is_per_party else program,  # type: ignore[call-arg, arg-type]
             signer=signers[name],
             verify_keys=keys,
             randomness=SeededRandomness(seed * 100 + number),
@@ -114,7 +114,7 @@ def parties_of(
 
 
 def run(machines: dict[NodeId, Machine], *, timer_max: int = 50) -> dict[NodeId, Any]:
-    """Deliver in order until nothing is left; then let the oldest timer fire."""
+    """Deliver messages in order until none is left, and then fire the timers."""
     queue: deque[tuple[NodeId, Any]] = deque((name, TimerFired("start")) for name in machines)
     timers: dict[tuple[NodeId, str], int] = {}
     decided: dict[NodeId, Any] = {}

@@ -1,4 +1,4 @@
-"""Parties that deviate, in whatever way a seed draws: what mpc_naming.py plays.
+"""Malicious parties whose deviations a seed selects, for the trials of mpc_naming.py.
 
 A deviant holds a real party and its key. It changes what that party computes or sends, to all or
 to some; it may fall silent, answer late, replay, forge, and raise false alarms with false receipts.
@@ -24,12 +24,12 @@ Change = Callable[[Send], list[Effect]]
 
 
 class Deviant:
-    """A corrupt party: what it does beside or instead of its honest self.
+    """A corrupt party, which deviates from the honest party that it wraps.
 
     Attributes
     ----------
     done
-        What it did, in words, in order.
+        Descriptions of its deviations so far, in order.
     """
 
     def __init__(self, party: Party, rng: random.Random, round_max: int) -> None:
@@ -41,7 +41,7 @@ class Deviant:
         self.heard: dict[int, Said] = {}
         self._is_broken = False
         self._injections: list[tuple[int, Callable[[], list[Effect]]]] = []
-        self._changes = _drawn(self)
+        self._changes = _choose_deviations(self)
 
     def handle(self, event: Event) -> list[Effect]:
         message = getattr(event, "message", None)
@@ -59,9 +59,9 @@ class Deviant:
                 self.former.setdefault(effect.message.round, effect.message)
         for change in self._changes:
             effects = [
-                one
+                entry
                 for effect in effects
-                for one in (change(effect) if isinstance(effect, Send) else [effect])
+                for entry in (change(effect) if isinstance(effect, Send) else [effect])
             ]
         for injection in list(self._injections):
             if self.party.state.round >= injection[0]:
@@ -69,12 +69,12 @@ class Deviant:
                 effects = [*effects, *injection[1]()]
         return effects
 
-    # -- what deviations are made of --------------------------------------------
+    # -- building blocks of deviations -------------------------------------------------------------
 
-    def note(self, what: str) -> None:
-        if what not in self._seen:
-            self._seen.add(what)
-            self.done.append(what)
+    def note(self, description: str) -> None:
+        if description not in self._seen:
+            self._seen.add(description)
+            self.done.append(description)
 
     def at(self, number: int, injection: Callable[[], list[Effect]]) -> None:
         self._injections.append((number, injection))
@@ -83,63 +83,63 @@ class Deviant:
         return [name for name in self.party.parties if name != self.party.me]
 
     def some(self) -> set[NodeId]:
-        """Return to whom: everybody, or some."""
+        """Return the targets of a deviation: all other parties, or one of them."""
         others = self.others()
         return set(others if self.rng.random() < 0.5 else self.rng.sample(others, 1))
 
     def once(self, key: Any, make: Callable[[], Any]) -> Any:
-        """Return the same lie again where it was told before."""
+        """Return the same lie as before for this key, or create one."""
         if key not in self._lies:
             self._lies[key] = make()
         return self._lies[key]
 
-    def signed(self, said: Said, to: NodeId) -> Said:
+    def signed(self, message: Said, to: NodeId) -> Said:
         """Sign a lie."""
-        return resigned(self.party, said, to)
+        return resigned(self.party, message, to)
 
 
-# -- octets that lie ------------------------------------------------------------
+# -- corruption of bytes ---------------------------------------------------------------------------
 
 
-def _flipped(octets: bytes, rng: random.Random, *, low: bool = False) -> bytes:
-    if not octets:
-        return octets
-    out = bytearray(octets)
-    place = rng.randrange(len(out))
-    out[place // 8 * 8 if low else place] ^= 1 << rng.randrange(6 if low else 8)
+def _flipped(data: bytes, rng: random.Random, *, low: bool = False) -> bytes:
+    if not data:
+        return data
+    out = bytearray(data)
+    index = rng.randrange(len(out))
+    out[index // 8 * 8 if low else index] ^= 1 << rng.randrange(6 if low else 8)
     return bytes(out)
 
 
-def _plus_one(octets: bytes) -> bytes:
-    if not octets or len(octets) % 16:
-        return octets[:-1] + bytes([octets[-1] ^ 1]) if octets else octets
-    vector = PRIME_FIELD.from_words(np.frombuffer(octets, "<u8").astype(np.uint64))
-    one = np.repeat(encode([1]), vector.shape[0], axis=0)
-    return PRIME_FIELD.flat(PRIME_FIELD.add(vector, one)).tobytes()
+def _plus_one(data: bytes) -> bytes:
+    if not data or len(data) % 16:
+        return data[:-1] + bytes([data[-1] ^ 1]) if data else data
+    vector = PRIME_FIELD.from_words(np.frombuffer(data, "<u8").astype(np.uint64))
+    ones = np.repeat(encode([1]), vector.shape[0], axis=0)
+    return PRIME_FIELD.flat(PRIME_FIELD.add(vector, ones)).tobytes()
 
 
-OCTETS: dict[str, Callable[[bytes, random.Random, bytes], bytes]] = {
-    "a flipped bit": lambda octets, rng, _: _flipped(octets, rng),
-    "a flipped low bit": lambda octets, rng, _: _flipped(octets, rng, low=True),
-    "random words": lambda octets, rng, _: rng.randbytes(len(octets)),
-    "zeros": lambda octets, _rng, _: bytes(len(octets)),
-    "one more": lambda octets, _rng, _: _plus_one(octets),
-    "ones": lambda octets, _rng, _: b"\xff" * len(octets),
-    "too few words": lambda octets, _rng, _: octets[:-8],
-    "too many words": lambda octets, _rng, _: octets + bytes(8),
-    "half a word": lambda octets, _rng, _: octets[:-3],
+CORRUPTIONS: dict[str, Callable[[bytes, random.Random, bytes], bytes]] = {
+    "a flipped bit": lambda data, rng, _: _flipped(data, rng),
+    "a flipped low bit": lambda data, rng, _: _flipped(data, rng, low=True),
+    "random words": lambda data, rng, _: rng.randbytes(len(data)),
+    "zeros": lambda data, _rng, _: bytes(len(data)),
+    "one more": lambda data, _rng, _: _plus_one(data),
+    "ones": lambda data, _rng, _: b"\xff" * len(data),
+    "too few words": lambda data, _rng, _: data[:-8],
+    "too many words": lambda data, _rng, _: data + bytes(8),
+    "half a word": lambda data, _rng, _: data[:-3],
     "nothing": lambda _octets, _rng, _: b"",
-    "what it said before": lambda octets, _rng, former: former or octets,
+    "what it said before": lambda data, _rng, previous: previous or data,
 }
 
 
 # -- deviations -----------------------------------------------------------------
 
 
-def _drawn(deviant: Deviant) -> list[Change]:
-    """Draw one to three deviations, the first of them one that others should notice."""
+def _choose_deviations(deviant: Deviant) -> list[Change]:
+    """Choose one to three deviations, the first of which the others should notice."""
     rng = deviant.rng
-    makers = [rng.choices([one for one, _ in FIRST], [weight for _, weight in FIRST])[0]]
+    makers = [rng.choices([entry for entry, _ in FIRST], [weight for _, weight in FIRST])[0]]
     for maker, probability in MORE:
         if rng.random() < probability:
             makers.append(maker)
@@ -151,74 +151,74 @@ def _a_round(deviant: Deviant) -> int:
 
 
 def lie(deviant: Deviant) -> Change:
-    """Say something else in a round: to all, to some, or to each something else."""
+    """Alter the message of a round: for all parties, for some, or differently for each."""
     rng, number = deviant.rng, _a_round(deviant)
-    how, spared = rng.choice(list(OCTETS)), set(deviant.others()) - deviant.some()
+    how, spared = rng.choice(list(CORRUPTIONS)), set(deviant.others()) - deviant.some()
     has_faces, is_for_good = rng.random() < 0.2, rng.random() < 0.1
     part = rng.choice(["shared", "private", "both"])
 
     def change(effect: Send) -> list[Effect]:
-        said = effect.message
-        is_due = isinstance(said, Said) and (
-            said.round == number or (is_for_good and said.round > number)
+        message = effect.message
+        is_due = isinstance(message, Said) and (
+            message.round == number or (is_for_good and message.round > number)
         )
         if not is_due or effect.to in spared:
             return [effect]
-        former = deviant.former.get(said.round - 1)
-        make = OCTETS[how]
+        previous = deviant.former.get(message.round - 1)
+        make = CORRUPTIONS[how]
         lies = {}
-        if part != "private" or not said.private:
-            key = ("shared", said.round, effect.to if has_faces else "")
-            before = former.shared if former else b""
-            lies["shared"] = deviant.once(key, lambda: make(said.shared, rng, before))
-        if said.private and part != "shared":
-            key = ("private", said.round, effect.to)
-            lies["private"] = deviant.once(key, lambda: make(said.private, rng, b""))
-        changed = msgspec.structs.replace(said, **lies)
-        if changed == said:
+        if part != "private" or not message.private:
+            key = ("shared", message.round, effect.to if has_faces else "")
+            before = previous.shared if previous else b""
+            lies["shared"] = deviant.once(key, lambda: make(message.shared, rng, before))
+        if message.private and part != "shared":
+            key = ("private", message.round, effect.to)
+            lies["private"] = deviant.once(key, lambda: make(message.private, rng, b""))
+        changed = msgspec.structs.replace(message, **lies)
+        if changed == message:
             return [effect]
-        whom = "each something else" if has_faces else f"all but {sorted(spared)}"
-        deviant.note(f"lie: {how} in {part} words of round {said.round} to {whom}")
+        targets = "each something else" if has_faces else f"all but {sorted(spared)}"
+        deviant.note(f"lie: {how} in {part} words of round {message.round} to {targets}")
         return [Send(effect.to, deviant.signed(changed, effect.to))]
 
     return change
 
 
 def silence(deviant: Deviant) -> Change:
-    """Say nothing from a round on or in it, or leave out private words, or answer late."""
-    rng, number, whom = deviant.rng, _a_round(deviant), deviant.some()
+    """Fall silent in or from a round, omit private words, or answer late."""
+    rng, number, targets = deviant.rng, _a_round(deviant), deviant.some()
     how = rng.choice(["for good", "once", "private", "private", "late", "whole"])
     courier = rng.choice(["answers", "silent", "nonsense", "empty"])
 
     def change(effect: Send) -> list[Effect]:
-        said = effect.message
-        if how == "private" and isinstance(said, Sealed):
+        message = effect.message
+        if how == "private" and isinstance(message, Sealed):
             return _not_carried(deviant, effect, courier)
-        if how == "whole" and deviant.party.state.round >= number and effect.to in whom:
-            deviant.note(f"silence: nothing at all to {sorted(whom)} from round {number}")
+        if how == "whole" and deviant.party.state.round >= number and effect.to in targets:
+            deviant.note(f"silence: nothing at all to {sorted(targets)} from round {number}")
             return []
-        if not isinstance(said, Said) or effect.to not in whom:
+        if not isinstance(message, Said) or effect.to not in targets:
             return [effect]
-        if said.round != number and not (how == "for good" and said.round > number):
+        if message.round != number and not (how == "for good" and message.round > number):
             return [effect]
         if how == "private":
-            if not said.private:
+            if not message.private:
                 return [effect]
-            deviant.note(f"silence: no private words to {sorted(whom)} in round {number}")
-            bare = msgspec.structs.replace(said, private=b"", private_signature=b"")
+            deviant.note(f"silence: no private words to {sorted(targets)} in round {number}")
+            bare = msgspec.structs.replace(message, private=b"", private_signature=b"")
             return [Send(effect.to, bare)]
         key = ("late", effect.to)
         if how == "late" and key in deviant._lies:
             return [effect]
         deviant._lies[key] = True
-        deviant.note(f"silence: {how} to {sorted(whom)} in round {number}")
+        deviant.note(f"silence: {how} to {sorted(targets)} in round {number}")
         return []
 
     return change
 
 
 def _not_carried(deviant: Deviant, effect: Send, how: str) -> list[Effect]:
-    """Answer who fetches private words for another: as is right, not at all, or with nonsense."""
+    """Answer a forwarded request for private words correctly, not at all, or with garbage."""
     if how == "answers":
         return [effect]
     deviant.note(f"silence: {how} where words are fetched for another")
@@ -227,8 +227,8 @@ def _not_carried(deviant: Deviant, effect: Send, how: str) -> list[Effect]:
     party, sealed = deviant.party, effect.message
     inside = b"" if how == "empty" else deviant.rng.randbytes(len(sealed.inside))
     if how == "nonsense" and deviant.rng.random() < 0.5:
-        octets = deviant.rng.randbytes(100)
-        inside = SealedBox(PublicKey(sealed.box)).encrypt(octets)
+        data = deviant.rng.randbytes(100)
+        inside = SealedBox(PublicKey(sealed.box)).encrypt(data)
     text = _relay._signed_bytes(b"sealed", party.session, sealed, inside)
     return [
         Send(
@@ -239,9 +239,9 @@ def _not_carried(deviant: Deviant, effect: Send, how: str) -> list[Effect]:
 
 
 def false_ask(deviant: Deviant) -> Change:
-    """Ask for words that are there, of any round, with any box; fall silent then or not."""
+    """Request messages needlessly, for any round and with any key, and maybe fall silent."""
     rng, party = deviant.rng, deviant.party
-    number, whom = _a_round(deviant), deviant.some()
+    number, targets = _a_round(deviant), deviant.some()
     goes_silent, shift = rng.random() < 0.6, rng.choice([0, 0, 1, -1, -3, 10**6])
 
     def inject() -> list[Effect]:
@@ -252,7 +252,7 @@ def false_ask(deviant: Deviant) -> Change:
             plain = AskAgain(party.session, number + shift, sender, party.number, box)
             text = _relay._signed_bytes(b"ask", party.session, plain, b"")
             ask = msgspec.structs.replace(plain, signature=party.sign(text))
-            out += [Send(name, ask) for name in sorted(whom)]
+            out += [Send(name, ask) for name in sorted(targets)]
         return out
 
     deviant.at(number, inject)
@@ -265,28 +265,28 @@ def false_ask(deviant: Deviant) -> Change:
 
 
 def replay(deviant: Deviant) -> Change:
-    """Say again what was said, by itself or by others, as it was or for another round."""
+    """Replay its own or another party's message, unchanged or for another round."""
     rng, number = deviant.rng, _a_round(deviant)
     how = rng.choice(["repeats", "renumbered", "copies a peer"])
 
     def change(effect: Send) -> list[Effect]:
-        said = effect.message
-        if not isinstance(said, Said):
+        message = effect.message
+        if not isinstance(message, Said):
             return [effect]
         if how == "repeats":
-            old = deviant.former.get(said.round - 1)
-            if said.round >= number and old is not None:
+            old = deviant.former.get(message.round - 1)
+            if message.round >= number and old is not None:
                 deviant.note(f"replay: what it said from round {number} on, twice")
                 return [Send(effect.to, old), effect, effect]
             return [effect]
-        if said.round != number:
+        if message.round != number:
             return [effect]
         source = deviant.former if how == "renumbered" else deviant.heard
         old = source.get(number - 1)
         if old is None:
             return [effect]
         deviant.note(f"replay: {how} in round {number}")
-        forged = msgspec.structs.replace(said, shared=old.shared)
+        forged = msgspec.structs.replace(message, shared=old.shared)
         if how == "renumbered" and rng.random() < 0.5:
             return [Send(effect.to, msgspec.structs.replace(old, round=number))]  # old signature
         return [Send(effect.to, deviant.signed(forged, effect.to))]
@@ -295,21 +295,21 @@ def replay(deviant: Deviant) -> Change:
 
 
 def forgery(deviant: Deviant) -> Change:
-    """Send what nobody signed, or pass on what another did not say."""
-    rng, number, whom = deviant.rng, _a_round(deviant), deviant.some()
+    """Send an unsigned message, or forward one that its claimed author did not send."""
+    rng, number, targets = deviant.rng, _a_round(deviant), deviant.some()
     how = rng.choice(["unsigned", "other session", "false relay", "own second face"])
 
     def change(effect: Send) -> list[Effect]:
-        said = effect.message
-        if not isinstance(said, Said) or said.round != number or effect.to not in whom:
+        message = effect.message
+        if not isinstance(message, Said) or message.round != number or effect.to not in targets:
             return [effect]
-        deviant.note(f"forgery: {how} in round {number} to {sorted(whom)}")
+        deviant.note(f"forgery: {how} in round {number} to {sorted(targets)}")
         if how == "unsigned":
-            return [Send(effect.to, msgspec.structs.replace(said, signature=bytes(64)))]
+            return [Send(effect.to, msgspec.structs.replace(message, signature=bytes(64)))]
         if how == "other session":
-            return [Send(effect.to, msgspec.structs.replace(said, session=b"another"))]
+            return [Send(effect.to, msgspec.structs.replace(message, session=b"another"))]
         bare = msgspec.structs.replace(
-            said, private=b"", private_signature=b"", shared=_flipped(said.shared, rng)
+            message, private=b"", private_signature=b"", shared=_flipped(message.shared, rng)
         )
         if how == "own second face":
             face = deviant.signed(bare, effect.to)
@@ -322,15 +322,15 @@ def forgery(deviant: Deviant) -> Change:
 
 def alarm(deviant: Deviant) -> Change:
     """Raise an alarm without a cause, with receipts that try to frame another party."""
-    rng, number, whom = deviant.rng, _a_round(deviant), deviant.some()
+    rng, number, targets = deviant.rng, _a_round(deviant), deviant.some()
     shift = rng.choice([0, 0, 0, -1, -2, 1, 3, 10**9, -(10**9)])
 
     def inject() -> list[Effect]:
         party = deviant.party
         at = party.state.round + shift
-        made = Alarm(party.session, at, _false_receipts(deviant))
-        deviant.note(f"alarm: of round {at}, in round {number}, to {sorted(whom)}")
-        return [Send(name, made) for name in sorted(whom)]
+        false_alarm = Alarm(party.session, at, _false_receipts(deviant))
+        deviant.note(f"alarm: of round {at}, in round {number}, to {sorted(targets)}")
+        return [Send(name, false_alarm) for name in sorted(targets)]
 
     deviant.at(number, inject)
     return lambda effect: [effect]
@@ -340,9 +340,9 @@ def _false_receipts(deviant: Deviant) -> list[Receipt]:
     """Return genuine receipts under other rounds and senders, and ones that it signed itself."""
     party, rng = deviant.party, deviant.rng
     genuine = [
-        Receipt(number, sender, record.fingerprints[sender], said.signature)
+        Receipt(number, sender, record.fingerprints[sender], message.signature)
         for number, record in party.state.rounds.items()
-        for sender, said in record.said.items()
+        for sender, message in record.said.items()
     ]
     changed = [
         msgspec.structs.replace(receipt, **change)
@@ -354,47 +354,47 @@ def _false_receipts(deviant: Deviant) -> list[Receipt]:
         )
     ]
     number, sender, digest = party.state.round, rng.randint(1, party.n), rng.randbytes(64)
-    own = Receipt(
+    forged = Receipt(
         number, sender, digest, party.sign(statement(party.session, number, sender, digest))
     )
-    receipts = [*genuine, *changed, own]
+    receipts = [*genuine, *changed, forged]
     return rng.sample(receipts, rng.randint(0, len(receipts)))
 
 
-def testifies(deviant: Deviant) -> Change:
+def false_testimony(deviant: Deviant) -> Change:
     """Withhold its alarm when a check has failed, or put false receipts into it."""
-    whom, is_withheld = deviant.some(), deviant.rng.random() < 0.3
+    targets, is_withheld = deviant.some(), deviant.rng.random() < 0.3
 
     def change(effect: Send) -> list[Effect]:
-        if not isinstance(effect.message, Alarm) or effect.to not in whom:
+        if not isinstance(effect.message, Alarm) or effect.to not in targets:
             return [effect]
-        deviant.note(f"testifies: {'nothing' if is_withheld else 'falsely'} to {sorted(whom)}")
+        deviant.note(f"testifies: {'nothing' if is_withheld else 'falsely'} to {sorted(targets)}")
         changed = msgspec.structs.replace(effect.message, receipts=_false_receipts(deviant))
         return [] if is_withheld else [Send(effect.to, changed)]
 
     return change
 
 
-def computes(deviant: Deviant) -> Change:
+def wrong_computation(deviant: Deviant) -> Change:
     """Compute something else, and send what follows from it."""
     rng, party = deviant.rng, deviant.party
-    how, call, usual = rng.choice(list(TAMPERED)), rng.randrange(6), party.program
+    how, call, original = rng.choice(list(TAMPERED)), rng.randrange(6), party.program
 
     def program(mpc: Any) -> Any:
         deviant.note(f"computes: {how}, call {call}")
         TAMPERED[how](mpc, call, random.Random(call))
-        return (yield from usual(mpc))
+        return (yield from original(mpc))
 
     party.program = program
     return lambda effect: [effect]
 
 
-def _at_call(usual: Callable[..., Any], call: int, change: Callable[[Any], Any]) -> Any:
-    """Return ``usual`` with the result of one of its calls changed."""
+def _at_call(original: Callable[..., Any], call: int, change: Callable[[Any], Any]) -> Any:
+    """Return ``original`` with the result of one of its calls changed."""
     count = iter(range(10**9))
 
     def changed(*arguments: Any) -> Any:
-        result = usual(*arguments)
+        result = original(*arguments)
         return change(result) if next(count) == call else result
 
     return changed
@@ -407,11 +407,11 @@ def _more(field_vector: Any) -> Any:
 
 
 def _wrong_operand(mpc: Any, call: int, _: random.Random) -> None:
-    usual = mpc.reduce_degree
+    original = mpc.reduce_degree
     count = iter(range(10**9))
 
     def summed(field: Any, local: Any) -> Any:
-        return usual(field, _more(local) if next(count) == call else local)
+        return original(field, _more(local) if next(count) == call else local)
 
     mpc.reduce_degree = summed
 
@@ -453,7 +453,7 @@ TAMPERED: dict[str, Callable[[Any, int, random.Random], None]] = {
 
 FIRST: tuple[tuple[Callable[[Deviant], Change], int], ...] = (
     (lie, 50),
-    (computes, 20),
+    (wrong_computation, 20),
     (silence, 10),
     (replay, 7),
     (forgery, 6),
@@ -461,9 +461,9 @@ FIRST: tuple[tuple[Callable[[Deviant], Change], int], ...] = (
     (false_ask, 4),
 )
 MORE: tuple[tuple[Callable[[Deviant], Change], float], ...] = (
-    (testifies, 0.3),
+    (false_testimony, 0.3),
     (lie, 0.1),
-    (computes, 0.05),
+    (wrong_computation, 0.05),
     (silence, 0.05),
     (alarm, 0.05),
 )

@@ -1,9 +1,9 @@
-"""Seeded trials with somebody who deviates; run as a script for the full count.
+"""Seeded trials with malicious parties; run this module as a script for the full count.
 
     PYTHONPATH=src python -m tests.support.mpc_malice --trials 100000
 
 A trial runs a small computation with one to ``degree`` deviating parties, which change, withhold,
-replay or contradict what they say. Accepted is what an honest party returns. It must be right.
+replay or contradict their messages. Any output that an honest party returns must be right.
 """
 
 import argparse
@@ -75,7 +75,7 @@ def ranged(mpc: Engine, x: Shares) -> Steps[list[int]]:
 
 
 def any_size(mpc: Engine, x: Shares) -> Steps[list[int]]:
-    """Most trials have an element that is too large for the short way."""
+    """Reveal signs of any size; most trials have an element that exceeds the claimed bound."""
     return [int(is_fine) for is_fine in (yield from not_negative(mpc, x, 2**7 - 1))]
 
 
@@ -100,7 +100,7 @@ ROUNDS = {
     ranged: 40,
     any_size: 28,
 }
-"""About how many rounds each takes; deviations are drawn within."""
+"""The approximate number of rounds of each function, within which deviations occur."""
 
 
 def right_answer(function: Function, values: list[int]) -> list[int]:
@@ -131,18 +131,18 @@ class Deviation:
         self.round = rng.randrange(round_max)
         self.former: dict[int, Words] = {}
 
-    def said(self, sender: int, receiver: int, number: int, spoken: Round) -> Incoming:
-        """Return what ``receiver`` hears of what ``sender`` would honestly say."""
-        private = spoken.private[receiver] if spoken.private else spoken.shared[:0]
+    def said(self, sender: int, receiver: int, number: int, outgoing: Round) -> Incoming:
+        """Return what ``receiver`` gets in place of the honest message of ``sender``."""
+        private = outgoing.private[receiver] if outgoing.private else outgoing.shared[:0]
         if sender not in self.corrupt or number != self.round:
-            return Incoming(spoken.shared, private)
+            return Incoming(outgoing.shared, private)
         if private.size and sender != receiver:
-            return Incoming(spoken.shared, self.changed(private))
+            return Incoming(outgoing.shared, self.changed(private))
         if self.kind == "two faces" and (receiver + sender) % 2:
-            return Incoming(spoken.shared, private)
-        if self.kind == "replay" and self.former.get(sender, private).size == spoken.shared.size:
-            return Incoming(self.former.get(sender, spoken.shared), private)
-        return Incoming(self.changed(spoken.shared), private)
+            return Incoming(outgoing.shared, private)
+        if self.kind == "replay" and self.former.get(sender, private).size == outgoing.shared.size:
+            return Incoming(self.former.get(sender, outgoing.shared), private)
+        return Incoming(self.changed(outgoing.shared), private)
 
     def changed(self, words: Words) -> Words:
         if words.size == 0:
@@ -196,23 +196,23 @@ def trial(seed: int, n: int, degree: int, function: Function, round_max: int) ->
         if index in deviation.corrupt and deviation.kind == "wrong input share":
             data = PRIME_FIELD.add(data, encode([1 + seed % 5] * len(values)))
         steps.append(function(engine, engine.wrap(data, 1000)))
-    usual = engine_module.KING_WORDS
+    original = engine_module.KING_WORDS
     # In a quarter of all trials even the smallest vectors travel through kings.
-    engine_module.KING_WORDS = 4 if seed % 4 == 0 or deviation.kind == "lie to a king" else usual
+    engine_module.KING_WORDS = 4 if seed % 4 == 0 or deviation.kind == "lie to a king" else original
     try:
         return stepped(steps, deviation, heads, right_answer(function, values))
     finally:
-        engine_module.KING_WORDS = usual
+        engine_module.KING_WORDS = original
 
 
 def stepped(
     steps: list[Steps[list[int]]], deviation: Deviation, heads: list[bytes], right: list[int]
 ) -> str:
     n = len(steps)
-    rounds: list[Any] = [next(one) for one in steps]
+    rounds: list[Any] = [next(program) for program in steps]
     number = 0
     while True:
-        heard = [
+        received = [
             [
                 deviation.said(j, i, number, rounds[j])
                 if i != j
@@ -225,15 +225,15 @@ def stepped(
             for i in range(n)
         ]
         for i in range(n):
-            heads[i] += b"".join(one.shared.tobytes() for one in heard[i])
+            heads[i] += b"".join(message.shared.tobytes() for message in received[i])
         deviation.former = {j: rounds[j].shared for j in range(n)}
         ended, failed = [], False
         for i in range(n):
             if i in deviation.corrupt:
-                _step_corrupt(steps, i, heard[i], rounds)
+                _step_corrupt(steps, i, received[i], rounds)
                 continue
             try:
-                rounds[i] = steps[i].send(heard[i])
+                rounds[i] = steps[i].send(received[i])
             except StopIteration as stop:
                 ended.append(stop.value)
             except CheckFailed:
@@ -251,22 +251,22 @@ def stepped(
             return "detected"
 
 
-def _sizes(spoken: Round) -> tuple[int, int]:
-    return spoken.shared.size, spoken.private[0].size if spoken.private else 0
+def _sizes(outgoing: Round) -> tuple[int, int]:
+    return outgoing.shared.size, outgoing.private[0].size if outgoing.private else 0
 
 
 def _step_corrupt(
-    steps: list[Steps[list[int]]], index: int, heard: list[Incoming], rounds: list[Any]
+    steps: list[Steps[list[int]]], index: int, received: list[Incoming], rounds: list[Any]
 ) -> None:
-    """A corrupt party goes on as if nothing had happened, as long as it can."""
+    """Advance a corrupt party as if nothing had happened, for as long as it can continue."""
     try:
-        rounds[index] = steps[index].send(heard)
+        rounds[index] = steps[index].send(received)
     except (StopIteration, CheckFailed):
         return
 
 
 def campaign(trials: int, first_seed: int = 0) -> Counter[tuple[str, str]]:
-    """Run trials; return how many ended how, by kind of deviation."""
+    """Run trials, and return the counts of their outcomes by kind of deviation."""
     counts: Counter[tuple[str, str]] = Counter()
     for seed in range(first_seed, first_seed + trials):
         rng = random.Random(seed)

@@ -1,4 +1,4 @@
-"""Seeded trials of signed parties of whom some deviate: who is named? Run as a script for many.
+"""Seeded trials that check who is blamed when parties deviate; run as a script for many.
 
     python -m tests.support.mpc_naming --trials 100000
     python -m tests.support.mpc_naming --first-seed 4711 --trials 1   (replays one trial)
@@ -76,7 +76,7 @@ KEYS = {name: signer.verify_key for name, signer in SIGNERS.items()}
 BOXES = [PrivateKey(hashlib.sha256(name.encode()).digest()) for name in names_of(7)]
 
 
-# -- what is computed -----------------------------------------------------------
+# -- programs --------------------------------------------------------------------------------------
 
 
 def linear(mpc: Any, _: Mailbox | None) -> Any:
@@ -126,7 +126,7 @@ RIGHT: dict[Callable[..., Any], list[Any]] = {
     clients: [["ada", "bob"], 42, 19 * 19 + 23 * 23],
 }
 ROUNDS = {linear: 5, product: 13, inner: 20, compare: 28, clients: 20, stocked: 41}
-"""About how many rounds each takes; deviations are drawn within."""
+"""The approximate number of rounds of each function, within which deviations occur."""
 
 WORK = ((linear, 24), (product, 58), (inner, 8), (clients, 9), (compare, 1))
 
@@ -150,7 +150,7 @@ class Case:
 def case_of(seed: int) -> Case:
     """Draw a trial; most take the smallest committee, every kind appears."""
     rng = random.Random(seed)
-    function = rng.choices([one for one, _ in WORK], [weight for _, weight in WORK])[0]
+    function = rng.choices([entry for entry, _ in WORK], [weight for _, weight in WORK])[0]
     function = stocked if seed % 64 == 63 else function
     if function is linear and rng.random() < 0.4:
         n, degree = rng.choices(BEYOND_HALF, (60, 30, 5, 5))[0]
@@ -169,7 +169,7 @@ def case_of(seed: int) -> Case:
 
 
 EVE = ("", "", "honest", "not bits", "no seeds", "other seeds", "to some", "two", "silent")
-"""What a third client does; mostly there is none."""
+"""The behaviours of a third client; in most trials there is none."""
 
 
 def _bits(value: int) -> list[int]:
@@ -189,7 +189,7 @@ def _submission(case: Case, session: bytes, client: str, bits: list[int], seed: 
 
 
 def _submissions(case: Case, session: bytes) -> list[list[Submission]]:
-    """Return what each party gets of clients."""
+    """Return the submissions that each party receives."""
     if case.function is not clients:
         return [[] for _ in range(case.n)]
     sent = [
@@ -211,14 +211,14 @@ def _submissions(case: Case, session: bytes) -> list[list[Submission]]:
         signature = SIGNERS[NodeId("eve")].sign(client_module.DOMAIN, client_module._payload(plain))
         eve = msgspec.structs.replace(plain, signature=signature)
     other = _submission(case, session, "eve", _bits(9), 9)
-    for place, received in enumerate(out):
-        if case.eve != "to some" or place != chosen:
-            received.append(other if case.eve == "two" and place == chosen else eve)
+    for index, received in enumerate(out):
+        if case.eve != "to some" or index != chosen:
+            received.append(other if case.eve == "two" and index == chosen else eve)
     return out
 
 
 def is_right(case: Case, result: Any) -> bool:
-    """Return whether this may be accepted: eve's number counts or not, and it is one of hers."""
+    """Return whether a result is acceptable: it omits eve's input or uses one that she sent."""
     if case.function is not clients or result[0] == ["ada", "bob"]:
         return bool(result == RIGHT[case.function]) and case.eve != "honest"
     return result[0] == ["ada", "bob", "eve"] and any(
@@ -251,13 +251,13 @@ def party_of(case: Case, number: int, session: bytes, submissions: list[Submissi
 
 
 class Post:
-    """Delivers everything, in any order or in order on each link, and keeps the time."""
+    """A network that delivers every message, in random or per-link order, and keeps the time."""
 
     def __init__(self, case: Case, machines: dict[NodeId, Any]) -> None:
         self._rng = random.Random(case.seed + 1)
         self._is_ordered = self._rng.random() < 0.5
         self._is_rushed = self._rng.random() < 0.3
-        self._corrupt = {names_of(case.n)[place - 1] for place in case.corrupt}
+        self._corrupt = {names_of(case.n)[index - 1] for index in case.corrupt}
         self._machines = machines
         self._links: dict[tuple[NodeId, NodeId], list[Any]] = {}
         self._timers: dict[tuple[NodeId, str], int] = {}
@@ -329,7 +329,7 @@ def cheap_signatures(king_words: int) -> Any:
 
 
 class Wrong(AssertionError):
-    """What must hold did not."""
+    """A violated property of a trial."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -342,15 +342,16 @@ class Result:
 
     @property
     def kind(self) -> str:
-        """In a word, for the count."""
+        """The kinds of outcomes, as a key for counting."""
         kinds = {
-            one.kind if isinstance(one, Aborted) else "right" for one in self.outcomes.values()
+            outcome.kind if isinstance(outcome, Aborted) else "right"
+            for outcome in self.outcomes.values()
         }
         return "+".join(sorted(kinds))
 
 
-def played(seed: int) -> Result:
-    """Play one trial."""
+def run_trial(seed: int) -> Result:
+    """Run one trial."""
     case = case_of(seed)
     session = b"naming %d" % seed
     names = names_of(case.n)
@@ -358,22 +359,22 @@ def played(seed: int) -> Result:
         submissions = _submissions(case, session)
         machines: dict[NodeId, Any] = {}
         deviants: dict[str, Deviant] = {}
-        for place, name in enumerate(names, 1):
-            party = party_of(case, place, session, submissions[place - 1])
+        for index, name in enumerate(names, 1):
+            party = party_of(case, index, session, submissions[index - 1])
             machines[name] = party
-            if place in case.corrupt:
-                rng = random.Random(seed * 16 + place)
+            if index in case.corrupt:
+                rng = random.Random(seed * 16 + index)
                 machines[name] = deviants[name] = Deviant(party, rng, ROUNDS[case.function])
         post = Post(case, machines)
         post.run()
     outcomes = {name: post.decided.get(name) for name in names if name not in deviants}
-    return Result(case, {name: one.done for name, one in deviants.items()}, outcomes)
+    return Result(case, {name: deviant.done for name, deviant in deviants.items()}, outcomes)
 
 
-def judged(result: Result) -> Result:
-    """Raise if anything that must hold did not."""
+def check_properties(result: Result) -> Result:
+    """Raise :class:`Wrong` if the trial violated a property."""
     case = result.case
-    corrupt = {str(names_of(case.n)[place - 1]) for place in case.corrupt}
+    corrupt = {str(names_of(case.n)[index - 1]) for index in case.corrupt}
     for name, outcome in result.outcomes.items():
         if isinstance(outcome, Finished):
             if not is_right(case, outcome.result):
@@ -389,12 +390,12 @@ def judged(result: Result) -> Result:
 
 
 def trial(seed: int) -> Result:
-    """Play and judge one trial."""
-    return judged(played(seed))
+    """Run and check one trial."""
+    return check_properties(run_trial(seed))
 
 
 def campaign(trials: int, first_seed: int = 0) -> Counter[tuple[str, str]]:
-    """Run trials; return how many ended how, by the first deviation."""
+    """Run trials, and return the counts of their outcomes by first deviation."""
     counts: Counter[tuple[str, str]] = Counter()
     for seed in range(first_seed, first_seed + trials):
         try:
@@ -404,20 +405,23 @@ def campaign(trials: int, first_seed: int = 0) -> Counter[tuple[str, str]]:
                 f"replay: python -m tests.support.mpc_naming --first-seed {seed} --trials 1"
             )
             raise
-        first = next((one[0] for one in result.deviations.values() if one), "nothing yet")
+        first = next(
+            (deviation[0] for deviation in result.deviations.values() if deviation), "nothing yet"
+        )
         counts[first.partition(":")[0], result.kind] += 1
     return counts
 
 
-def told(result: Result) -> str:
-    """Return the story of one trial."""
+def describe(result: Result) -> str:
+    """Return a description of one trial."""
     case = result.case
     lines = [
         f"seed {case.seed}: {case.function.__name__}, {case.n} parties, degree {case.degree}, "
         f"kings from {case.king_words} words{f', eve: {case.eve}' if case.eve else ''}"
     ]
     lines += [
-        f"  {name} did: {'; '.join(one) or 'nothing'}" for name, one in result.deviations.items()
+        f"  {name} did: {'; '.join(deviation) or 'nothing'}"
+        for name, deviation in result.deviations.items()
     ]
     lines += [f"  {name} says: {outcome}" for name, outcome in result.outcomes.items()]
     return "\n".join(lines)
@@ -430,9 +434,9 @@ def main() -> int:
     chosen = parser.parse_args()
     started = time.perf_counter()
     if chosen.trials == 1:
-        result = played(chosen.first_seed)
-        print(told(result))
-        judged(result)
+        result = run_trial(chosen.first_seed)
+        print(describe(result))
+        check_properties(result)
         return 0
     counts = campaign(chosen.trials, chosen.first_seed)
     for (kind, outcome), count in sorted(counts.items()):

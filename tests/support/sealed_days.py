@@ -1,4 +1,4 @@
-"""Small days on which parties and sites run, and sites that lie."""
+"""Small sealed days for tests, with optional malicious sites."""
 
 from collections import deque
 from collections.abc import Callable
@@ -39,7 +39,7 @@ from veilgrid.study.attacks.sealed_adversaries import Change, DeviantGroup
 
 
 def small(intervals: int = 4, *, rating: float = np.inf, low: float | None = None) -> Scenario:
-    """A feeder of five buses: sun, a battery, two dear generators, load everywhere."""
+    """Return a feeder of five buses with PV, a battery, two generators and load everywhere."""
     names = [BusId(name) for name in ("s", "a", "b", "c", "d")]
     branches = tuple(
         Branch(
@@ -125,7 +125,7 @@ class LiarGroup(DeviantGroup):
 
 @dataclass
 class Ended:
-    """How a day ended: what sites got, what parties saw, who stopped, and every message."""
+    """The outcomes of a day's sites, agent and parties, any aborts, and every message sent."""
 
     sites: SiteOutcome | None = None
     agent: Collected | None = None
@@ -159,7 +159,7 @@ def run_day(
     meddle: Callable[[NodeId, NodeId, Any], Any] | None = None,
     **more: Any,
 ) -> Ended:
-    """Run a day; messages in order, timers when nothing else is left to do."""
+    """Run a day. Messages arrive in order, and timers fire when nothing else is left to do."""
     cast = cast_for(day, limits, **more)
     if lies:
         cast.group.__class__ = LiarGroup
@@ -168,9 +168,9 @@ def run_day(
 
 
 def run_cast(
-    cast: DayMachines, meddle: Callable[[NodeId, NodeId, Any], Any] | None = None
+    cast: DayMachines, tamper: Callable[[NodeId, NodeId, Any], Any] | None = None
 ) -> Ended:
-    """Run machines that are there."""
+    """Run existing state machines to the end of their day."""
     ended, machines = Ended(), cast.machines
     queue: deque[tuple[NodeId, Event]] = deque((name, TimerFired(START)) for name in machines)
     timers: dict[tuple[NodeId, str], int] = {}
@@ -184,7 +184,7 @@ def run_cast(
                     del timers[key]
             name, event = queue.popleft()
             for effect in machines[name].handle(event):
-                _carry_out(name, effect, queue, timers, ended, meddle, machines)
+                _carry_out(name, effect, queue, timers, ended, tamper, machines)
     return ended
 
 
@@ -194,13 +194,13 @@ def _carry_out(
     queue: deque[tuple[NodeId, Event]],
     timers: dict[tuple[NodeId, str], int],
     ended: Ended,
-    meddle: Callable[[NodeId, NodeId, Any], Any] | None,
+    tamper: Callable[[NodeId, NodeId, Any], Any] | None,
     machines: dict[NodeId, Any],
 ) -> None:
     match effect:
         case Send(to, message) if to in machines:
             ended.sent.append((name, to, message))
-            shown = message if meddle is None else meddle(name, to, message)
+            shown = message if tamper is None else tamper(name, to, message)
             if shown is not None:
                 queue.append((to, Received(name, shown)))
         case SetTimer(timer, delay_ns):
@@ -224,11 +224,11 @@ def check_every_cycle(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def setpoints_of(day: Day, ended: Ended) -> list[np.ndarray]:
-    """Return the plan; excluded sites do what nobody coordinates."""
+    """Return the plan, in which excluded sites follow their uncontrolled behaviour."""
     assert ended.sites is not None
     out = list(day.uncontrolled)
-    for bus, octets in ended.sites.setpoints.items():
-        out[bus] = np.frombuffer(octets, "<f8")
+    for bus, data in ended.sites.setpoints.items():
+        out[bus] = np.frombuffer(data, "<f8")
     return out
 
 

@@ -1,9 +1,9 @@
-"""Days as they are and with tight limits, by deployments whose parties round differently.
+"""Run days with normal and tight limits on deployments whose parties round differently.
 
     python -m tests.support.sealed_every_day [FOLDER ...]
 
-Each has to end certified, with payments that sum to zero and nobody worse off than alone unless
-all together are.
+Each day must end certified, with payments that sum to zero. No site may be worse off than
+stand-alone unless the community as a whole is.
 """
 
 import argparse
@@ -26,27 +26,29 @@ KERNELS = {"party-1": "Haswell", "party-2": "Sandybridge", "party-3": "Nehalem"}
 DAY_S = 1800
 
 
-def tightened(scenario: Scenario) -> Scenario:
+def tighten(scenario: Scenario) -> Scenario:
     """Lower the upper voltage limit of a bundled day; give others three times the impedances."""
     network = scenario.network
     if scenario.name in bundled_scenarios():
         network = replace(network, voltage_max_pu=network.voltage_max_pu - 0.005)
     else:
         branches = tuple(
-            replace(one, resistance_pu=3 * one.resistance_pu, reactance_pu=3 * one.reactance_pu)
-            for one in network.branches
+            replace(
+                branch, resistance_pu=3 * branch.resistance_pu, reactance_pu=3 * branch.reactance_pu
+            )
+            for branch in network.branches
         )
         network = replace(network, branches=branches, voltage_min_pu=0.94, voltage_max_pu=1.05)
     return replace(scenario, network=network)
 
 
-def deployed(scenario: Scenario, port: int) -> dict[str, Any]:
-    """Return what each process says at the end of the day, with its exit code."""
+def deploy(scenario: Scenario, port: int) -> dict[str, Any]:
+    """Return each process's output at the end of the day, with its exit code."""
     with tempfile.TemporaryDirectory() as name, ExitStack() as held:
         home, running = Path(name), {}
         save_scenario(scenario, home / "day")
-        told = f"init grid --scheme sealed --scenario day --sites 1 --base-port {port}".split()
-        subprocess.run([*COMMAND, *told], cwd=home, check=True, capture_output=True)
+        arguments = f"init grid --scheme sealed --scenario day --sites 1 --base-port {port}".split()
+        subprocess.run([*COMMAND, *arguments], cwd=home, check=True, capture_output=True)
         for file in sorted(home.glob("grid/nodes/*.toml")):
             kernel = {"OPENBLAS_CORETYPE": KERNELS[file.stem]} if file.stem in KERNELS else {}
             process = subprocess.Popen(
@@ -66,18 +68,20 @@ def deployed(scenario: Scenario, port: int) -> dict[str, Any]:
         }
 
 
-def judged(scenario: Scenario, port: int) -> tuple[bool, str]:
-    """Return whether a day came out right, and how."""
-    ends, best = deployed(scenario, port), plan_day(scenario, "central")
-    states = {(one["code"], one.get("status")) for one in ends.values()}
+def check_day(scenario: Scenario, port: int) -> tuple[bool, str]:
+    """Return whether a day ended correctly, and a description of its outcome."""
+    ends, best = deploy(scenario, port), plan_day(scenario, "central")
+    states = {(outcome["code"], outcome.get("status")) for outcome in ends.values()}
     if states != {(0, "converged")} or best.cost is None:
         is_right = best.cost is None and {status for _, status in states} == {"infeasible"}
         return is_right, f"ends as {states}, central as {best.outcome.status}"
-    total = sum(round(one["payment"] * 1e6) for one in ends["operator"]["sites"])
-    gains = [one["cost_alone"] - one["cost"] - one["payment"] for one in ends["site-1"]["sites"]]
+    total = sum(round(site["payment"] * 1e6) for site in ends["operator"]["sites"])
+    gains = [
+        site["cost_alone"] - site["cost"] - site["payment"] for site in ends["site-1"]["sites"]
+    ]
     losers, saved = sum(gain < -0.01 for gain in gains), best.cost_alone - best.cost
-    words = f"payments sum to {total}, {losers} worse off, sites gain {sum(gains):.2f}"
-    return total == 0 and (not losers or saved < 0), f"{words}, central saves {saved:.2f}"
+    summary = f"payments sum to {total}, {losers} worse off, sites gain {sum(gains):.2f}"
+    return total == 0 and (not losers or saved < 0), f"{summary}, central saves {saved:.2f}"
 
 
 def main() -> int:
@@ -85,13 +89,13 @@ def main() -> int:
     parser.add_argument("days", nargs="*", default=list(bundled_scenarios()))
     parser.add_argument("--port", type=int, default=23_000)
     parser.add_argument("--only", choices=["plain", "tight"])
-    asked, failed = parser.parse_args(), 0
-    for scenario in map(open_scenario, asked.days):
-        for kind in [asked.only] if asked.only else ["plain", "tight"]:
-            one = tightened(scenario) if kind == "tight" else scenario
-            is_right, words = judged(one, asked.port)
+    options, failed = parser.parse_args(), 0
+    for scenario in map(open_scenario, options.days):
+        for kind in [options.only] if options.only else ["plain", "tight"]:
+            variant = tighten(scenario) if kind == "tight" else scenario
+            is_right, summary = check_day(variant, options.port)
             failed += not is_right
-            print(f"{scenario.name}, {kind}: {words}{'' if is_right else ': WRONG'}", flush=True)
+            print(f"{scenario.name}, {kind}: {summary}{'' if is_right else ': WRONG'}", flush=True)
     return int(failed > 0)
 
 

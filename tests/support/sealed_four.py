@@ -96,9 +96,11 @@ class FourParties(Storm):
                 return (self._signed_lie(message) if is_due and not is_spared else message), 0
         return message, 0
 
-    def _signed_lie(self, said: Said) -> Said:
+    def _signed_lie(self, message: Said) -> Said:
         party: Any = self.cast.machines[self.faulty]
-        lie = msgspec.structs.replace(said, shared=bytes([said.shared[0] ^ 1]) + said.shared[1:])
+        lie = msgspec.structs.replace(
+            message, shared=bytes([message.shared[0] ^ 1]) + message.shared[1:]
+        )
         sender = party._members.index(self.faulty) + 1 if self.faulty in party._members else 0
         return sign_broadcast(lie, sender, party._signer)
 
@@ -108,7 +110,7 @@ class FourParties(Storm):
             submit = type(party._log).submit
             party._log.submit = lambda report: submit(party._log, Abort(report.attempt))
         is_turn = any(
-            isinstance(getattr(one, "message", None), Said | LogMessage) for one in effects
+            isinstance(getattr(effect, "message", None), Said | LogMessage) for effect in effects
         )
         if name == self.corrupt and self.fault == "abuses the log" and is_turn:
             effects = [*effects, *self._abuse(party)]
@@ -131,23 +133,34 @@ class FourParties(Storm):
         return self.now_ns < 10 * HOUR_NS and super().step()
 
     def faults(self) -> list[str]:
-        """Return what should not have happened."""
+        """Return the violated properties."""
         problems = super().faults()
         honest = [name for name in self.cast.machines if name != self.corrupt]
         ends = [outcome for name in honest for outcome in self.outcomes.get(name, [])]
-        if problems or not all(isinstance(one, SiteOutcome | DayEnded | Collected) for one in ends):
+        if problems or not all(
+            isinstance(outcome, SiteOutcome | DayEnded | Collected) for outcome in ends
+        ):
             return problems or [f"not everybody has a plan: {ends}"]
         sites, agent = self.outcomes[SITES][0], self.outcomes[AGENT_NODE][0]
         if sites.public["status"] != "converged" or agent.payments != sites.payments:
             problems.append("the plan has not converged, or the payments differ")
-        results = {msgspec.msgpack.encode(one.over) for one in ends if isinstance(one, DayEnded)}
-        if len(results) != 1 or any(one.public != sites.public for one in ends):
+        results = {
+            msgspec.msgpack.encode(outcome.over)
+            for outcome in ends
+            if isinstance(outcome, DayEnded)
+        }
+        if len(results) != 1 or any(outcome.public != sites.public for outcome in ends):
             problems.append("honest participants accepted different results")
         return problems
 
     @property
     def attempt_count(self) -> int:
-        ends = [one for each in self.outcomes.values() for one in each if isinstance(one, DayEnded)]
+        ends = [
+            outcome
+            for group in self.outcomes.values()
+            for outcome in group
+            if isinstance(outcome, DayEnded)
+        ]
         return ends[0].over.attempt + 1 if ends else 0
 
 

@@ -1,4 +1,4 @@
-"""Sealed days in any weather, with losses, a corrupt party and a lying site. A script for many.
+"""Fuzz sealed days with network faults, crashes, a corrupt party and a malicious site.
 
     python -m tests.support.sealed_fuzz --seeds 1000
     python -m tests.support.sealed_fuzz --first 4711 --seeds 1    replays one, and tells of it
@@ -39,17 +39,19 @@ from veilgrid.sealed.party.abort import sign_abort
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
 HOURS_MAX = 12
-"""Simulated; who has not ended by then waits for ever."""
+"""The simulated time after which a participant that has not ended counts as stuck."""
 
 KINDS = ("weather", "restart", "party", "site", "both")
 PLAIN, TIGHT = small(1), small(2, rating=0.55, low=0.97)
-DAYS = {name: (one.day(), Limits.of(one.network)) for name, one in (("p", PLAIN), ("t", TIGHT))}
+DAYS = {
+    name: (entry.day(), Limits.of(entry.network)) for name, entry in (("p", PLAIN), ("t", TIGHT))
+}
 EDGES = (0, 1, -1, 2**30, 2**36, -(2**38), 2**46, 2**62, -(2**77), 2**79, 2**100, PRIME // 2)
 NOISE = (b"", b"\xc1", msgspec.msgpack.encode({}), msgspec.msgpack.encode({"missing": [[1, "x"]]}))
 
 
-def bent(value: Any, rng: random.Random) -> Any:
-    """Return something else of the same type, all the way down."""
+def corrupt_value(value: Any, rng: random.Random) -> Any:
+    """Return a recursively corrupted value of the same type."""
     match value:
         case bool():
             return not value
@@ -61,20 +63,28 @@ def bent(value: Any, rng: random.Random) -> Any:
         case str():
             return rng.choice(["", "party-1", "party-3", "000001 bid", "-1 bid", value + " "])
         case list() | tuple():
-            inner = [bent(one, rng) if rng.random() < 2 / len(value) else one for one in value]
+            inner = [
+                corrupt_value(entry, rng) if rng.random() < 2 / len(value) else entry
+                for entry in value
+            ]
             return type(value)(rng.choice([[], [*value, *value], value[:-1], inner]))
         case dict():
             chosen = rng.choice(list(value)) if value else None
-            return {key: bent(one, rng) if key == chosen else one for key, one in value.items()}
+            return {
+                key: corrupt_value(entry, rng) if key == chosen else entry
+                for key, entry in value.items()
+            }
         case msgspec.Struct():
             name = rng.choice(value.__struct_fields__)
-            return msgspec.structs.replace(value, **{name: bent(getattr(value, name), rng)})
+            return msgspec.structs.replace(
+                value, **{name: corrupt_value(getattr(value, name), rng)}
+            )
     return value
 
 
 @dataclass
 class Corrupt:
-    """What a corrupt party makes of what it says."""
+    """A corrupt party's strategy for altering its messages."""
 
     rng: random.Random
     mode: str = ""
@@ -96,14 +106,14 @@ class Corrupt:
             return message, 0
         match self.mode:
             case "bend":
-                other = bent(message, self.rng)
-                try:  # What no driver would decode does not arrive.
-                    octets = msgspec.msgpack.encode(other)
-                    return msgspec.msgpack.decode(octets, type=type(message)), 0
+                other = corrupt_value(message, self.rng)
+                try:  # A message that no driver would decode does not arrive.
+                    data = msgspec.msgpack.encode(other)
+                    return msgspec.msgpack.decode(data, type=type(message)), 0
                 except (msgspec.MsgspecError, OverflowError):
                     return message, 0
             case "repeat":
-                like = [one for one in self.said[-2000:] if type(one) is type(message)]
+                like = [entry for entry in self.said[-2000:] if type(entry) is type(message)]
                 return self.rng.choice(like), 0
             case "mix":
                 return self.rng.choice(self.said[-2000:]), 0
@@ -121,15 +131,15 @@ def lie_of(rng: random.Random, kinds: list[str]) -> Change:
     """Return a site that sends other numbers in some tasks now and then, or nothing."""
     share, width = rng.choice([0.05, 0.3, 1.0]), rng.choice([1, 3, 1000])
 
-    def lie(kind: str, _iteration: int, own: list[int]) -> list[int] | None:
+    def lie(kind: str, _iteration: int, values: list[int]) -> list[int] | None:
         if kind not in kinds or rng.random() >= share:
-            return own
+            return values
         if rng.random() < 0.1:
             return None
-        out = list(own)
-        for place in rng.sample(range(len(own)), min(width, len(own))):
-            near = out[place] + rng.choice([1, -1]) * 2 ** rng.randrange(60)
-            out[place] = rng.choice([*EDGES, near, -out[place]])
+        out = list(values)
+        for index in rng.sample(range(len(values)), min(width, len(values))):
+            near = out[index] + rng.choice([1, -1]) * 2 ** rng.randrange(60)
+            out[index] = rng.choice([*EDGES, near, -out[index]])
         return out
 
     return lie
@@ -137,7 +147,7 @@ def lie_of(rng: random.Random, kinds: list[str]) -> Change:
 
 @dataclass
 class Storm(World):
-    """A day with delays, and what its seed has drawn against it."""
+    """A day with random delays and the faults that its seed selects."""
 
     heap: list[tuple[int, int, NodeId, Event, int]] = field(default_factory=list)
     count: int = 0
@@ -177,9 +187,9 @@ class Storm(World):
 
     @property
     def story(self) -> str:
-        """What the seed has drawn, in short."""
-        told = {"party": self.corrupt, "site": self.liar, "killed": self.kill_at}
-        more = {name: one for name, one in told.items() if one is not None}
+        """A short description of the faults that the seed selected."""
+        faults = {"party": self.corrupt, "site": self.liar, "killed": self.kill_at}
+        more = {name: notice for name, notice in faults.items() if notice is not None}
         mode = f" {self.party.mode} {self.party.share}" if self.corrupt else ""
         return f"{self.kind} {more}{mode}, {self.day.interval_count} intervals"
 
@@ -190,8 +200,12 @@ class Storm(World):
         sender, message, more_ns = event.sender, event.message, 0
         if AGENT_NODE in (sender, to):
             self._later(
-                to, event, 1000
-            )  # Nothing drawn: seeds are older than the settlement agent.
+                to,
+                event,
+                1000,
+                # No randomness is used here, so the agent does not change the course of recorded
+                # seeds.
+            )
             return
         if sender == self.corrupt:
             message, more_ns = self.party.make(message, to)
@@ -206,25 +220,25 @@ class Storm(World):
             self._later(to, Received(sender, message), round(delay_ns) + more_ns)
 
     def _slander(self, name: NodeId) -> None:
-        """Say that somebody is silent, to some; then go on as if nothing were."""
+        """Accuse other parties of silence towards some peers, and then continue normally."""
         if self.rng.random() >= self.party.share / 30.0:
             return
-        liar, rng = self.cast.machines[name], self.rng
-        parties = [str(one) for one in liar.agreement.parties]  # type: ignore[attr-defined]
-        culprits = [one for one in parties if one != name and rng.random() < 0.6]
-        word = Stopped(
-            liar.agreement.day,  # type: ignore[attr-defined]
-            max(0, liar.schedule.task.number + rng.choice([0, 0, 0, -1, 1])),  # type: ignore[attr-defined]
+        attacker, rng = self.cast.machines[name], self.rng
+        parties = [str(party) for party in attacker.agreement.parties]  # type: ignore[attr-defined]
+        culprits = [party for party in parties if party != name and rng.random() < 0.6]
+        message = Stopped(
+            attacker.agreement.day,  # type: ignore[attr-defined]
+            max(0, attacker.schedule.task.number + rng.choice([0, 0, 0, -1, 1])),  # type: ignore[attr-defined]
             "silence in a round",
             culprits,
-            liar.agreement.attempt,  # type: ignore[attr-defined]
+            attacker.agreement.attempt,  # type: ignore[attr-defined]
             rng.random() < 0.7,
             is_silence=rng.random() < 0.7,
         )
         for party in parties:
             if party != name and rng.random() < 0.7:
-                told = Received(name, sign_abort(word, liar._signer))  # type: ignore[attr-defined]
-                self._later(NodeId(party), told, round(rng.expovariate(1.0 / self.mean_ns)))
+                event = Received(name, sign_abort(message, attacker._signer))  # type: ignore[attr-defined]
+                self._later(NodeId(party), event, round(rng.expovariate(1.0 / self.mean_ns)))
 
     def set_timer(self, name: NodeId, timer: str, delay_ns: int) -> None:
         self.due[name, timer] = self.count
@@ -256,7 +270,7 @@ class Storm(World):
         return True
 
     def run(self, *, until: int = 1 << 40) -> None:
-        """Go on until every machine has ended, or nothing happens any more."""
+        """Run until every honest machine has ended or no event is left."""
         with self.cast.pool:
             while self.handled < until and not self._have_ended() and self.step():
                 pass
@@ -265,13 +279,13 @@ class Storm(World):
         names = [name for name in self.cast.machines if name != self.corrupt]
         return all(self.outcomes.get(name) for name in names)
 
-    # -- what has to hold -----------------------------------------------------------------------
+    # -- properties --------------------------------------------------------------------------------
 
     def faults(self) -> list[str]:
-        """Return what should not have happened."""
+        """Return the violated properties."""
         honest = [name for name in self.cast.machines if name != self.corrupt]
         waiting = [str(name) for name in honest if not self.outcomes.get(name)]
-        found = [f"{' and '.join(waiting)} never ended"] if waiting else []
+        problems = [f"{' and '.join(waiting)} never ended"] if waiting else []
         named = Counter[str]()
         for name in honest:
             for stopped in self.outcomes.get(name, []):
@@ -279,10 +293,10 @@ class Storm(World):
                     named.update({*stopped.culprits} if name != SITES else {})
         degree = self.cast.group.agreement.degree
         blamed = {name for name, count in named.items() if count > degree}
-        found += [f"{name} was named" for name in blamed - {self.corrupt}]
+        problems += [f"{name} was named" for name in blamed - {self.corrupt}]
         for outcome in self.outcomes.get(SITES, []):
-            found += self._wrong(outcome)
-        return found
+            problems += self._wrong(outcome)
+        return problems
 
     def _wrong(self, outcome: Any) -> list[str]:
         if isinstance(outcome, Stopped):
@@ -303,11 +317,11 @@ class Storm(World):
         return out
 
     def _unsound(self, outcome: SiteOutcome, left: set[int]) -> list[str]:
-        """Check an accepted plan from the true data of who kept to it."""
+        """Check an accepted plan against the true data of the honest sites."""
         out, day, certificate = [], self.day, outcome.public["certificate"]
         plan = list(day.uncontrolled)
-        for bus, octets in outcome.setpoints.items():
-            plan[bus] = np.frombuffer(octets, "<f8")
+        for bus, data in outcome.setpoints.items():
+            plan[bus] = np.frombuffer(data, "<f8")
         for bus, (site, x) in enumerate(zip(day.sites, plan, strict=True)):
             rows = site.matrix @ x
             worst = max(
@@ -337,9 +351,9 @@ class Storm(World):
         return out + self._unfair(outcome, plan)
 
     def _unfair(self, outcome: SiteOutcome, plan: list[Any]) -> list[str]:
-        """Check payments: exchange and rent, less what it takes to make losers whole.
+        """Check that payments cover the exchange and the rent, less the make-whole payments.
 
-        Who is left out has no claim to that.
+        An excluded site has no claim to be made whole.
         """
         out, day, certificate = [], self.day, outcome.public["certificate"]
         paid, exchange = sum(outcome.payments.values()), certificate["exchange_cost"]
@@ -369,18 +383,20 @@ def optimum(day: Day, limits: Limits) -> float:
 
 
 DISPUTED = Counter[bool]()
-"""How many days stopped without a name, because two parties accuse each other."""
+"""The number of days that aborted without a culprit because two parties accused each other."""
 
 
 def trial(seed: int, tell: Callable[[str], None] = lambda _: None, mode: str = "") -> list[str]:
-    """Run one day; return what should not have happened."""
+    """Run one day and return the violated properties."""
     storm = Storm(seed, mode=mode)
     storm.run()
     ends = {
         str(name): [
-            (one.reason, one.culprits) if isinstance(one, Stopped) else one.public["status"]
-            for one in outcomes
-            if isinstance(one, Stopped | DayEnded | SiteOutcome)
+            (outcome.reason, outcome.culprits)
+            if isinstance(outcome, Stopped)
+            else outcome.public["status"]
+            for outcome in outcomes
+            if isinstance(outcome, Stopped | DayEnded | SiteOutcome)
         ]
         for name, outcomes in storm.outcomes.items()
     }
@@ -391,7 +407,7 @@ def trial(seed: int, tell: Callable[[str], None] = lambda _: None, mode: str = "
 
 
 def main() -> int:
-    """Try seeds; say which break what."""
+    """Run many seeds, and print the properties that each one violates."""
     options = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     options.add_argument("--seeds", type=int, default=200)
     options.add_argument("--first", type=int, default=0)

@@ -1,4 +1,4 @@
-"""A factory of a party of a sealed day that deviates, to be run as a process."""
+"""A process factory for a malicious party of a sealed day."""
 
 from collections.abc import Mapping, Sequence
 
@@ -19,7 +19,7 @@ def build_liar(
     signer: Signs,
     verify_keys: Mapping[NodeId, bytes],
 ) -> SealedParty:
-    """A party that flips a bit of what it says in one round of the third task, and signs that."""
+    """Build a party that flips a bit of one broadcast in task 3, and signs the result."""
     party = build_party(me, arguments, records, randomness, signer, verify_keys)
     party.__class__ = DeviantParty
     party.task_number, party.round_number = 3, 4  # type: ignore[attr-defined]

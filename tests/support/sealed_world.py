@@ -1,4 +1,4 @@
-"""A sealed day whose machines keep journals, so that one can be killed and built anew."""
+"""A sealed day whose machines keep journals, so that they can be killed and restarted."""
 
 from collections import deque
 from dataclasses import dataclass, field
@@ -36,7 +36,7 @@ VICTIM = NodeId("party-2")
 
 @dataclass
 class World:
-    """A day whose machines keep journals, so that one can be killed and built anew."""
+    """A day whose machines keep journals, so that they can be killed and restarted."""
 
     seed: int
     day: Day = DAY
@@ -88,7 +88,7 @@ class World:
                 case Persist(record, instead_of):
                     assert not isinstance(record, SplittingStates) or name == SITES
                     journal = self.journals.setdefault(name, [])
-                    journal[:] = [one for one in journal if not isinstance(one, instead_of)]
+                    journal[:] = [entry for entry in journal if not isinstance(entry, instead_of)]
                     journal.append(record)
                 case Decide(outcome):
                     self.outcomes.setdefault(name, []).append(outcome)
@@ -100,7 +100,7 @@ class World:
         self.timers[name, timer] = self.now_ns + delay_ns
 
     def _note(self, name: NodeId, message: Any) -> None:
-        """Remember what was said to all in each round: nobody may say two things."""
+        """Record each round's broadcasts, to check that no party equivocates."""
         if type(message).__name__ == "Said":
             key = (name, message.session, message.round)
             self.said.setdefault(key, set()).add(message.shared)
