@@ -36,7 +36,13 @@ def has_offsets(table: Table) -> bool:
 
 
 def infer_horizon(
-    table: Table, zone: str, first_day: date | None, last_day: date | None, notes: Notes
+    table: Table,
+    zone: str,
+    first_day: date | None,
+    last_day: date | None,
+    notes: Notes,
+    *,
+    minutes_max: int = 60,
 ) -> Horizon:
     """Return the intervals that the table spans, or those from the first to the last day.
 
@@ -55,9 +61,9 @@ def infer_horizon(
     step = min(steps, key=lambda step: (-steps[step], step), default=_SINGLE_ROW)
     if not steps:
         notes.remark(table.file, "has a single time; its interval is taken to last 15 minutes")
-    if step % timedelta(minutes=1) or step > timedelta(hours=1):
+    if step % timedelta(minutes=1) or step > timedelta(minutes=minutes_max):
         problem = f"has a row every {step / timedelta(minutes=1):g} minutes"
-        advice = "sharing needs intervals of 1 to 60 whole minutes"
+        advice = f"billing needs intervals of 1 to {minutes_max} whole minutes"
         raise InputError([Finding(table.file, problem, advice)])
     start, end = moments[0], moments[-1] + step
     at_midnight = [one.astimezone(clock).time() == time() for one in (start - step, end - step)]

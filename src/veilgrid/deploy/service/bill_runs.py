@@ -32,15 +32,16 @@ from veilgrid.tables.reader import Notes, several
 
 _POLL_S: Final = 2.0
 _RETRY_S: Final = 600.0
-_REPEATED: Final = f"The run is repeated within {_RETRY_S / 60:g} minutes."
+_REPEATED: Final = f"The run is repeated when readings change, or in {_RETRY_S / 60:g} minutes."
 _log = logging.getLogger("veilgrid.node")
 
 
 @dataclass(frozen=True)
 class _Run:
-    """The inputs of the run in progress; ``versions`` are those of each site's readings."""
+    """The inputs of a run; ``versions`` are those of each site's readings."""
 
     period: Period
+    started_s: float
     versions: dict[str, float]
     addresses: dict[str, Address]
     warnings: list[Finding]
@@ -57,7 +58,7 @@ class OperatorBilling:
         self._statuses: dict[str, RunStatus] = {}
         self._saved_statuses: dict[str, RunStatus] = {}
         self._reconciled: dict[str, int] = {}
-        self._retry_s: dict[str, float] = {}
+        self._attempts: dict[str, _Run] = {}
         self._run: _Run | None = None
         self._poll_s, self._started_s = -math.inf, host.clock()
 
@@ -91,9 +92,8 @@ class OperatorBilling:
         periods = ended_periods(self._directory, now_s)
         labels = {period.label for period in periods}
         self._statuses = {key: status for key, status in self._statuses.items() if key in labels}
+        self._attempts = {key: run for key, run in self._attempts.items() if key in labels}
         for period in periods:
-            if now_s < self._retry_s.get(period.label, -math.inf):
-                continue
             try:
                 if effects := self._start_if_due(period, now_s):
                     return effects
@@ -115,6 +115,9 @@ class OperatorBilling:
             for node in record.site_nodes() & self._sites.keys()
             if (version := self._sites[node].readings.get(period.label))
         }
+        last = self._attempts.get(period.label)
+        if last and now_s < last.started_s + _RETRY_S and versions.items() <= last.versions.items():
+            return []  # Nothing has changed since a run that left something open.
         if record.billed is not None and versions.items() <= record.billed.items():
             self._report(period, "closed")
             return []
@@ -124,8 +127,8 @@ class OperatorBilling:
         notes = Notes()
         addresses = operator_addresses(self._settings, list(record.job.accounts), notes)
         self._records.save(period.label, record)
-        self._run = _Run(period, versions, addresses, [*record.warnings, *notes.remarks])
-        self._retry_s[period.label] = now_s + _RETRY_S
+        self._run = _Run(period, now_s, versions, addresses, [*record.warnings, *notes.remarks])
+        self._attempts[period.label] = self._run
         self._report(period, "running")
         return self._announce(replace(record.job, issued_s=now_s))
 
@@ -188,7 +191,7 @@ class OperatorBilling:
                 f"the reason. {_REPEATED}"
             )
         else:
-            self._retry_s.pop(label, None)
+            self._attempts.pop(label, None)
         self._report(run.period, "closed", detail)
         self._reconciled.pop(label, None)
         for warning in bill.remarks:
@@ -225,7 +228,7 @@ class OperatorBilling:
             self._statuses[label] = replace(
                 status,
                 substation_difference_kwh=difference_kwh,
-                substation_problem="" if meter else "; ".join(map(str, notes.remarks)),
+                substation_problem=str(notes.remarks[0]) if notes.remarks and not meter else "",
             )
 
     def _report(self, period: Period, state: State, detail: str = "") -> None:

@@ -31,6 +31,8 @@ OTHERS: Final = "others"
 """The row of the table of shares that applies to every member without a row of its own."""
 _INPUTS: Final = "inputs"
 _SUBSTATION_MAX_KW: Final = 100_000.0
+_INTERVAL_MAX_MINUTES: Final = 720
+"""With one row a day, a time at midnight could be the start or the end of its interval."""
 _Energies = dict[tuple[int, int], float]
 """kWh by the start and the end of an interval, in seconds since 1970."""
 
@@ -83,7 +85,7 @@ def operator_addresses(settings: Settings, members: list[str], notes: Notes) -> 
 
 
 class SubstationMeter:
-    """The readings in ``inputs/substation*``. Each file may have any span and interval length.
+    """The readings in ``inputs/substation*``. Each file has its own span and interval length.
 
     The operator knows every member's energy for a period, so the comparison of the totals needs no
     secure computation and can be made whenever the readings arrive.
@@ -155,7 +157,8 @@ def _input_files(settings: Settings, pattern: str) -> list[Path]:
 def _read_substation(path: Path, zone: str) -> _Energies:
     notes, file = Notes(), readings_file(path.name, path.read_bytes())
     header = read_header(file)
-    horizon, columns = infer_horizon(header, zone, None, None, notes), meter_columns(header, notes)
+    horizon = infer_horizon(header, zone, None, None, notes, minutes_max=_INTERVAL_MAX_MINUTES)
+    columns = meter_columns(header, notes)
     if len(columns) != 1:
         columns = [name for name in columns if name.casefold() == SUBSTATION]
     if len(columns) != 1:
