@@ -65,6 +65,26 @@ def test_the_worked_bill_of_the_manual(files, tmp_path):
     assert "49.15" in invoke(bill_command, *arguments)[1]
 
 
+def test_the_command_prints_addresses_on_statements(files, tmp_path):
+    table = tmp_path / "addresses.csv"
+    rows = 'Mitglied;Name;Anschrift\nissuer;Sun Co-op;\ncafe;Café Süd;"Ring 1; 1010 Wien"\n'
+    table.write_bytes(rows.encode("cp1252"))
+    arguments = [
+        *files,
+        "--community-price",
+        PRICE,
+        "--addresses",
+        table,
+        "--out",
+        tmp_path / "out",
+    ]
+    _, result = invoke(bill_command, *arguments, "--json")
+    assert "has no row for anna, ben, school" in result["remarks"][-1]
+    pages = [path.read_text("utf-8") for path in sorted(tmp_path.glob("out/*/statements/*.html"))]
+    assert ["Café Süd" in page and "1010 Wien" in page for page in pages] == [0, 0, 1, 0]
+    assert all("Sun Co-op" in page for page in pages)
+
+
 @pytest.mark.parametrize("key", KEYS)
 def test_cents_add_up_to_the_bill_of_the_community(key):
     for seed in range(15):

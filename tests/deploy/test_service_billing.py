@@ -20,6 +20,7 @@ from tests.support.billing_service import (
     horizon_of,
     readings_table,
 )
+from tests.support.web_client import application, get
 from veilgrid.billing.archive import load_revisions
 from veilgrid.deploy.daily import member
 from veilgrid.deploy.gate_closure import Turn
@@ -28,6 +29,7 @@ from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.periods import make_job, objection, period_of
 from veilgrid.errors import InputError, Unreachable
 from veilgrid.tables.reader import Notes
+from veilgrid.web.processes import ProcessWatch
 
 DAYS = [date(2026, 10, 22) + timedelta(number) for number in range(4)]
 """Thursday to Sunday. The Sunday has 25 hours, and the operator misses it."""
@@ -194,6 +196,27 @@ def test_the_status_says_what_a_run_waits_for(week):
         assert detail in week.states[step].detail
 
 
+def test_the_pages_show_what_the_services_have_written(week):
+    def show(host, page):
+        folder = week.street.home / host
+        app = application(folder, watch=ProcessWatch(folder), clock=lambda: week.street.now_s)
+        view, html = get(app, f"/api/{page}", f"/{page}")
+        assert (html.status_code, view.json()["problems"]) == (200, [])
+        return app, view.json(), html.text
+
+    _, view, html = show("dso", "operator")
+    (period,) = view["periods"]
+    assert (period["title"], period["revision"]) == ("22 to 25 October 2026", 1)
+    assert (period["substation_difference_kwh"], view["billing_runs"]) == (12.125, [])
+    assert view["next_bill"] == "2026-11-02"
+    assert "2026-10-25: has no published prices" in html
+    app, view, _ = show("cara", "member")
+    assert [entry["is_estimated"] for entry in view["statements"]] == [False, True]
+    assert not any("not computed by" in warning for warning in view["visibility"]["warnings"])
+    (statement,) = get(app, view["statements"][0]["url"] + ".html")
+    assert "Corrected statement for home-3" in statement.text
+
+
 def test_marked_readings_are_in_no_message_log_or_file_of_another_host(week):
     def files_of(name):
         paths = (week.street.home / name).rglob("*")
@@ -299,7 +322,7 @@ def test_the_substation_is_compared_only_if_its_files_cover_the_period(week, ann
         assert (reconciliation.difference, notes.remarks) == (0, [])
 
 
-def test_a_run_with_too_few_members_fails_visibly_and_is_repeated(tmp_path):
+def test_a_run_with_too_few_members_fails_visibly_and_is_repeated_with_new_readings(tmp_path):
     street = BillingService(tmp_path, list(BUSES)[:3], billing_period="day", billing_wait_hours=0)
     street.publish(DAYS[0])
     for name in street.members:
@@ -308,10 +331,11 @@ def test_a_run_with_too_few_members_fails_visibly_and_is_repeated(tmp_path):
     street.start(*street.nodes()[:-1])
     street.run(20)
     status = street.statuses()[str(DAYS[0])]
+    street.run(10)
+    assert street.statuses()[str(DAYS[0])] == status
     assert status.state == "failed"
     assert "fewer than 3 members have submitted valid readings" in status.detail
     assert not (street.dso / "plans").exists()
     street.start("cara-site")
-    street.set_clock(DAYS[1], 2)
     street.run(8)
     assert street.statuses()[str(DAYS[0])].state == "closed"

@@ -1,237 +1,252 @@
-"""A community's day in a real browser, from its tables to the schedule of one of its sites."""
+"""The dashboard and a statement in Chromium, at the widths of a desktop and a phone."""
 
 import base64
-import json
 import shutil
-import signal
-import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from datetime import datetime, timedelta
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, NamedTuple
-from zoneinfo import ZoneInfo
+from typing import Any
 
 import httpx
 import pandas as pd
 import pytest
+import uvicorn
 from selenium.common.exceptions import TimeoutException
 from selenium.webdriver import Chrome, ChromeOptions, ChromeService
 from selenium.webdriver.common.by import By
 from selenium.webdriver.support.ui import WebDriverWait
 
-from tests.support.running_community import ZONE, RunningCommunity
+from tests.support.running_community import NOW_S, RunningCommunity
+from tests.support.web_client import TOKEN
+from veilgrid.cli.serve import job_command
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.schemes import SCHEMES
+from veilgrid.report.results import write_run
+from veilgrid.report.summary import record_of, summary_of
 from veilgrid.scenario.folders import open_scenario, save_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY
-from veilgrid.web.middleware import Bounds
+from veilgrid.secret import Secret
+from veilgrid.web.app import Planning, create_app
+from veilgrid.web.middleware import Bounds, Token
+from veilgrid.web.processes import ProcessWatch
 
 BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
 SCREENS = ((1280, 800), (390, 844))
-"""Width and height of a desk's and of a phone's, on which every page is looked at."""
-PLANNED_S = 30
+"""The width and height of a desktop and of a phone. Every page is checked on both."""
+TIMEOUT_S = 120
 
 pytestmark = pytest.mark.skipif(
     BROWSER is None or DRIVER is None, reason="needs Chromium and its driver (make browser)"
 )
 
 
-class Dashboard(NamedTuple):
-    """Where a server listens, and what it printed as its token."""
+class Server:
+    """One HTTP server for all tests. Each test chooses the application that it serves."""
 
-    url: str
-    token: str
+    def __init__(self, url: str) -> None:
+        self.url = url
+        self.app: Any = None
+
+    def show(self, folder: Path, **options: Any) -> None:
+        self.app = create_app(folder, **options)
+
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        await self.app(scope, receive, send)
 
 
 @pytest.fixture(scope="module")
-def dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dashboard]:
-    with serving(tmp_path_factory.mktemp("community")) as served:
-        yield served
+def server() -> Iterator[Server]:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        switch = Server(f"http://127.0.0.1:{listener.getsockname()[1]}/")
+        options = {"lifespan": "off", "ws": "none", "timeout_graceful_shutdown": 2}
+        http = uvicorn.Server(uvicorn.Config(switch, log_config=None, **options))
+        thread = threading.Thread(target=http.run, args=([listener],))
+        thread.start()
+        yield switch
+        http.should_exit = True
+        thread.join()
 
 
-@contextmanager
-def serving(folder: Path, *options: str) -> Iterator[Dashboard]:
-    command = [sys.executable, "-m", "veilgrid", "serve", ".", "--port", "0", "--json", *options]
-    process = subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, text=True)
-    try:
-        assert process.stdout is not None
-        told = json.loads(process.stdout.readline())
-        yield Dashboard(told["url"], told["token"])
-    finally:
-        process.send_signal(signal.SIGINT)
-        process.communicate(timeout=60)
+@pytest.fixture(scope="module")
+def browser(server: Server) -> Iterator[Chrome]:
+    options = ChromeOptions()
+    options.binary_location = str(BROWSER)
+    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+    for switch in (
+        "--headless=new",
+        "--no-sandbox",  # The sandbox does not work as root, and all pages are our own.
+        "--disable-gpu",
+        "--disable-background-networking",
+        "--disable-component-update",
+        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    ):
+        options.add_argument(switch)
+    chrome = Chrome(options, ChromeService(str(DRIVER)))
+    yield chrome
+    chrome.quit()
 
 
-class Reader:
-    """Somebody at a screen: goes where words lead, and looks whether each page is in order."""
+class User:
+    """A person who follows links by their text, and checks the layout of each page."""
 
     def __init__(self, browser: Chrome, folder: Path) -> None:
         self.browser, self.folder = browser, folder
 
-    def turn(self, width: int, height: int) -> None:
-        """Go to a screen of this size."""
+    def resize(self, width: int, height: int) -> None:
         screen = {"width": width, "height": height, "deviceScaleFactor": 1}
-        given = {**screen, "mobile": width < height}
-        self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", given)
+        metrics = {**screen, "mobile": width < height}
+        self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
 
-    def look(self) -> None:
-        """On no screen anything sticks out to the right, and nothing went wrong unseen."""
+    def check_page(self) -> None:
+        """Assert that the page fits every screen and has logged no error."""
         for width, height in SCREENS:
-            self.turn(width, height)
-            try:  # Pictures follow a screen that is turned a moment later.
-                self.wait(lambda wanted=width: self._widths() == [0, wanted])
+            self.resize(width, height)
+            try:  # Charts are redrawn a moment after a resize.
+                self.wait(lambda expected=width: self._widths() == [0, expected])
             except TimeoutException:
-                self._keep_picture()
+                self._save_screenshot()
             assert self._widths() == [0, width], self.browser.current_url
         assert self.browser.get_log("browser") == [], self.browser.current_url
 
     def _widths(self) -> list[int]:
         """Return by how much the page is wider than the screen, and the screen's width."""
         page = "const page = document.documentElement;"
-        told = f"{page} return [page.scrollWidth - page.clientWidth, window.innerWidth]"
-        found: list[int] = self.browser.execute_script(told)
-        return found
+        script = f"{page} return [page.scrollWidth - page.clientWidth, window.innerWidth]"
+        return self.browser.execute_script(script)
 
-    def _keep_picture(self) -> None:
-        """Leave the whole page as a picture in the folder of the test."""
-        given = {"captureBeyondViewport": True}
-        told = self.browser.execute_cdp_cmd("Page.captureScreenshot", given)
-        (self.folder / "page.png").write_bytes(base64.b64decode(told["data"]))
+    def _save_screenshot(self) -> None:
+        options = {"captureBeyondViewport": True}
+        screenshot = self.browser.execute_cdp_cmd("Page.captureScreenshot", options)
+        (self.folder / "page.png").write_bytes(base64.b64decode(screenshot["data"]))
 
-    def follow(self, words: str) -> None:
-        """Press the link or button that says so, and wait for the page behind it."""
-        said = f"[normalize-space()='{words}']"
-        found = self.browser.find_element(By.XPATH, f"//a{said} | //button{said}")
+    def follow(self, text: str) -> None:
+        """Click the link or button with this text, and wait for the next page."""
+        condition = f"[normalize-space()='{text}']"
+        element = self.browser.find_element(By.XPATH, f"//a{condition} | //button{condition}")
         page = self.browser.find_element(By.TAG_NAME, "html")
-        found.click()
+        element.click()
         self.wait(lambda: self.browser.find_element(By.TAG_NAME, "html") != page)
 
-    def wait(self, is_so: Any) -> None:
-        WebDriverWait(self.browser, PLANNED_S, 0.1).until(lambda _: is_so())
+    def wait(self, condition: Callable[[], object]) -> None:
+        WebDriverWait(self.browser, TIMEOUT_S, 0.1).until(lambda _: condition())
 
     def field(self, name: str) -> Any:
         return self.browser.find_element(By.ID, name)
 
 
 @pytest.fixture
-def reader(tmp_path: Path) -> Iterator[Reader]:
-    options = ChromeOptions()
-    options.binary_location = str(BROWSER)
-    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-    options.add_experimental_option("prefs", {"download.default_directory": str(tmp_path)})
-    for switch in (
-        "--headless=new",
-        "--no-sandbox",  # Root has none; all pages are our own.
-        "--disable-background-networking",
-        "--disable-component-update",
-        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-    ):
-        options.add_argument(switch)
-    browser = Chrome(options, ChromeService(str(DRIVER)))
-    try:
-        yield Reader(browser, tmp_path)
-    finally:
-        browser.quit()
+def user(browser: Chrome, tmp_path: Path) -> Iterator[User]:
+    downloads = {"behavior": "allow", "downloadPath": str(tmp_path)}
+    browser.execute_cdp_cmd("Browser.setDownloadBehavior", downloads)
+    yield User(browser, tmp_path)
+    browser.get("about:blank")
+    browser.execute_cdp_cmd("Network.clearBrowserCookies", {})
+    browser.get_log("browser")
 
 
-def test_from_tables_to_the_schedule_of_a_site(
-    reader: Reader, dashboard: Dashboard, tmp_path: Path
-) -> None:
-    """With the token typed once, and on the buttons of a phone."""
+def test_from_tables_to_the_schedule_of_a_site(user: User, server: Server, tmp_path: Path) -> None:
+    """The user types the token once and presses all buttons on a phone."""
+    (tmp_path / "served").mkdir()
+    planning = Planning(token=Token(Secret(TOKEN)), schemes=tuple(SCHEMES), command=job_command)
+    server.show(tmp_path / "served", planning=planning)
     name = "our-street"
     tables = tmp_path / "tables"
     save_scenario(open_scenario("six-bus"), tables)
-    reader.browser.get(dashboard.url)
-    reader.look()
-    reader.follow("Plan a day")
-    reader.look()
-    reader.field("files").send_keys("\n".join(str(file) for file in tables.iterdir()))
-    reader.field("folder").send_keys(name)
-    reader.field("upload-token").send_keys(dashboard.token)
-    reader.follow("Validate and save")
-    reader.look()
-    assert reader.field("scenario").get_attribute("value") == name
-    reader.browser.find_element(By.CSS_SELECTOR, "[value=central]").click()
-    reader.field("name").send_keys(name)
-    reader.follow("Start planning")
-    assert "already exists" in reader.browser.page_source
-    assert ["status of 422" in one["message"] for one in reader.browser.get_log("browser")] == [
-        True
-    ]
-    reader.look()
-    reader.field("name").send_keys("-today")
-    reader.follow("Start planning")
-    reader.look()
-    reader.browser.back()
-    assert reader.field("name").get_attribute("value") == f"{name}-today"
-    reader.browser.forward()
-    reader.wait(lambda: "See the plan" in reader.browser.page_source)
-    reader.look()
-    reader.follow("See the plan")
-    reader.look()
-    reader.follow("village")
-    reader.look()
-    reader.browser.find_element(By.LINK_TEXT, "Download the schedule").click()
+    user.browser.get(server.url)
+    user.check_page()
+    user.follow("Plan a day")
+    user.check_page()
+    user.field("files").send_keys("\n".join(str(file) for file in tables.iterdir()))
+    user.field("folder").send_keys(name)
+    user.field("upload-token").send_keys(TOKEN)
+    user.follow("Validate and save")
+    user.check_page()
+    assert user.field("scenario").get_attribute("value") == name
+    user.browser.find_element(By.CSS_SELECTOR, "[value=central]").click()
+    user.field("name").send_keys(name)
+    user.follow("Start planning")
+    assert "already exists" in user.browser.page_source
+    (error,) = user.browser.get_log("browser")
+    assert "status of 422" in error["message"]
+    user.check_page()
+    user.field("name").send_keys("-today")
+    user.follow("Start planning")
+    user.check_page()
+    user.browser.back()
+    assert user.field("name").get_attribute("value") == f"{name}-today"
+    user.browser.forward()
+    user.wait(lambda: "See the plan" in user.browser.page_source)
+    user.check_page()
+    user.follow("See the plan")
+    user.check_page()
+    user.follow("village")
+    user.check_page()
+    user.browser.find_element(By.LINK_TEXT, "Download the schedule").click()
     schedule = tmp_path / "village.csv"
-    reader.wait(schedule.exists)
+    user.wait(schedule.exists)
     assert len(pd.read_csv(schedule)) == 24
-    reader.follow("Plans")
-    reader.look()
+    user.follow("Plans")
+    user.check_page()
 
 
-def test_a_refused_page_connects_when_others_have_closed(
-    reader: Reader, dashboard: Dashboard
+def test_a_rejected_page_connects_when_others_have_closed(
+    user: User, server: Server, tmp_path: Path
 ) -> None:
-    """Closed pages give their streams back, and nobody has to reload."""
-    with httpx.Client(base_url=dashboard.url, trust_env=False) as client, ExitStack() as pages:
+    """Closed pages release their streams, and nobody has to reload."""
+    server.show(tmp_path)
+    with httpx.Client(base_url=server.url, trust_env=False) as client, ExitStack() as pages:
         for _ in range(Bounds().stream_count + 1):
             last = pages.enter_context(client.stream("GET", "/api/events"))
         assert last.status_code == 503
-        reader.browser.get(str(client.base_url.join("/live")))
-        reader.wait(lambda: reader.field("connection").text.startswith("not connected; trying"))
-    reader.wait(lambda: reader.field("connection").text.startswith("connected"))
+        user.browser.get(str(client.base_url.join("/live")))
+        user.wait(lambda: user.field("connection").text.startswith("not connected; trying"))
+    user.wait(lambda: user.field("connection").text.startswith("connected"))
 
 
 def test_the_long_name_of_the_bundled_day_cuts_no_table_off(
-    reader: Reader, dashboard: Dashboard
+    user: User, server: Server, tmp_path: Path
 ) -> None:
-    shown = {"Authorization": f"Bearer {dashboard.token}"}
-    with httpx.Client(base_url=dashboard.url, headers=shown, trust_env=False) as client:
-        order = {"scenario": BUNDLED_DAY, "scheme": "central"}
-        client.post("/api/runs", json=order).raise_for_status()
-        WebDriverWait(client, 4 * PLANNED_S).until(
-            lambda _: BUNDLED_DAY in client.get("/api/runs").text
-        )
-    reader.browser.get(dashboard.url)
-    assert BUNDLED_DAY in reader.browser.page_source
+    scenario = open_scenario(BUNDLED_DAY)
+    plan = plan_day(scenario.day(), "central")
+    record = record_of(plan, scenario, summary_of(plan, scenario, 1.0))
+    write_run(tmp_path / f"{BUNDLED_DAY}-central-1", record)
+    server.show(tmp_path)
+    user.browser.get(server.url)
+    assert BUNDLED_DAY in user.browser.page_source
     for width, height in SCREENS:
-        reader.turn(width, height)
-        tables = [one.rect for one in reader.browser.find_elements(By.TAG_NAME, "table")]
-        assert max(one["x"] + one["width"] for one in tables) <= width
+        user.resize(width, height)
+        boxes = [table.rect for table in user.browser.find_elements(By.TAG_NAME, "table")]
+        assert max(box["x"] + box["width"] for box in boxes) <= width
 
 
 def test_a_member_and_the_operator_find_their_plans_and_statements(
-    reader: Reader, tmp_path: Path
+    user: User, server: Server, tmp_path: Path
 ) -> None:
-    today = datetime.now(ZoneInfo(ZONE)).date()
-    community = RunningCommunity(tmp_path, tuple(str(today + timedelta(n)) for n in range(3)))
-    with serving(community.anna, "--deployment", ".") as member:
-        reader.browser.get(member.url)
-        assert "Now and today" in reader.field("devices").text
-        reader.browser.find_element(By.TAG_NAME, "summary").click()
-        reader.look()
-        reader.browser.find_element(By.LINK_TEXT, "CSV").click()
-        reader.wait((tmp_path / "2026-05-001_home-1.csv").exists)
-        reader.follow("May 2026")
-        reader.look()
-        total = abs(community.bill.statements[0].total_cents) / 100
-        assert reader.field("due").text == f"{total:.2f} EUR"
-    with serving(community.dso, "--deployment", ".") as operator:
-        reader.browser.get(operator.url)
-        reader.look()
-        assert "home-6" in reader.field("plan").text
-        reader.follow("May 2026")
-        reader.look()
-        reader.follow("home-2")
-        reader.look()
-        assert "Partly estimated" in reader.browser.page_source
+    community = RunningCommunity(tmp_path)
+    community.store_setpoints(NOW_S)
+    community.store_billing_status(state="failed", detail="shares.csv gives no member a share.")
+    server.show(community.anna, watch=ProcessWatch(community.anna), clock=lambda: NOW_S)
+    user.browser.get(server.url)
+    assert "Now and today" in user.field("devices").text
+    assert "Discharging 0.8 kW" in user.field("devices").text
+    user.browser.find_element(By.TAG_NAME, "summary").click()
+    user.check_page()
+    user.browser.find_element(By.LINK_TEXT, "CSV").click()
+    user.wait((tmp_path / "2026-05-001_home-1.csv").exists)
+    user.follow("May 2026")
+    user.check_page()
+    total = abs(community.bill.statements[0].total_cents) / 100
+    assert user.field("due").text == f"{total:.2f} EUR"
+
+    server.show(community.dso, watch=ProcessWatch(community.dso), clock=lambda: NOW_S)
+    user.browser.get(server.url)
+    user.check_page()
+    assert "home-6" in user.field("plan").text
+    assert "gives no member a share" in user.field("billing").text
+    user.follow("May 2026")
+    user.check_page()
+    user.follow("home-2")
+    user.check_page()
+    assert "Partly estimated" in user.browser.page_source

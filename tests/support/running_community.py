@@ -14,13 +14,17 @@ import numpy as np
 import pandas as pd
 
 from tests.support.community import veilgrid
+from veilgrid.billing.archive import encode
 from veilgrid.billing.run import bill
 from veilgrid.deploy.daily.bulletin import DayInputs
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.daily.store import save_record
 from veilgrid.deploy.day_files import at_gate_closure, keep_plan
+from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.node.role import planned
+from veilgrid.deploy.service.bill_status import RunStatus, status_path
+from veilgrid.deploy.service.setpoint_file import SetpointFile
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.report.statements import save_bill
@@ -108,6 +112,20 @@ class RunningCommunity:
         path = self.settings(node).deployment_path.parent / "plans" / turn.slug / f"{node}.json"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(json.dumps({"node": node, "status": "converged", **result}))
+
+    def store_setpoints(self, now_s: float) -> None:
+        """Let anna's controller discharge the battery, while the roof controls itself."""
+        until = datetime.fromtimestamp(now_s + 15, ZoneInfo(ZONE))
+        modes = {"battery-1": ("live", 0.8), "roof-1": ("local", 4.9)}
+        setpoints = {device: LiveSetpoint(*mode, until) for device, mode in modes.items()}
+        SetpointFile(self.settings("anna-site")).update(setpoints, now_s)
+
+    def store_billing_status(self, **fields: object) -> None:
+        """Write the billing service's status of May."""
+        status = RunStatus(first_day="2026-05-01", last_day="2026-05-31", since_s=NOW_S, **fields)
+        path = status_path(self.settings("operator"))
+        path.parent.mkdir(exist_ok=True)
+        path.write_bytes(encode({status.first_day: status}))
 
     def _close_may(self) -> None:
         """Bill May in the open; home-2 has a gap in its readings."""

@@ -12,8 +12,10 @@ from tests.support.community import veilgrid
 from tests.support.running_community import NOW_S, OFFLINE, TODAY, RunningCommunity
 from tests.support.web_client import TOKEN, application, get, raw_get
 from veilgrid.billing.archive import load_period
+from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
 from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.node.health import Board, StatusServer
+from veilgrid.deploy.service.setpoint_file import SetpointFile, setpoints_path
 from veilgrid.secret import Secret
 from veilgrid.web.middleware import Token
 from veilgrid.web.processes import ProcessWatch
@@ -130,6 +132,45 @@ def test_the_operator_sees_who_is_missing_now_and_why(community):
         view, text = show(community.dso, "operator")
     assert [(a["name"], a["reason"]) for a in view["missing"]] == [("coop2-party", "not reachable")]
     assert "No prices." in text
+
+
+def test_a_member_sees_live_set_points_while_they_are_fresh(community):
+    community.store_setpoints(NOW_S - 5)
+    view, text = show(community.anna, "member")
+    assert [(d["live_mode"], d["live_kw"]) for d in view["plan"]["devices"]] == [
+        ("local", 4.9),
+        ("live", 0.8),
+    ]
+    assert "Producing 4.9 kW Controls itself. Planned: producing 5.4 kW" in text
+    assert "the set-points that your devices got at 13:19:55" in text
+    assert not show(community.anna, "member?day=2026-06-19")[0]["live_at"]
+    assert "Solar panels roof-1 Producing 5.4 kW" in show(community.anna, "member", NOW_S + 60)[1]
+
+
+def test_set_points_are_written_at_intervals_and_when_a_mode_changes(community):
+    settings, stored = community.settings("anna-site"), []
+    file, steps = SetpointFile(settings), [(0, "live"), (5, "live"), (16, "live"), (17, "local")]
+    for second, mode in [*steps, (18, ""), (99, "")]:
+        file.update({"battery-1": LiveSetpoint(mode, 1.0, None)} if mode else {}, second)
+        stored.append(json.loads(setpoints_path(settings).read_text())["time_s"])
+    assert stored == [0, 0, 16, 17, 18, 18]
+
+
+def test_the_operator_sees_the_billing_run_and_the_verdict_of_the_ac_power_flow(community):
+    check = {"passed": True, "vm_min_pu": 0.981, "vm_max_pu": 1.02, "loading_max": 0.64}
+    community.store_result("operator", Turn(0.0, TODAY), ac_check=check)
+    community.store_billing_status(state="running")
+    text = show(community.dso, "operator")[1]
+    assert "passed, with voltages of 98.1 to 102.0 % of nominal and a highest loading of 64" in text
+    assert "May 2026, correction Being billed The parties have been computing" in text
+    community.store_result("operator", Turn(0.0, TODAY), ac_check={"passed": False})
+    community.store_billing_status(state="failed", detail="The disk is full.")
+    shutil.rmtree(community.dso / "plans/bills")
+    view, text = show(community.dso, "operator")
+    assert (view["is_planned"], view["unbilled_months"]) == (False, [])
+    assert "The network cannot carry the last plan" in text
+    assert "Billing has failed for May 2026." in text
+    assert "May 2026 Failed The disk is full." in text
 
 
 def test_a_failed_replan_keeps_the_earlier_plan(community):

@@ -20,6 +20,7 @@ from tests.support.web_client import (
     talk,
     until,
 )
+from veilgrid.cli import serve
 from veilgrid.web.app import create_app
 from veilgrid.web.events import EventFeed
 from veilgrid.web.jobs import JobOrder, Jobs
@@ -313,10 +314,8 @@ def test_scenarios_of_runs_can_be_planned_again(folder: Path) -> None:
 
 def test_the_planning_process_writes_a_run_and_ends_with_its_server(folder: Path) -> None:
     """The real command, as `serve` starts it."""
-    from veilgrid.cli.serve import _command
-
     app = application(folder, bounds=BOUNDS)
-    app.state.web.jobs._command = _command
+    app.state.web.jobs._command = serve.job_command
 
     async def story(client: httpx.AsyncClient) -> tuple[dict[str, object], httpx.Response]:
         order = {"scenario": "june/central/scenario", "scheme": "exchange", "name": "again"}
@@ -328,4 +327,4 @@ def test_the_planning_process_writes_a_run_and_ends_with_its_server(folder: Path
     assert (job["status"], job["run"]) == ("done", "again")
     assert run.json()["summary"]["status"] == "converged"
     assert job["iteration"] == run.json()["summary"]["iterations"]
-    assert sys.executable == _command(folder, "central", folder)[0]
+    assert sys.executable == serve.job_command(folder, "central", folder)[0]

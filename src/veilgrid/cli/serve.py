@@ -97,7 +97,7 @@ def serve(
         url_host = f"[{host}]" if ":" in host else host
         url = f"http://{url_host}:{listener.getsockname()[1]}/"
         is_open = not is_loopback(host)
-        planning = Planning(token=token, schemes=tuple(SCHEMES), command=_command)
+        planning = Planning(token=token, schemes=tuple(SCHEMES), command=job_command)
         feed = EventFeed()
         app = create_app(
             folder,
@@ -128,7 +128,8 @@ def serve(
     return 0
 
 
-def _command(scenario: Path, scheme: str, target: Path) -> Sequence[str]:
+def job_command(scenario: Path, scheme: str, target: Path) -> Sequence[str]:
+    """Return the command line of the process that plans a day for the dashboard."""
     module = "veilgrid.cli._serve_job"
     return (sys.executable, "-m", module, str(scenario), scheme, str(target))
 

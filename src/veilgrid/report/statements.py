@@ -1,7 +1,7 @@
 """Members' statements and the operator's table as printable HTML and as CSV."""
 
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import date, timedelta
 from functools import cache
 from os import PathLike
 from pathlib import Path
@@ -61,16 +61,21 @@ def period_text(
 ) -> str:
     """Return a span of intervals in words, for example ``1 June 2026 to 30 June 2026``.
 
-    With ``is_short``, a whole calendar month is written as ``June 2026``.
+    With ``is_short``, a whole calendar month is written as ``June 2026``, and a part of it as
+    ``8 to 14 June 2026``.
     """
     times = [horizon.local_time(at) for at in (first, end or horizon.interval_count)]
     if any(f"{time:%H%M}" != "0000" for time in times):
         return " to ".join(f"{time.day} {time:%B %Y, %H:%M}" for time in times)
-    start, last = times[0].date(), times[1].date() - timedelta(days=1)
-    if is_short and times[1].day == 1 and start == last.replace(day=1):
-        return f"{start:%B %Y}"
-    days = dict.fromkeys([start, last])
-    return " to ".join(f"{day.day} {day:%B %Y}" for day in days)
+    return days_text(times[0].date(), times[1].date() - timedelta(days=1), is_short=is_short)
+
+
+def days_text(first: date, last: date, *, is_short: bool = False) -> str:
+    """Return a span of days in words. With ``is_short``, a month is not named twice."""
+    if is_short and first < last and first.replace(day=1) == last.replace(day=1):
+        is_whole = first.day == (last + timedelta(days=1)).day == 1
+        return f"{first:%B %Y}" if is_whole else f"{first.day} to {last.day} {last:%B %Y}"
+    return " to ".join(f"{day.day} {day:%B %Y}" for day in dict.fromkeys([first, last]))
 
 
 def _minus(text: str) -> str:

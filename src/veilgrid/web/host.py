@@ -53,6 +53,15 @@ class StoredSite(msgspec.Struct, frozen=True):
         return self.cost_alone - self.cost - self.payment
 
 
+class AcCheck(msgspec.Struct, frozen=True):
+    """The verdict of the AC power flow on a plan, with its extremes if they are known."""
+
+    passed: bool
+    vm_min_pu: float | None = None
+    vm_max_pu: float | None = None
+    loading_max: float | None = None
+
+
 class StoredResult(msgspec.Struct, frozen=True):
     """The result of one planning run, as a process writes it into the plans folder."""
 
@@ -61,14 +70,15 @@ class StoredResult(msgspec.Struct, frozen=True):
     sites: list[StoredSite] = []
     payments: dict[str, float] = {}
     cost: float | None = None
-    ac_check: dict[str, Any] = {}
+    ac_check: AcCheck | None = None
     warnings: list[str] = []
     left_out: dict[str, str] = {}
 
     @property
     def is_usable(self) -> bool:
-        """Whether the run ended with a plan that no recorded check has rejected."""
-        return self.status in ("converged", "closed") and self.ac_check.get("passed", True)
+        """True if the run ended with a plan that no recorded check has rejected."""
+        is_rejected = self.ac_check is not None and not self.ac_check.passed
+        return self.status in ("converged", "closed") and not is_rejected
 
 
 @dataclass(slots=True)
@@ -163,7 +173,7 @@ def position_in(horizon: Horizon, now_s: float) -> float | None:
 
 
 def neighbours(days: Sequence[str], day: str) -> tuple[str, str]:
-    """Return the nearest day before and after one, or empty strings."""
+    """Return the nearest days before and after a day, or empty strings."""
     return (
         max((other for other in days if other < day), default=""),
         min((other for other in days if other > day), default=""),

@@ -2,17 +2,20 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from pathlib import Path
 from typing import Final
 
 import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from veilgrid.billing.archive import ClosedBill
 from veilgrid.billing.statements import Statement
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.deploy.day_files import plan_files, reports_folder
 from veilgrid.deploy.member_data import open_member_data
+from veilgrid.deploy.service.setpoint_file import Setpoints, setpoints_path
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.telemetry import DeviceState, read_reports
 from veilgrid.grid.horizon import Horizon
@@ -51,6 +54,9 @@ class Flow(msgspec.Struct, frozen=True, kw_only=True):
         The local time at which the device next starts, stops or reverses, and its power then.
     reported_kwh, reported_at
         The stored energy that the device last reported, and the time of that report.
+    live_kw, live_mode
+        The set-point of live control, which replaces ``now_kw``; None and empty if there is none.
+        The modes are those of the device's MQTT topic.
     """
 
     name: str
@@ -65,6 +71,8 @@ class Flow(msgspec.Struct, frozen=True, kw_only=True):
     next_kw: float
     reported_kwh: float | None
     reported_at: str
+    live_kw: float | None = None
+    live_mode: str = ""
 
 
 class SiteDay(msgspec.Struct, frozen=True, kw_only=True):
@@ -128,6 +136,8 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
         The day that is shown and the nearest days with a result, as ISO dates or empty.
     status, reason
         The outcome of the day's last planning run, and why the site was left out of it.
+    live_at
+        The time of the live set-points, or empty if the devices follow the plan.
     is_responding
         Whether the site's process responds, or None if that is unknown.
     problems
@@ -150,6 +160,7 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
     statements: list[StatementEntry]
     visibility: Visibility
     next_run: str
+    live_at: str
     is_responding: bool | None
     warnings: list[str]
     problems: list[str]
@@ -191,6 +202,8 @@ def member_view(
     entries, billed = _statements(host, {site, f"{site} ({process.me.node})"})
     status = next((entry for entry in processes if entry.node == process.me.node), None)
     previous_day, next_day = neighbours([*days, today], day)
+    site_day = _site_day(plan, host.now_s, reports.states if reports else {}) if plan else None
+    site_day, live_s = _with_live_setpoints(host, process, site_day)
     return MemberView(
         community=process.deployment.name,
         site=site,
@@ -203,13 +216,16 @@ def member_view(
         next_day=next_day,
         status=result.status if result else "",
         reason=(result.reason or result.left_out.get(site, "")) if result else "",
-        plan=_site_day(plan, host.now_s, reports.states if reports else {}) if plan else None,
+        plan=site_day,
         month=_month_saving(host, stored, site, today) if today else None,
         statements=entries,
         visibility=visibility(
             process.deployment, billed, is_operator_host=bool(host.with_role("operator"))
         ),
         next_run=host.next_run(),
+        live_at=datetime.fromtimestamp(live_s, zone).isoformat(timespec="seconds")
+        if live_s
+        else "",
         is_responding=status.answers if status and (status.seen or status.problem) else None,
         warnings=result.warnings if result else [],
         problems=host.problems,
@@ -237,10 +253,10 @@ def _local_sites(host: HostFiles) -> tuple[dict[str, Settings], Scenario | None]
     owners: dict[str, Settings] = {}
     scenario = None
     for process in host.with_role("site"):
-        own = own_scenario(host, process)
-        hidden = set() if own is None else unmetered_buses(own)
+        typical = own_scenario(host, process)
+        hidden = set() if typical is None else unmetered_buses(typical)
         owners |= {bus: process for bus in process.me.buses if bus not in hidden}
-        scenario = scenario or own
+        scenario = scenario or typical
     return owners, scenario
 
 
@@ -287,6 +303,25 @@ def _site_day(plan: _Plan, now_s: float, states: Mapping[str, DeviceState]) -> S
         saving=site.saving,
         is_fallback=site.fallback,
     )
+
+
+def _with_live_setpoints(
+    host: HostFiles, process: Settings, day: SiteDay | None
+) -> tuple[SiteDay | None, float]:
+    """Add the current live set-points to a running plan, and return their time or zero."""
+    path = setpoints_path(process)
+    if day is None or day.interval is None or not path.exists():
+        return day, 0.0
+    live = host.decode(path, Setpoints)
+    if live is None or not live.is_current(host.now_s):
+        return day, 0.0
+    devices = [
+        replace(flow, live_mode=live.devices[flow.name][0], live_kw=live.devices[flow.name][1])
+        if flow.name in live.devices
+        else flow
+        for flow in day.devices
+    ]
+    return replace(day, devices=devices), live.time_s if devices != day.devices else 0.0
 
 
 def _flow(
@@ -336,10 +371,10 @@ def _statements(
     entries, terms = [], []
     for bills in host.periods():
         for closed in reversed(bills):
-            own = [statement for statement in closed.bill.statements if statement.member in names]
+            issued = [s for s in closed.bill.statements if s.member in names]
             url, is_superseded = host.bill_url(closed), closed is not bills[-1]
-            entries += [_entry(one, closed, url, is_superseded=is_superseded) for one in own]
-            terms += [closed.bill.terms] if own else []
+            entries += [_entry(s, closed, url, is_superseded=is_superseded) for s in issued]
+            terms += [closed.bill.terms] if issued else []
     return entries, terms
 
 

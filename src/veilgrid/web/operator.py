@@ -3,7 +3,7 @@
 import math
 import re
 from collections.abc import Mapping, Sequence
-from datetime import date, timedelta
+from datetime import date, datetime, timedelta
 from pathlib import Path
 
 import msgspec
@@ -12,13 +12,15 @@ from veilgrid.billing.archive import ClosedBill
 from veilgrid.billing.totals import MICRO
 from veilgrid.deploy.daily.bulletin import DayInputs
 from veilgrid.deploy.daily.store import load_record
+from veilgrid.deploy.service.bill_status import RunStatus, State, status_path
+from veilgrid.deploy.service.periods import period_of
 from veilgrid.deploy.settings import Settings
-from veilgrid.report.statements import period_text
+from veilgrid.report.statements import days_text, period_text
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.web.catalogue import Missing
 from veilgrid.web.day_chart import TimeAxis, time_axis
-from veilgrid.web.host import HostFiles, StoredResult, neighbours, position_in
+from veilgrid.web.host import AcCheck, HostFiles, StoredResult, neighbours, position_in
 from veilgrid.web.member import own_scenario, unmetered_buses
 from veilgrid.web.model import Process
 
@@ -50,6 +52,16 @@ class Prices(msgspec.Struct, frozen=True):
     limit_kw: float | None
 
 
+class BillingRun(msgspec.Struct, frozen=True, kw_only=True):
+    """A period whose bill or correction is waiting, running or has failed, and since when."""
+
+    title: str
+    state: State
+    detail: str
+    since: str
+    is_correction: bool
+
+
 class Period(msgspec.Struct, frozen=True, kw_only=True):
     """The bill in force for a closed period.
 
@@ -59,6 +71,8 @@ class Period(msgspec.Struct, frozen=True, kw_only=True):
         The members whose readings were estimated, in whole or in part.
     substation_difference_kwh
         The substation's meter minus the sum of the members, or None without such a meter.
+    warnings
+        Assumptions in the bill, and problems with the readings that remain.
     url
         The path below which ``accounts.html`` and ``accounts.csv`` are served.
     """
@@ -75,6 +89,7 @@ class Period(msgspec.Struct, frozen=True, kw_only=True):
     saving: float
     estimated: list[str]
     substation_difference_kwh: float | None
+    warnings: list[str]
     is_on_shares: bool
     url: str
 
@@ -90,12 +105,16 @@ class OperatorView(msgspec.Struct, frozen=True, kw_only=True):
         The outcome of the day's last planning run, and its local time if it was a re-plan.
     is_planned
         Whether any run of the day gave a plan. The payments are those of the last such run.
+    ac_check
+        The AC power flow's verdict on the last run of the day, if its result records one.
     left_out, missing
         The sites that the day's last run left out, and the processes that are missing now.
     days_planned, days_elapsed
         Days of the current month up to today.
+    billing_runs, next_bill
+        The periods on which the billing service is working, and the day of its next regular run.
     unbilled_months
-        Past months with a planned day that no closed period covers.
+        Past months with a planned day that neither a closed period nor a billing run covers.
     problems
         Files that could not be read.
     """
@@ -111,6 +130,7 @@ class OperatorView(msgspec.Struct, frozen=True, kw_only=True):
     status: str
     replanned_at: str
     is_planned: bool
+    ac_check: AcCheck | None
     members: list[MemberRow]
     prices: Prices | None
     left_out: list[Absence]
@@ -118,6 +138,8 @@ class OperatorView(msgspec.Struct, frozen=True, kw_only=True):
     days_planned: int
     days_elapsed: int
     periods: list[Period]
+    billing_runs: list[BillingRun]
+    next_bill: str
     unbilled_months: list[str]
     next_run: str
     warnings: list[str]
@@ -150,6 +172,7 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
     live = next((p.warnings for p in processes if p.node == operator.me.node and p.answers), [])
     owners = {bus: p.node for p in operator.deployment.process for bus in p.buses}
     previous_day, next_day = neighbours([*files, today], day)
+    statuses = _run_statuses(host, operator)
     return OperatorView(
         community=operator.deployment.name,
         scheme=operator.deployment.scheme,
@@ -162,6 +185,7 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
         status=_status(last),
         replanned_at=f"{turn[11:13]}:{turn[13:]}" if turn[11:] else "",
         is_planned=bool(payments),
+        ac_check=last.ac_check if last else None,
         members=[
             MemberRow(
                 site,
@@ -177,8 +201,12 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
         missing=_missing(processes),
         days_planned=sum(map(bool, month.values())),
         days_elapsed=now.day if today else 0,
-        periods=[_period(bills[-1], host.bill_url(bills[-1])) for bills in periods],
-        unbilled_months=_unbilled([d for d in files if d and d < today[:8]], periods),
+        periods=[_period(bills[-1], host.bill_url(bills[-1]), statuses) for bills in periods],
+        billing_runs=[
+            _run(status, periods, now) for status in statuses if status.state != "closed"
+        ],
+        next_bill=_next_bill(operator, now.date()),
+        unbilled_months=_unbilled([d for d in files if d and d < today[:8]], periods, statuses),
         next_run=host.next_run(),
         warnings=list(dict.fromkeys([*(last.warnings if last else ()), *live * (day == today)])),
         problems=host.problems,
@@ -244,9 +272,49 @@ def _missing(processes: Sequence[Process]) -> list[Absence]:
     return sorted(missing.values(), key=lambda absence: absence.name)
 
 
-def _period(closed: ClosedBill, url: str) -> Period:
+def _run_statuses(host: HostFiles, operator: Settings) -> list[RunStatus]:
+    """Return the billing service's status of each period that has ended, newest first."""
+    path = status_path(operator)
+    by_period = host.decode(path, dict[str, RunStatus]) if path.exists() else None
+    return [status for _, status in sorted((by_period or {}).items(), reverse=True)]
+
+
+def _covers(status: RunStatus, closed: ClosedBill) -> bool:
+    first_day = closed.bill.terms.horizon.local_time(0).date().isoformat()
+    return status.first_day <= first_day <= status.last_day
+
+
+def _run(status: RunStatus, periods: Sequence[Sequence[ClosedBill]], now: datetime) -> BillingRun:
+    first, last = date.fromisoformat(status.first_day), date.fromisoformat(status.last_day)
+    return BillingRun(
+        title=days_text(first, last, is_short=True),
+        state=status.state,
+        detail=status.detail,
+        since=datetime.fromtimestamp(status.since_s, now.tzinfo).isoformat(timespec="seconds"),
+        is_correction=any(_covers(status, bills[-1]) for bills in periods),
+    )
+
+
+def _next_bill(operator: Settings, today: date) -> str:
+    """Return the day after the current period, or nothing if the deployment does not bill."""
+    deployment = operator.deployment
+    return str(period_of(deployment, today).end) if deployment.service_offset else ""
+
+
+def _period(closed: ClosedBill, url: str, statuses: Sequence[RunStatus]) -> Period:
     bill, terms, statements = closed.bill, closed.bill.terms, closed.bill.statements
-    meter = bill.reconciliation
+    difference_kwh = None if bill.reconciliation is None else bill.reconciliation.difference / MICRO
+    # The page has lines of its own for estimates and for the substation.
+    warnings = [
+        str(warning)
+        for warning in bill.remarks
+        if not warning.where.startswith(("member ", "substation"))
+    ]
+    if status := next((status for status in statuses if _covers(status, closed)), None):
+        if status.substation_difference_kwh is not None:
+            difference_kwh = status.substation_difference_kwh
+        details = (status.substation_problem, status.detail if status.state == "closed" else "")
+        warnings += filter(None, details)
     return Period(
         period=terms.period(),
         title=period_text(terms.horizon, is_short=True),
@@ -259,15 +327,19 @@ def _period(closed: ClosedBill, url: str) -> Period:
         total=sum(s.total_cents for s in statements) / 100,
         saving=sum(s.alone_cents - s.total_cents for s in statements) / 100,
         estimated=[s.member for s in statements if s.missing or s.totals.estimated_intervals],
-        substation_difference_kwh=None if meter is None else meter.difference / MICRO,
+        substation_difference_kwh=difference_kwh,
+        warnings=warnings,
         is_on_shares=bool(terms.party_keys),
         url=url,
     )
 
 
-def _unbilled(days: Sequence[str], periods: Sequence[Sequence[ClosedBill]]) -> list[str]:
-    """Return the months of those days that no closed period covers."""
-    billed: set[str] = set()
+def _unbilled(
+    days: Sequence[str], periods: Sequence[Sequence[ClosedBill]], statuses: Sequence[RunStatus]
+) -> list[str]:
+    """Return the months of those days that neither a closed period nor a billing run covers."""
+    runs = [status for status in statuses if status.state != "closed"]
+    billed = {day for day in days if any(run.first_day <= day <= run.last_day for run in runs)}
     for bills in periods:
         horizon = bills[-1].bill.terms.horizon
         first: date = horizon.local_time(0).date()

@@ -23,16 +23,21 @@ _KINDS: Final = {
     "heat_pump": ("Heat pump", "Feeding in", "Running", "Off"),
     "flexible_load": ("Flexible load", "Feeding in", "Running", "Off"),
 }
-"""For each kind: its name, and its activity at positive, negative and zero power."""
+"""The name of each kind of device, and its activity at positive, negative and zero power."""
+_MODES: Final = {
+    "live": "Serves the community",
+    "self-consumption": "Serves your own site",
+    "local": "Controls itself",
+}
 
 
-def _words(kind: str) -> tuple[str, str, str, str]:
+def _phrases(kind: str) -> tuple[str, str, str, str]:
     return _KINDS.get(kind, (kind.replace("_", " ").capitalize(), "Feeding in", "Drawing", "Idle"))
 
 
 def activity(power_kw: float, kind: str, *, with_power: bool = True) -> str:
     """Describe a set-point, for example ``Charging 2.4 kW``."""
-    _, positive, negative, idle = _words(kind)
+    _, positive, negative, idle = _phrases(kind)
     if abs(power_kw) < IDLE_KW:
         return idle
     verb = positive if power_kw > 0 else negative
@@ -57,8 +62,10 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "amount": amount,
     "change": change,
     "day_text": day_text,
-    "kind_name": lambda kind: _words(kind)[0],
+    "kind_name": lambda kind: _phrases(kind)[0],
+    "mode_text": lambda mode: _MODES.get(mode, mode),
     "month_text": lambda month: f"{date.fromisoformat(month[:7] + '-01'):%B %Y}",
     "steps": steps,
+    "uncapitalised": lambda text: text[:1].lower() + text[1:],
     "total_names": lambda kind: _TOTALS.get(kind, ("Production", "Consumption")),
 }
