@@ -11,6 +11,7 @@ from __future__ import annotations
 import errno
 import re
 import ssl
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,6 +32,8 @@ _URI: Final = "veilgrid://"
 _KEY_URI: Final = "veilgrid-key:"
 VALID_DAYS: Final = 30
 AUTHORITY_DAYS: Final = 3650
+_PAIR_ATTEMPTS: Final = 20
+_PAIR_RETRY_S: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,12 +115,28 @@ class Credentials:
         try:
             if context.verify_mode != ssl.CERT_NONE:  # Else it would only lengthen each handshake.
                 context.load_verify_locations(str(self.authority))
-            context.load_cert_chain(str(self.certificate), str(self.key), lambda: password)
+            _load_pair(context, self.certificate, self.key, password)
         except (OSError, ssl.SSLError) as error:
             raise SetupError(
                 f"certificate {self.certificate} or its key cannot be used "
                 f"({type(error).__name__}); make a new pair with `veilgrid key`"
             ) from None
+
+
+def _load_pair(context: ssl.SSLContext, certificate: Path, key: Path, password: bytes) -> None:
+    """Load a certificate and its key, waiting briefly if they do not match.
+
+    They are two files, so a reader can meet the new key with the old certificate while another
+    process replaces them.
+    """
+    for attempts_left in reversed(range(_PAIR_ATTEMPTS)):
+        try:
+            return context.load_cert_chain(certificate, key, lambda: password)
+        except ssl.SSLError as error:
+            if error.reason != "KEY_VALUES_MISMATCH" or not attempts_left:
+                raise
+            time.sleep(_PAIR_RETRY_S)
+    return None
 
 
 def trusting(authority: str | None) -> ssl.SSLContext:

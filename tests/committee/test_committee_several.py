@@ -154,9 +154,10 @@ def test_what_is_wrong_with_questions_is_said_at_once() -> None:
         check_committee(several, "committee.toml")
     found = [(one.where, one.problem) for one in caught.value.findings]
     assert ("committee.toml, question load, key tiers", "has 'street'") in found
-    assert ("committee.toml, question load, key sources", "has 'meter-9', which is no source") in (
-        found
-    )
+    assert (
+        "committee.toml, question load, key sources",
+        "has 'meter-9', which is not a source",
+    ) in (found)
     assert ("committee.toml, question ../x, key name", "is '../x'") in found
     assert ("committee.toml, question load, key every_s", "is 7") in found
     assert ("committee.toml, question few, key source", "1 sources, at least 2 are needed") in found

@@ -1,6 +1,7 @@
 """A member joins a running community with one command, after one approval by the operator."""
 
 import json
+import re
 import shlex
 import shutil
 import time
@@ -20,6 +21,7 @@ from veilgrid.deploy.membership import invite_members
 from veilgrid.deploy.preflight import check_files
 from veilgrid.errors import InputError, Unreachable
 from veilgrid.runtime.audit_log import fresh_signer
+from veilgrid.scenario.folders import open_scenario
 
 
 @pytest.fixture(scope="module")
@@ -62,6 +64,35 @@ def test_the_printed_commands_make_members_who_are_in_the_next_plan(
     assert len(community.known("home-3-site", turn, bulletin).sites) == 1
     veilgrid("key", "rotate", "dso")
     veilgrid("join", "home-2", "dso/bundles/home-2.bundle")
+
+
+def test_the_manuals_commands_add_devices_and_keep_what_the_member_wrote(
+    founded: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    own = shutil.copytree(founded / "anna", tmp_path / "home-2") / "sites" / "anna-site"
+    table = own / "devices.csv"
+    table.write_text(f"# my note\n{table.read_text()}")
+    before = open_scenario(own).devices
+    page = (Path(__file__).parents[2] / "docs" / "member.md").read_text()
+    for command in re.findall(r"^    veilgrid (member add-device .*)$", page, re.MULTILINE):
+        veilgrid(*shlex.split(command))
+    *old, battery, car = open_scenario(own).devices
+    assert [device.name for device in old] == [device.name for device in before]
+    assert (old[1].energy_max_mwh, battery.energy_max_mwh) == (before[1].energy_max_mwh, 0.008)
+    assert (car.bus, car.energy_required_mwh, car.window_start) == ("home-1", 0.014, 17)
+    written = table.read_text()
+    assert written.startswith("# my note\n")
+    for arguments in (
+        ("car", "generator", "p_max_kw=1"),
+        ("new", "battery", "charge_max_kw=1"),
+        ("new", "generator", "p_max_kw=much"),
+        ("new", "generator", "p_max_kw=1", "p_mni_kw=1"),
+        ("new", "generator", "p_max_kw=1", "bus=home-6"),
+    ):
+        with pytest.raises(InputError):
+            veilgrid("member", "add-device", "home-2", *arguments)
+    assert table.read_text() == written
 
 
 def test_an_invitation_admits_one_member_once(community: Community) -> None:

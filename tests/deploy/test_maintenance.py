@@ -1,5 +1,6 @@
 """Pruning, backup and restore, the upgrade of a released deployment, and the service files."""
 
+import json
 import os
 import re
 import shutil
@@ -13,6 +14,8 @@ from prometheus_client import CollectorRegistry
 
 from tests.support.community import Community, veilgrid
 from tests.support.free_ports import free_ports
+from veilgrid.committee.server.node import agreed_of
+from veilgrid.deploy.daily.operator import BulletinService
 from veilgrid.deploy.daily.transport import serving
 from veilgrid.deploy.gate_closure import Turn
 from veilgrid.deploy.maintenance import maintained, prune
@@ -20,11 +23,14 @@ from veilgrid.deploy.next_day import with_keys
 from veilgrid.deploy.node.health import Board
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import read_settings
+from veilgrid.errors import InputError
 from veilgrid.pki import Authority
 
 ROOT = Path(__file__).parents[2]
 SITES = ("site-1", "anna-site", "ben-site")
 DAY_S = 86_400
+_PLUGINS = ("/usr/libexec/docker/cli-plugins", "/usr/local/lib/docker/cli-plugins")
+COMPOSE = shutil.which("docker-compose", path=os.pathsep.join([*os.get_exec_path(), *_PLUGINS]))
 
 
 def test_old_journals_are_pruned_and_plans_stay_for_settlement(tmp_path: Path) -> None:
@@ -82,6 +88,40 @@ def test_a_released_deployment_is_upgraded_to_daily_inputs(tmp_path: Path) -> No
     assert all(community.known(node, turn, bulletin).sites for node in sites)
 
 
+def test_a_community_of_the_second_release_is_upgraded_and_takes_new_members(
+    tmp_path: Path,
+) -> None:
+    with tarfile.open(ROOT / "tests" / "released" / "organisations-6523984.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    dso, anna = tmp_path / "dso", tmp_path / "anna"
+    devices = anna / "sites" / "anna-site" / "devices.csv"
+    devices.write_text(own_devices := devices.read_text() + "# my own note\n")
+    Authority.create().save(dso / "authority")  # The archive has no key of an authority.
+    veilgrid("init", dso, "--next-day", "--scenario", "six-bus", "--prices", "prices.json")
+    membership = dso / "deployment.toml"
+    membership.write_text(with_keys(membership.read_text(), {"bulletin_port": str(free_ports(1))}))
+    veilgrid("key", "rotate", dso)
+    veilgrid("join", anna, dso / "bundles" / "anna.bundle")
+    assert devices.read_text() == own_devices
+    invitation = veilgrid("member", "invite", dso, "village").split()[-2]
+    community, turn = Community(tmp_path, is_new=False), Turn(0.0, "2026-10-25")
+    with serving(community.settings("operator"), community.service.respond):
+        veilgrid("join", tmp_path / "village", "--invitation", invitation)
+        bulletin = community.open(turn, ("site-1", "anna-site", "village-site"))
+    assert bulletin.left_out == {}
+    assert community.known("anna-site", turn, bulletin).sites
+
+    committee, source = tmp_path / "committee", ("d", "--tier", "dso", "--lower", 0, "--upper", 9)
+    with pytest.raises(InputError, match="set changing_sources = true"):
+        veilgrid("committee", "add", committee, *source)
+    membership = committee / "deployment.toml"
+    membership.write_text(with_keys(membership.read_text(), {"changing_sources": "true"}))
+    veilgrid("committee", "add", committee, *source)
+    assert list(agreed_of(read_settings(committee / "nodes" / "coordinator.toml"))[""].rows) == [
+        *"abcd"
+    ]
+
+
 def test_service_files_quote_paths_and_mount_only_own_keys(tmp_path: Path) -> None:
     folder = tmp_path / "my 100% grid"
     output = veilgrid(
@@ -96,11 +136,40 @@ def test_service_files_quote_paths_and_mount_only_own_keys(tmp_path: Path) -> No
         assert set(re.findall(r'"\./(?:keys|sites|state)/([^.:]+)', text)) == {node, "software"}
         assert ("./authority" in text) == (node == "operator")
         assert "restart: unless-stopped" in text
-    if shutil.which("systemd-analyze") is None:
-        pytest.skip("systemd-analyze is not installed, so the unit's syntax was not checked")
-    command = ["systemd-analyze", "verify", folder / "veilgrid.service"]
-    checked = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert "veilgrid.service" not in checked.stderr
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
+def test_systemd_accepts_the_unit_and_rates_its_exposure_as_low(tmp_path: Path) -> None:
+    folder = tmp_path / 'my "100%" $grid'
+    veilgrid("init", folder, "--scenario", "six-bus", "--scheme", "sealed", "--closes", "12:00")
+    unit = shutil.copy(folder / "veilgrid.service", tmp_path)
+    verified = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=True)
+    assert b"veilgrid" not in verified.stderr
+    rating = ["systemd-analyze", "security", "--offline=true", "--threshold=20", unit]  # Of 100.
+    subprocess.run(rating, check=True)
+
+
+@pytest.mark.skipif(not COMPOSE, reason="neither docker-compose nor its docker plugin is installed")
+def test_compose_accepts_the_file_and_each_service_finds_its_files(tmp_path: Path) -> None:
+    """No container is started: each service's mounts are copied into an empty folder."""
+    community = Community(tmp_path)
+    invitation = veilgrid("member", "invite", community.dso, "home-2").split()[-2]
+    for folder in (community.dso, tmp_path / "anna"):
+        config = subprocess.check_output([COMPOSE, "config", "--format", "json"], cwd=folder)
+        for node, service in json.loads(config)["services"].items():
+            root = tmp_path / "containers" / node
+            for volume in service["volumes"]:
+                source, target = Path(volume["source"]), root / volume["target"][1:]
+                target.parent.mkdir(parents=True, exist_ok=True)
+                if source.exists():
+                    (shutil.copytree if source.is_dir() else shutil.copy)(source, target)
+                else:
+                    assert not volume.get("read_only"), "Docker creates only folders"
+            assert check_files(read_settings(root / service["command"][2][1:]), time.time()) == []
+    operator = read_settings(tmp_path / "containers/operator/grid/nodes/operator.toml")
+    with serving(operator, BulletinService(lambda: operator).respond):
+        veilgrid("join", tmp_path / "home-2", "--invitation", invitation)
+    assert check_files(community.settings("home-2-site"), time.time()) == []
 
 
 def test_init_warns_that_the_default_scheme_is_not_private(tmp_path: Path) -> None:

@@ -122,6 +122,14 @@ def test_a_table_is_a_source_and_old_prices_are_gaps(tmp_path: Path) -> None:
         f"{time.isoformat()},{price},1\n" for time, price in zip(TIMES, PRICES, strict=False)
     )
     (tmp_path / "2026-03-29.csv").write_text(f"time,buy,sell\n{rows}")
+    with pytest.raises(ValueError, match="the table states no unit"):
+        read_source(Source(source="{date}.csv"), "buy", tmp_path, TYPICAL, HORIZON)
+    table = read_source(
+        Source(source="{date}.csv", unit="ct/kWh"), "buy", tmp_path, TYPICAL, HORIZON
+    )
+    assert table == pytest.approx(10 * np.array(PRICES))
+    header = f"time,buy [{CURRENCY}/MWh],sell [{CURRENCY}/MWh]"
+    (tmp_path / "2026-03-29.csv").write_text(f"{header}\n{rows}")
     table = read_source(Source(source="{date}.csv"), "buy", tmp_path, TYPICAL, HORIZON)
     assert table == pytest.approx(PRICES)
     (tmp_path / "old.json").write_text(json.dumps(rates(1000)))
@@ -169,7 +177,7 @@ def event(name: str, kind: str, hour: int, values: list[float], **more: Any) -> 
     return stored("EVENT", name, programID="p1", intervalPeriod=period, intervals=intervals, **more)
 
 
-def poll_openadr(server: Server, folder: Path) -> tuple[Any, Any]:
+def poll_openadr(server: Server, folder: Path) -> tuple[Any, Any, list[str]]:
     descriptors = [
         {"objectType": "EVENT_PAYLOAD_DESCRIPTOR", "payloadType": kind, **unit}
         for kind, unit in (
@@ -198,12 +206,17 @@ def poll_openadr(server: Server, folder: Path) -> tuple[Any, Any]:
         program="street",
         targets=("feeder-7",),
     )
-    buy, limit = (read_source(source, name, folder, TYPICAL, HORIZON) for name in ("buy", "limit"))
-    return buy, limit
+    warnings: list[str] = []
+    buy, limit = (
+        read_source(source, name, folder, TYPICAL, HORIZON, warnings.append)
+        for name in ("buy", "limit")
+    )
+    return buy, limit, warnings
 
 
 def test_openadr_events_are_paged_filtered_and_ranked(server: Server, tmp_path: Path) -> None:
-    prices, limits = poll_openadr(server, tmp_path)
+    prices, limits, (warning,) = poll_openadr(server, tmp_path)
+    assert "import and export limits differ in 2 of 23 intervals" in warning
     assert prices == pytest.approx([500 if k == 18 else 100 + 100 * (k % 2) for k in range(23)])
     assert limits == pytest.approx([{17: 0.03, 18: 0.02}.get(k, np.inf) for k in range(23)])
     assert {token for method, *_, token, _ in server.exchanges if method == "get"} == {
@@ -232,7 +245,7 @@ def test_the_openadr_exchange_conforms_to_the_specification(server: Server, tmp_
             form = operation["requestBody"]["content"]["application/x-www-form-urlencoded"]
             validate(query, form["schema"])
             continue
-        schemas = {one["name"]: one["schema"] for one in operation["parameters"]}
+        schemas = {parameter["name"]: parameter["schema"] for parameter in operation["parameters"]}
         for name, text in query.items():
             parse = {"integer": int, "array": lambda item: [item]}.get(
                 schemas[name].get("type"), str

@@ -32,12 +32,12 @@ from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
 from veilgrid.deploy.node.health import ask_health
 from veilgrid.deploy.node.serve import journal_path
 from veilgrid.deploy.settings import read_settings
-from veilgrid.errors import SetupError
+from veilgrid.errors import ConfigError, SetupError
 from veilgrid.pki import trusting
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.simulator import canary_forms
-from veilgrid.source.sender import Result, Sender, read_invitation
+from veilgrid.source.sender import Result, Sender, leave_committee, read_invitation
 
 COUNT = 30
 EVERY_S = 3
@@ -203,7 +203,8 @@ def test_each_figure_is_numpys_on_the_readings_that_counted(street: Street) -> N
     last = [(value, result) for told in rounds.values() for value, result in told.values()]
     (outside,) = [result for value, result in last if value == 12.5]
     assert "not within its bounds" in outside.reason
-    (late,) = [result for _, result in last if result.reason.startswith("late")]
+    late = [told[5][1] for _, told in sorted(rounds.items()) if 5 in told][1]
+    assert late.reason.startswith("late")
     assert "takes no more readings" in late.reason
     assert max(len(told) for told in rounds.values()) >= COUNT - 3
 
@@ -219,6 +220,43 @@ def test_a_party_that_is_killed_and_comes_back_does_not_stop_the_rounds(street: 
     street.wait(lambda: {one["round"] for one in street.figures("coop-party")} >= set(rounds))
     check_rounds(street, rounds)
     assert all(len(one["parties"]) == 3 for one in street.figures())
+
+
+def test_a_source_comes_and_goes_while_the_processes_run(street: Street) -> None:
+    """Its wide bounds change everybody's encoding, so the others have to register again."""
+    street.wait(lambda: bool(street.figures()))
+    dso, pids = street.folder / "dso", {process.pid for process in street.processes.values()}
+
+    def wait_for_log(text: str) -> None:
+        logs = [street.folder / f"{node}.log" for node in street.processes]
+        street.wait(lambda: all(text in log.read_text() for log in logs))
+
+    def send_until_all_count(readings: dict[int, float]) -> dict[str, Any]:
+        for _ in range(20):  # On a loaded machine, a reading may be late.
+            with ThreadPoolExecutor(len(readings)) as pool:
+                futures = [pool.submit(sent, street, k, [value]) for k, value in readings.items()]
+            figure = futures[0].result()[0][1].figure
+            if figure.get("accepted") == len(readings):
+                assert figure["value"] == pytest.approx(np.mean([*readings.values()]), abs=1e-3)
+                return dict(figure)
+        raise AssertionError(street.logs())
+
+    send_until_all_count({1: 1.0, 2: 2.0})
+    bounds = ("--tier", "household", "--lower", -1e7, "--upper", 1e7)
+    command("committee", "add", dso, "meter-77", *bounds)
+    wait_for_log("source 'meter-77' is added")
+    send_until_all_count({1: 1.0, 2: 2.0, 77: 9000.0})
+    invitation = read_invitation(street.invitation(77))
+    with pytest.raises(ConfigError, match="not signed with the source's invitation"):
+        leave_committee(msgspec.structs.replace(invitation, source="meter-1"))
+    command("send", street.invitation(77), "--leave")
+    wait_for_log("source 'meter-77' is removed")
+    figure = send_until_all_count({1: 3.0, 2: 4.0})
+    assert len(figure["rejected"]) == COUNT - 2
+    with pytest.raises(ConfigError, match="meter-77 is not a source"):
+        sent(street, 77, [1.0])
+    assert {process.pid for process in street.processes.values() if process.poll() is None} == pids
+    assert "Traceback" not in street.logs()
 
 
 def _journals(street: Street, copy: Path) -> bytes:
@@ -304,7 +342,7 @@ def test_who_is_no_source_hears_it_at_once(street: Street, tmp_path: Path) -> No
     other = msgspec.structs.replace(found, source="meter-99")
     with (
         Sender(other, tmp_path / "other.source", lambda _: None) as sender,
-        pytest.raises(Exception, match="meter-99 is no source of this committee"),
+        pytest.raises(Exception, match="meter-99 is not a source of this committee"),
     ):
         sender.offer(30)
     with (

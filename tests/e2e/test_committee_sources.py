@@ -1,6 +1,7 @@
-"""One committee with two questions; sources read meters over HTTP and MQTT, and trade.
+"""One committee with several queries, whose sources read meters over HTTP and MQTT, and trade.
 
-Everything runs as a person would start it, on loopback.
+All processes are started with their commands, on loopback. Rounds are requested instead of timed,
+and close as soon as all sources have sent, so the results do not depend on the machine's load.
 """
 
 import contextlib
@@ -14,6 +15,7 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -23,6 +25,7 @@ import pytest
 from paho.mqtt import client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
+from tests.support.community import veilgrid
 from tests.support.free_ports import free_ports
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
@@ -32,7 +35,7 @@ from veilgrid.committee.multiplexer import QuestionRecord
 from veilgrid.deploy.node.health import ask_health
 from veilgrid.deploy.node.serve import journal_path
 from veilgrid.deploy.settings import read_settings
-from veilgrid.errors import SetupError
+from veilgrid.errors import InputError, SetupError
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.simulator import canary_forms
@@ -40,7 +43,7 @@ from veilgrid.runtime.simulator import canary_forms
 BROKER = shutil.which("mosquitto", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 VEILGRID = [sys.executable, "-m", "veilgrid"]
 MARKED, TOKEN = 7.714321, "token-of-the-meter"
-ROUNDS = 3
+ROUNDS, TIMEOUT_S = 3, 300
 ORDERS = {
     "meter-1": ("sell", 4.25, 90.0),
     "meter-2": ("buy", 3.5, 120.0),
@@ -55,7 +58,7 @@ pytestmark = [
 
 
 class Meter(BaseHTTPRequestHandler):
-    """Answers as Home Assistant does, to who has its token."""
+    """A meter that answers as Home Assistant does, if the request has its token."""
 
     def do_GET(self) -> None:
         is_known = self.headers["Authorization"] == f"Bearer {TOKEN}"
@@ -66,7 +69,7 @@ class Meter(BaseHTTPRequestHandler):
         self.wfile.write(body if is_known else b"")
 
     def log_message(self, *_: Any) -> None:
-        """Say nothing."""
+        """Log nothing."""
 
 
 @pytest.fixture
@@ -82,15 +85,17 @@ def meter() -> Iterator[str]:
 
 @pytest.fixture
 def broker(tmp_path: Path) -> Iterator[mqtt.Client]:
-    """A broker, and a client that hears what a committee publishes."""
+    """A broker, and a client that records what the committee publishes."""
     port = free_ports(1)
     settings = tmp_path / "mosquitto.conf"
     settings.write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\n")
     assert BROKER is not None
     process = subprocess.Popen([BROKER, "-c", settings], stderr=subprocess.DEVNULL)
     client = mqtt.Client(CallbackAPIVersion.VERSION2, userdata={})
-    client.on_message = lambda _client, heard, one: heard.update({one.topic: bytes(one.payload)})
-    client.on_connect = lambda one, *_: one.subscribe([("veilgrid/#", 1), ("homeassistant/#", 1)])
+    client.on_message = lambda _client, payloads, message: payloads.update(
+        {message.topic: bytes(message.payload)}
+    )
+    client.on_connect = lambda *_: client.subscribe([("veilgrid/#", 1), ("homeassistant/#", 1)])
     try:
         while not client.is_connected():
             with contextlib.suppress(ConnectionRefusedError):
@@ -107,30 +112,31 @@ def broker(tmp_path: Path) -> Iterator[mqtt.Client]:
 
 def set_up(folder: Path, broker: mqtt.Client) -> None:
     table = folder.with_suffix(".csv")
-    rows = [f"meter-{k},{'household' if k < 3 else 'dso'},-5,12" for k in range(4)]
+    rows = [f"meter-{k},{'household' if k < 3 else 'dso'},-5,12" for k in range(6)]
     table.write_text("\n".join(["source,tier,lower,upper", *rows]))
-    asked = [
+    queries = [
         "load: function=sum tiers=household on-request=true",
-        "trade: function=market rule=uniform-price",
+        f"trade: function=market rule=uniform-price on-request=true sources={','.join(ORDERS)}",
+        "daily: function=mean sources=meter-4,meter-5",
     ]
-    words = [word for one in asked for word in ("--question", one)]
-    words += ["--price-upper", "200", "--price-step", "0.5", "--every", "3", "--window", "1.5"]
-    words += ["--sources", str(table), "--base-port", str(free_ports(6))]
-    subprocess.run([*VEILGRID, "committee", "init", str(folder), *words], check=True)
+    options = [word for query in queries for word in ("--question", query)]
+    options += ["--price-upper", 200, "--price-step", 0.5, "--every", 86_400, "--window", 60]
+    options += ["--patience", 60, "--sources", table, "--base-port", free_ports(6)]
+    veilgrid("committee", "init", folder, *options)
     with (folder / "nodes" / "party-2.toml").open("a") as file:
         file.write(f'\n[mqtt]\nbroker = "127.0.0.1:{broker.port}"\n')
 
 
 @contextlib.contextmanager
 def measuring(broker: mqtt.Client, file: Path) -> Iterator[None]:
-    """Let two meters go on: who has stopped would not be sent."""
+    """Write result meter's file, and keep another meter publishing over MQTT."""
     is_over = threading.Event()
 
     def measure() -> None:
-        while not is_over.wait(0.5):
+        while not is_over.wait(0.1):
             broker.publish("meters/1", json.dumps({"power": {"value": READINGS["meter-1"]}}))
-            file.write_text(f"kw\n{READINGS['meter-2']}\n")
 
+    file.write_text(f"kw\n{READINGS['meter-2']}\n")
     thread = threading.Thread(target=measure)
     thread.start()
     try:
@@ -140,65 +146,67 @@ def measuring(broker: mqtt.Client, file: Path) -> Iterator[None]:
         thread.join()
 
 
-def heard_by(started: dict[str, subprocess.Popen[str]]) -> dict[tuple[str, int], dict[str, Any]]:
-    """Return what each source was told, by question and round."""
-    told: dict[tuple[str, int], dict[str, Any]] = defaultdict(dict)
+def collect_results(
+    started: dict[str, subprocess.Popen[str]],
+) -> dict[tuple[str, int], dict[str, Any]]:
+    """Return each source's results, by query and round."""
+    by_round: dict[tuple[str, int], dict[str, Any]] = defaultdict(dict)
     try:
         for name, process in started.items():
-            out, problems = process.communicate(timeout=60)
+            out, problems = process.communicate(timeout=TIMEOUT_S)
             assert process.returncode == 0, (name, out, problems)
             for line in out.splitlines():
                 result = json.loads(line)
-                told[result["question"], result["round"]][name] = result
+                by_round[result["question"], result["round"]][name] = result
     finally:
         for process in started.values():
             process.kill()
             process.communicate()
-    return told
+    return by_round
 
 
-def sources(folder: Path, meter: str, port: int) -> dict[str, subprocess.Popen[str]]:
+def start_sources(folder: Path, meter: str, port: int) -> dict[str, subprocess.Popen[str]]:
     """Start every source with its own command."""
     token = folder.with_suffix(".token")
     token.write_text(f"{TOKEN}\n")
-    places = {
+    inputs = {
         "meter-0": ["--follow", meter, "--pick", "state", "--token-file", str(token)],
         "meter-1": ["--mqtt", f"127.0.0.1:{port}", "--topic", "meters/1", "--pick", "power.value"],
         "meter-2": ["--follow", str(folder.with_suffix(".reading"))],
         "meter-3": [],
     }
     started = {}
-    for name, words in places.items():
+    for name, options in inputs.items():
         if name in ORDERS:
             side, quantity, price = ORDERS[name]
-            words += [f"--{side}", str(quantity), "--price", str(price)]
+            options += [f"--{side}", str(quantity), "--price", str(price)]
         invitation = folder / "invitations" / f"{name}.invitation"
-        typed = [*VEILGRID, "send", str(invitation), *words, "--rounds", str(ROUNDS), "--json"]
+        command = [*VEILGRID, "send", str(invitation), *options, "--rounds", str(ROUNDS), "--json"]
         started[name] = subprocess.Popen(
-            typed, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+            command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         )
     return started
 
 
 def journals(folder: Path, copy: Path) -> bytes:
     """Return what the journals of all processes hold, decrypted."""
-    found = b""
+    content = b""
     for path in (folder / "nodes").glob("*.toml"):
         settings = read_settings(path)
         shutil.copy(journal_path(settings, settings.deployment.name), copy)
         kinds = CoordinatorRecord if path.stem == "coordinator" else PartyRecord
         journal = Journal.open(copy, Codec((kinds, QuestionRecord)), settings.journal_key())
         assert all(isinstance(record, QuestionRecord) for record in journal.records)
-        found += b"".join(msgspec.msgpack.encode(record) for record in journal.records)
+        content += b"".join(msgspec.msgpack.encode(record) for record in journal.records)
         journal.close()
         copy.unlink()
-    return found
+    return content
 
 
 def test_readings_from_meters_and_orders_serve_two_questions(
     meter: str, broker: mqtt.Client, tmp_path: Path
 ) -> None:
-    """Figures are those of plain numbers, are on the broker, and no file has the marked reading."""
+    """Results equal the open calculation and reach the broker; no file has the marked reading."""
     folder = tmp_path / "street"
     set_up(folder, broker)
     log = tmp_path / "log"
@@ -206,88 +214,94 @@ def test_readings_from_meters_and_orders_serve_two_questions(
         running = subprocess.Popen([*VEILGRID, "up", str(folder)], stdout=file, stderr=file)
     try:
         status = read_settings(folder / "nodes" / "coordinator.toml").file.status
-        deadline = time.monotonic() + 90
+        deadline = time.monotonic() + TIMEOUT_S
         while state_at(status) != "computing":
             assert time.monotonic() < deadline, log.read_text()
             time.sleep(0.2)
-        with measuring(broker, folder.with_suffix(".reading")):
-            started = sources(folder, meter, broker.port)
-            answer, refused = asked_for(folder, "load"), asked_for(folder, "trade")
-            told = heard_by(started)
-        check_loads(told)
-        check_trades(told, tmp_path)
-        line = answer.communicate(timeout=60)[0].strip()
-        assert "has not agreed on figures between intervals" in refused.communicate(timeout=60)[1]
-        heard = broker.user_data_get()
+        with measuring(broker, folder.with_suffix(".reading")), ThreadPoolExecutor(1) as pool:
+            finished = pool.submit(collect_results, start_sources(folder, meter, broker.port))
+            for _ in range(ROUNDS):
+                line, _ = ask(folder, "load"), ask(folder, "trade")
+                time.sleep(1 - time.time() % 1)  # A member may ask once a second.
+            by_round = finished.result()
+        check_loads(by_round)
+        check_trades(by_round, tmp_path)
+        with pytest.raises(InputError, match="has not agreed on results between intervals"):
+            ask(folder, "daily")
+        published = broker.user_data_get()
         figures = folder / "figures" / "party-2.jsonl"
-        deadline = time.monotonic() + 10
-        while heard.get("veilgrid/street/load/figure", b"none").decode() not in figures.read_text():
-            assert time.monotonic() < deadline, (sorted(heard), log.read_text())
+        deadline = time.monotonic() + TIMEOUT_S
+        while (
+            published.get("veilgrid/street/load/figure", b"none").decode()
+            not in figures.read_text()
+        ):
+            assert time.monotonic() < deadline, (sorted(published), log.read_text())
             time.sleep(0.05)
-        assert "veilgrid/street/trade/figure" in heard
+        while "veilgrid/street/trade/figure" not in published or line not in figures.read_text():
+            assert time.monotonic() < deadline, (sorted(published), log.read_text())
+            time.sleep(0.05)
         assert line
-        assert line in figures.read_text()
-        sensor = json.loads(heard["homeassistant/sensor/veilgrid_street_load/config"])
+        sensor = json.loads(published["homeassistant/sensor/veilgrid_street_load/config"])
         assert sensor["state_topic"] == "veilgrid/street/load/state"
     finally:
         running.send_signal(signal.SIGINT)
-        running.wait(30)
+        running.wait(TIMEOUT_S)
     steps = round(MARKED * 1e6)
     forms = [*canary_forms(MARKED), *canary_forms(steps + 5 * 10**6)]
     files = [path for path in folder.rglob("*") if path.is_file()]
     assert {path.suffix for path in files} >= {".journal", ".jsonl", ".source"}
-    places = {path.name: path.read_bytes() for path in [*files, log]}
-    places |= {"journals": journals(folder, tmp_path / "journal")}
-    places |= heard
-    assert [name for name, octets in places.items() if any(one in octets for one in forms)] == []
+    inputs = {path.name: path.read_bytes() for path in [*files, log]}
+    inputs |= {"journals": journals(folder, tmp_path / "journal")}
+    inputs |= published
+    assert [
+        name for name, content in inputs.items() if any(form in content for form in forms)
+    ] == []
 
 
-def asked_for(folder: Path, question: str) -> subprocess.Popen[str]:
-    words = ["committee", "ask", str(folder), "--question", question, "--json"]
-    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-    return subprocess.Popen([*VEILGRID, *words], **pipes)
+def ask(folder: Path, question: str) -> str:
+    return veilgrid("committee", "ask", folder, "--question", question, "--json").strip()
 
 
 def state_at(status: str) -> str:
-    """Return what a process does; empty before it answers."""
+    """Return the state of a process; empty before it answers."""
     try:
         return str(ask_health(status)[1]["state"])
     except SetupError:
         return ""
 
 
-def check_loads(told: dict[tuple[str, int], dict[str, Any]]) -> None:
-    """Each sum is that of the readings that counted; one reading is the same in all rounds."""
+def check_loads(by_round: dict[tuple[str, int], dict[str, Any]]) -> None:
+    """Each sum is that of the readings that counted; each reading is the same in all rounds."""
     sizes = []
-    for (question, _), results in told.items():
+    for (question, _), results in by_round.items():
         if question == "load":
-            counted = [READINGS[name] for name, one in results.items() if one["is_counted"]]
-            for one in results.values():
-                assert one["figure"]["value"] == pytest.approx(sum(counted), abs=1e-5)
+            counted = [READINGS[name] for name, result in results.items() if result["is_counted"]]
+            for result in results.values():
+                assert result["figure"]["value"] == pytest.approx(sum(counted), abs=1e-5)
             sizes.append(len(counted))
-    assert max(sizes) == len(READINGS)
+    assert sizes == [len(READINGS)] * ROUNDS
 
 
-def check_trades(told: dict[tuple[str, int], dict[str, Any]], tmp_path: Path) -> None:
+def check_trades(by_round: dict[tuple[str, int], dict[str, Any]], tmp_path: Path) -> None:
     """Prices, volumes and awards are those of `veilgrid market` on the orders that counted."""
     sizes = []
-    for (question, _), results in told.items():
+    for (question, _), results in by_round.items():
         if question != "trade":
             continue
         rows = [",".join(map(str, (name, *ORDERS[name]))) for name in results]
         path = tmp_path / "bids.csv"
         path.write_text("\n".join(["participant,side,quantity,price", *rows]))
-        verb = clear_round(
+        expected = clear_round(
             read_orders(open_table(path), with_bus=False, skips_bad_rows=False)[0],
             "uniform-price",
             1,
         )
-        trades = {one["participant"]: one for one in verb["trades"]}
-        for name, one in results.items():
-            assert one["figure"]["volume"] == pytest.approx(verb["volume"])
-            assert one["figure"]["price"] == pytest.approx(verb["price"])
+        trades = {trade["participant"]: trade for trade in expected["trades"]}
+        for name, result in results.items():
+            assert result["figure"]["volume"] == pytest.approx(expected["volume"])
+            assert result["figure"]["price"] == pytest.approx(expected["price"])
             quantity = trades[name]["quantity"] if name in trades else 0.0
             signed = -quantity if ORDERS[name][0] == "sell" else quantity
-            assert one["award"] == pytest.approx(signed, abs=1e-5)
+            assert result["award"] == pytest.approx(signed, abs=1e-5)
         sizes.append(len(results))
-    assert max(sizes) == len(ORDERS)
+    assert sizes == [len(ORDERS)] * ROUNDS

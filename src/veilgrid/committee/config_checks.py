@@ -20,13 +20,15 @@ from veilgrid.committee.config import (
 from veilgrid.committee.queries import DAY_S
 from veilgrid.errors import ConfigError, Finding, InputError
 
-_KEYS: Final = {
+_FUNCTION_KEYS: Final = {
     CAPACITY: ("scenarios", "chances", "step"),
     MARKET: ("price_lower", "price_upper", "price_step", "rule"),
 }
-"""Keys that only one function has."""
-_OF_AGGREGATES: Final = ("level", "trim", "rating", "epsilon", "delta", "learns")
-_EVEN: Final = ("sum", "mean", "variance")
+"""The keys that apply to only one function."""
+_AGGREGATE_KEYS: Final = ("level", "trim", "rating", "epsilon", "delta", "learns")
+_UNWEIGHTED: Final = ("sum", "mean", "variance")
+_HEX_KEY: Final = re.compile("([0-9a-f]{64})?")
+"""The key of an invitation, which is empty while a committee is being set up."""
 _NAME: Final = re.compile("[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
 
 
@@ -35,17 +37,17 @@ def check_committee(file: CommitteeFile | QuestionsFile, where: str) -> None:
     findings = []
     if file.format != FORMAT:
         problem = f"is {file.format}; this version of veilgrid reads {FORMAT}"
-        findings.append(Finding(f"{where}, key format", problem, "make the folder anew"))
+        findings.append(Finding(f"{where}, key format", problem, "create the folder again"))
     if isinstance(file, QuestionsFile):
-        findings += _names_that_do_not_fit(file, where)
+        findings += _check_query_names(file, where)
     for name, query in questions_of(file).items():
-        findings += _asked_wrongly(query, f"{where}, question {name}" if name else where)
-    findings += _sources_that_do_not_fit(file.source, where)
+        findings += _check_query(query, f"{where}, question {name}" if name else where)
+    findings += _check_sources(file.source, where)
     if findings:
         raise ConfigError(findings)
 
 
-def _names_that_do_not_fit(file: QuestionsFile, where: str) -> Iterator[Finding]:
+def _check_query_names(file: QuestionsFile, where: str) -> Iterator[Finding]:
     if not file.question:
         yield Finding(f"{where}, key question", "has no entry")
     names = [query.name for query in file.question]
@@ -56,14 +58,14 @@ def _names_that_do_not_fit(file: QuestionsFile, where: str) -> Iterator[Finding]
             advice = "at most 40 letters, digits, - and _"
             yield Finding(f"{here}, key name", f"is {query.name[:80]!r}", advice)
         if names.count(query.name) > 1:
-            yield Finding(here, "stands there twice")
+            yield Finding(here, "is listed twice")
         for tier in sorted(set(query.tiers) - set(TIERS)):
             yield Finding(f"{here}, key tiers", f"has {tier!r}", f"one of {', '.join(TIERS)}")
         for name in sorted(set(query.sources) - known):
-            yield Finding(f"{here}, key sources", f"has {name[:80]!r}, which is no source")
+            yield Finding(f"{here}, key sources", f"has {name[:80]!r}, which is not a source")
 
 
-def _asked_wrongly(file: CommitteeFile, where: str) -> Iterator[Finding]:
+def _check_query(file: CommitteeFile, where: str) -> Iterator[Finding]:
     if not 1 <= file.every_s <= DAY_S or DAY_S % max(file.every_s, 1):
         problem = f"is {file.every_s}"
         yield Finding(
@@ -82,23 +84,23 @@ def _asked_wrongly(file: CommitteeFile, where: str) -> Iterator[Finding]:
         if getattr(file, key) and not is_for(key, file.function):
             yield Finding(f"{where}, key {key}", f"is not for {file.function}", "leave it out")
     if file.function == CAPACITY:
-        yield from _fleet_that_does_not_fit(file, where)
+        yield from _check_capacity(file, where)
     elif file.function == MARKET:
-        yield from _prices_that_do_not_fit(file, where)
+        yield from _check_market(file, where)
     else:
-        yield from _figure_that_is_not_offered(file, where)
+        yield from _check_aggregate(file, where)
 
 
 def is_for(key: str, function: str) -> bool:
     """Return whether a key of a query applies to a function."""
     if key == "hold_s":
-        return function != MARKET  # The pad of an order hides one award.
-    if key in _OF_AGGREGATES:
-        return function not in _KEYS
-    return all(key not in keys or function == own for own, keys in _KEYS.items())
+        return function != MARKET  # An order's one-time pad can hide only one award.
+    if key in _AGGREGATE_KEYS:
+        return function not in _FUNCTION_KEYS
+    return all(key not in keys or function == owner for owner, keys in _FUNCTION_KEYS.items())
 
 
-def _figure_that_is_not_offered(file: CommitteeFile, where: str) -> Iterator[Finding]:
+def _check_aggregate(file: CommitteeFile, where: str) -> Iterator[Finding]:
     if file.rating is not None and not file.rating > 0:
         yield Finding(f"{where}, key rating", f"is {file.rating:g}, must be above 0")
     if file.on_request and file.epsilon is not None:
@@ -106,7 +108,7 @@ def _figure_that_is_not_offered(file: CommitteeFile, where: str) -> Iterator[Fin
         yield Finding(f"{where}, key on_request", problem, "leave one out")
     if file.learns and file.epsilon is not None:
         yield Finding(f"{where}, key learns", "is not offered with epsilon", "leave one out")
-    if file.learns and file.function in _EVEN:
+    if file.learns and file.function in _UNWEIGHTED:
         problem = f"all sources weigh the same in a {file.function}"
         yield Finding(f"{where}, key learns", problem, "ask for weighted-mean or trimmed-mean")
     try:
@@ -117,7 +119,7 @@ def _figure_that_is_not_offered(file: CommitteeFile, where: str) -> Iterator[Fin
             yield Finding(here, finding.problem, finding.advice)
 
 
-def _fleet_that_does_not_fit(file: CommitteeFile, where: str) -> Iterator[Finding]:
+def _check_capacity(file: CommitteeFile, where: str) -> Iterator[Finding]:
     from veilgrid.analytics.capacity.program import SCENARIO_COUNT_MAX
 
     if not 0.5 <= file.confidence <= 0.9999:
@@ -129,35 +131,41 @@ def _fleet_that_does_not_fit(file: CommitteeFile, where: str) -> Iterator[Findin
         problem = f"has {count} numbers for {len(file.scenarios)} scenarios"
         yield Finding(f"{where}, key chances", problem, f"one each, at most {SCENARIO_COUNT_MAX}")
     elif min(chances) < 0 or abs(sum(chances) - 1) > 1e-9:
-        yield Finding(f"{where}, key chances", f"add up to {sum(chances):g}", "they are 1 in all")
+        yield Finding(f"{where}, key chances", f"add up to {sum(chances):g}", "they must sum to 1")
     for source in file.source:
         is_probable = all(0 <= chance <= 1 for chance in source.failure)
         if len(source.failure) != count or not is_probable:
-            advice = "a probability of each scenario"
+            advice = "give one probability for each scenario"
             yield Finding(f"{where}, {source.name[:40]}, key failure", "does not fit", advice)
 
 
-def _prices_that_do_not_fit(file: CommitteeFile, where: str) -> Iterator[Finding]:
+def _check_market(file: CommitteeFile, where: str) -> Iterator[Finding]:
     lower, upper, step = file.price_lower or 0.0, file.price_upper, file.price_step
     for key, value in (("price_upper", upper), ("price_step", step)):
         if value is None:
             yield Finding(f"{where}, key {key}", "is missing")
     if upper is not None and not upper > lower:
         problem = f"is {upper:g}, the lowest price is {lower:g}"
-        yield Finding(f"{where}, key price_upper", problem, "above that")
+        yield Finding(f"{where}, key price_upper", problem, "give a higher price")
     if step is not None and not step > 0:
         yield Finding(f"{where}, key price_step", f"is {step:g}", "above 0")
 
 
-def _sources_that_do_not_fit(sources: Sequence[SourceEntry], where: str) -> Iterator[Finding]:
+def _check_sources(sources: Sequence[SourceEntry], where: str) -> Iterator[Finding]:
     seen: set[str] = set()
     for number, source in enumerate(sources, 1):
         here = f"{where}, source {number} ({source.name[:40]})"
         if source.name in seen:
-            yield Finding(here, "stands there twice")
+            yield Finding(here, "is listed twice")
         if source.tier not in TIERS:
             yield Finding(f"{here}, key tier", f"is {source.tier!r}", f"one of {', '.join(TIERS)}")
         if not np.isfinite([source.lower, source.upper]).all() or source.lower > source.upper:
             problem = f"lower bound {source.lower:g}, upper bound {source.upper:g}"
             yield Finding(here, problem, "both are numbers, the lower one first")
+        if source.baseline is not None and not 0 < source.baseline < np.inf:
+            yield Finding(f"{here}, key baseline", f"is {source.baseline:g}, must be above 0")
+        if source.reliability is not None and not 0 <= source.reliability <= 1:
+            yield Finding(f"{here}, key reliability", f"is {source.reliability:g}", "0 to 1")
+        if not _HEX_KEY.fullmatch(source.invitation):
+            yield Finding(f"{here}, key invitation", "is not 64 hexadecimal digits")
         seen.add(source.name)

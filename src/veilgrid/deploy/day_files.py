@@ -20,7 +20,12 @@ import msgspec
 import numpy as np
 
 from veilgrid.deploy.daily.bulletin import DayInputs
-from veilgrid.deploy.daily.calendar import horizon_on, scenario_on, source_intervals
+from veilgrid.deploy.daily.calendar import (
+    horizon_on,
+    scenario_on,
+    source_intervals,
+    states_price_unit,
+)
 from veilgrid.deploy.gate_closure import Turn, day_before
 from veilgrid.deploy.member_data import open_member_data
 from veilgrid.deploy.settings import Settings
@@ -216,13 +221,22 @@ def register_horizons(settings: Settings, turn: Turn, count: int) -> tuple[Horiz
 
 
 def tariff_warnings(settings: Settings, turn: Turn) -> list[str]:
-    """Return a warning if a day is planned with a tariff that was not given for its date."""
+    """Return a warning if a day has no tariff of its own, or one that states no unit."""
     if not settings.deployment.register:
         own = Path(settings.scenario) / turn.day
         files = {path.name: path.read_bytes() for path in own.glob("[!.~]*") if path.is_file()}
         if "tariff.csv" in tables_among(files):
-            return []
+            return _unit_warnings(settings, turn, files)
     return [f"no prices were given for {turn.day}; the typical day's tariff is used instead"]
+
+
+def _unit_warnings(settings: Settings, turn: Turn, files: dict[str, bytes]) -> list[str]:
+    typical = open_member_data(Path(settings.scenario))
+    horizon = horizon_on(typical.horizon, turn.day, settings.deployment.zone)
+    if states_price_unit(typical, horizon, files):
+        return []
+    advice = f'write the header as "buy [{typical.currency}/MWh]", or with the right unit'
+    return [f"the tariff of {turn.day} states no unit and is read per MWh; {advice}"]
 
 
 def _is_recent(state: DeviceState, turn: Turn) -> bool:

@@ -1,6 +1,7 @@
 """A systemd unit and a Compose file that start the processes of one host."""
 
 import json
+import posixpath
 import shlex
 import shutil
 import sys
@@ -20,6 +21,7 @@ NoNewPrivileges=true
 CapabilityBoundingSet=
 ProtectSystem=strict
 ProtectHome=read-only
+PrivateMounts=true
 PrivateTmp=true
 PrivateDevices=true
 ProtectClock=true
@@ -35,7 +37,9 @@ RestrictNamespaces=true
 RestrictRealtime=true
 RestrictSUIDSGID=true
 SystemCallArchitectures=native
+RemoveIPC=true
 SystemCallFilter=@system-service
+SystemCallFilter=~@privileged
 SystemCallErrorNumber=EPERM"""
 
 
@@ -49,7 +53,7 @@ def write_services(folder: Path, nodes: Sequence[str], home: Path) -> None:
     nodes
         The processes whose keys are on this host.
     home
-        Where the folder will be when they start.
+        The location of the folder when they start.
     """
     write_public(folder / UNIT, _unit(home).encode())
     write_public(folder / COMPOSE, _compose(folder.resolve(), nodes).encode())
@@ -103,7 +107,8 @@ def _compose(folder: Path, nodes: Sequence[str]) -> str:
             "    image: ${VEILGRID_IMAGE:-veilgrid}",
             f"    command: {json.dumps(['veilgrid', 'node', config])}",
             "    volumes:",
-            *(f"      - {json.dumps(mount)}" for mount in mounts),
+            *(f"      - {json.dumps(mount).replace('$', '$$')}" for mount in mounts),
+            "    init: true",
             "    network_mode: host",
             "    restart: unless-stopped",
             "    security_opt: ['no-new-privileges:true']",
@@ -123,7 +128,12 @@ def _mounts(folder: Path, settings: Settings) -> list[str]:
     writable = [f"keys/{node}.pem", f"state/{node}", results]
     readable = [f"nodes/{node}.toml", POLICY, deployment.register]
     readable += [f"keys/{node}.{kind}" for kind in ("key", "ca.pem", "seed", "journal-key")]
-    readable += ["keys/software.root"] if settings.file.software_root else []
+    mqtt = settings.file.mqtt
+    configured = [
+        settings.file.software_root,
+        *((mqtt.password_file, mqtt.authority) if mqtt else ()),
+    ]
+    readable += [posixpath.normpath(posixpath.join("nodes", path)) for path in configured if path]
     readable += [f"sites/{node}", f"sites/{node}.offered"]
     readable += [] if deployment.register else [deployment.scenario]
     if settings.me.role == "operator" and deployment.bulletin_port:
@@ -132,6 +142,9 @@ def _mounts(folder: Path, settings: Settings) -> list[str]:
     else:
         readable.append(DEPLOYMENT)
     present = [name for name in readable if name and (folder / name).exists()]
-    return [f"./{name}:/grid/{name}" for name in writable] + [
-        f"./{name}:/grid/{name}:ro" for name in present
-    ]
+    return [_volume(name) for name in writable] + [f"{_volume(name)}:ro" for name in present]
+
+
+def _volume(path: str) -> str:
+    """Mount a path where the process expects it; a relative one starts at the deployment folder."""
+    return f"{posixpath.join('.', path)}:{posixpath.normpath(posixpath.join('/grid', path))}"

@@ -135,6 +135,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         The billing rules, written as the options of ``veilgrid bill``.
     billing_period, billing_wait_hours
         What one bill covers, and how long after its end it waits for missing readings.
+    changing_sources
+        Whether a committee's parties accept the sources that the coordinator adds and removes.
     hosted_members
         The buses of the operator's own site processes that are billed.
     """
@@ -167,6 +169,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     billing_period: Literal["month", "week", "day"] = "month"
     billing_wait_hours: float = 48.0
     hosted_members: tuple[str, ...] = ()
+    changing_sources: bool = False
     process: tuple[ProcessEntry, ...]
 
 
@@ -248,6 +251,8 @@ class Settings:
         Of a deployment that plans every day: which planning this is.
     day_folder
         Scenario folder of that turn, as its gate closed; None for the one that the files name.
+    revision
+        For a committee: the encoded changes of its sources, which all its processes must share.
     """
 
     path: Path
@@ -257,6 +262,7 @@ class Settings:
     file: NodeFile
     turn: Turn | None = None
     day_folder: Path | None = None
+    revision: bytes = b""
 
     @property
     def state_folder(self) -> Path:
@@ -372,7 +378,7 @@ class Settings:
         """
         deployment = self.deployment
         if deployment.scheme in ("sealed", COMMITTEE):
-            return hashlib.sha256(self.deployment_path.read_bytes()).digest()[:16]
+            return hashlib.sha256(self.deployment_path.read_bytes() + self.revision).digest()[:16]
         who = [(one.node, one.role, one.verify_key, one.buses) for one in deployment.process]
         engine = () if deployment.ledger == "embedded" else (deployment.ledger,)
         octets = msgspec.msgpack.encode((deployment.attested, sorted(who), *engine))

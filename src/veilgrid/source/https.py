@@ -52,7 +52,7 @@ class CoordinatorConnection:
             connection = self._connection
             if connection is None or _is_closed(connection):
                 self.close()
-                connection = self._connect()
+                connection = self._connect(min(wait_s, REQUEST_S))
             connection.sock.settimeout(wait_s)
             connection.request(method, path, body, {"Content-Type": "application/json"})
             response = connection.getresponse()
@@ -70,9 +70,9 @@ class CoordinatorConnection:
             problem = f"{where} does not respond like a committee (HTTP {response.status})"
             raise Unreachable(problem) from None
 
-    def _connect(self) -> http.client.HTTPSConnection:
+    def _connect(self, timeout_s: float) -> http.client.HTTPSConnection:
         address = self._host, self._port
-        connection = http.client.HTTPSConnection(*address, timeout=REQUEST_S, context=self._context)
+        connection = http.client.HTTPSConnection(*address, timeout=timeout_s, context=self._context)
         connection.connect()
         identity = identity_of(connection.sock.getpeercert())
         if (identity.role, identity.node) != ("coordinator", self._coordinator):

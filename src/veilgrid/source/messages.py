@@ -18,6 +18,8 @@ ROUND: Final = "committee/1/round"
 READING: Final = "committee/1/reading"
 FIGURE: Final = "committee/1/figure"
 ASKING: Final = "committee/1/asking"
+LEAVING: Final = "committee/1/leaving"
+LISTING: Final = "committee/1/listing"
 
 
 class ReadingForm(msgspec.Struct, frozen=True):
@@ -166,12 +168,14 @@ class Reading(msgspec.Struct, frozen=True):
 
 
 class Asking(msgspec.Struct, frozen=True):
-    """A member's signed request for an immediate result.
+    """A signed request: a member's for a result or the list of sources, or a source's to leave.
 
     Attributes
     ----------
+    node
+        The name of the member's process, or of the source.
     time_s : Unix time
-        The time of the request, which is valid once and for one minute.
+        The time of the request. A request for a result is valid once and for one minute.
     """
 
     node: str
@@ -237,6 +241,17 @@ def scope_of(
 def statement(committee: str, *about: Any) -> bytes:
     """Encode a statement for signing, bound to one committee."""
     return msgspec.msgpack.encode((committee, *about))
+
+
+def sign_request(committee: str, domain: str, signer: Signs, sender: str, time_s: int) -> Asking:
+    """Return a signed request; the domain says what it asks for."""
+    return Asking(sender, time_s, sign_statement(committee, domain, signer, sender, time_s))
+
+
+def is_signed_request(committee: str, domain: str, key: bytes, request: Asking) -> bool:
+    """Return whether a request is signed with a key."""
+    signed = statement(committee, request.node, request.time_s)
+    return verify(key, domain, signed, request.signature)
 
 
 def about_opening(opening: Opening) -> tuple[Any, ...]:

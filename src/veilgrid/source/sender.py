@@ -1,5 +1,6 @@
 """The source's client: register keys, send one message per round and verify the result."""
 
+import contextlib
 import json
 import secrets
 import threading
@@ -102,6 +103,27 @@ def read_invitation(path: Path) -> wire.Invitation:
         problem = f"has format {invitation.format}, this version reads {FORMAT}"
         raise ConfigError([Finding(str(path), problem, "ask for a new one")])
     return invitation
+
+
+def leave_committee(invitation: wire.Invitation) -> None:
+    """Have the coordinator remove a source; its invitation cannot be used afterwards.
+
+    Raises
+    ------
+    ConfigError
+        The coordinator refuses, or does not know the source.
+    Unreachable
+        The coordinator does not respond.
+    """
+    signer, source = Signer(Secret(bytes.fromhex(invitation.key))), invitation.source
+    request = wire.sign_request(
+        invitation.committee, wire.LEAVING, signer, source, int(time.time())
+    )
+    address = invitation.host, invitation.port, invitation.coordinator
+    with contextlib.closing(CoordinatorConnection(*address, invitation.authority)) as connection:
+        answer = connection.ask("POST", "/leave", request, wire.Answer)
+    if answer is None or answer.reason != "left":
+        raise ConfigError([Finding(source, answer.detail if answer else "there is no answer")])
 
 
 class Sender:

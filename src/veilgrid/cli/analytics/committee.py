@@ -1,19 +1,20 @@
-"""``veilgrid committee``: set up a standing MPC committee, query it and verify its results."""
+"""``veilgrid committee``: set up a long-running MPC committee, query it and verify its results."""
 
 import json
 import shlex
 from pathlib import Path
+from typing import Any
 
 import click
 
 from veilgrid.analytics.aggregate.query import FUNCTIONS
 from veilgrid.analytics.market.auction import REDUCTION, UNIFORM
+from veilgrid.analytics.reputation.weights import TIERS
 from veilgrid.cli.analytics._committee_options import committee_file, read_sources
 from veilgrid.cli.warnings import tell
-from veilgrid.committee.config import CAPACITY, MARKET, questions_of
+from veilgrid.committee.config import CAPACITY, MARKET, SourceEntry, questions_of
+from veilgrid.committee.server.invitations import INVITATION, INVITATIONS, add_source, remove_source
 from veilgrid.committee.server.scaffold import (
-    INVITATION,
-    INVITATIONS,
     CommitteePlan,
     create_committee,
 )
@@ -26,7 +27,7 @@ from veilgrid.report.file_names import file_names
 
 @click.group()
 def committee() -> None:
-    """Set up a standing MPC committee, query it and verify its signed results.
+    """Set up a long-running MPC committee, query it and verify its signed results.
 
     A committee is a group of three to seven organisations that computes private statistics in every
     interval. Start its processes with `veilgrid up` or `veilgrid node`; data sources submit their
@@ -160,6 +161,9 @@ def committee() -> None:
     default=10.0,
     help="Timeout in seconds for a party that does not respond. Default: 10.",
 )
+@click.option(
+    "--fixed-sources", is_flag=True, help="Do not let the coordinator add or remove sources later."
+)
 @click.option("--name", help="Name of the committee. Default: the name of the folder.")
 @click.option(
     "--host", default="127.0.0.1", help="Address on which the processes listen. Default: 127.0.0.1."
@@ -204,6 +208,7 @@ def init(
     requests: tuple[Path, ...],
     degree: int | None,
     patience: float,
+    fixed_sources: bool,
     name: str | None,
     host: str,
     base_port: int,
@@ -221,7 +226,7 @@ def init(
       veilgrid committee init street --sources meters.csv --question "load: function=sum every=60"
       --question "usual: function=median tiers=household"
     """
-    given = {
+    options = {
         "function": function,
         "every": every,
         "window": window,
@@ -247,7 +252,7 @@ def init(
     names = [entry.name for entry in entries]
     plan = CommitteePlan(
         name=name or folder.absolute().name,
-        file=committee_file(given | scenario_fields, questions, entries),
+        file=committee_file(options | scenario_fields, questions, entries),
         file_names=dict(zip(names, file_names(names, "source"), strict=True)),
         parties=max(3 - len(requests), 0) if parties is None else parties,
         requests=requests,
@@ -256,15 +261,16 @@ def init(
         host=host,
         base_port=base_port,
         valid_days=valid_days,
+        changing_sources=not fixed_sources,
     )
     processes, notices = create_committee(folder, plan)
     for text in notices:
         click.echo(text, err=True)
     if as_json:
-        listed = [
+        process_list = [
             {"node": entry.node, "role": entry.role, "port": entry.port} for entry in processes
         ]
-        summary = {"path": str(folder), "processes": listed, "sources": len(names)}
+        summary = {"path": str(folder), "processes": process_list, "sources": len(names)}
         summary["remarks"] = [*warnings, *notices]
         click.echo(json.dumps(summary))
     else:
@@ -286,6 +292,64 @@ def _show(folder: Path, plan: CommitteePlan, processes: list[ProcessEntry]) -> N
     source = plan.file_names[plan.file.source[0].name]
     invitation = folder / INVITATIONS / f"{source}{INVITATION}"
     click.echo(f"`veilgrid send {shlex.quote(str(invitation))} --value 1.5` sends a reading")
+
+
+@committee.command()
+@click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("source")
+@click.option("--tier", required=True, type=click.Choice(list(TIERS)), help="Tier of the source.")
+@click.option("--lower", required=True, type=float, help="Lower bound of its readings.")
+@click.option("--upper", required=True, type=float, help="Upper bound of its readings.")
+@click.option("--baseline", type=float, help="Its baseline, if the other sources have one.")
+@click.option("--reliability", type=float, help="Its prior reliability, from 0 to 1.")
+@click.option(
+    "--failure",
+    multiple=True,
+    type=float,
+    help="For a capacity query: its failure probability, once for each scenario in order.",
+)
+@click.option(
+    "--question",
+    "questions",
+    multiple=True,
+    help="Also add it to this query, which is restricted to other sources. May be repeated.",
+)
+@click.option("--seed", type=int, expose_value=False, help="Ignored: keys are always random.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
+def add(folder: Path, source: str, questions: tuple[str, ...], as_json: bool, **fields: Any) -> int:
+    """Add SOURCE to a running committee and write its invitation; DIR is the coordinator's folder.
+
+    Example:
+      veilgrid committee add street meter-4 --tier household --lower -5 --upper 12
+    """
+    entry = SourceEntry(name=source, invitation="", **fields)
+    path, warnings = add_source(folder, entry, questions, file_names([source], "source")[0])
+    text = f"wrote {path}; give it to {source} and keep it secret"
+    _report({"added": source, "invitation": str(path)}, text, warnings, as_json=as_json)
+    return 0
+
+
+@committee.command()
+@click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("source")
+@click.option("--seed", type=int, expose_value=False, help="Ignored: it uses no randomness.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
+def remove(folder: Path, source: str, as_json: bool) -> int:
+    """Remove SOURCE from a running committee; DIR is the coordinator's folder.
+
+    Example:
+      veilgrid committee remove street meter-4
+    """
+    warnings = remove_source(folder, source)
+    text = f"{source} is removed after the current round"
+    _report({"removed": source}, text, warnings, as_json=as_json)
+    return 0
+
+
+def _report(summary: dict[str, str], text: str, warnings: list[str], *, as_json: bool) -> None:
+    for warning in warnings:
+        click.echo(warning, err=True)
+    click.echo(json.dumps({**summary, "remarks": warnings}) if as_json else text)
 
 
 @committee.command()
@@ -321,9 +385,11 @@ def check(
     checked = check_lines(lines, directory)
     bad = [entry for entry in checked if entry.problem]
     if as_json:
-        listed = [{"line": entry.line, "problem": entry.problem} for entry in bad]
+        bad_lines = [{"line": entry.line, "problem": entry.problem} for entry in bad]
         click.echo(
-            json.dumps({"figures": len(checked), "valid": len(checked) - len(bad), "bad": listed})
+            json.dumps(
+                {"figures": len(checked), "valid": len(checked) - len(bad), "bad": bad_lines}
+            )
         )
     else:
         click.echo(

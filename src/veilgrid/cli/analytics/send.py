@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 
 from veilgrid.deploy.devices.meter_inputs import (
     Access,
@@ -26,7 +27,7 @@ from veilgrid.deploy.devices.meter_inputs import (
 from veilgrid.deploy.mqtt import broker_at
 from veilgrid.errors import Finding, InputError
 from veilgrid.source.messages import RoundOffer
-from veilgrid.source.sender import Order, Result, Sender, read_invitation
+from veilgrid.source.sender import Order, Result, Sender, leave_committee, read_invitation
 
 _KEYS: Final = ".source"
 _MARKET: Final = "market"
@@ -88,6 +89,7 @@ _WEB: Final = ("http://", "https://")
     help="File for the source's private keys. Default: the invitation's path with the suffix "
     ".source.",
 )
+@click.option("--leave", is_flag=True, help="Leave the committee for good instead of sending.")
 @click.option("--wait", "wait_s", type=float, help="Seconds to wait for a round. Default: 86400.")
 @click.option("--seed", type=int, help="Ignored: keys always come from system randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per reading.")
@@ -99,6 +101,7 @@ def send(
     price: float | None,
     rounds: int | None,
     keys: Path | None,
+    leave: bool,
     wait_s: float | None,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
@@ -121,6 +124,8 @@ def send(
 
       veilgrid send meter-17.invitation --buy 5 --price 120
     """
+    if leave:
+        return _leave(invitation, as_json=as_json)
     order = _parse_order(buy, sell, price)
     _check_options(value, rounds, wait_s, meter_options, has_order=order is not None)
     credentials = read_invitation(invitation)
@@ -147,6 +152,20 @@ def send(
             return _send_rounds(query_sender, reading, count, timeout_s, as_json=as_json)
 
         return 0 if all(for_each(sender, questions, work)) else 1
+
+
+def _leave(invitation: Path, *, as_json: bool) -> int:
+    context = click.get_current_context()
+    if any(
+        context.get_parameter_source(name) == ParameterSource.COMMANDLINE
+        for name in context.params.keys() - {"invitation", "leave", "seed", "as_json"}
+    ):
+        raise InputError([Finding("--leave", "sends no reading", "omit the other options")])
+    credentials = read_invitation(invitation)
+    leave_committee(credentials)
+    text = f"{credentials.source} has left {credentials.committee}"
+    click.echo(json.dumps({"removed": credentials.source}) if as_json else text)
+    return 0
 
 
 def _open_meters(

@@ -6,12 +6,13 @@ from pathlib import Path
 
 import click
 
+from veilgrid.deploy.add_device import add_device
 from veilgrid.deploy.daily.bulletin import Request
 from veilgrid.deploy.daily.transport import call_operator
 from veilgrid.deploy.invitations import VALID_DAYS, encode_invitation
 from veilgrid.deploy.membership import add_member, invite_members, remove_member
 from veilgrid.deploy.node.supervise import nodes_here
-from veilgrid.deploy.settings import read_settings
+from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import Finding, InputError
 
 _FOLDER = click.argument(
@@ -98,6 +99,51 @@ def remove(folder: Path, node: str, as_json: bool) -> int:
 @_JSON
 def leave(folder: Path, as_json: bool) -> int:
     """Tell the operator that the sites of DIR leave the community. Your files stay as they are."""
+    sites = _member_sites(folder)
+    for settings in sites:
+        if error := call_operator(settings, Request(kind="leave")).error:
+            raise InputError([Finding(settings.me.node, f"cannot leave: {error}")])
+    _report([settings.me.node for settings in sites], as_json=as_json)
+    return 0
+
+
+@member.command("add-device")
+@_FOLDER
+@click.argument("device")
+@click.argument("kind")
+@click.argument("columns", metavar="COLUMN=VALUE...", nargs=-1)
+@_SEED
+@_JSON
+def add_device_command(
+    folder: Path, device: str, kind: str, columns: tuple[str, ...], as_json: bool
+) -> int:
+    """Add DEVICE of a KIND, such as battery or ev_charger, to your own devices.csv in DIR.
+
+    The columns are those of the scenario format. With several buses, also give bus=NAME.
+
+    Example:
+      veilgrid member add-device home-2 car ev_charger charge_max_kw=11 energy_required_kwh=14
+      window_start=17:00 window_end=24:00
+    """
+    settings, cells = _member_sites(folder)[0], {"device": device, "bus": "", "kind": kind}
+    for column in columns:
+        key, _, value = column.partition("=")
+        if not key or not value or cells.get(key):
+            raise InputError([Finding(column, "is not COLUMN=VALUE, or repeats a column")])
+        cells[key] = value
+    buses = settings.me.buses
+    cells["bus"] = cells["bus"] or (buses[0] if len(buses) == 1 else "")
+    if cells["bus"] not in buses:
+        raise InputError([Finding("bus", "must be one of yours", f"give bus={' or '.join(buses)}")])
+    warnings = [str(warning) for warning in add_device(settings.own_folder, cells)]
+    for warning in warnings:
+        click.echo(warning, err=True)
+    text = f"{device} takes part from the next gate closure on"
+    click.echo(json.dumps({"added": device, "remarks": warnings}) if as_json else text)
+    return 0
+
+
+def _member_sites(folder: Path) -> list[Settings]:
     processes = [read_settings(path) for path in nodes_here(folder)]
     sites = [
         process
@@ -107,11 +153,7 @@ def leave(folder: Path, as_json: bool) -> int:
     if not sites or any(process.me.role == "operator" for process in processes):
         problem = "is not a member's folder of a deployment with daily inputs"
         raise InputError([Finding(str(folder), problem, "see docs/member.md")])
-    for settings in sites:
-        if error := call_operator(settings, Request(kind="leave")).error:
-            raise InputError([Finding(settings.me.node, f"cannot leave: {error}")])
-    _report([settings.me.node for settings in sites], as_json=as_json)
-    return 0
+    return sites
 
 
 def _report(nodes: list[str], *, as_json: bool) -> None:

@@ -10,6 +10,7 @@ import ssl
 import time
 from asyncio import sslproto
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -34,11 +35,11 @@ from veilgrid.committee.messages import (
     SourceAnswer,
 )
 from veilgrid.committee.multiplexer import QuestionEvent
-from veilgrid.errors import SetupError
+from veilgrid.committee.server.source_changes import SourceChanges
+from veilgrid.errors import InputError, SetupError
 from veilgrid.machine import NodeId, Received
 from veilgrid.pki import Credentials
 from veilgrid.runtime.node import NodeProcess
-from veilgrid.signature import verify
 from veilgrid.source import messages as wire
 from veilgrid.source.messages import (
     Answer,
@@ -53,25 +54,38 @@ from veilgrid.source.result_page import pages_for
 
 POLL_S: Final = 25.0
 """Timeout of a long poll for the next round."""
+QUIET_S: Final = 15.0
+"""Time before a round in which the sources are not changed, so that all can reconnect for it."""
 _HEAD_MAX: Final = 1 << 16
 _BODY_MAX: Final = 1 << 20
 _HELD_OFFER_S: Final = 5.0
 """Minimum time for which a round is offered if readings are held."""
-_ASKED_A_SECOND: Final = 50
+_POLLS_PER_SECOND: Final = 50
 """Target rate at which idle sources poll whether their readings are still held."""
-_AT_ONCE: Final = 100
+_UNSTAGGERED_SOURCES: Final = 100
 _BUFFER: Final = 1 << 14
 """Bytes of TLS buffer per connection; asyncio's default of 256 KiB would add up to gigabytes."""
-_OWN_FILES: Final = 64
-_LOOK_S: Final = 5.0
-_ASKING_S: Final = 60
+_RESERVED_FILES: Final = 64
+_CLOCK_POLL_S: Final = 5.0
+_REQUEST_AGE_MAX_S: Final = 60
+_REPEAT_S: Final = 0.5
 _RENEW_S: Final = 10.0
+_FIXED: Final = "the sources of this committee are fixed"
+_NOT_A_MEMBER: Final = "it is not signed by a process of this committee"
 _CODES: Final = {"refused": 403, "unknown": 404, "malformed": 400, "too long": 413, "busy": 503}
 """HTTP status by reason; responses that a source handles as part of the protocol are 200."""
 
 _log = logging.getLogger("veilgrid.node")
 
 T = TypeVar("T", Joining, Reading, Asking)
+
+
+@dataclass(frozen=True, slots=True)
+class SourceList:
+    """The changes of the sources that are in effect, and the function that removes a source."""
+
+    changes: SourceChanges
+    remove: Callable[[str], None]
 
 
 class _Server(uvicorn.Server):
@@ -118,6 +132,8 @@ class SourceApi:
         Timeout after which a source is told to repeat its request.
     verify_keys
         The public keys of the committee's processes, which may request a result at any time.
+    sources
+        None if the committee's sources are fixed.
     """
 
     def __init__(
@@ -129,27 +145,43 @@ class SourceApi:
         port: int,
         answer_s: float,
         verify_keys: Mapping[str, bytes],
+        sources: SourceList | None = None,
     ) -> None:
+        self._sources, self._started = sources, asyncio.Event()
+        self._running: set[str] = set()
         self._me, self._questions, self._credentials = me, questions, credentials
         self._host, self._port, self._answer_s = host, port, answer_s
         self._count = sum(len(agreed.rows) for agreed in questions.values())
-        resting = sum(len(agreed.rows) for agreed in questions.values() if agreed.file.hold_s)
-        self._ask_s = math.ceil(resting / _ASKED_A_SECOND)
+        held_count = sum(len(agreed.rows) for agreed in questions.values() if agreed.file.hold_s)
+        self._ask_s = math.ceil(held_count / _POLLS_PER_SECOND)
         self._tickets = itertools.count(1)
         self._waiting: dict[int, asyncio.Future[Answer]] = {}
         self._lapses: dict[tuple[str, str], asyncio.Event] = {}
-        self._keys, self._asked_s = dict(verify_keys), dict[str, int]()
+        self._keys, self._last_request_s = dict(verify_keys), dict[tuple[str, str], int]()
         self._asking: dict[str, set[int]] = {name: set() for name in questions}
         self._open: dict[str, tuple[Opening, float]] = {}
         self._changed = {name: asyncio.Event() for name in questions}
-        self._member: NodeProcess | None = None
+        self._process: NodeProcess | None = None
         self._context: ssl.SSLContext | None = None
 
     # -- the process ------------------------------------------------------------------------------
 
-    async def run(self, member: NodeProcess) -> None:
-        """Serve sources and signal the end of each interval, until cancelled."""
-        self._member = member
+    async def run(self, process: NodeProcess) -> None:
+        """Connect the state machine and signal the end of each interval, until cancelled."""
+        self._process = process
+        self._started.set()
+        await clocks(self._questions, self._post)
+
+    def is_quiet(self) -> bool:
+        """Return whether no round is running and none is about to start."""
+        lengths_s = [query.file.every_s for query in self._questions.values()]
+        return not self._running and all(
+            length_s - time.time() % length_s >= min(QUIET_S, length_s / 3)
+            for length_s in lengths_s
+        )
+
+    async def listen(self) -> None:
+        """Serve HTTPS requests until cancelled."""
         self._context = self._credentials.open_context()
         self._context.num_tickets = 0  # No source resumes a session.
         sslproto.SSLProtocol.max_size = _BUFFER
@@ -163,6 +195,8 @@ class SourceApi:
                     Route("/join", self._join, methods=["POST"]),
                     Route("/reading", self._reading, methods=["POST"]),
                     Route("/ask", self._ask, methods=["POST"]),
+                    Route("/leave", self._leave, methods=["POST"]),
+                    Route("/sources", self._list_changes, methods=["POST"]),
                 ]
             ),
             host=self._host,
@@ -184,18 +218,24 @@ class SourceApi:
         config.load()
         config.ssl = self._context
         server = _Server(config)
-        serving = asyncio.create_task(self._serve(server))
+        tasks = [asyncio.create_task(self._serve(server)), asyncio.create_task(self._renew())]
         try:
-            await asyncio.gather(serving, self._renew(), clocks(self._questions, self._post))
+            await asyncio.gather(*tasks)
         finally:
-            server.should_exit = True
-            serving.cancel()
-            await asyncio.gather(serving, return_exceptions=True)
+            # The port is opened again after a change of the sources, so nothing may stay behind.
+            for listener in getattr(server, "servers", ()):
+                listener.close()
+            for connection in list(server.server_state.connections):
+                connection.transport.abort()
+            tasks += server.server_state.tasks
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _serve(self, server: uvicorn.Server) -> None:
         try:
             await server.serve()
-        except SystemExit:  # So uvicorn says that it cannot listen.
+        except SystemExit:  # This is how uvicorn reports that it cannot listen.
             where = f"{self._host} port {self._port}"
             advice = "change `source_port` in everybody's deployment.toml"
             raise SetupError(f"cannot listen for sources on {where}; {advice}") from None
@@ -212,22 +252,23 @@ class SourceApi:
                 self._credentials.load_into(self._context)
 
     def _post(self, message: QuestionEvent) -> None:
-        if self._member is not None:
-            self._member.post(Received(self._me, message))
+        if self._process is not None:
+            self._process.post(Received(self._me, message))
 
-    # -- what the machine says --------------------------------------------------------------------
+    # -- outcomes of the state machine ------------------------------------------------------------
 
     def hear(self, question: str, outcome: object) -> None:
         """Deliver an outcome of the state machine to the requests that wait for it."""
         match outcome:
             case RoundOpened(opening):
+                self._running.add(question)
                 file = self._questions[question].file
                 window_s = max(file.window_s, _HELD_OFFER_S if file.hold_s else 0)
                 self._open[question] = opening, time.monotonic() + window_s
                 self._changed[question].set()
                 self._changed[question] = asyncio.Event()
             case SourceAnswer(ticket, _, answer):
-                self._settle(ticket, answer)
+                self._resolve(ticket, answer)
             case RoundClosed(held):
                 for source in held:
                     self._lapses.setdefault((question, source), asyncio.Event())
@@ -235,23 +276,25 @@ class SourceApi:
                 for source in sources:
                     self._lapses.pop((question, source), asyncio.Event()).set()
             case RoundOver(_, answer, tickets):
+                self._running.discard(question)
                 for ticket in tickets:
-                    self._settle(ticket, answer)
+                    self._resolve(ticket, answer)
                 if answer.reason == "figure":
-                    self._settle_asking(question, answer)
+                    self._resolve_requests(question, answer)
             case Failed(_, reason, is_final) if is_final:
-                self._settle_asking(question, Answer("none", reason))
+                self._running.discard(question)
+                self._resolve_requests(question, Answer("none", reason))
 
-    def _settle(self, ticket: int, answer: Answer) -> None:
+    def _resolve(self, ticket: int, answer: Answer) -> None:
         waiting = self._waiting.get(ticket)
         if waiting is not None and not waiting.done():
             waiting.set_result(answer)
 
-    def _settle_asking(self, question: str, answer: Answer) -> None:
+    def _resolve_requests(self, question: str, answer: Answer) -> None:
         for ticket in self._asking[question]:
-            self._settle(ticket, answer)
+            self._resolve(ticket, answer)
 
-    # -- what sources ask -------------------------------------------------------------------------
+    # -- requests of the sources ------------------------------------------------------------------
 
     async def _list_queries(self, request: Request) -> Response:
         """List the queries in which a source takes part, with their functions."""
@@ -276,7 +319,7 @@ class SourceApi:
             if question in self._open:
                 opening, closes = self._open[question]
                 left = closes - time.monotonic()
-                # A busy coordinator comes late to who waited; a held reading counts all the same.
+                # A busy coordinator may answer after the window, but a held reading still counts.
                 if opening.number > last and (left > 0 or (has_waited and agreed.file.hold_s)):
                     if not agreed.file.hold_s:
                         await asyncio.sleep(turn_s(agreed, source) - agreed.file.window_s + left)
@@ -322,13 +365,13 @@ class SourceApi:
         answer, submission = await self._forward(request, reading), reading.submission
         if not answer.pages or "excerpt" not in request.query_params:
             return _to_response(answer)
-        own_pages = pages_for(answer.pages, submission.client, wire.mark_of(submission.correction))
-        return _json(Answer("figure", summary=answer.summary, pages=own_pages), 200)
+        pages = pages_for(answer.pages, submission.client, wire.mark_of(submission.correction))
+        return _json(Answer("figure", summary=answer.summary, pages=pages), 200)
 
     async def _forward(self, request: Request, message: Joining | Reading) -> Answer:
         question = request.query_params.get("question", "")
         if question not in self._questions:
-            return Answer("unknown", f"{question[:80]!r} is no question here")
+            return Answer("unknown", f"{question[:80]!r} is not a query of this committee")
         ticket, file = next(self._tickets), self._questions[question].file
         wait_s = self._answer_s + (file.every_s if file.hold_s else 0)
         return await self._await_reply(
@@ -339,14 +382,52 @@ class SourceApi:
         """Post an event to the state machine and wait for the reply to its ticket."""
         waiting = self._waiting[ticket] = asyncio.Future[Answer]()
         try:
-            self._post(event)
-            return await asyncio.wait_for(waiting, wait_s)
+            async with asyncio.timeout(wait_s):
+                await self._started.wait()
+                self._post(event)
+                return await waiting
         except TimeoutError:
             return Answer("busy", "the parties have not answered in time; ask again")
         finally:
             del self._waiting[ticket]
 
-    # -- what organisations ask -------------------------------------------------------------------
+    async def _leave(self, request: Request) -> Response:
+        """Remove a source at its own request, which is signed with the key of its invitation."""
+        leaving = await _body(request, Asking)
+        if isinstance(leaving, Answer):
+            return _to_response(leaving)
+        source = leaving.node
+        agreed = next((query for query in self._questions.values() if source in query.rows), None)
+        if agreed is None:
+            return _to_response(_unknown_source(source))
+        if not wire.is_signed_request(
+            agreed.committee, wire.LEAVING, agreed.invitation(source), leaving
+        ):
+            return _to_response(Answer("refused", "it is not signed with the source's invitation"))
+        if self._sources is None:
+            return _to_response(Answer("refused", _FIXED))
+        try:
+            await asyncio.to_thread(self._sources.remove, source)
+        except InputError as error:
+            reasons = "; ".join(finding.problem for finding in error.findings)
+            return _to_response(Answer("refused", f"the committee cannot do without it: {reasons}"))
+        return _to_response(Answer("left"))
+
+    # -- requests of the organisations ------------------------------------------------------------
+
+    async def _list_changes(self, request: Request) -> Response:
+        """Send a party the changes of the sources; 204 if it already has as many."""
+        asking = await _body(request, Asking)
+        if isinstance(asking, Answer):
+            return _to_response(asking)
+        committee, key = next(iter(self._questions.values())).committee, self._keys.get(asking.node)
+        if not wire.is_signed_request(committee, wire.LISTING, key or b"", asking):
+            return _to_response(Answer("refused", _NOT_A_MEMBER))
+        if self._sources is None:
+            return _to_response(Answer("refused", _FIXED))
+        if request.query_params.get("known") == str(len(self._sources.changes)):
+            return Response(status_code=204)
+        return _json(self._sources.changes, 200)
 
     async def _ask(self, request: Request) -> Response:
         """Respond with the next result, starting a round for it if none is due."""
@@ -357,29 +438,41 @@ class SourceApi:
         refused = self._refusal(asking, question)
         if refused is not None:
             return _to_response(refused)
-        self._asked_s[asking.node] = asking.time_s
+        self._last_request_s[asking.node, question] = asking.time_s
         ticket, file = next(self._tickets), self._questions[question].file
         self._asking[question].add(ticket)
+        repeating = asyncio.create_task(self._repeat_request(question, ticket))
         try:
             event = QuestionEvent(question, Requested(int(time.time())))
             wait_s = self._answer_s + ROUND_WINDOWS * file.window_s
             return _to_response(await self._await_reply(ticket, event, wait_s))
         finally:
+            repeating.cancel()
             self._asking[question].discard(ticket)
+
+    async def _repeat_request(self, question: str, ticket: int) -> None:
+        """Post a request again until it is answered.
+
+        The state machine ignores it while a round is running. If that round has already published
+        its result and only waits for the last verdict, no result would follow.
+        """
+        while True:
+            await asyncio.sleep(_REPEAT_S)
+            if ticket in self._waiting and not self._waiting[ticket].done():
+                self._post(QuestionEvent(question, Requested(int(time.time()))))
 
     def _refusal(self, asking: Asking, question: str) -> Answer | None:
         agreed = self._questions.get(question)
         if agreed is None:
             known = ", ".join(self._questions) or "it has only one, without a name"
-            return Answer("unknown", f"{question[:80]!r} is no question here: {known}")
+            return Answer("unknown", f"{question[:80]!r} is not a query of this committee: {known}")
         if not agreed.file.on_request:
-            return Answer("refused", "the committee has not agreed on figures between intervals")
-        about = wire.statement(agreed.name, asking.node, asking.time_s)
+            return Answer("refused", "the committee has not agreed on results between intervals")
         key = self._keys.get(asking.node, b"")
-        if not key or not verify(key, wire.ASKING, about, asking.signature):
-            return Answer("refused", "it is not signed by a process of this committee")
-        is_fresh = abs(time.time() - asking.time_s) <= _ASKING_S
-        if not is_fresh or asking.time_s <= self._asked_s.get(asking.node, 0):
+        if not wire.is_signed_request(agreed.name, wire.ASKING, key, asking):
+            return Answer("refused", _NOT_A_MEMBER)
+        is_fresh = abs(time.time() - asking.time_s) <= _REQUEST_AGE_MAX_S
+        if not is_fresh or asking.time_s <= self._last_request_s.get((asking.node, question), 0):
             return Answer("refused", "it was signed at another time; is the clock right?")
         return None
 
@@ -390,8 +483,8 @@ def turn_s(agreed: Agreed, source: str) -> float:
     Staggering the offers keeps thousands of simultaneous readings from delaying other queries'
     rounds.
     """
-    gap_s = min(1 / _ASKED_A_SECOND, min(agreed.file.window_s / 2, POLL_S) / len(agreed.rows))
-    return max(agreed.rows[source] - _AT_ONCE, 0) * gap_s
+    gap_s = min(1 / _POLLS_PER_SECOND, min(agreed.file.window_s / 2, POLL_S) / len(agreed.rows))
+    return max(agreed.rows[source] - _UNSTAGGERED_SOURCES, 0) * gap_s
 
 
 def _is_fault(record: logging.LogRecord) -> bool:
@@ -401,14 +494,14 @@ def _is_fault(record: logging.LogRecord) -> bool:
 
 def _allow_connections(count: int) -> None:
     """Raise the open-file limit to its maximum and warn if that is too low."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError, OSError):  # Where there is no highest number.
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with contextlib.suppress(ValueError, OSError):  # Some systems have no finite maximum.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if 0 <= allowed < count + _OWN_FILES:
+    if 0 <= allowed < count + _RESERVED_FILES:
         advice = "raise `ulimit -n`, or LimitNOFILE of the unit"
         _log.warning(
-            "sources need %d connections, %d files may be open; %s", count, allowed, advice
+            "sources need %d connections, but only %d files may be open; %s", count, allowed, advice
         )
 
 
@@ -428,7 +521,9 @@ async def clock(every_s: int, post: Callable[[Due], None]) -> None:
     while True:
         due = (math.floor(time.time() / every_s) + 1) * every_s
         while (left := due - time.time()) > 0:
-            await asyncio.sleep(min(left, _LOOK_S))  # A clock that is set right counts at once.
+            await asyncio.sleep(
+                min(left, _CLOCK_POLL_S)
+            )  # A clock that is set right counts at once.
         post(Due(due))
 
 
@@ -437,15 +532,15 @@ async def _body(request: Request, kind: type[T]) -> T | Answer:
     async for piece in request.stream():
         content += piece
         if len(content) > _BODY_MAX:
-            return Answer("too long", f"a message has at most {_BODY_MAX} bytes")
+            return Answer("too long", f"a message has at hard_limit {_BODY_MAX} bytes")
     try:
         return msgspec.json.decode(content, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        return Answer("malformed", f"no message of this committee: {error}")
+        return Answer("malformed", f"the message is malformed: {error}")
 
 
 def _unknown_source(source: str) -> Answer:
-    return Answer("unknown", f"{source[:80]} is no source of this committee")
+    return Answer("unknown", f"{source[:80]} is not a source of this committee")
 
 
 def _to_response(answer: Answer) -> Response:

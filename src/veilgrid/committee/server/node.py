@@ -1,30 +1,32 @@
 """The long-running process of a committee's party or coordinator."""
 
+import asyncio
 import logging
 import math
+import signal
+import threading
 import time
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
+
+import msgspec
 
 from veilgrid.committee import coordinator, party
 from veilgrid.committee.config import (
     CAPACITY,
     MARKET,
     Agreed,
-    agreed_on,
-    questions_of,
-    read_questions,
 )
-from veilgrid.committee.config_checks import check_committee
 from veilgrid.committee.coordinator import CommitteeCoordinator
 from veilgrid.committee.messages import (
     CoordinatorRecord,
     Due,
     Failed,
+    Joined,
     Lapsed,
     Message,
     PartyRecord,
@@ -43,9 +45,18 @@ from veilgrid.committee.multiplexer import (
     retention_for,
 )
 from veilgrid.committee.party import CommitteeParty
-from veilgrid.committee.server.http_api import SourceApi, clocks
+from veilgrid.committee.server.http_api import QUIET_S, SourceApi, SourceList, clocks
 from veilgrid.committee.server.mqtt import FigureTopics
 from veilgrid.committee.server.results_log import ResultsLog, figure_in, summarise_result
+from veilgrid.committee.server.source_changes import (
+    SourceChanges,
+    SourceRemoved,
+    append_changes,
+    configure_queries,
+    describe_change,
+    load_changes,
+)
+from veilgrid.committee.server.source_updates import wait_for_local_change, wait_for_remote_change
 from veilgrid.deploy.node.health import Board
 from veilgrid.deploy.node.role import names_of
 from veilgrid.deploy.node.sealed_roles import box_key_of
@@ -66,23 +77,8 @@ _log = logging.getLogger("veilgrid.node")
 
 
 def agreed_of(settings: Settings) -> dict[str, Agreed]:
-    """Return the shared configuration of each query from the process's files.
-
-    Raises
-    ------
-    ConfigError
-        Lists all errors in the queries and their sources.
-    SetupError
-        The file is missing or differs from the one that the committee agreed on.
-    """
-    path, deployment = settings.register_path, settings.deployment
-    file = read_questions(settings.register_octets().decode(errors="replace"), str(path))
-    check_committee(file, str(path))
-    party_names = [NodeId(name) for name in names_of(settings, "party")]
-    degree = deployment.degree or (len(party_names) - 1) // 2
-    return agreed_on(
-        deployment.name, questions_of(file), party_names, degree, deployment.degree_min
-    )
+    """Return the current configuration of each query; see :func:`configure_queries`."""
+    return configure_queries(settings, load_changes(settings))
 
 
 def timing_of(settings: Settings, agreed: Agreed) -> Timing:
@@ -112,40 +108,29 @@ class CommitteeProcess:
     wait_s: float
     out: Path | None = None
     _moments_s: dict[str, list[float]] = field(default_factory=dict)
+    _stopped: threading.Event = field(default_factory=threading.Event)
 
     def run(self) -> int:
         """Return the exit code: 0 after a stop."""
-        settings, questions = self.settings, agreed_of(self.settings)
+        settings = self.settings
+        agreed_of(settings)  # Invalid files are reported before anything is opened.
         folder = self.out or settings.deployment_path.parent / FIGURES
-        file = ResultsLog(folder / f"{settings.node}.jsonl")
-        self.board.lines.extend(file.recent)
-        intake = None
-        if settings.me.role == "coordinator":
-            answer_s = max(
-                query.file.window_s + timing_of(settings, query).verdicts_ns / 1e9
-                for query in questions.values()
-            )
-            port = settings.me.source_port or 0
-            address = settings.listen_host, port, answer_s
-            keys = {str(node): key for node, key in _keys(settings).items()}
-            intake = SourceApi(settings.node, questions, settings.credentials, *address, keys)
-        part = _part(settings, questions, intake)
+        results = ResultsLog(folder / f"{settings.node}.jsonl")
+        self.board.lines.extend(results.recent)
         broker = settings.broker
         topics = None if broker is None else FigureTopics(broker, _log.warning)
         if topics is not None:
-            for line in file.recent:
+            for line in results.recent:
                 topics.publish(line, figure_in(line))
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda *_: self._stopped.set())
 
         async def main() -> int:
-            manners = Manners(
-                wait_s=self.wait_s,
-                linger_s=0.0,
-                stays=True,
-                tell=lambda text, is_bad: _log.log(30 if is_bad else 20, "%s", text),
-                on_outcome=partial(self._on_outcome, file, intake, topics),
-                board=self.board,
-            )
-            await serve(settings, part, manners)
+            changes = load_changes(settings)
+            while await self._serve(changes, results, topics) and not self._stopped.is_set():
+                count, changes = len(changes), load_changes(settings)
+                for change in changes[count:]:
+                    _log.info("%s", describe_change(change))
             return 0
 
         try:
@@ -154,7 +139,54 @@ class CommitteeProcess:
             if topics is not None:
                 topics.close()
 
-    def _time(self, question: str, outcome: object) -> None:
+    async def _serve(
+        self, changes: SourceChanges, results: ResultsLog, topics: FigureTopics | None
+    ) -> bool:
+        """Serve one list of sources; return True when it has changed, and False after a stop.
+
+        The list is part of what peers compare when they connect, so processes with different lists
+        never compute together. With a new list, the machines resume from their journals.
+        """
+        settings = replace(self.settings, revision=msgspec.json.encode(changes) if changes else b"")
+        queries = configure_queries(settings, changes)
+        timeout_s = max(
+            query.file.window_s + timing_of(settings, query).verdicts_ns / 1e9
+            for query in queries.values()
+        )
+        api = _source_api(settings, queries, changes, timeout_s)
+        processes: list[NodeProcess] = []
+        options = Manners(
+            wait_s=self.wait_s,
+            linger_s=0.0,
+            stays=True,
+            tell=lambda text, is_bad: _log.log(30 if is_bad else 20, "%s", text),
+            on_outcome=partial(self._on_outcome, results, api, topics),
+            board=self.board,
+            is_stopped=self._stopped.is_set,
+        )
+        part = _part(settings, queries, api, processes.append)
+        serving = asyncio.create_task(serve(settings, part, options))
+        changed = asyncio.create_task(_wait_for_change(settings, changes, api, timeout_s))
+        tasks: list[asyncio.Task[Any]] = [serving, changed]
+        if api is not None:  # It listens at once, because the parties may need the new list first.
+            tasks.append(asyncio.create_task(api.listen()))
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                task.result()
+            if serving.done():
+                return False
+            if not processes:
+                return True
+            await processes[0].stop()
+            _, is_stopped = await serving
+            return not is_stopped
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _time_round(self, question: str, outcome: object) -> None:
         """Measure the parts of a round at the coordinator, from the end of its interval."""
         moments = self._moments_s.setdefault(question, [])
         match outcome:
@@ -170,13 +202,13 @@ class CommitteeProcess:
     def _on_outcome(
         self,
         file: ResultsLog,
-        intake: SourceApi | None,
+        api: SourceApi | None,
         topics: FigureTopics | None,
-        concerning: QuestionEvent,
+        event: QuestionEvent,
     ) -> None:
-        question, outcome = concerning.question, concerning.what
+        question, outcome = event.question, event.what
         head = f"{question}: " if question else ""
-        self._time(question, outcome)
+        self._time_round(question, outcome)
         match outcome:
             case Published(number, line):
                 if file.write(line, question, number):
@@ -190,21 +222,21 @@ class CommitteeProcess:
                 if is_final:
                     failed = self.board.status.intervals_failed + 1
                     self.board.update(intervals_failed=failed)
-                    if intake is not None:
-                        intake.hear(question, outcome)
+                    if api is not None:
+                        api.hear(question, outcome)
             case RoundOpened() | SourceAnswer() | RoundOver() | RoundClosed() | Lapsed() if (
-                intake is not None
+                api is not None
             ):
                 if isinstance(outcome, SourceAnswer) and outcome.answer.reason in (
                     "late",
                     "refused",
                 ):
                     _log.warning("%s%s: %s", head, outcome.source, outcome.answer.detail)
-                intake.hear(question, outcome)
+                api.hear(question, outcome)
             case Outcome(number, _, kind, _, reason, culprits) if kind in ("silent", "cheated"):
-                who = ", ".join(culprits) or "somebody"
-                why = reason or "failed"
-                _log.warning("%sround %d: %s (%s: %s)", head, number, why, kind, who)
+                names = ", ".join(culprits) or "somebody"
+                cause = reason or "failed"
+                _log.warning("%sround %d: %s (%s: %s)", head, number, cause, kind, names)
 
 
 async def _keep_time(me: NodeId, questions: Mapping[str, Agreed], member: NodeProcess) -> None:
@@ -219,21 +251,63 @@ async def _keep_time(me: NodeId, questions: Mapping[str, Agreed], member: NodePr
     await clocks(questions, post)
 
 
-def _part(settings: Settings, questions: Mapping[str, Agreed], intake: SourceApi | None) -> Part:
+def _source_api(
+    settings: Settings, queries: Mapping[str, Agreed], changes: SourceChanges, timeout_s: float
+) -> SourceApi | None:
+    """Return the coordinator's HTTPS API; a party has none."""
+    if settings.me.role != "coordinator":
+        return None
+
+    def remove(name: str) -> None:
+        if SourceRemoved(name) not in load_changes(settings):
+            append_changes(settings, [SourceRemoved(name)])
+
+    address = settings.listen_host, settings.me.source_port or 0
+    keys = {str(node): key for node, key in _keys(settings).items()}
+    sources = SourceList(changes, remove) if settings.deployment.changing_sources else None
+    return SourceApi(
+        settings.node, queries, settings.credentials, *address, timeout_s, keys, sources
+    )
+
+
+async def _wait_for_change(
+    settings: Settings, applied: SourceChanges, api: SourceApi | None, timeout_s: float
+) -> None:
+    if not settings.deployment.changing_sources:
+        await asyncio.Event().wait()
+    elif api is None:
+        await wait_for_remote_change(settings, applied)
+    else:
+        await wait_for_local_change(settings, applied, api.is_quiet, timeout_s + QUIET_S)
+
+
+def _part(
+    settings: Settings,
+    questions: Mapping[str, Agreed],
+    api: SourceApi | None,
+    on_start: Callable[[NodeProcess], None],
+) -> Part:
     """Return a process's role: its state machines, record types and background tasks."""
-    is_party = intake is None
+    is_party = api is None
     make = _party if is_party else _coordinator
-    of_one = party.records_to_retain if is_party else coordinator.records_to_retain
+    retain = party.records_to_retain if is_party else coordinator.records_to_retain
 
     def build(records: Sequence[Any]) -> Machine:
         if is_party:
             _warm_up(questions)
         return QueryMultiplexer(
             {
-                name: make(settings, agreed, records_of(name, records))
+                name: make(settings, agreed, _without_removed(agreed, records_of(name, records)))
                 for name, agreed in questions.items()
             }
         )
+
+    async def keep_time(process: NodeProcess) -> None:
+        on_start(process)
+        if api is None:
+            await _keep_time(settings.node, questions, process)
+        else:
+            await api.run(process)
 
     return Part(
         day=settings.deployment.name,
@@ -244,11 +318,20 @@ def _part(settings: Settings, questions: Mapping[str, Agreed], intake: SourceApi
         quorum=("party", MEMBERS_MIN),
         needed=frozenset({"coordinator"}),
         is_end=lambda _: False,
-        kept=retention_for(questions, of_one),
-        beside=partial(_keep_time, settings.node, questions) if intake is None else intake.run,
+        kept=retention_for(questions, retain),
+        beside=keep_time,
         what="the committee",
         state="computing",
     )
+
+
+def _without_removed(agreed: Agreed, records: Sequence[Any]) -> list[Any]:
+    """Drop the registrations of sources that have been removed."""
+    return [
+        record
+        for record in records
+        if not isinstance(record, Joined) or record.enrolment.source in agreed.rows
+    ]
 
 
 def _warm_up(questions: Mapping[str, Agreed]) -> None:

@@ -10,6 +10,13 @@ from veilgrid.source import messages as wire
 from veilgrid.source.https import CoordinatorConnection
 
 
+def connect_to_coordinator(settings: Settings) -> CoordinatorConnection:
+    """Return a connection from one of a committee's processes to the coordinator's HTTPS API."""
+    entry = next(entry for entry in settings.deployment.process if entry.role == "coordinator")
+    authority = settings.credentials.authority.read_text(encoding="ascii")
+    return CoordinatorConnection(entry.host, entry.source_port or 0, entry.node, authority)
+
+
 def request_result(settings: Settings, question: str, wait_s: float) -> bytes:
     """Return the next signed result, as a line of the results log.
 
@@ -30,20 +37,14 @@ def request_result(settings: Settings, question: str, wait_s: float) -> bytes:
         The coordinator does not respond or has no valid result.
     """
     deployment = settings.deployment
-    coordinator = next(process for process in deployment.process if process.role == "coordinator")
-    authority = (settings.keys_folder / f"{settings.node}.ca.pem").read_text(encoding="ascii")
     time_s, scope = int(time.time()), wire.scoped(deployment.name, question)
-    about = str(settings.node), time_s
-    signature = wire.sign_statement(scope, wire.ASKING, settings.signer(), *about)
-    line = CoordinatorConnection(
-        coordinator.host, coordinator.source_port or 0, coordinator.node, authority
-    )
+    request = wire.sign_request(scope, wire.ASKING, settings.signer(), settings.node, time_s)
+    connection = connect_to_coordinator(settings)
     try:
         path = f"/ask?{urlencode({'question': question})}"
-        asking = wire.Asking(*about, signature)
-        answer = line.ask("POST", path, asking, wire.Answer, wait_s)
+        answer = connection.ask("POST", path, request, wire.Answer, wait_s)
     finally:
-        line.close()
+        connection.close()
     if answer is not None and answer.reason == "figure":
         figure = answer.figure.encode()
         (checked,) = check_lines([figure], deployment)

@@ -18,6 +18,7 @@ from veilgrid.committee.config import (
     questions_of,
 )
 from veilgrid.committee.config_checks import check_committee
+from veilgrid.committee.server.invitations import write_invitations
 from veilgrid.deploy.enrolment import REQUESTS, SigningRequest, read_request, write_bundles
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.next_day import QUESTION
@@ -43,15 +44,12 @@ from veilgrid.machine import NodeId
 from veilgrid.pki import VALID_DAYS, Authority, write_private, write_public
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.signature import Signer
-from veilgrid.source.messages import Invitation, PartyKey
 
 COORDINATOR: Final = "coordinator"
-INVITATIONS: Final = "invitations"
-INVITATION: Final = ".invitation"
-_SECRET: Final = b"keys/\nauthority*/\ninvitations/\nstate/\nbundles/\nfigures/\n"
-_HELD: Final = (
-    "with --hold the organisations see when a source sends anew; without noise two figures tell "
-    "them by how much those who did have changed together"
+_GITIGNORE: Final = b"keys/\nauthority*/\ninvitations/\nstate/\nbundles/\nfigures/\n"
+_HOLD_WARNING: Final = (
+    "with --hold the organisations see when a source sends again; without noise, two results "
+    "show them the combined change of the sources that did"
 )
 
 
@@ -71,6 +69,8 @@ class CommitteePlan:
         The number of parties that may collude; None for the maximum.
     patience_s
         Timeout after which the parties continue without an unresponsive one.
+    changing_sources
+        Whether the coordinator's organisation may add and remove sources later.
     """
 
     name: str
@@ -83,6 +83,7 @@ class CommitteePlan:
     host: str = "127.0.0.1"
     base_port: int = 47_000
     valid_days: float = VALID_DAYS
+    changing_sources: bool = True
 
 
 def create_committee(folder: Path, plan: CommitteePlan) -> tuple[list[ProcessEntry], list[str]]:
@@ -95,9 +96,9 @@ def create_committee(folder: Path, plan: CommitteePlan) -> tuple[list[ProcessEnt
     SetupError
         The folder exists and is not empty, or cannot be written.
     """
-    asked = [read_request(path) for path in plan.requests]
-    remarks = _check(plan, asked)
-    return whole(folder, lambda part, home: _fill(part, plan, asked, home)), remarks
+    requests = [read_request(path) for path in plan.requests]
+    remarks = _check(plan, requests)
+    return whole(folder, lambda part, home: _fill(part, plan, requests, home)), remarks
 
 
 def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]:
@@ -118,10 +119,12 @@ def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]
         for name in sorted(set(names))
         if names.count(name) > 1
     ]
-    most = (count - 1) // 2
-    if plan.degree is not None and most and not 1 <= plan.degree <= most:
+    degree_max = (count - 1) // 2
+    if plan.degree is not None and degree_max and not 1 <= plan.degree <= degree_max:
         problem = f"is {plan.degree} with {count} parties"
-        findings.append(Finding("--degree", problem, f"1 … {most}, less than half of the parties"))
+        findings.append(
+            Finding("--degree", problem, f"1 … {degree_max}, less than half of the parties")
+        )
     if not 1 <= plan.patience_s <= 3600:
         findings.append(Finding("--patience", f"is {plan.patience_s:g}", "1 … 3600 seconds"))
     if not 0 < plan.valid_days <= 3650:
@@ -136,12 +139,12 @@ def _check(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]
     if findings:
         raise InputError(findings)
     party_names = [NodeId(f"party-{number}") for number in range(count)]
-    # Whether bounds and noise can be had at all shows here, and not on every host.
-    agreed = agreed_on(plan.name, questions_of(plan.file), party_names, plan.degree or most)
+    # Building the queries reports unusable bounds or noise here instead of on every host.
+    agreed = agreed_on(plan.name, questions_of(plan.file), party_names, plan.degree or degree_max)
     return [
         f"{name}: {remark}" if name else remark
-        for name, process in agreed.items()
-        for remark in (*process.computation.remarks, *([_HELD] if process.file.hold_s else []))
+        for name, query in agreed.items()
+        for remark in (*query.computation.remarks, *([_HOLD_WARNING] if query.file.hold_s else []))
     ]
 
 
@@ -163,7 +166,7 @@ def _fill(
     Authority.create(f"{plan.name} development authority"[:64]).save(folder / "authority")
     keys = KeyFolder(folder)
     names = [COORDINATOR, *(f"party-{number}" for number in range(1, plan.parties + 1))]
-    own = [
+    local = [
         ProcessEntry(
             node=name,
             role="party" if port else "coordinator",
@@ -177,7 +180,7 @@ def _fill(
     for path in plan.requests:
         (folder / REQUESTS).mkdir(exist_ok=True)
         write_public(folder / REQUESTS / path.name, path.read_bytes())
-    processes = own + [process.entry for request in requests for process in request.processes]
+    processes = local + [process.entry for request in requests for process in request.processes]
     keys.certify(requests, plan.valid_days)
     signers = {source.name: fresh_signer() for source in plan.file.source}
     question = question_text(plan.file, signers)
@@ -190,44 +193,12 @@ def _fill(
             format=FORMAT, node=process.node, state=f"../state/{process.node}", status=status
         )
         write_new(folder / "nodes" / f"{process.node}.toml", node_text(file))
-    _invite(folder, plan, processes, signers)
-    write_private(folder / ".gitignore", _SECRET)
-    write_services(folder, [process.node for process in own], home)
+    write_invitations(folder, signers, plan.file_names)
+    write_private(folder / ".gitignore", _GITIGNORE)
+    write_services(folder, [process.node for process in local], home)
     if requests:
         write_bundles(folder)
     return processes
-
-
-def _invite(
-    folder: Path,
-    plan: CommitteePlan,
-    processes: Sequence[ProcessEntry],
-    signers: Mapping[str, Signer],
-) -> None:
-    """Write an invitation file for each source."""
-    coordinator = next(process for process in processes if process.role == "coordinator")
-    authority = (folder / "authority" / "ca.pem").read_text(encoding="ascii")
-    parties = tuple(
-        PartyKey(process.node, process.verify_key)
-        for process in processes
-        if process.role == "party"
-    )
-    (folder / INVITATIONS).mkdir(mode=0o700)
-    for source, signer in signers.items():
-        made = Invitation(
-            format=FORMAT,
-            committee=plan.name,
-            source=source,
-            host=coordinator.host,
-            port=coordinator.source_port or 0,
-            coordinator=coordinator.node,
-            authority=authority,
-            parties=parties,
-            degree=_degree(plan, len(parties)),
-            key=signer.seed.reveal_to("its source").hex(),
-        )
-        octets = msgspec.json.format(msgspec.json.encode(made)) + b"\n"
-        write_private(folder / INVITATIONS / f"{plan.file_names[source]}{INVITATION}", octets)
 
 
 def _degree(plan: CommitteePlan, parties: int) -> int:
@@ -236,12 +207,14 @@ def _degree(plan: CommitteePlan, parties: int) -> int:
 
 def question_text(file: CommitteeFile | QuestionsFile, signers: Mapping[str, Signer]) -> bytes:
     """Return ``committee.toml``, with the public key of each source's invitation."""
-    lines = ["# What is computed, of which sources: the same for everybody, nothing is secret."]
+    lines = [
+        "# The queries and the first sources. This file is the same on all hosts and not secret."
+    ]
     lines += [f"format = {file.format}"]
     if isinstance(file, QuestionsFile):
-        for asked in file.question:
-            head = ["", "[[question]]", f'name = "{asked.name}"']
-            lines += [*head, *_lines(asked, leaving_out=("name",))]
+        for query in file.question:
+            head = ["", "[[question]]", f'name = "{query.name}"']
+            lines += [*head, *_lines(query, leaving_out=("name",))]
     else:
         lines += _lines(file, leaving_out=("format", "source"))
     for source in file.source:
@@ -266,13 +239,14 @@ def _deployment_text(
 ) -> str:
     parties = len([process for process in processes if process.role == "party"])
     lines = [
-        "# Who takes part: the same for everybody, nothing is secret. docs/committee.md",
+        "# The members. This file is the same on all hosts and not secret; see docs/committee.md.",
         f"format = {FORMAT}",
         f"name = {json.dumps(plan.name, ensure_ascii=False)}",
         f'scheme = "{COMMITTEE}"',
         f'register = "{QUESTION}"',
         f'register_sha256 = "{hashlib.sha256(question).hexdigest()}"',
-        f"degree = {_degree(plan, parties)}  # so many parties together learn nothing",
-        f"patience_s = {plan.patience_s:g}  # so long parties wait for each other",
+        f"degree = {_degree(plan, parties)}  # this many parties together learn nothing",
+        f"patience_s = {plan.patience_s:g}  # how long parties wait for each other",
+        f"changing_sources = {json.dumps(plan.changing_sources)}  # the coordinator may add some",
     ]
     return "\n".join(lines) + "\n\n" + "\n".join(entry_text(process) for process in processes)

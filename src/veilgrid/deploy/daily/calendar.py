@@ -34,11 +34,11 @@ def horizon_on(typical: Horizon, day: str, zone: str, *, keep_length: bool = Fal
 
 def source_intervals(source: Horizon, target: Horizon) -> Integers:
     """Return for each interval of ``target`` that of ``source`` with the same wall-clock time."""
-    known, wanted = _wall_minutes(source), _wall_minutes(target)
-    if np.array_equal(known, wanted):
+    source_minutes, target_minutes = _wall_minutes(source), _wall_minutes(target)
+    if np.array_equal(source_minutes, target_minutes):
         return np.arange(target.interval_count)
-    span = known[-1] + source.interval_minutes
-    distance = np.abs((wanted % span)[:, np.newaxis] - known)
+    span = source_minutes[-1] + source.interval_minutes
+    distance = np.abs((target_minutes % span)[:, np.newaxis] - source_minutes)
     return np.asarray(distance.argmin(axis=1), dtype=np.int64)
 
 
@@ -71,10 +71,13 @@ def moved(scenario: Scenario, horizon: Horizon) -> Scenario:
     return replace(result, horizon=horizon)
 
 
-def scenario_on(typical: Scenario, horizon: Horizon, files: Mapping[str, bytes]) -> Scenario:
+def scenario_on(
+    typical: Scenario, horizon: Horizon, files: Mapping[str, bytes], price_unit: str = ""
+) -> Scenario:
     """Return a typical day on ``horizon``; the tables among ``files`` replace its own.
 
     On the day of a clock change, a table may have the rows of that day or those of an ordinary one.
+    Prices without a unit are in ``price_unit``, or else per MWh.
 
     Raises
     ------
@@ -84,18 +87,38 @@ def scenario_on(typical: Scenario, horizon: Horizon, files: Mapping[str, bytes])
     day, scenario = horizon.start[:10], moved(typical, horizon)
     if not tables_among(files):
         return scenario
+
+    def with_tables(base: Scenario) -> Scenario:
+        if not price_unit:
+            return on_date(base, day, "", files)
+        settings = f'price_unit = "{price_unit}"\n'.encode() + base.files()["scenario.toml"]
+        return on_date(base, day, "", {**files, "scenario.toml": settings})
+
     try:
-        dated = on_date(scenario, day, "", files)
+        dated = with_tables(scenario)
     except InputError as error:
         if horizon.interval_count == typical.horizon.interval_count:
             raise
         ordinary = replace(horizon, interval_count=typical.horizon.interval_count, time_zone="")
         try:
-            return moved(on_date(moved(typical, ordinary), day, "", files), horizon)
+            return moved(with_tables(moved(typical, ordinary)), horizon)
         except InputError:
             raise error from None
     remarks = tuple(remark for remark in dated.remarks if "clocks change, and" not in str(remark))
     return replace(dated, remarks=remarks)
+
+
+def states_price_unit(typical: Scenario, horizon: Horizon, files: Mapping[str, bytes]) -> bool:
+    """Return whether the valid tariff table among ``files`` states the unit of all its prices.
+
+    A table can do so in many ways, so this tests whether another default unit changes the prices.
+    """
+    per_mwh = scenario_on(typical, horizon, files)
+    try:
+        per_kwh = scenario_on(typical, horizon, files, f"{typical.currency}/kWh")
+    except InputError:  # The other unit has made the prices implausible.
+        return False
+    return np.array_equal(per_mwh.buy, per_kwh.buy) and np.array_equal(per_mwh.sell, per_kwh.sell)
 
 
 def _wall_minutes(horizon: Horizon) -> Integers:

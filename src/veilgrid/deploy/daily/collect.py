@@ -87,9 +87,9 @@ class InputCollector:
                 f"{gaps.sum()} of {len(gaps)} {name} prices of {horizon.start[:10]} are estimated "
                 f"from {origin}: {reason}"
             )
-        size, usual = float(np.abs(values).mean()), float(np.abs(typical).mean())
-        if size and usual and not 1 / _IMPLAUSIBLE < size / usual < _IMPLAUSIBLE:
-            problem = f"the {name} prices are {size / usual:.3g} times the typical ones"
+        size, typical_size = float(np.abs(values).mean()), float(np.abs(typical).mean())
+        if size and typical_size and not 1 / _IMPLAUSIBLE < size / typical_size < _IMPLAUSIBLE:
+            problem = f"the {name} prices are {size / typical_size:.3g} times the typical ones"
             self._warnings.append(f"{problem}; check their unit")
         return np.round(values, 9), tuple(np.flatnonzero(gaps).tolist())
 
@@ -111,7 +111,9 @@ class InputCollector:
             self._warnings.append(problem)
             return unlimited
         try:
-            return read_source(source, "limit", self._folder, self._typical, horizon)
+            return read_source(
+                source, "limit", self._folder, self._typical, horizon, self._warnings.append
+            )
         except ValueError as error:
             self.can_improve = True
             last = self._history[-1] if self._history else None

@@ -41,13 +41,13 @@ class Ven:
             The name does not identify one program; it may be empty if there is only one.
         """
         programs = self._search("programs", targets)
-        chosen = [one for one in programs if program_name in ("", one["programName"])]
-        if len(chosen) != 1:
-            names = ", ".join(one["programName"] for one in programs) or "none"
+        matches = [program for program in programs if program_name in ("", program["programName"])]
+        if len(matches) != 1:
+            names = ", ".join(program["programName"] for program in programs) or "none"
             raise ValueError(f"set program to one of the server's programs: {names}")
         events = [
-            event | {"payloadDescriptors": _descriptors(event) + _descriptors(chosen[0])}
-            for event in self._search("events", targets, programID=chosen[0]["id"])
+            event | {"payloadDescriptors": _descriptors(event) + _descriptors(matches[0])}
+            for event in self._search("events", targets, programID=matches[0]["id"])
             if _is_addressed(event, targets)
         ]
         events.sort(key=lambda event: event.get("modificationDateTime", ""), reverse=True)
@@ -62,7 +62,7 @@ class Ven:
                 parameters = urlencode({**query, **selection, "skip": skip, "limit": _PAGE})
                 url = f"{self._url}/{path}?{parameters}"
                 page = json.loads(fetch(url, self._context, headers=headers))
-                objects |= {one["id"]: one for one in page}
+                objects |= {entry["id"]: entry for entry in page}
                 if len(page) < _PAGE:
                     break
             else:
@@ -78,7 +78,9 @@ def event_rates(event: Any, payload_type: str, until_s: float) -> tuple[list[Rat
     rates, first_s, last_s = [], math.inf, -math.inf
     for start_s, length_s, payloads in _intervals(event):
         first_s, last_s = min(first_s, start_s), max(last_s, start_s + length_s)
-        for values in (one["values"] for one in payloads if one["type"] == payload_type):
+        for values in (
+            payload["values"] for payload in payloads if payload["type"] == payload_type
+        ):
             edges = [
                 start_s,
                 *(start_s + length_s * (k + 1) / len(values) for k in range(len(values))),
@@ -128,8 +130,12 @@ def _descriptors(holder: Any) -> list[Any]:
     return list(holder.get("payloadDescriptors") or ())
 
 
-def _is_addressed(event: Any, own: Collection[str]) -> bool:
+def _is_addressed(event: Any, own_targets: Collection[str]) -> bool:
     """Return whether an event is for us; targets are strings in 3.1 and value maps in 3.0."""
     targets = event.get("targets") or ()
-    names = [name for one in targets for name in ([one] if isinstance(one, str) else one["values"])]
-    return not names or any(name in own for name in names)
+    names = [
+        name
+        for target in targets
+        for name in ([target] if isinstance(target, str) else target["values"])
+    ]
+    return not names or any(name in own_targets for name in names)

@@ -1,7 +1,7 @@
-"""``inputs.toml``: where the operator gets each day's prices and network limit."""
+"""The file ``inputs.toml``, which names the sources of each day's prices and network limit."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC
 from pathlib import Path
 from typing import Final, Literal
@@ -10,7 +10,7 @@ import msgspec
 import numpy as np
 
 from veilgrid.config import load
-from veilgrid.deploy.daily.calendar import scenario_on
+from veilgrid.deploy.daily.calendar import scenario_on, states_price_unit
 from veilgrid.deploy.daily.feeds import (
     Rate,
     interval_values,
@@ -95,9 +95,17 @@ def read_inputs_file(path: Path) -> InputsFile:
 
 
 def read_source(
-    source: Source, quantity: Quantity, folder: Path, typical: Scenario, horizon: Horizon
+    source: Source,
+    quantity: Quantity,
+    folder: Path,
+    typical: Scenario,
+    horizon: Horizon,
+    warn: Callable[[str], None] = lambda _: None,
 ) -> Floats:
     """Return a quantity by interval: currency/MWh with NaN for gaps, or MW with inf for no limit.
+
+    A plan has one limit for both directions. If an OpenADR server gives different limits for import
+    and export, the lower one applies, and ``warn`` receives a message.
 
     Raises
     ------
@@ -115,6 +123,11 @@ def read_source(
     values: Floats = np.asarray(np.min(parts, axis=0)) * source.factor
     if quantity == "limit" and (values < 0.0).any():
         raise ValueError("a limit is negative")
+    if len(parts) == 2 and (count := np.count_nonzero(parts[0] != parts[1])):
+        warn(
+            f"the import and export limits differ in {count} of {len(values)} intervals; the lower "
+            "one applies in both directions"
+        )
     return values if quantity == "limit" else values + 1e3 * source.surcharge_per_kwh
 
 
@@ -123,7 +136,7 @@ def _read(
 ) -> Iterator[Floats]:
     is_limit = quantity == "limit"
 
-    def converted(rates: list[Rate], declared: str) -> list[Rate]:
+    def convert(rates: list[Rate], declared: str) -> list[Rate]:
         if not rates:
             return []
         unit = source.unit or declared
@@ -136,7 +149,7 @@ def _read(
         return interval_values([*known, *unlimited], horizon, lowest=is_limit)
 
     token = first_line(folder / source.token_file) if source.token_file else ""
-    address = _filled(source.source, horizon, token)
+    address = _fill_placeholders(source.source, horizon, token)
     context = tls_context(folder / source.authority if source.authority else None)
     if source.openadr:
         ven = Ven(address, context, token)
@@ -146,7 +159,7 @@ def _read(
         events = ven.events(source.program, source.targets)
         end_s = horizon.local_time(horizon.interval_count).timestamp()
         for kind in _PAYLOADS[quantity]:
-            parts = [converted(*event_rates(event, kind, end_s)) for event in events]
+            parts = [convert(*event_rates(event, kind, end_s)) for event in events]
             yield by_interval([rate for part in parts for rate in part])
         return
     if address.startswith(_WEB):
@@ -157,14 +170,22 @@ def _read(
     else:
         body = (folder / address).read_bytes()
     if address.endswith(_TABLES) and not is_limit:
-        dated = scenario_on(typical, horizon, {f"tariff{Path(address).suffix}": body})
-        yield dated.buy if quantity == "buy" else dated.sell
+        files = {f"tariff{Path(address).suffix}": body}
+        prices: Floats = getattr(scenario_on(typical, horizon, files), quantity)
+        if states_price_unit(typical, horizon, files):
+            yield prices
+        elif source.unit:
+            yield prices * price_factor(source.unit, typical.currency)
+        else:
+            unit = f"{typical.currency}/kWh"
+            advice = f'write the header as "buy [{unit}]", or set unit = "{unit}" in inputs.toml'
+            raise ValueError(f"the table states no unit; {advice}")
     else:
         feed = parse_feed(body)
-        yield by_interval(converted(list(feed.rates), feed.unit))
+        yield by_interval(convert(list(feed.rates), feed.unit))
 
 
-def _filled(address: str, horizon: Horizon, token: str) -> str:
+def _fill_placeholders(address: str, horizon: Horizon, token: str) -> str:
     """Replace the placeholders of an address."""
     start, end = (horizon.local_time(at).astimezone(UTC) for at in (0, horizon.interval_count))
     values = {

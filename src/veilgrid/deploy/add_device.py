@@ -1,0 +1,75 @@
+"""Add a device to a member's ``devices.csv``, keeping everything that the member wrote there."""
+
+import csv
+import io
+from collections.abc import Mapping
+from decimal import Decimal, InvalidOperation
+from pathlib import Path
+from typing import Final
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.files import write_file
+from veilgrid.scenario.scenario import Scenario
+
+_TABLE: Final = "devices.csv"
+_PREFIXES: Final = (("_kw", "_mw", -3), ("_mw", "_kw", 3))
+"""A unit in a given key, the unit of the table's column, and the power of ten between them."""
+
+
+def add_device(folder: Path, cells: Mapping[str, str]) -> tuple[Finding, ...]:
+    """Append a row to the table of a scenario folder, and return the warnings about the folder.
+
+    Raises
+    ------
+    InputError
+        The folder would be invalid with this row, or would ignore a value. Nothing is written.
+    """
+    files = {path.name: path.read_bytes() for path in folder.glob("[!.~]*") if path.is_file()}
+    try:
+        lines = files[_TABLE].decode().splitlines()
+    except (KeyError, UnicodeDecodeError):
+        problem, advice = f"has no {_TABLE} in UTF-8", "add the row to your table by hand"
+        raise InputError([Finding(str(folder), problem, advice)]) from None
+    content = "\n".join([*_with_row(lines, cells), ""]).encode()
+    warnings = Scenario.from_files({**files, _TABLE: content}).remarks
+    given_columns = tuple(f"column {key}" for key in cells)
+    if ignored := [
+        w for w in warnings if w.where.endswith(given_columns) and "ignored" in w.problem
+    ]:
+        raise InputError(ignored)
+    write_file(folder / _TABLE, content, mode=(folder / _TABLE).stat().st_mode & 0o777)
+    return tuple(warnings)
+
+
+def _with_row(lines: list[str], cells: Mapping[str, str]) -> list[str]:
+    """Return the lines of a table with another row, and with the columns that the row needs."""
+    rows = [k for k, line in enumerate(lines) if line.lstrip("\ufeff \t")[:1] not in ("", "#")]
+    if not rows:
+        return [*lines, ",".join(cells), _csv_line(list(cells.values()), ",")]
+    header_line = lines[rows[0]].lstrip("\ufeff")
+    separator = max(",;\t", key=header_line.count)
+    header = [name.strip() for name in next(csv.reader([header_line], delimiter=separator))]
+    values = dict(_in_table_unit(key, value, header) for key, value in cells.items())
+    new_columns, extended = [key for key in values if key not in header], list(lines)
+    extended[rows[0]] += "".join(separator + key for key in new_columns)
+    for row in rows[1:]:
+        extended[row] += separator * len(new_columns)
+    row_values = [values.get(key, "") for key in (*header, *new_columns)]
+    return [*extended, _csv_line(row_values, separator)]
+
+
+def _in_table_unit(key: str, value: str, header: list[str]) -> tuple[str, str]:
+    """Convert between kW and MW, or kWh and MWh, if the table has the column in the other unit."""
+    for given, other, exponent in _PREFIXES:
+        if key not in header and (column := key.replace(given, other)) in header:
+            try:
+                return column, f"{Decimal(value).scaleb(exponent):f}"
+            except InvalidOperation:
+                raise InputError([Finding(key, f"is {value!r}, expected a number")]) from None
+    return key, value
+
+
+def _csv_line(values: list[str], separator: str) -> str:
+    line = io.StringIO()
+    csv.writer(line, delimiter=separator, lineterminator="").writerow(values)
+    return line.getvalue()

@@ -1,0 +1,150 @@
+"""Publish events on the OpenADR server `openleadr-vtn`, and read them with veilgrid's client.
+
+    python -m tests.support.openleadr_vtn PROGRAM POSTGRES_BIN_FOLDER
+
+The server listens on all addresses, so this runs only in a network namespace that has nothing but
+loopback. It prints the prices, limits and warnings that the client has read, as JSON.
+"""
+
+import base64
+import contextlib
+import json
+import os
+import shutil
+import socket
+import ssl
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from nacl import pwhash
+
+from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.daily.sources import Source, read_source
+from veilgrid.deploy.http_client import fetch
+from veilgrid.scenario.folders import open_scenario
+
+URL, DATABASE = "http://127.0.0.1:3000", "postgres://postgres@127.0.0.1:5432/postgres"
+SECRET = "secret-of-this-test"  # noqa: S105
+SCOPES = {"utility": "read_all,write_programs,write_events,write_vens_bl", "street": "read_targets"}
+TYPICAL = open_scenario("six-bus")
+HORIZON = horizon_on(TYPICAL.horizon, "2027-03-28", "Europe/Berlin")
+
+
+@contextlib.contextmanager
+def running(command: list[Any], is_ready: list[Any], **options: Any) -> Iterator[None]:
+    """Run a server until the block ends; the command `is_ready` succeeds once it answers."""
+    with subprocess.Popen(command, stdout=sys.stderr, **options) as process:
+        try:
+            while subprocess.run(is_ready, capture_output=True, check=False).returncode:
+                assert process.poll() is None, f"{command[0]} has ended"
+                time.sleep(0.5)
+            yield
+        finally:
+            process.terminate()
+
+
+@contextlib.contextmanager
+def running_vtn(program: str, postgres: Path, home: Path) -> Iterator[None]:
+    """Run the server with a new database that knows the two clients."""
+    shutil.chown(home, "nobody")  # PostgreSQL does not run as root.
+    as_postgres: dict[str, Any] = {"user": "nobody", "cwd": home}
+    data = ["-D", home / "data"]
+    subprocess.run(
+        [postgres / "initdb", *data, "-NU", "postgres", "-A", "trust"],
+        check=True,
+        stdout=sys.stderr,
+        **as_postgres,
+    )
+    environment = {"DATABASE_URL": DATABASE, "PORT": "3000", "OAUTH_TOKEN_URL": f"{URL}/auth/token"}
+    environment["OAUTH_BASE64_SECRET"] = base64.b64encode(os.urandom(32)).decode()
+    connect = [
+        sys.executable,
+        "-Sc",
+        f"import urllib.request as r; r.urlopen('{URL}/health')",
+    ]
+    database = [postgres / "postgres", *data, "-h", "127.0.0.1", "-k", "", "-F"]
+    with (
+        running(database, [postgres / "pg_isready", "-d", DATABASE], **as_postgres),
+        running([program], connect, env=environment, cwd=home),
+    ):
+        digest = pwhash.argon2id.str(SECRET.encode(), 1, 1 << 16).decode()
+        for client, scopes in SCOPES.items():
+            statements = f"""
+                INSERT INTO "user" (id, reference, created, modified, scopes)
+                    VALUES ('{client}', '{client}', now(), now(), '{{{scopes}}}');
+                INSERT INTO user_credentials VALUES ('{client}', '{client}', '{digest}');"""  # noqa: S608
+            subprocess.run([postgres / "psql", "-qc", statements, DATABASE], check=True)
+        yield
+
+
+def publish_events() -> None:
+    """Create a program, the street's VEN, and more events than fit on one page."""
+    context = ssl.create_default_context()
+    form = f"grant_type=client_credentials&client_id=utility&client_secret={SECRET}"
+    token = json.loads(fetch(f"{URL}/auth/token", context, body=form.encode()))["access_token"]
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+
+    def post(path: str, **fields: Any) -> Any:
+        return json.loads(
+            fetch(URL + path, context, headers=headers, body=json.dumps(fields).encode())
+        )
+
+    def post_event(kind: str, hour: int, values: list[float], **fields: Any) -> None:
+        unit = (
+            {"units": "KWH", "currency": TYPICAL.currency} if kind == "PRICE" else {"units": "KW"}
+        )
+        post(
+            "/events",
+            programID=program["id"],
+            payloadDescriptors=[
+                {"objectType": "EVENT_PAYLOAD_DESCRIPTOR", "payloadType": kind, **unit}
+            ],
+            intervalPeriod={"start": HORIZON.local_time(hour).isoformat(), "duration": "PT1H"},
+            intervals=[
+                {"id": index, "payloads": [{"type": kind, "values": [value]}]}
+                for index, value in enumerate(values)
+            ],
+            **fields,
+        )
+
+    post("/programs", programName="other")
+    program = post("/programs", programName="street")
+    post(
+        "/vens",
+        objectType="BL_VEN_REQUEST",
+        clientID="street",
+        venName="street",
+        targets=["feeder-7"],
+    )
+    post_event("PRICE", 0, [0.1, 0.2], duration="PT23H", priority=9)
+    for _ in range(51):
+        post_event("PRICE", 18, [0.5], priority=1)
+    post_event("PRICE", 5, [9.0], priority=0, targets=["elsewhere"])
+    post_event("IMPORT_CAPACITY_LIMIT", 17, [30.0, 20.0], targets=["feeder-7"])
+    post_event("EXPORT_CAPACITY_LIMIT", 12, [10.0], targets=["feeder-7"])
+
+
+def main(program: str, postgres: str) -> None:
+    assert [name for _, name in socket.if_nameindex()] == ["lo"], "this host has a network"
+    with tempfile.TemporaryDirectory() as name, running_vtn(program, Path(postgres), Path(name)):
+        publish_events()
+        home, warnings = Path(name), list[str]()
+        (home / "secret").write_text(SECRET)
+        client = {"client_id": "street", "client_secret_file": "secret", "program": "street"}
+        source = Source(source=URL, openadr=True, targets=("feeder-7",), **client)
+        values = {
+            quantity: read_source(
+                source, quantity, home, TYPICAL, HORIZON, warnings.append
+            ).tolist()
+            for quantity in ("buy", "limit")
+        }
+    print(json.dumps({**values, "warnings": warnings}))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
