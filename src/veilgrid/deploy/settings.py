@@ -131,6 +131,12 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         turns both off.
     min_group_size
         No sum over fewer site processes is revealed.
+    member_power_max_kw
+        The largest import or export for each bus that a member may put into a sum.
+    absent_reserve_kw
+        The import or export for which the network limits keep room at each bus that is left out.
+    risk
+        The accepted share of intervals that break a network limit; 0 turns operating envelopes off.
     community_price, network_fee, membership_fee, vat_percent, sharing_key, currency
         The billing rules, written as the options of ``veilgrid bill``.
     billing_period, billing_wait_hours
@@ -160,6 +166,9 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     bulletin_port: int = 0
     service_offset: int = 0
     min_group_size: int = GROUP_SIZE_MIN
+    member_power_max_kw: float = 1000.0
+    absent_reserve_kw: float = 5.0
+    risk: float = 0.0
     community_price: str = ""
     network_fee: str = ""
     membership_fee: str = ""
@@ -571,6 +580,11 @@ def _broken(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
         problem = f"is {deployment.patience_s:g}"
         yield Finding(f"{where}, key patience_s", problem, "1 … 3600 seconds")
     yield from _broken_degree(deployment, counts.get("party", 0), where)
+    if not 0 <= deployment.absent_reserve_kw <= 100_000:
+        problem = f"is {deployment.absent_reserve_kw:g}"
+        yield Finding(f"{where}, key absent_reserve_kw", problem, "give 0 to 100000")
+    if deployment.risk and not deployment.service_offset:
+        yield Finding(f"{where}, key risk", "needs live control", "set service_offset")
     if deployment.service_offset:
         yield from _broken_services(deployment, counts.get("party", 0), where)
 
@@ -590,6 +604,12 @@ def _broken_services(deployment: DeploymentFile, parties: int, where: str) -> It
     if deployment.min_group_size < GROUP_SIZE_MIN:
         advice = f"give {GROUP_SIZE_MIN} or more: of two, each would learn the other's input"
         yield Finding(f"{where}, key min_group_size", f"is {deployment.min_group_size}", advice)
+    if not 1 <= deployment.member_power_max_kw <= 100_000:
+        problem = f"is {deployment.member_power_max_kw:g}"
+        yield Finding(f"{where}, key member_power_max_kw", problem, "give 1 to 100000")
+    if not 0 <= deployment.risk < 0.5:
+        advice = "0.01 stands for 1 % of the intervals, and 0 turns operating envelopes off"
+        yield Finding(f"{where}, key risk", f"is {deployment.risk:g}", advice)
     if not (deployment.vat_percent == 0 or 1 <= deployment.vat_percent <= 100):
         advice = "give a percentage from 1 to 100, or 0"
         yield Finding(f"{where}, key vat_percent", f"is {deployment.vat_percent:g}", advice)

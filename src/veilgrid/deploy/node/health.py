@@ -51,6 +51,10 @@ class ProcessStatus:
         Sites that follow their fallback in the current plan, each with the reason.
     certificate_expires_s : seconds since 1970
         When the certificate of this process expires.
+    service_failures, service_warnings
+        The present problem of live control, sums, forecasts and billing, by service.
+    sums
+        The number of live and day-ahead sums that have ``finished`` or ``failed``.
     """
 
     node: str
@@ -69,11 +73,14 @@ class ProcessStatus:
     warnings: tuple[str, ...] = ()
     left_out: Mapping[str, str] = field(default_factory=dict)
     certificate_expires_s: float = 0.0
+    service_failures: Mapping[str, str] = field(default_factory=dict)
+    service_warnings: Mapping[str, str] = field(default_factory=dict)
+    sums: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def is_healthy(self) -> bool:
-        """Nobody is missing, and the last day did not fail."""
-        return not self.missing and self.state != "failed"
+        """Nobody is missing, and neither the last day nor a service has failed."""
+        return not self.missing and not self.service_failures and self.state != "failed"
 
 
 class Board:
@@ -123,6 +130,7 @@ class Board:
             missing.add_metric([peer], 1.0)
         yield missing
         yield from _day_metrics(now)
+        yield from _service_metrics(now)
         ahead = "Seconds by which a peer's clock was ahead"
         clocks = GaugeMetricFamily("veilgrid_peer_clock_ahead_seconds", ahead, labels=["peer"])
         for peer, seconds in now.clocks_ahead_s.items():
@@ -174,6 +182,23 @@ def _day_metrics(status: ProcessStatus) -> Iterator[Any]:
         "When the certificate of this process expires",
         status.certificate_expires_s,
     )
+
+
+def _service_metrics(status: ProcessStatus) -> Iterator[Any]:
+    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+    problems = GaugeMetricFamily(
+        "veilgrid_service_problem", "1 for a service with a problem", labels=["service", "severity"]
+    )
+    for service in status.service_failures:
+        problems.add_metric([service, "failure"], 1.0)
+    for service in status.service_warnings:
+        problems.add_metric([service, "warning"], 1.0)
+    yield problems
+    sums = CounterMetricFamily("veilgrid_sums", "Live and day-ahead sums", labels=["result"])
+    for result, count in status.sums.items():
+        sums.add_metric([result], count)
+    yield sums
 
 
 class PlainHandler(BaseHTTPRequestHandler):
