@@ -388,6 +388,9 @@ def _found(
         return {**head, **result_told(outcome)}
     told = getattr(outcome, "public", {})
     more = {"unrecorded": told["unrecorded"]} if "unrecorded" in told else {}
+    if electrical := (told.get("certificate") or {}).get("electrical"):
+        extremes = {key: electrical.get(key) for key in ("vm_min_pu", "vm_max_pu", "loading_max")}
+        more["ac_check"] = {"passed": is_sound(electrical), **extremes}
     return {**head, "status": _status(outcome), "sites": plan, **more}
 
 

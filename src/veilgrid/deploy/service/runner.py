@@ -21,6 +21,7 @@ from veilgrid.deploy.service.messages import Message
 from veilgrid.deploy.service.operator import OperatorService
 from veilgrid.deploy.service.party import PartyService
 from veilgrid.deploy.service.periods import agreed_rules
+from veilgrid.deploy.service.setpoint_file import SetpointFile
 from veilgrid.deploy.service.site import SiteService
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import VeilgridError
@@ -53,7 +54,7 @@ def running_services(settings: Settings, plans: Path, render: Render) -> Iterato
         agreed_rules(settings.deployment)
         if role == "site":
             own = controller = Controller(settings, time.time)
-            tasks["real-time control"] = lambda: _control(own, stopped)
+            tasks["real-time control"] = lambda: _control(settings, own, stopped)
         archive = Archive(plans / BILLS, render)
         tasks["live sums and billing"] = lambda: asyncio.run(
             until_fatal(_serve(settings, archive, controller, stopped))
@@ -97,11 +98,13 @@ def _keep_running(name: str, task: Callable[[], object], stopped: threading.Even
             stopped.wait(_RETRY_S)
 
 
-def _control(controller: Controller, stopped: threading.Event) -> None:
+def _control(settings: Settings, controller: Controller, stopped: threading.Event) -> None:
+    file = SetpointFile(settings)
     while not stopped.is_set():
         controller.changed.wait(_POLL_S)
         controller.changed.clear()
         controller.step()
+        file.update(controller.setpoints(), time.time())
 
 
 async def _serve(
