@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 import pytest
 
-from tests.sealed.test_sealed_step import prices_of
+from tests.sealed.test_sealed_network_step import prices_of
 from tests.support.sealed_days import small
 from veilgrid.coordination.loop import plan_exchange
 from veilgrid.coordination.outcome import RunStatus

@@ -8,7 +8,7 @@ import pytest
 from scipy.optimize import nnls
 
 from tests.sealed.test_sealed_certificate import Prepared, prepared_of, with_inverter
-from tests.sealed.test_sealed_step import prices_of
+from tests.sealed.test_sealed_network_step import prices_of
 from tests.support.sealed_days import Change, check_every_cycle, run_day, small
 from veilgrid.coordination.public.public_day import SETTINGS
 from veilgrid.coordination.public.sparsity import Shape

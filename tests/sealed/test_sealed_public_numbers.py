@@ -44,7 +44,7 @@ def digest_of_many_steps() -> str:
 
 @pytest.mark.slow
 def test_processors_that_round_differently_compute_with_the_same_public_numbers() -> None:
-    code = "from tests.sealed.test_sealed_alike import *; print(digest_of_many_steps())"
+    code = "from tests.sealed.test_sealed_public_numbers import *; print(digest_of_many_steps())"
     printed = {
         subprocess.run(
             [sys.executable, "-c", code],
