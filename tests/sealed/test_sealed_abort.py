@@ -7,7 +7,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from tests.support.sealed_days import Ended, cast_for, run_cast, small
+from tests.support.sealed_days import IS_NIGHTLY, Ended, cast_for, run_cast, small
 from tests.support.sealed_world import World
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
@@ -65,7 +65,8 @@ def test_after_a_fault_in_any_kind_of_round_honest_parties_send_only_alarms() ->
     last_of_kind = {kind: k for k, label in enumerate(labels) for kind in label.split("+")}
     assert {"product", "masked", "masked bits", "output", "check prime"} <= set(last_of_kind)
     aborted = 0
-    for faulty_round in sorted({*last_of_kind.values(), *range(3, len(labels), 71)}):
+    sampled = range(3, len(labels), 71 if IS_NIGHTLY else 213)
+    for faulty_round in sorted({*last_of_kind.values(), *sampled}):
         ended, _ = run_with_fault(faulty_round, faulty_round)
         if ended.sites is None:
             check_abort(ended)

@@ -143,9 +143,9 @@ def test_no_message_contains_a_sites_numbers_and_only_permitted_outputs_are_reve
     # Four bytes occur by chance among millions of random ones, but eight do not.
     forms = [(n, f) for n, v in canaries.items() for f in canary_forms(v) if len(f) >= 8]
     kinds = set()
+    traffic = b"".join({msgspec.msgpack.encode(message): None for _, _, message in ended.sent})
+    assert not [name for name, form in forms if form in traffic]
     for _, _, message in ended.sent:
-        frame = msgspec.msgpack.encode(message)
-        assert not [name for name, form in forms if form in frame]
         kinds.add(type(message))
         if isinstance(message, Notice):
             result = set(msgspec.msgpack.decode(message.result))

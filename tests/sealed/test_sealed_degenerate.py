@@ -84,9 +84,11 @@ def test_nearly_dependent_rows_keep_the_signs_of_their_shadow_prices() -> None:
 @pytest.mark.parametrize("sell", [0.0, -10.0])
 def test_limits_count_where_energy_is_free(sell: float) -> None:
     """The ceiling of the shadow prices must not drop to zero with the tariff."""
-    scenario = small(2, low=0.975)
+    scenario = small(2, low=0.97)
     scenario = replace(
         scenario,
+        # The margin covers the losses, so the first plan passes the AC power flow.
+        network=replace(scenario.network, voltage_margin_pu=0.005),
         load_p_mw=1.2 * scenario.load_p_mw,
         buy=np.zeros(2),
         sell=np.full(2, sell),
@@ -98,8 +100,8 @@ def test_limits_count_where_energy_is_free(sell: float) -> None:
     assert day.cost(plain.setpoints) == pytest.approx(best, rel=2e-4)
     plan = plan_sealed(day, limits, randomness=SeededRandomness(1))
     assert plan.status is RunStatus.CONVERGED
-    if not plan.refused:
-        assert day.cost(plan.setpoints) == pytest.approx(best, rel=2e-4)
+    assert not plan.refused
+    assert day.cost(plan.setpoints) == pytest.approx(best, rel=2e-4)
 
 
 def test_an_expensive_must_run_device_does_not_widen_the_allowed_gap() -> None:

@@ -101,16 +101,40 @@ NAMED = {
 }
 
 
+OUTSIDE_ITERATIONS = {
+    "set-point of the proof",
+    "a bid of a giant",
+    "a bid of half the field",
+    "a proof of a giant",
+    "silence at bids",
+    "silence at the first state",
+    "silence at the proof",
+}
+"""Lies that need no ADMM iterations, and are tried on a day that converges in its first."""
+
+ONE_INTERVAL = small(1).day()
+
+
+@pytest.fixture(scope="module")
+def honest_one_interval() -> Ended:
+    return run_day(ONE_INTERVAL, LIMITS, settings=SHORT)
+
+
 @pytest.mark.parametrize("lie", NAMED)
-def test_a_liar_is_named_and_the_day_goes_on_without_it(lie: str, honest: Ended) -> None:
+def test_a_liar_is_named_and_the_day_goes_on_without_it(
+    lie: str, honest: Ended, honest_one_interval: Ended
+) -> None:
     """Its neighbours must get a plan, and must not be blamed."""
-    ended = ended_of({LIAR: NAMED[lie]})
+    day, baseline = (
+        (ONE_INTERVAL, honest_one_interval) if lie in OUTSIDE_ITERATIONS else (DAY, honest)
+    )
+    ended = run_day(day, LIMITS, {LIAR: NAMED[lie]}, settings=SHORT)
     assert set(ended.excluded) == {LIAR}, ended.public
     assert ended.public["status"] == "converged"
-    plan = setpoints_of(DAY, ended)
-    np.testing.assert_allclose(plan[LIAR], DAY.uncontrolled[LIAR], atol=1e-9)
+    plan = setpoints_of(day, ended)
+    np.testing.assert_allclose(plan[LIAR], day.uncontrolled[LIAR], atol=1e-9)
     if "bid" not in lie:
-        assert account(ended, LIAR) >= account(honest, LIAR) - 1e-3
+        assert account(ended, LIAR) >= account(baseline, LIAR) - 1e-3
 
 
 HARMLESS = {

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from tests.support.sealed_days import Ended, cast_for, run_cast, small
+from tests.support.sealed_days import IS_NIGHTLY, Ended, cast_for, run_cast, small
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.public_parameters import Register
 from veilgrid.grid.lindistflow import Limits
@@ -33,7 +33,7 @@ def digest_of_many_steps() -> str:
     params = PublicDay.of(day, Limits.of(day.network)).register
     count, times = params.bus_count, params.interval_count
     random, digest = np.random.default_rng(1), hashlib.sha256()
-    for _ in range(5):
+    for _ in range(5 if IS_NIGHTLY else 2):
         active = ActiveSet.start(params)
         for _ in range(4):
             rows = [("row", t, int(random.integers(count + 1, 2 * count))) for t in range(times)]

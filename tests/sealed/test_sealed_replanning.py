@@ -7,7 +7,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from tests.support.sealed_days import Ended, run_day, setpoints_of, small
+from tests.support.sealed_days import Ended, plan_and_record, setpoints_of, small
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.public_parameters import power_steps
@@ -17,12 +17,12 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits, flows
 from veilgrid.grid.loss_margins import corrected
 from veilgrid.mpc.cleartext import Plain
+from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.messages import Notice
 from veilgrid.sealed.proofs.ac_power_flow import electrical_check
 from veilgrid.sealed.proofs.loss_margins import narrowed
-from veilgrid.secret import SeededRandomness
 
 CERTIFIED = {
     *("failed", "unlike", "is_close", "exceeded", "cost", "gap", "rent", "exchange_cost"),
@@ -146,8 +146,13 @@ def test_what_was_rounded_down_is_added_again() -> None:
 
 
 @pytest.fixture(scope="module")
-def again() -> Ended:
-    return run_day(REFUSED.day(), Limits.of(REFUSED.network))
+def replanned() -> tuple[DayPlan, Ended]:
+    return plan_and_record(REFUSED.day(), seed=2)
+
+
+@pytest.fixture
+def again(replanned: tuple[DayPlan, Ended]) -> Ended:
+    return replanned[1]
 
 
 def test_a_rejected_plan_is_planned_again_until_the_power_flow_passes(again: Ended) -> None:
@@ -183,9 +188,11 @@ def test_a_rejected_plan_reveals_only_its_violations_and_is_not_paid(again: Ende
             assert [index[:2] for index in result["shown"][name]] == result[name]
 
 
-def test_the_operator_learns_the_violations_and_the_certificate_holds() -> None:
+def test_the_operator_learns_the_violations_and_the_certificate_holds(
+    replanned: tuple[DayPlan, Ended],
+) -> None:
     """The certificate is checked against the limits under which the last plan was made."""
-    plan = plan_day(REFUSED.day(), "sealed", randomness=SeededRandomness(2))
+    plan, _ = replanned
     assert plan.outcome.status is RunStatus.CONVERGED
     assert plan.certificate is not None
     assert plan.certificate.is_accepted

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.sealed_days import cast_for, run_day, small
+from tests.support.sealed_days import cast_for, overloaded, run_day, small
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import START, Compute, Computed, Decide, Received, Send, TimerFired
@@ -19,7 +19,7 @@ from veilgrid.sealed.party import task_runner
 
 DAYS = {
     "converged": small(2).day(),
-    "infeasible": small(4, rating=0.05, low=0.99).day(),
+    "infeasible": overloaded().day(),
 }
 
 

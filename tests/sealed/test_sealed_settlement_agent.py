@@ -5,12 +5,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.support.sealed_days import Ended, run_day, small
+from tests.support.sealed_days import Ended, overloaded, plan_and_record, run_day, small
 from tests.support.sealed_world import VICTIM, World
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import NodeId
 from veilgrid.mpc.messages import Submission
-from veilgrid.plan.pipeline import plan_day
 from veilgrid.sealed.iteration.inputs import AGENT
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 from veilgrid.sealed.messages import (
@@ -23,7 +22,6 @@ from veilgrid.sealed.messages import (
     Stopped,
 )
 from veilgrid.sealed.site.settlement_agent import balanced
-from veilgrid.secret import SeededRandomness
 
 SCENARIO = small(1)
 DAY, LIMITS = SCENARIO.day(), Limits.of(SCENARIO.network)
@@ -59,8 +57,8 @@ def test_a_run_settles_the_payments_that_its_sites_received() -> None:
     """Recomputed prices would give other amounts where limits bind."""
     scenario = small(3, rating=0.6)
     day = scenario.day()
-    plan = plan_day(day, "sealed", randomness=SeededRandomness(1))
-    sites = run_day(day, Limits.of(day.network)).sites
+    plan, ended = plan_and_record(day, seed=1)
+    sites = ended.sites
     assert sites is not None
     assert plan.settlement is not None
     root = day.network.tree.root
@@ -126,7 +124,7 @@ def test_an_agent_without_a_valid_submission_stops_nobody(kind: str, honest: End
 
 
 def test_an_infeasible_day_ends_for_the_agent_too() -> None:
-    scenario = small(2, rating=0.05)
+    scenario = overloaded()
     ended = run_day(scenario.day(), Limits.of(scenario.network))
     assert ended.public["status"] == "infeasible"
     assert ended.agent == Collected({}, ended.public)

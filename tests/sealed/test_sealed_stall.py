@@ -63,8 +63,49 @@ def until_excluded(day: Day, lies: dict[int, Change]) -> TaskSchedule:
 
 
 @pytest.fixture(scope="module")
-def honest_iterations() -> int:
-    return run_day(TIGHT, Limits.of(TIGHT.network)).public["iterations"]
+def honest_run() -> tuple[Ended, list[str]]:
+    """Run an honest day, comparing each product and balance verdict with the sites' cleartext."""
+    compared: list[str] = []
+
+    class Comparing(SiteGroup):
+        past: ClassVar[dict[int, tuple[np.ndarray, np.ndarray, np.ndarray]]] = {}
+
+        def _read_outputs(self, values: Any, result: Any) -> None:
+            super()._read_outputs(values, result)
+            schedule, actual = self.schedule, self._mine
+            inverses = inverse_penalties(schedule.register, actual.own)
+            if "products" in result:
+                window = schedule.rule.window
+                images = np.array([(actual._images[k] / inverses**0.5).ravel() for k in window])
+                steps = images - [(actual._points[k] / inverses**0.5).ravel() for k in window]
+                hops = np.diff(images, axis=0)
+                for key, vectors in (("products", steps), ("hop_products", hops)):
+                    np.testing.assert_allclose(result[key][-1], vectors @ vectors[-1], atol=1e-8)
+                compared.append("products")
+            if schedule.task.kind == STATE:
+                price = np.stack([actual.price_p, actual.price_q]) / schedule.register.unit
+                self.past[schedule.task.iteration] = price, actual.targets, inverses
+            if "stiffer" in result:
+                moved = np.zeros((2, TIGHT.interval_count))
+                for k in schedule.balanced_moves:
+                    (price, target, weight), before = self.past[k], self.past[k - 1]
+                    moved[0] += ((price - before[0]) ** 2 * weight).sum(axis=(0, 1))
+                    moved[1] += ((target - before[1]) ** 2 / weight).sum(axis=(0, 1))
+                expected = [
+                    np.flatnonzero(entry > 1e-12).tolist()
+                    for entry in IntervalBalance.excess(*moved)
+                ]
+                assert [result["stiffer"], result["softer"]] == expected
+                compared.append("balance")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sealed_day, "SiteGroup", Comparing)
+        return run_day(TIGHT, Limits.of(TIGHT.network)), compared
+
+
+@pytest.fixture
+def honest_iterations(honest_run: tuple[Ended, list[str]]) -> int:
+    return honest_run[0].public["iterations"]
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
@@ -123,43 +164,9 @@ def test_honest_sites_pass_every_spot_check_and_only_the_verdict_is_revealed(
 
 
 def test_products_and_balance_on_shares_are_those_of_the_sites_own_numbers(
-    monkeypatch: pytest.MonkeyPatch,
+    honest_run: tuple[Ended, list[str]],
 ) -> None:
-    compared: list[str] = []
-
-    class Comparing(SiteGroup):
-        past: ClassVar[dict[int, tuple[np.ndarray, np.ndarray, np.ndarray]]] = {}
-
-        def _read_outputs(self, values: Any, result: Any) -> None:
-            super()._read_outputs(values, result)
-            schedule, actual = self.schedule, self._mine
-            inverses = inverse_penalties(schedule.register, actual.own)
-            if "products" in result:
-                window = schedule.rule.window
-                images = np.array([(actual._images[k] / inverses**0.5).ravel() for k in window])
-                steps = images - [(actual._points[k] / inverses**0.5).ravel() for k in window]
-                hops = np.diff(images, axis=0)
-                for key, vectors in (("products", steps), ("hop_products", hops)):
-                    np.testing.assert_allclose(result[key][-1], vectors @ vectors[-1], atol=1e-8)
-                compared.append("products")
-            if schedule.task.kind == STATE:
-                price = np.stack([actual.price_p, actual.price_q]) / schedule.register.unit
-                self.past[schedule.task.iteration] = price, actual.targets, inverses
-            if "stiffer" in result:
-                moved = np.zeros((2, TIGHT.interval_count))
-                for k in schedule.balanced_moves:
-                    (price, target, weight), before = self.past[k], self.past[k - 1]
-                    moved[0] += ((price - before[0]) ** 2 * weight).sum(axis=(0, 1))
-                    moved[1] += ((target - before[1]) ** 2 / weight).sum(axis=(0, 1))
-                expected = [
-                    np.flatnonzero(entry > 1e-12).tolist()
-                    for entry in IntervalBalance.excess(*moved)
-                ]
-                assert [result["stiffer"], result["softer"]] == expected
-                compared.append("balance")
-
-    monkeypatch.setattr(sealed_day, "SiteGroup", Comparing)
-    run_day(TIGHT, Limits.of(TIGHT.network))
+    _, compared = honest_run
     assert compared.count("products") > 2
     assert compared.count("balance") > 1
 

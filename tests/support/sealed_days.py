@@ -1,9 +1,11 @@
 """Small sealed days for tests, with optional malicious sites."""
 
+import os
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
-from types import MappingProxyType
+from dataclasses import dataclass, field, replace
+from functools import partial
+from types import MappingProxyType, SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -29,13 +31,18 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
+from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.sealed import stall_watch
+from veilgrid.sealed import scheme, stall_watch
 from veilgrid.sealed.messages import Collected, DayEnded, Stopped
 from veilgrid.sealed.scheme import SITES, DayMachines, cast_of
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.attacks.sealed_adversaries import Change, DeviantGroup
+
+IS_NIGHTLY = os.environ.get("HYPOTHESIS_PROFILE") == "default"
+"""True under `make nightly`, where random sweeps run at full length."""
 
 
 def small(intervals: int = 4, *, rating: float = np.inf, low: float | None = None) -> Scenario:
@@ -117,6 +124,12 @@ def small(intervals: int = 4, *, rating: float = np.inf, low: float | None = Non
     )
 
 
+def overloaded() -> Scenario:
+    """Return an infeasible day, whose voltage limit is proved unreachable in a few iterations."""
+    scenario = small(2, low=0.98)
+    return replace(scenario, load_p_mw=3.0 * scenario.load_p_mw)
+
+
 class LiarGroup(DeviantGroup):
     """Sites of which some send other numbers than they should."""
 
@@ -188,6 +201,28 @@ def run_cast(
     return ended
 
 
+def plan_and_record(day: Day, seed: int) -> tuple[DayPlan, Ended]:
+    """Plan a day through the public pipeline, and record its messages and outcomes."""
+    ended, step_in_memory = Ended(), scheme.step_in_memory
+
+    def handle(machines: dict[NodeId, Any], name: NodeId, event: Event) -> list[Effect]:
+        effects = machines[name].handle(event)
+        for effect in effects:
+            if isinstance(effect, Send | Decide):
+                _carry_out(name, effect, deque(), {}, ended, None, machines)
+        return effects
+
+    def step_and_record(machines: dict[NodeId, Any], *arguments: Any, **options: Any) -> Any:
+        recorders = {
+            name: SimpleNamespace(handle=partial(handle, machines, name)) for name in machines
+        }
+        return step_in_memory(recorders, *arguments, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(scheme, "step_in_memory", step_and_record)
+        return plan_day(day, "sealed", randomness=SeededRandomness(seed)), ended
+
+
 def _carry_out(
     name: NodeId,
     effect: Effect,
@@ -233,12 +268,15 @@ def setpoints_of(day: Day, ended: Ended) -> list[np.ndarray]:
 
 
 __all__ = [
+    "IS_NIGHTLY",
     "SITES",
     "Change",
     "Ended",
     "LiarGroup",
     "cast_for",
     "check_every_cycle",
+    "overloaded",
+    "plan_and_record",
     "run_cast",
     "run_day",
     "setpoints_of",

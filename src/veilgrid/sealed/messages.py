@@ -211,7 +211,7 @@ class BidsCommitted(msgspec.Struct, frozen=True, tag="Committed"):
         The public output of that task.
     shown
         The client, set and seed wherever this party could not decrypt a seed and another party
-        broadcast it.
+        sent it privately.
     """
 
     session: bytes
